@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use dqlite::blocking::{Connection, LocalCopies};
 use dqlite::{Address, Config, ErrorKind, Lag, LocalCopy, NodeBuilder, Role};
+use dqlite_proto::Request;
+use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::raw_client::{Answer, RawClient};
 use dqlite_testkit::{Cluster, sqlite_reader};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -161,6 +164,16 @@ fn database_that_is_too_large_for_a_dump_is_copied_from_the_leader() {
     for _ in 0..8 {
         let insert = "INSERT INTO large VALUES (zeroblob(10000000))";
         connection.execute(insert, ()).unwrap();
+    }
+    // A follower that lags behind has a database that still fits into a dump.
+    for address in cluster.addresses() {
+        let mut reader = RawClient::dial(&address).unwrap();
+        reader.ask(&Request::open_locally("app")).unwrap();
+        let has_all_rows = || match reader.query("SELECT rowid FROM large") {
+            Answer::Rows(rows) if rows.len() == 8 => Ok(()),
+            answer => Err(answer.to_string()),
+        };
+        await_that("complete copy", has_all_rows).unwrap();
     }
     let folder = tempfile::tempdir().unwrap();
     let copies = LocalCopies::new(&config(&cluster), folder.path());
