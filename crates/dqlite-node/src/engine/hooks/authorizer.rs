@@ -19,7 +19,7 @@ use super::original::sqlite;
 
 /// Maximum size of a value and of a row in bytes. Larger ones cannot be replicated, because a
 /// message between nodes is limited to 500 MiB.
-const MAX_LENGTH: c_int = 480 << 20;
+pub(in crate::engine) const MAX_LENGTH: c_int = 480 << 20;
 
 /// Pragmas that may be read but not set.
 const READ_ONLY: [&str; 7] = [
@@ -35,6 +35,8 @@ const READ_ONLY: [&str; 7] = [
 const FORBIDDEN: &str = "delete_database";
 /// A function that writes although SQLite treats its statement as read-only; see `stmt_readonly`.
 const WRITER: &str = "optimize";
+/// A function that returns and accepts addresses in the memory of the process.
+const TOKENIZER: &str = "fts3_tokenizer";
 
 /// The engine's authorizer; all its connections use the same one.
 static ENGINE_AUTHORIZER: OnceLock<EngineAuthorizer> = OnceLock::new();
@@ -99,7 +101,7 @@ unsafe extern "C" fn authorize(
 }
 
 /// Returns true if we deny the action. Otherwise the engine's authorizer decides.
-fn is_denied(
+pub(in crate::engine) fn is_denied(
     action: c_int,
     third: Option<&[u8]>,
     fourth: Option<&[u8]>,
@@ -110,7 +112,7 @@ fn is_denied(
     };
     match action {
         ACTION_ATTACH => third.is_none(),
-        ACTION_FUNCTION => is(fourth, WRITER) && inside.is_some(),
+        ACTION_FUNCTION => is(fourth, TOKENIZER) || is(fourth, WRITER) && inside.is_some(),
         ACTION_PRAGMA => {
             let is_set = fourth.is_some() && READ_ONLY.iter().any(|name| is(third, name));
             is_set || is(third, FORBIDDEN)
