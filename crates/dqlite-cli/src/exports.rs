@@ -198,3 +198,19 @@ unsafe extern "C" fn uv_write(
     // SAFETY: the arguments are unchanged.
     unsafe { hooks::uv_write(request, stream, buffers, count, callback) }
 }
+
+/// # Safety
+/// As for libuv's function: a request, an open file and `count` valid buffers.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn uv_fs_write(
+    event_loop: *mut c_void,
+    request: *mut c_void,
+    file: c_int,
+    buffers: *const Buffer,
+    count: c_uint,
+    offset: i64,
+    callback: *const c_void,
+) -> c_int {
+    // SAFETY: the arguments are unchanged.
+    unsafe { hooks::uv_fs_write(event_loop, request, file, buffers, count, offset, callback) }
+}

@@ -20,7 +20,7 @@ use serde_json::Value as Json;
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
-const EXPORTED: [&str; 19] = [
+const EXPORTED: [&str; 20] = [
     "aligned_alloc",
     "calloc",
     "free",
@@ -38,6 +38,7 @@ const EXPORTED: [&str; 19] = [
     "sqlite3_stmt_readonly",
     "sqlite3_vfs_register",
     "sysconf",
+    "uv_fs_write",
     "uv_now",
     "uv_write",
 ];

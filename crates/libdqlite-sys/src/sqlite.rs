@@ -160,6 +160,8 @@ pub const CONFIG_LOG: c_int = 16;
 pub const CONFIG_DEFENSIVE: c_int = 1010;
 /// `SQLITE_LIMIT_LENGTH`: bytes of a value, and of a row.
 pub const LIMIT_LENGTH: c_int = 0;
+/// `SQLITE_LIMIT_LIKE_PATTERN_LENGTH`: bytes of a pattern of LIKE and GLOB.
+pub const LIMIT_PATTERN_LENGTH: c_int = 8;
 /// `SQLITE_DBSTATUS_DEFERRED_FKS`: 0 if no foreign key is violated.
 pub const STATUS_DEFERRED_FKS: c_int = 10;
 
@@ -244,6 +246,8 @@ sqlite! {
         unsafe extern "C" fn(statement: *mut Stmt) -> c_int;
     /// The number of rows that the last INSERT, UPDATE or DELETE of a connection changed.
     changes = "sqlite3_changes": unsafe extern "C" fn(db: *mut Db) -> c_int;
+    /// Frees the pages that a connection has cached.
+    db_release_memory = "sqlite3_db_release_memory": unsafe extern "C" fn(db: *mut Db) -> c_int;
     /// Sets all parameters of a statement to NULL.
     clear_bindings = "sqlite3_clear_bindings":
         unsafe extern "C" fn(statement: *mut Stmt) -> c_int;

@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::integrity::{closed, snapshot_numbers};
-use super::snapshot_file::{content_bytes, unfinished, write_out};
+use super::snapshot_file::{content_bytes, unfinished, wait_until_finished};
 use crate::engine::{SnapshotNumbers, SnapshotSettings};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -46,7 +46,7 @@ pub(crate) async fn run(directory: PathBuf, settings: SnapshotSettings, most: Sn
             settings.set(numbers(&LogFiles::read(&directory)?, most));
             let begun = Instant::now();
             if let Some(file) = unfinished(&directory)? {
-                write_out(&file);
+                wait_until_finished(&file);
             }
             io::Result::Ok(begun.elapsed())
         });

@@ -1,4 +1,4 @@
-//! The files of snapshots: how much data is in them, and how they reach the disk.
+//! The files of snapshots: how much data is in them, and whether one is being written.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -8,13 +8,11 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Advice, fadvise};
-
 use super::integrity::{names, snapshot_numbers};
 
 /// The engine writes a compressed snapshot under a name with this prefix.
 const UNFINISHED: &str = "tmp-";
-/// How often new data is sent to the disk.
+/// How often an unfinished snapshot is looked at.
 const INTERVAL: Duration = Duration::from_millis(20);
 /// A file that stays unfinished for longer is given up.
 const TIMEOUT: Duration = Duration::from_mins(10);
@@ -63,19 +61,10 @@ pub(super) fn unfinished(directory: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Sends a growing file to the disk until it is renamed or deleted.
-///
-/// *Engine*: a snapshot is synced when it is complete. Until the disk has all of it, no commit is
-/// written: 0.7 s with 350 MB. If the disk gets the data as it comes, commits wait for little of
-/// it. The cache also keeps no file that nobody reads.
-pub(super) fn write_out(path: &Path) {
-    let Ok(file) = File::open(path) else { return };
+/// Waits until an unfinished snapshot is renamed or deleted.
+pub(super) fn wait_until_finished(path: &Path) {
     let begun = Instant::now();
     while path.exists() && begun.elapsed() < TIMEOUT {
-        // This starts to write and does not wait. A file system without it works as before.
-        if fadvise(&file, 0, None, Advice::DontNeed).is_err() {
-            return;
-        }
         sleep(INTERVAL);
     }
 }
@@ -113,7 +102,7 @@ mod tests {
         fs::write(at.join("tmp-Ab3dE6"), "begun").unwrap();
         let found = unfinished(at).unwrap().unwrap();
         assert_eq!(found, at.join("tmp-Ab3dE6"));
-        let following = std::thread::spawn(move || write_out(&found));
+        let following = std::thread::spawn(move || wait_until_finished(&found));
         fs::rename(at.join("tmp-Ab3dE6"), at.join("snapshot-1-3-4")).unwrap();
         following.join().unwrap();
     }

@@ -38,6 +38,8 @@
 //!   one has died. An unmodified engine takes a busy leader for a dead one.
 //! * `uv_write` sends a large raft message once. An unmodified engine repeats it with every
 //!   heartbeat until the follower answers.
+//! * `uv_fs_write` sends a snapshot to the disk piece by piece. With an unmodified engine, commits
+//!   wait until the disk has all of it.
 //!
 //! [`verify`](verify::verify) checks after loading that the engine is bound to these functions.
 //! Only the executable may export the names.
@@ -56,6 +58,7 @@ mod quick_check;
 mod raft_send;
 mod refresh_schema;
 mod restored_memory;
+mod snapshot_write;
 mod step;
 mod stmt_readonly;
 mod transaction_limit;
@@ -63,6 +66,7 @@ mod verify;
 mod vfs;
 
 pub use authorizer::set_authorizer;
+pub(super) use authorizer::{MAX_LENGTH, is_denied};
 pub use decltype::column_decltype;
 pub use growth_limit::{forbid_growth, is_growth_forbidden};
 pub use libdqlite_sys::Stmt;
@@ -74,6 +78,7 @@ pub use page_size::sysconf;
 pub use quick_check::{CheckFinding, findings};
 pub use raft_send::{Buffer, WriteCallback, uv_write};
 pub(super) use restored_memory::{expect_snapshot, snapshot_restored};
+pub use snapshot_write::uv_fs_write;
 pub use step::{bind_parameter_count, column_count, exec, step};
 pub use stmt_readonly::stmt_readonly;
 pub use transaction_limit::{MAX_TRANSACTION_BYTES, TRANSACTION_TOO_LARGE};

@@ -28,6 +28,7 @@ pub const HOOKED: &[&str] = &[
     "sysconf",
     "uv_now",
     "uv_write",
+    "uv_fs_write",
 ];
 
 /// The hooks without which a node refuses to serve, because nothing else prevents a crash by

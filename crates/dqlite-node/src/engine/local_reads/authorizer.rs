@@ -4,6 +4,10 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 
 use libdqlite_sys::sqlite::{ACTION_FUNCTION, ACTION_PRAGMA, DENY, OK};
 
+use crate::engine::hooks::is_denied;
+
+/// `SQLITE_DELETE`, `SQLITE_INSERT` and `SQLITE_UPDATE`.
+const ACTIONS_ON_ROWS: [c_int; 3] = [9, 18, 23];
 /// `SQLITE_READ`: table, column.
 const ACTION_READ: c_int = 20;
 /// `SQLITE_SELECT`.
@@ -29,6 +33,21 @@ const TABLES: [&str; 6] = [
     "tables_used",
 ];
 
+/// Functions whose time grows with the product of the sizes of their arguments, and those that
+/// return NULL instead of an error if their result is too long for a short query.
+const UNBOUNDED_FUNCTIONS: [&str; 10] = [
+    "format",
+    "instr",
+    "json_patch",
+    "jsonb_patch",
+    "ltrim",
+    "printf",
+    "replace",
+    "rtrim",
+    "trim",
+    "unhex",
+];
+
 /// Pragmas that only read, with or without an argument.
 const PRAGMAS: [&str; 10] = [
     "foreign_key_check",
@@ -43,12 +62,13 @@ const PRAGMAS: [&str; 10] = [
     "table_xinfo",
 ];
 /// Pragmas that only read without an argument.
-const SETTINGS: [&str; 14] = [
+const SETTINGS: [&str; 15] = [
     "application_id",
     "auto_vacuum",
     "cache_size",
     "collation_list",
     "compile_options",
+    "data_version",
     "database_list",
     "encoding",
     "foreign_keys",
@@ -70,19 +90,26 @@ pub(super) unsafe extern "C" fn authorize(
     _: *const c_char,
     _: *const c_char,
 ) -> c_int {
+    // SAFETY: SQLite passes texts or null.
+    let (first, second) = unsafe { (text(first), text(second)) };
     let allowed = match action {
         ACTION_SELECT | ACTION_RECURSIVE => true,
-        // SAFETY: SQLite passes texts or null.
-        ACTION_READ => !unsafe { is_one_of(first, &TABLES) },
-        // SAFETY: as above.
-        ACTION_FUNCTION => !unsafe { is_one_of(second, &FUNCTIONS) },
+        ACTION_READ => !is_one_of(first, &TABLES),
+        ACTION_FUNCTION => {
+            !is_one_of(second, &FUNCTIONS) && !is_one_of(second, &UNBOUNDED_FUNCTIONS)
+        }
         _ => false,
     };
-    if allowed { OK } else { DENY }
+    if allowed && !is_denied(action, first, second, None) {
+        OK
+    } else {
+        DENY
+    }
 }
 
-/// An authorizer of SQLite for queries that only this node answers. It refuses all that write,
-/// change the connection, or open a transaction.
+/// An authorizer of SQLite for queries that only this node answers. It refuses all that change the
+/// schema or the connection, or open a transaction. The caller refuses those that change rows:
+/// virtual tables prepare such statements also when they are only read.
 pub(super) unsafe extern "C" fn authorize_reads(
     _: *mut c_void,
     action: c_int,
@@ -91,26 +118,33 @@ pub(super) unsafe extern "C" fn authorize_reads(
     _: *const c_char,
     _: *const c_char,
 ) -> c_int {
+    // SAFETY: SQLite passes texts or null.
+    let (first, second) = unsafe { (text(first), text(second)) };
     let allowed = match action {
         ACTION_SELECT | ACTION_RECURSIVE | ACTION_READ | ACTION_FUNCTION => true,
-        // SAFETY: SQLite passes texts or null.
-        ACTION_PRAGMA => unsafe {
-            is_one_of(first, &PRAGMAS) || second.is_null() && is_one_of(first, &SETTINGS)
-        },
-        _ => false,
+        ACTION_PRAGMA => {
+            is_one_of(first, &PRAGMAS) || second.is_none() && is_one_of(first, &SETTINGS)
+        }
+        _ => ACTIONS_ON_ROWS.contains(&action),
     };
-    if allowed { OK } else { DENY }
+    if allowed && !is_denied(action, first, second, None) {
+        OK
+    } else {
+        DENY
+    }
 }
 
 /// # Safety
-/// `text` is a text or null.
-unsafe fn is_one_of(text: *const c_char, names: &[&str]) -> bool {
+/// `text` is null, or a text that lives as long as the result.
+unsafe fn text<'a>(text: *const c_char) -> Option<&'a [u8]> {
     // SAFETY: as promised by the caller.
-    !text.is_null() && is_named(unsafe { CStr::from_ptr(text) }.to_bytes(), names)
+    (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_bytes())
 }
 
-fn is_named(name: &[u8], names: &[&str]) -> bool {
-    names
-        .iter()
-        .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+fn is_one_of(name: Option<&[u8]>, names: &[&str]) -> bool {
+    name.is_some_and(|name| {
+        names
+            .iter()
+            .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    })
 }

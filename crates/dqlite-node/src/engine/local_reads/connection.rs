@@ -1,8 +1,8 @@
 //! A SQLite connection that only reads one database.
 
+use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int};
 use std::ptr;
-use std::sync::Arc;
 
 use dqlite_proto::ParamsRef;
 use libdqlite_sys::Stmt;
@@ -10,9 +10,12 @@ use libdqlite_sys::file_system::{OPEN_EXTENDED_CODES, OPEN_NO_MUTEX, OPEN_READ_O
 use libdqlite_sys::sqlite::{Authorizer, Db, OK, Sqlite};
 
 use super::file_system::{self, with_view};
-use super::pages::DatabasePages;
 use super::view::DatabaseView;
 use crate::engine::bind_value::bind_value;
+
+/// Pages that a connection keeps between queries. They are copies of what is in memory anyway, and
+/// each database has connections of its own.
+const MAX_CACHED_PAGES: u64 = 64;
 
 /// One thread at a time uses it.
 #[derive(Debug)]
@@ -20,35 +23,30 @@ pub(super) struct Connection {
     db: *mut Db,
     /// What its file shows. SQLite has the same pointer.
     view: *mut DatabaseView,
+    /// How many pages the view had read when the cache was last emptied.
+    emptied_at: Cell<u64>,
     sqlite: &'static Sqlite,
 }
 
 impl Connection {
     pub(super) fn open(
         sqlite: &'static Sqlite,
-        pages: &Arc<DatabasePages>,
+        view: DatabaseView,
         authorizer: Authorizer,
     ) -> Option<Self> {
         let mut connection = Self {
             db: ptr::null_mut(),
-            view: Box::into_raw(Box::new(DatabaseView::new(Arc::clone(pages)))),
+            view: Box::into_raw(Box::new(view)),
+            emptied_at: Cell::new(0),
             sqlite,
         };
         let db = &raw mut connection.db;
         let flags = OPEN_READ_ONLY | OPEN_NO_MUTEX | OPEN_EXTENDED_CODES;
         let name = file_system::NAME.as_ptr();
-        let in_memory = c"PRAGMA temp_store=MEMORY".as_ptr();
         // SAFETY: valid names and a place for the connection, which `connection` closes, also after
         // an error.
         let is_open = unsafe {
             with_view(connection.view, || (sqlite.open_v2)(name, db, flags, name)) == OK
-                && (sqlite.exec)(
-                    connection.db,
-                    in_memory,
-                    None,
-                    ptr::null_mut(),
-                    ptr::null_mut(),
-                ) == OK
                 && (sqlite.set_authorizer)(connection.db, Some(authorizer), ptr::null_mut()) == OK
         };
         is_open.then_some(connection)
@@ -99,6 +97,17 @@ impl Connection {
         unsafe { CStr::from_ptr((self.sqlite.errmsg)(self.db)) }
             .to_string_lossy()
             .into_owned()
+    }
+
+    /// Empties the cache if it may have grown too large. Call this after each query.
+    pub(super) fn limit_cache(&self) {
+        // SAFETY: the view lives as long as this, and only this thread uses it.
+        let read = unsafe { &*self.view }.pages_read();
+        if read - self.emptied_at.get() > MAX_CACHED_PAGES {
+            self.emptied_at.set(read);
+            // SAFETY: an open connection.
+            unsafe { (self.sqlite.db_release_memory)(self.db) };
+        }
     }
 
     /// Returns true if the last statement failed because its state cannot be read any more.

@@ -1,7 +1,7 @@
 //! A file system for SQLite whose files are states of the engine's databases.
 //!
-//! A file exists as long as its connection. It cannot be written, and there are no others: SQLite
-//! must keep temporary data in memory.
+//! A file exists as long as its connection. It cannot be written. Temporary files, as for a large
+//! sort, are those of SQLite's own file system.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -49,10 +49,10 @@ pub(super) fn register(sqlite: &Sqlite) -> bool {
             }
             let mut ours = Box::new(unix.read());
             ours.head.version = 2;
-            ours.head.file_bytes = FILE_BYTES;
+            ours.head.file_bytes = ours.head.file_bytes.max(FILE_BYTES);
             ours.head.next = ptr::null_mut();
             ours.head.name = NAME.as_ptr();
-            ours.head.data = ptr::null_mut();
+            ours.head.data = unix.cast();
             ours.head.open = open;
             ours.delete = delete;
             ours.access = access;
@@ -92,12 +92,19 @@ static FUNCTIONS: FileFunctions = FileFunctions {
 };
 
 unsafe extern "C" fn open(
-    _: *mut Vfs,
-    _: *const c_char,
+    ours: *mut Vfs,
+    name: *const c_char,
     file: *mut File,
     flags: c_int,
     flags_out: *mut c_int,
 ) -> c_int {
+    if name.is_null() {
+        // SAFETY: the private data is SQLite's own file system, whose files fit into ours.
+        return unsafe {
+            let unix = (*ours).data.cast::<Vfs>();
+            ((*unix).open)(unix, name, file, flags, flags_out)
+        };
+    }
     let view = NEXT.take();
     // SAFETY: SQLite gives as much memory as `file_bytes` says, and a place for the flags or null.
     unsafe {
@@ -144,7 +151,7 @@ unsafe extern "C" fn read(
             return OK;
         }
         bytes.fill(0);
-        if read == ReadBytes::Lost {
+        if read != ReadBytes::Missing {
             return READ_FAILED;
         }
     }

@@ -10,12 +10,15 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{Code, Failure, ParamsRef, outcome};
 use libdqlite_sys::Stmt;
 use libdqlite_sys::file_system::BUSY;
-use libdqlite_sys::sqlite::{INTERRUPT, Sqlite};
+use libdqlite_sys::sqlite::{INTERRUPT, LIMIT_LENGTH, Sqlite};
 
 use super::authorizer::authorize_reads;
 use super::connection::Connection;
 use super::pages::DatabasePages;
 use super::rows;
+use super::text::is_blank;
+use super::view::DatabaseView;
+use crate::engine::hooks::MAX_LENGTH;
 
 /// Instructions of SQLite's machine between two looks at the control.
 const INSTRUCTIONS: c_int = 10_000;
@@ -89,7 +92,11 @@ unsafe impl Send for QueryConnection {}
 
 impl QueryConnection {
     pub(super) fn open(sqlite: &'static Sqlite, pages: &Arc<DatabasePages>) -> Option<Self> {
-        Connection::open(sqlite, pages, authorize_reads).map(Self)
+        let view = DatabaseView::new(Arc::clone(pages), u64::MAX);
+        let connection = Connection::open(sqlite, view, authorize_reads)?;
+        // SAFETY: an open connection.
+        unsafe { (sqlite.limit)(connection.db(), LIMIT_LENGTH, MAX_LENGTH) };
+        Some(Self(connection))
     }
 
     /// Checks a statement.
@@ -136,6 +143,7 @@ impl QueryConnection {
         };
         // SAFETY: as above.
         unsafe { (sqlite.progress_handler)(db, 0, None, ptr::null_mut()) };
+        self.0.limit_cache();
         result
     }
 
@@ -148,9 +156,7 @@ impl QueryConnection {
     ) -> Result<(), Failure> {
         let sqlite = self.0.sqlite();
         let (statement, bytes) = self.statement(sql)?;
-        let is_single = sql
-            .get(bytes..)
-            .is_none_or(|rest| rest.trim_ascii().is_empty());
+        let is_single = sql.get(bytes..).is_none_or(is_blank);
         let result = if !is_single {
             Err(failure(Code::ERROR, outcome::TAIL))
         } else if !self.0.bind(statement, params) {
@@ -190,6 +196,13 @@ impl QueryConnection {
         };
         if statement.is_null() {
             return Err(failure(Code::OK, "empty statement"));
+        }
+        // SAFETY: a new statement of this connection, which is deleted or returned.
+        unsafe {
+            if (self.0.sqlite().stmt_readonly)(statement) == 0 {
+                (self.0.sqlite().finalize)(statement);
+                return Err(failure(Code::READONLY, READ_ONLY));
+            }
         }
         Ok((statement, bytes))
     }

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::ParamsRef;
 use libdqlite_sys::Stmt;
-use libdqlite_sys::sqlite::{LIMIT_LENGTH, Sqlite};
+use libdqlite_sys::sqlite::{LIMIT_LENGTH, LIMIT_PATTERN_LENGTH, Sqlite};
 
 use super::authorizer::authorize;
 use super::connection::Connection;
 use super::pages::DatabasePages;
 use super::rows::{self, Unanswered};
 use super::text::is_query;
+use super::view::DatabaseView;
 
 /// A longer statement is left to the engine, which runs it on a thread of its own. *SQLite*: the
 /// first number is instructions between two checks, the second one checks.
@@ -22,12 +23,17 @@ const INSTRUCTIONS: c_int = 500;
 const MAX_CHECKS: u32 = 30;
 /// Instructions may be slow.
 const TIME_LIMIT: Duration = Duration::from_millis(1);
+/// One instruction may read a whole table: that of `count(*)`.
+const MAX_PAGES: u64 = 512;
+/// Preparing a statement may take so many times as long, because the first one reads the schema.
+const PREPARE_FACTOR: u32 = 10;
 /// For this long the engine gets a text at once that only it can answer.
 const REFUSAL: Duration = Duration::from_secs(10);
 /// The same if the time was over, which may have been chance.
 const SHORT_REFUSAL: Duration = Duration::from_secs(1);
 /// Longer values are left to the engine, because a single function may search them for long.
 const MAX_VALUE_BYTES: c_int = 64 << 10;
+const MAX_PATTERN_BYTES: c_int = 64;
 const MAX_TEXT_BYTES: usize = 16 << 10;
 /// Texts that are remembered.
 const MAX_TEXTS: usize = 256;
@@ -59,9 +65,9 @@ struct Budget {
 }
 
 impl Budget {
-    fn renew(&self, now: Instant) {
-        self.checks.set(MAX_CHECKS);
-        self.deadline.set(now + TIME_LIMIT);
+    fn renew(&self, now: Instant, factor: u32) {
+        self.checks.set(MAX_CHECKS * factor);
+        self.deadline.set(now + TIME_LIMIT * factor);
     }
 }
 
@@ -72,11 +78,13 @@ impl Reader {
             checks: Cell::new(MAX_CHECKS),
             deadline: Cell::new(Instant::now() + SHORT_REFUSAL),
         });
-        let connection = Connection::open(sqlite, pages, authorize)?;
+        let view = DatabaseView::new(Arc::clone(pages), MAX_PAGES);
+        let connection = Connection::open(sqlite, view, authorize)?;
         let arg = (&raw const *budget).cast_mut().cast();
         // SAFETY: an open connection. The budget lives as long as it does.
         unsafe {
             (sqlite.limit)(connection.db(), LIMIT_LENGTH, MAX_VALUE_BYTES);
+            (sqlite.limit)(connection.db(), LIMIT_PATTERN_LENGTH, MAX_PATTERN_BYTES);
             (sqlite.progress_handler)(connection.db(), INSTRUCTIONS, Some(is_over), arg);
         }
         Some(Self {
@@ -103,7 +111,7 @@ impl Reader {
     pub(super) fn answer(&mut self, sql: &[u8], params: ParamsRef<'_>) -> Option<Vec<u8>> {
         let started = Instant::now();
         let statement = self.statement(sql, started)?;
-        self.budget.renew(started);
+        self.budget.renew(Instant::now(), 1);
         let answer = if self.connection.bind(statement, params) {
             // SAFETY: a statement of this connection, which only this thread uses.
             unsafe { rows::encode(self.sqlite(), statement) }
@@ -115,6 +123,7 @@ impl Reader {
             (self.sqlite().reset)(statement);
             (self.sqlite().clear_bindings)(statement);
         }
+        self.connection.limit_cache();
         if answer.as_ref().is_err_and(|why| *why == Unanswered::Ever) {
             let late = self.budget.checks.get() > 0 && Instant::now() > self.budget.deadline.get();
             self.refuse(sql, started + if late { SHORT_REFUSAL } else { REFUSAL });
@@ -129,7 +138,7 @@ impl Reader {
             Some(KnownText::Refused(until)) if now < *until => return None,
             _ => {}
         }
-        self.budget.renew(now);
+        self.budget.renew(now, PREPARE_FACTOR);
         let prepared = if sql.len() <= MAX_TEXT_BYTES && is_query(sql) {
             self.prepare(sql)
         } else {

@@ -31,6 +31,11 @@ pub(super) fn is_query(sql: &[u8]) -> bool {
     })
 }
 
+/// Returns true if the text has no statement.
+pub(super) fn is_blank(sql: &[u8]) -> bool {
+    tokens(sql).all(|token| token.text == b";")
+}
+
 /// Returns true if queries on this connection may have other results after this text than on other
 /// connections: it may create temporary tables or change settings.
 pub(crate) fn may_leave_state(sql: &[u8]) -> bool {
@@ -45,13 +50,7 @@ pub(crate) fn may_leave_state(sql: &[u8]) -> bool {
         let is_schema = tokens
             .peek()
             .is_some_and(|next| next.kind == TokenKind::Dot);
-        if is_schema
-            && token
-                .text
-                .to_ascii_lowercase()
-                .windows(4)
-                .any(|part| part == b"temp")
-        {
+        if is_schema && unquoted(token.text).eq_ignore_ascii_case(b"temp") {
             return true;
         }
         let is_harmless = |name: Token<'_>| HARMLESS.iter().any(|known| name.is(known));
@@ -60,6 +59,13 @@ pub(crate) fn may_leave_state(sql: &[u8]) -> bool {
         }
     }
     false
+}
+
+fn unquoted(name: &[u8]) -> &[u8] {
+    match name {
+        [b'"' | b'\'' | b'`' | b'[', inside @ .., _] => inside,
+        _ => name,
+    }
 }
 
 fn tokens(sql: &[u8]) -> impl Iterator<Item = Token<'_>> {
@@ -107,6 +113,7 @@ mod tests {
         for sql in [
             "INSERT INTO temperatures (temp_c) VALUES ('TEMP')",
             "PRAGMA foreign_keys = ON; PRAGMA table_info(t)",
+            "SELECT attempts.id FROM attempts",
             "BEGIN",
         ] {
             assert!(!may_leave_state(sql.as_bytes()), "{sql}");

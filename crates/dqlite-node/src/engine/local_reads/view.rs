@@ -19,6 +19,8 @@ pub(super) enum ReadBytes {
     Missing,
     /// The state cannot be read any more.
     Lost,
+    /// The transaction has read as many pages as it may.
+    OverLimit,
 }
 
 /// What a connection sees: one state during each transaction.
@@ -28,14 +30,22 @@ pub(super) struct DatabaseView {
     opened: Option<OpenedView>,
     /// The last transaction lost its state.
     is_lost: bool,
+    /// Pages that were read so far, and before the current transaction.
+    pages_read: u64,
+    pages_read_before: u64,
+    max_pages: u64,
 }
 
 impl DatabaseView {
-    pub(super) const fn new(database: Arc<DatabasePages>) -> Self {
+    /// A transaction fails if it reads more than `max_pages`.
+    pub(super) const fn new(database: Arc<DatabasePages>, max_pages: u64) -> Self {
         Self {
             database,
             opened: None,
             is_lost: false,
+            pages_read: 0,
+            pages_read_before: 0,
+            max_pages,
         }
     }
 
@@ -44,6 +54,7 @@ impl DatabaseView {
         if self.opened.is_none() {
             self.opened = self.database.open_view();
             self.is_lost = false;
+            self.pages_read_before = self.pages_read;
         }
         self.opened.is_some()
     }
@@ -58,6 +69,10 @@ impl DatabaseView {
     /// Returns true if the last transaction ended because its state cannot be read any more.
     pub(super) const fn is_lost(&self) -> bool {
         self.is_lost
+    }
+
+    pub(super) const fn pages_read(&self) -> u64 {
+        self.pages_read
     }
 
     /// The size in bytes; 0 if no state is being read.
@@ -92,6 +107,10 @@ impl DatabaseView {
     }
 
     fn page(&mut self, view: OpenedView, number: u32, page: &mut [u8; PAGE]) -> ReadBytes {
+        if self.pages_read - self.pages_read_before >= self.max_pages {
+            return ReadBytes::OverLimit;
+        }
+        self.pages_read += 1;
         if !self.database.read(view.id, number, page) {
             self.is_lost = true;
             return ReadBytes::Lost;
