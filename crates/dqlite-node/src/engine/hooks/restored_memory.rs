@@ -19,6 +19,8 @@ use std::ffi::c_void;
 use std::slice;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
 
 use nix::libc;
 
@@ -31,6 +33,8 @@ const MIN_BYTES: usize = 64 << 20;
 /// Memory is freed in parts of this size, the size of the system's large pages.
 const PART_BYTES: usize = 2 << 20;
 const COPIES: usize = PART_BYTES / PAGE;
+/// The pause between two looks whether the block is allocated.
+const POLL: Duration = Duration::from_millis(2);
 
 /// The size of the block that the engine is about to allocate; 0 if none is expected.
 static EXPECTED: AtomicUsize = AtomicUsize::new(0);
@@ -45,7 +49,12 @@ thread_local! {
 pub(in crate::engine) fn expect_snapshot(bytes: u64) {
     let bytes = usize::try_from(bytes).unwrap_or(0);
     if bytes >= MIN_BYTES {
+        *RESTORED.lock().unwrap_or_else(PoisonError::into_inner) = None;
         EXPECTED.store(bytes, Ordering::Relaxed);
+        // Without this thread the start only takes longer.
+        let _ = thread::Builder::new()
+            .name("prefault".to_owned())
+            .spawn(prefault);
     }
 }
 
@@ -84,6 +93,31 @@ unsafe fn while_starting(expected: usize, size: usize, block: *mut u8) {
             // thread is the one that copies them.
             unsafe { restored.allocated(size, block as usize) };
         }
+    }
+}
+
+/// Lets the system provide the memory of the block while the engine unpacks the snapshot into it.
+/// The engine's own thread would otherwise spend as long on page faults as on unpacking.
+fn prefault() {
+    let mut offset = 0;
+    while EXPECTED.load(Ordering::Relaxed) != 0 {
+        let restored = RESTORED.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = restored.as_ref().map(|it| (it.block, it.bytes, it.freed));
+        drop(restored);
+        let Some((block, bytes, freed)) = known else {
+            thread::sleep(POLL);
+            continue;
+        };
+        let part = block.next_multiple_of(PART_BYTES) + offset;
+        if freed > 0 || part + PART_BYTES > block + bytes {
+            return;
+        }
+        // SAFETY: this changes no content, and fails if the block is gone or the kernel is old.
+        if unsafe { libc::madvise(part as *mut c_void, PART_BYTES, libc::MADV_POPULATE_WRITE) } != 0
+        {
+            return;
+        }
+        offset += PART_BYTES;
     }
 }
 
