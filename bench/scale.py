@@ -17,7 +17,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from socket import create_server
@@ -30,8 +30,8 @@ ROW_BYTES = 500
 """Each row has so many random bytes and as many zeros, so that it can be compressed by half."""
 ROWS_PER_MEBIBYTE = 1000
 BATCH_MEBIBYTES = 4
-SMALL_WRITES = 2500
-"""More than two snapshots are taken meanwhile."""
+SMALL_WRITES = 200
+"""At least so many are measured while the leader takes snapshots."""
 TIMEOUT_S = 900.0
 CONNECT_TIMEOUT_S = 60.0
 DISK_PER_DATA = 2.5
@@ -178,13 +178,13 @@ def connect(nodes: list[dqlite.Node], database: str) -> dqlite.Connection:
 def measure(mebibytes: int, nodes: list[dqlite.Node], *, restores: bool) -> Measured:
     with connect(nodes, "scale") as conn:
         load = timed(lambda: fill(conn, mebibytes))
-        p99 = small_writes(conn)
+        p99, most_disk = small_writes(conn, next(node for node in nodes if node.is_leader))
     follower = one_to_stop(nodes)
     path = Path(follower.data_dir)
     # Free memory is returned every 30 s, so the node that nothing happens to is looked at later.
     at_rest = next((node for node in nodes if node is not follower and not node.is_leader), None)
     memory = resident_bytes(follower)
-    disk = directory_bytes(path) / (mebibytes << 20)
+    disk = most_disk / (mebibytes << 20)
     follower.stop()
     start = timed(lambda: start_voter(follower))
     replacement = None
@@ -255,12 +255,29 @@ def fill(conn: dqlite.Connection, mebibytes: int) -> None:
         conn.execute(insert, (rows, ROW_BYTES, ROW_BYTES))
 
 
-def small_writes(conn: dqlite.Connection) -> float:
-    """Returns the time that 99 % of small writes do not exceed."""
+def small_writes(conn: dqlite.Connection, leader: dqlite.Node) -> tuple[float, int]:
+    """Writes until the leader has taken whole snapshots.
+
+    Returns the time that 99 % of the writes during them do not exceed, and the highest disk use.
+    """
+    path = Path(leader.data_dir)
     conn.execute("CREATE TABLE small (id INTEGER PRIMARY KEY, content TEXT)")
-    insert = "INSERT INTO small (content) VALUES ('small')"
-    times = [timed(lambda: conn.execute(insert)) for _ in range(SMALL_WRITES)]
-    return quantiles(times, n=100)[-1]
+    wait_for(lambda: not takes_snapshot(path), "the end of a snapshot")
+    times: list[float] = []
+    disk, deadline = 0, time.monotonic() + TIMEOUT_S
+    while (had_begun := takes_snapshot(path)) or len(times) < SMALL_WRITES:
+        if time.monotonic() > deadline:
+            raise TimeoutError("a snapshot")
+        took = timed(lambda: conn.execute("INSERT INTO small (content) VALUES ('small')"))
+        if had_begun or takes_snapshot(path):
+            times.append(took)
+            disk = max(disk, directory_bytes(path))
+    return quantiles(times, n=100)[-1], disk
+
+
+def takes_snapshot(path: Path) -> bool:
+    with os.scandir(path) as entries:
+        return any(entry.name.startswith("tmp-") for entry in entries)
 
 
 def start_voter(node: dqlite.Node) -> None:
@@ -278,7 +295,11 @@ def time_or_none(what: str, work: Callable[[], object]) -> float | None:
 
 
 def directory_bytes(path: Path) -> int:
-    return sum(entry.stat().st_blocks * 512 for entry in path.iterdir() if entry.is_file())
+    total = 0
+    for entry in os.scandir(path):
+        with suppress(FileNotFoundError):
+            total += entry.stat().st_blocks * 512
+    return total
 
 
 def timed(work: Callable[[], object]) -> float:

@@ -46,11 +46,12 @@ class NodeOptions(TypedDict, total=False):
         Writes of several clients that arrive while another write is committed are committed
         together. Each client gets its own result.
     snapshot_threshold: integer, 1 to 130000; default 1024
-        The maximum number of log entries between two snapshots. A snapshot is also taken when
-        the log since the last one has a quarter of the size of the data, but at least 32 MiB.
+        The maximum number of log entries between two snapshots. With 256 MiB of data or more,
+        it counts for each 128 MiB, up to 65,000 entries. A snapshot is also taken when the log
+        since the last one has a quarter of the size of the data, but at least 32 MiB.
     snapshot_trailing: integer, 4 to 130000; default 8192
-        The maximum number of log entries that remain after a snapshot, for nodes that were
-        away. Of a large log, only the entries since the snapshot before remain. At least
+        The number of log entries that remain after a snapshot, for nodes that were away. With a
+        large log or much data, the entries since the snapshot before remain instead. At least
         `snapshot_threshold`.
     snapshot_trailing_strategy: static, dynamic; default static
         With `dynamic`, fewer log entries remain if they are larger than the snapshot.
@@ -137,7 +138,7 @@ class NodeOptions(TypedDict, total=False):
         its reply, for this long; 0 means never.
     statement_timeout: seconds, 0 to 604800; default 0
         A statement that runs longer is interrupted; 0 means never.
-    local_reads: true or false; default false
+    local_reads: true or false; default true
         While the node leads, it answers short queries outside transactions from its own memory,
         without the engine. The results are the same.
     keepalive: three integers, 1 to 32767; default 3, 3, 3

@@ -1,4 +1,4 @@
-//! With `local_reads` the leader answers queries from its own memory. Clients notice no difference.
+//! The leader answers queries from its own memory. Clients notice no difference.
 
 #![expect(
     clippy::unwrap_used,
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const OWN_STATE: &str = "PRAGMA cache_size = -2000";
 
 fn start(size: usize) -> Cluster {
-    Cluster::start_with(Path::new(EXECUTABLE), size, |node| node.local_reads(true)).unwrap()
+    Cluster::start(Path::new(EXECUTABLE), size).unwrap()
 }
 
 /// The number of queries that the node has answered itself.
@@ -213,6 +213,35 @@ fn connections_see_own_transactions_and_temporary_tables() {
             .is_success()
     );
     assert_eq!(one(&mut client, "SELECT sum(a) FROM t"), Value::Integer(9));
+}
+
+#[test]
+fn expensive_queries_are_left_to_the_engine() {
+    let cluster = start(1);
+    let mut pair = Pair::open(&cluster.address(0));
+    let large = "CREATE TABLE large AS
+        WITH RECURSIVE i(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM i LIMIT 1000)
+        SELECT zeroblob(3000) FROM i";
+    assert!(pair.local.exec(large).is_success());
+    let before = answered(&cluster, 0);
+    for sql in [
+        "SELECT count(*) FROM large",
+        "SELECT length(printf('%.*c', 100000, 'x'))",
+        "SELECT hex(zeroblob(1000)) LIKE '%' || hex(zeroblob(500)) || '1'",
+    ] {
+        assert_eq!(pair.assert_equal(&query(sql)).failure(), None);
+        assert_eq!(answered(&cluster, 0), before, "{sql}");
+    }
+    pair.assert_equal(&query("SELECT max(rowid) FROM large"));
+    assert_eq!(answered(&cluster, 0), before + 1);
+}
+
+#[test]
+fn option_leaves_all_queries_to_the_engine() {
+    let cluster = Cluster::start_with(Path::new(EXECUTABLE), 1, |node| node.local_reads(false));
+    let cluster = cluster.unwrap();
+    Pair::open(&cluster.address(0)).assert_equal(&query("SELECT 1"));
+    assert_eq!(answered(&cluster, 0), 0);
 }
 
 /// Numbers of the writer's last transaction before and after its reply.

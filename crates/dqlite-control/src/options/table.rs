@@ -95,11 +95,12 @@ options! {
         /// Writes of several clients that arrive while another write is committed are committed
         /// together. Each client gets its own result.
         group_commit: bool = true, Bool;
-        /// The maximum number of log entries between two snapshots. A snapshot is also taken when
-        /// the log since the last one has a quarter of the size of the data, but at least 32 MiB.
+        /// The maximum number of log entries between two snapshots. With 256 MiB of data or more,
+        /// it counts for each 128 MiB, up to 65,000 entries. A snapshot is also taken when the log
+        /// since the last one has a quarter of the size of the data, but at least 32 MiB.
         snapshot_threshold: u32 = 1024, Integer(1, MAX_LOG_ENTRIES);
-        /// The maximum number of log entries that remain after a snapshot, for nodes that were
-        /// away. Of a large log, only the entries since the snapshot before remain. At least
+        /// The number of log entries that remain after a snapshot, for nodes that were away. With a
+        /// large log or much data, the entries since the snapshot before remain instead. At least
         /// `snapshot_threshold`.
         snapshot_trailing: u32 = 8192, Integer(4, MAX_LOG_ENTRIES);
         /// With `dynamic`, fewer log entries remain if they are larger than the snapshot.
@@ -190,7 +191,7 @@ options! {
         statement_timeout: f64 = 0.0, Seconds(0.0, WEEK);
         /// While the node leads, it answers short queries outside transactions from its own memory,
         /// without the engine. The results are the same.
-        local_reads: bool = false, Bool;
+        local_reads: bool = true, Bool;
         /// TCP keep-alive of client connections: idle seconds, seconds between probes, and the
         /// number of probes.
         keepalive: (u32, u32, u32) = (3, 3, 3), Keepalive;

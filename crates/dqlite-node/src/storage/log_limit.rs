@@ -5,6 +5,9 @@
 //! is taken as soon as the log since the last one has a quarter of the size of the data, and only
 //! the entries since the snapshot before remain. With them, the older snapshot can replace a
 //! damaged one.
+//!
+//! A snapshot writes all data. With gigabytes, one for every 1024 small transactions would keep the
+//! disk busy without a pause, so this number grows with the data.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,6 +30,11 @@ const DATA_PARTS: u64 = 4;
 /// More than one segment of the log. The entries in an open segment are not counted, and new ones
 /// arrive before the snapshot begins.
 const UNCOUNTED_BYTES: u64 = 16 << 20;
+/// The configured number of entries between two snapshots counts for so much data.
+const DATA_PER_THRESHOLD: u64 = 128 << 20;
+/// The number grows no further. *Engine*: a member that was away gets up to three times as many
+/// entries in one message, which has room for 262,000.
+const MAX_SCALED_THRESHOLD: u32 = 65_000;
 
 /// The files that the log consists of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -84,9 +92,10 @@ impl LogFiles {
     }
 }
 
-/// The settings that keep the log within its limit. They never exceed the configured ones.
-fn numbers(files: &LogFiles, most: SnapshotNumbers) -> SnapshotNumbers {
+/// The settings that keep the log within its limit.
+fn numbers(files: &LogFiles, configured: SnapshotNumbers) -> SnapshotNumbers {
     let (index, data) = files.snapshot;
+    let most = scaled(configured, data);
     let limit = MIN_LIMIT_BYTES.max(data / DATA_PARTS);
     let new = files.segments.iter().filter(|(_, last, _)| *last > index);
     let bytes: u64 = new.map(|(.., bytes)| bytes).sum();
@@ -106,6 +115,24 @@ fn numbers(files: &LogFiles, most: SnapshotNumbers) -> SnapshotNumbers {
     SnapshotNumbers {
         threshold,
         trailing: at_most(trailing, most.trailing).max(threshold),
+    }
+}
+
+/// The highest numbers for so many bytes of data.
+fn scaled(configured: SnapshotNumbers, data: u64) -> SnapshotNumbers {
+    let factor = u32::try_from(data / DATA_PER_THRESHOLD).unwrap_or(u32::MAX);
+    let threshold = configured
+        .threshold
+        .saturating_mul(factor)
+        .min(MAX_SCALED_THRESHOLD);
+    if threshold <= configured.threshold {
+        return configured;
+    }
+    // Entries also arrive while the snapshot is written.
+    let trailing = configured.trailing.max(threshold * 2);
+    SnapshotNumbers {
+        threshold,
+        trailing,
     }
 }
 
@@ -158,8 +185,16 @@ mod tests {
             .collect();
         assert_eq!(pair(&files((0, 0), &bulk[..1])), (10, 14));
         // With 800 MiB of data, the log may have 200 MiB.
-        assert_eq!(pair(&files((60, 800 * MIB), &bulk)), (1024, 1024));
+        assert_eq!(pair(&files((60, 800 * MIB), &bulk)), (6144, 6144));
         assert_eq!(pair(&files((50, 800 * MIB), &bulk)), (50, 54));
+    }
+
+    #[test]
+    fn much_data_gets_fewer_snapshots() {
+        let numbers = |mebibytes| pair(&files((1000, mebibytes * MIB), &[]));
+        assert_eq!(numbers(255), (1024, 8192));
+        assert_eq!(numbers(2048), (16_384, 32_768));
+        assert_eq!(numbers(100_000), (65_000, 130_000));
     }
 
     #[test]
