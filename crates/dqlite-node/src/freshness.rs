@@ -58,7 +58,7 @@ impl Freshness {
     pub(crate) fn age(&self) -> Option<Duration> {
         let now = process_time();
         let wanted = self.wanted.swap(micros(now), Ordering::Relaxed);
-        if now.saturating_sub(Duration::from_micros(wanted)) > INTEREST / 2 {
+        if wanted == 0 || now.saturating_sub(Duration::from_micros(wanted)) > INTEREST / 2 {
             // Perhaps nobody is asked at the moment.
             self.ask.notify_one();
         }
@@ -143,12 +143,17 @@ async fn confirm(node: &NodeContext, peers: &mut Peers, view: &EngineView) -> Op
     let started = process_time();
     let raft = raft_memory::read()?;
     let (at, log_end) = if raft.leads {
-        let is_leader = ask_voters(node, peers, raft, &view.members).await;
+        // The view may lack new voters, and these may have elected another leader.
+        let mut engine = PeerClient::connect_to_engine(&node.engine, LIMIT)
+            .await
+            .ok()?;
+        let members = engine.members().await.ok()?;
+        let is_leader = ask_voters(node, peers, raft, &members).await;
         let now = raft_memory::read()?;
         if !is_leader || !now.leads || now.term != raft.term {
             return None;
         }
-        (started, raft.stored)
+        (started, raft.log_end())
     } else {
         let (id, address) = view.leader.as_ref()?;
         if *id == node.id {

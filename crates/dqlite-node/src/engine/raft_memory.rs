@@ -54,6 +54,14 @@ pub(crate) struct RaftState {
     pub(crate) leads: bool,
 }
 
+impl RaftState {
+    /// The last entry that is stored here or committed. Followers can be faster than the leader's
+    /// own disk.
+    pub(crate) fn log_end(self) -> u64 {
+        self.stored.max(self.committed)
+    }
+}
+
 /// Reads the state of the running engine; `None` if there is none, or if its memory is unknown.
 pub(crate) fn read() -> Option<RaftState> {
     // While it is locked, the node exists.
