@@ -244,7 +244,7 @@ fn reads_go_on_without_a_leader_and_tell_their_age() {
     // The need stays, and the query itself fails.
     let sql = query("SELECT count(*) FROM t");
     assert_eq!(failure(&mut reader, &sql), Code::BUSY_STALE);
-    let old = position(&mut reader, 0, Duration::ZERO, Duration::ZERO).unwrap();
+    let old = position(&mut reader, 0, Duration::ZERO, TIMEOUT).unwrap();
     assert!(old.age_ms >= 1000, "{}", old.age_ms);
     assert_eq!(number(&mut reader, "SELECT count(*) FROM t"), 0);
     cluster.resume(other).unwrap();
@@ -341,6 +341,43 @@ fn age_is_known_soon_after_the_first_question() {
             );
             thread::sleep(Duration::from_millis(20));
         }
+    }
+}
+
+#[test]
+fn virtual_tables_and_large_sorts_give_the_results_of_the_engine() {
+    let cluster = start(1);
+    let mut engine = RawClient::open(&cluster.address(0), "app").unwrap();
+    let schema = "CREATE VIRTUAL TABLE f5 USING fts5(x); INSERT INTO f5 VALUES ('green tea');
+        CREATE VIRTUAL TABLE f4 USING fts4(x); INSERT INTO f4 VALUES ('green tea');
+        CREATE VIRTUAL TABLE r USING rtree(id, low, high); INSERT INTO r VALUES (7, 1, 2)";
+    assert!(engine.exec(schema).is_success());
+    let mut reader = open_locally(&cluster.address(0));
+    for sql in [
+        "SELECT count(*) FROM f5 WHERE f5 MATCH 'tea'",
+        "SELECT count(*) FROM f4 WHERE f4 MATCH 'tea'",
+        "SELECT sum(id) FROM r WHERE low < 5",
+        "SELECT sum(value) FROM json_each('[1, 2]')",
+        "SELECT count(*) FROM pragma_table_info('r')",
+        "SELECT 1; -- the end",
+        "WITH RECURSIVE i(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM i LIMIT 20000)
+         SELECT count(DISTINCT randomblob(1000)) FROM i",
+    ] {
+        assert_eq!(number(&mut reader, sql), number(&mut engine, sql), "{sql}");
+        let more = "INSERT INTO f5 VALUES ('black tea')";
+        assert_eq!(failure(&mut reader, &query(more)), Code::READONLY);
+        engine.run(more).unwrap();
+    }
+    assert_eq!(number(&mut reader, "SELECT count(*) FROM f5('black')"), 7);
+}
+
+#[test]
+fn addresses_of_tokenizers_are_refused() {
+    let cluster = start(1);
+    let engine = RawClient::open(&cluster.address(0), "app").unwrap();
+    for mut client in [engine, open_locally(&cluster.address(0))] {
+        let answer = client.query("SELECT fts3_tokenizer('simple', zeroblob(8))");
+        assert!(answer.to_string().contains("not authorized"), "{answer}");
     }
 }
 

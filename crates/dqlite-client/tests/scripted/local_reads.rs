@@ -77,7 +77,7 @@ fn local_read_waits_for_own_writes() {
         // The first connection is that of the writer.
         Request::Position { .. } if call.connection == 0 => position(42),
         Request::Position { index, .. } => {
-            seen.store(index, Ordering::Release);
+            seen.fetch_max(index, Ordering::Release);
             position(index)
         }
         _ => of_our_node(call),
@@ -96,19 +96,31 @@ fn local_read_waits_for_own_writes() {
 fn next_node_has_what_earlier_reads_saw() {
     let needed = Arc::new(AtomicU64::new(0));
     let seen = Arc::clone(&needed);
+    let mut applied = 50;
     let server = follower(move |call| match call.request {
-        Request::Position { .. } if call.connection == 0 => Some(position(50)),
+        Request::QuerySql {
+            sql: "SELECT n", ..
+        }
+        | Request::Query { .. } => {
+            applied += 1;
+            None
+        }
+        Request::Position { .. } if call.connection == 0 => Some(position(applied)),
         Request::Position { index, .. } => {
-            seen.store(index, Ordering::Release);
+            seen.fetch_max(index, Ordering::Release);
             Some(position(index))
         }
         _ => None,
     });
     let config = local(&config(&[server.address()]));
-    let first = Connection::open(&config).unwrap();
-    let second = Connection::open(&config).unwrap();
-    assert_eq!(needed.load(Ordering::Acquire), 50);
-    drop((first, second));
+    let mut first = Connection::open(&config).unwrap();
+    first.query("SELECT n", ()).unwrap();
+    let mut second = Connection::open(&config).unwrap();
+    assert_eq!(needed.load(Ordering::Acquire), 51);
+    // The same holds for connections that are open already, as in a pool.
+    first.query("SELECT n", ()).unwrap();
+    second.query("SELECT n", ()).unwrap();
+    assert_eq!(needed.load(Ordering::Acquire), 52);
 }
 
 #[test]

@@ -62,13 +62,14 @@ pub(super) fn opened_locally(body: &[u8]) -> Option<String> {
 
 /// The reply to a POSITION that needs nothing.
 pub(super) fn position(freshness: &Freshness) -> Response {
-    let raft = raft_memory::read().unwrap_or_default();
+    // In this order, the positions include everything that the age promises.
     let age = freshness.age().map(|age| age.as_millis());
+    let raft = raft_memory::read().unwrap_or_default();
     Response::LogPosition {
         index: raft.committed,
         age_ms: age.map_or(u64::MAX, |age| u64::try_from(age).unwrap_or(u64::MAX)),
         term: raft.term,
-        log_end: raft.stored,
+        log_end: raft.log_end(),
     }
 }
 
@@ -253,6 +254,11 @@ impl<C: Client> LocalSession<C> {
                     self.fail(failure(Code::NOTFOUND, outcome::NO_STATEMENT));
                 }
             }
+            Ok(Request::Position {
+                index: 0,
+                max_age_ms: 0,
+                timeout_ms: 0,
+            }) => self.reply(&position(&self.gateway.freshness)),
             Ok(Request::Position {
                 index,
                 max_age_ms,

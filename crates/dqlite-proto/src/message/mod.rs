@@ -311,7 +311,7 @@ requests! {
         statements: ParamsRef<'a>,
     }
     /// Says what later local reads of this connection need, waits for it, and requests the position
-    /// of the node then. Only servers that [read
+    /// of the node then. If all fields are 0, the needs stay as they are. Only servers that [read
     /// locally](crate::Capabilities::reads_locally) know it.
     21 POSITION Position -> LOG_POSITION, Read {
         /// The position in the log that the node must have applied.

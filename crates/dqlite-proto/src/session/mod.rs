@@ -138,7 +138,7 @@ pub struct Session {
     positions: Arc<Positions>,
     /// `None` if this is not a local session.
     local: Option<LocalReads>,
-    /// The reply to a write whose position is not known yet.
+    /// The reply to a statement whose position is not known yet.
     held: Option<Event>,
 }
 
@@ -180,8 +180,8 @@ enum Purpose {
     /// The first probe, and the second one with the result of the first.
     ProbePrepare,
     ProbeQuery(Code),
-    /// Requests the position of the write before it.
-    PositionOfWrite,
+    /// Requests the position of the statement before it.
+    PositionOfStatement,
 }
 
 impl Session {
@@ -229,7 +229,7 @@ impl Session {
             }
             _ => {}
         }
-        self.follow_write(request);
+        self.follow_statement(request);
         Ok(ticket)
     }
 

@@ -2,7 +2,8 @@
 //!
 //! A session with the leader requests its position behind each write, and passes the reply to the
 //! write on only when it knows that position. A local session tells its server the last position
-//! before a read. Both happen only while the client reads locally.
+//! before a read, and requests the position behind each query in the same way, so that later reads
+//! on other nodes do not go back in time. All this happens only while the client reads locally.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -36,13 +37,13 @@ impl Positions {
         self.followed_since.get_or_init(|| now);
     }
 
-    /// The position that local reads need.
+    /// The position of the last write.
     pub fn last_write(&self) -> u64 {
         self.last_write.load(Ordering::Acquire)
     }
 
-    /// The position that a new local session needs, so that reads do not go back in time when they
-    /// move to another node.
+    /// The position that local reads need, so that they do not go back in time when they move to
+    /// another node.
     fn last_seen(&self) -> u64 {
         self.last_write()
             .max(self.last_seen.load(Ordering::Acquire))
@@ -151,7 +152,7 @@ impl Session {
         let Some(local) = &self.local else { return };
         let (index, max_age_ms) = local.told;
         let needed = (
-            self.positions.last_write().max(index),
+            self.positions.last_seen().max(index),
             local.needs.max_age_ms,
         );
         let reads = matches!(request, Request::Prepare { .. })
@@ -163,19 +164,21 @@ impl Session {
         }
     }
 
-    /// Requests the position of a write, behind it.
-    pub(super) fn follow_write(&mut self, request: &Request<'_>) {
-        if self.local.is_some() || !self.may_write(request) || !self.positions.begin_write() {
-            return;
-        }
-        if self.capabilities.reads_locally() {
+    /// Requests the position of a write or of a local query, behind it.
+    pub(super) fn follow_statement(&mut self, request: &Request<'_>) {
+        let is_followed = if self.is_local() {
+            matches!(request, Request::Query { .. } | Request::QuerySql { .. })
+        } else {
+            self.may_write(request) && self.positions.begin_write()
+        };
+        if is_followed && self.capabilities.reads_locally() {
             let request = Request::Position {
                 index: 0,
                 max_age_ms: 0,
                 timeout_ms: 0,
             };
             // Without room for it, many writes are in flight, and the COMMIT is yet to come.
-            let _ = self.enqueue(&request, 0, Purpose::PositionOfWrite);
+            let _ = self.enqueue(&request, 0, Purpose::PositionOfStatement);
         }
     }
 
@@ -191,13 +194,13 @@ impl Session {
         }
     }
 
-    /// Returns true if the next reply is the position of a write.
+    /// Returns true if the next reply is the position of a statement.
     pub(super) fn is_position_next(&self) -> bool {
         let next = self.queue.front();
-        next.is_some_and(|next| next.purpose == Purpose::PositionOfWrite)
+        next.is_some_and(|next| next.purpose == Purpose::PositionOfStatement)
     }
 
-    /// Holds the last reply to a write back until its position is known.
+    /// Holds the last reply to a statement back until its position is known.
     pub(super) fn hold_back(&mut self, event: Event) -> Option<Event> {
         if self.is_position_next() {
             self.held = Some(event);
@@ -207,8 +210,10 @@ impl Session {
     }
 
     /// Records the position of a write, or of the node of a local session.
-    pub(super) fn record_position(&self, index: u64) {
-        if self.is_local() {
+    pub(super) fn record_position(&mut self, index: u64) {
+        if let Some(local) = &mut self.local {
+            // This server need not be told what it has reported itself.
+            local.told.0 = local.told.0.max(index);
             self.positions.last_seen.fetch_max(index, Ordering::AcqRel);
         } else {
             self.positions.record(index);

@@ -143,7 +143,7 @@ impl Session {
             Purpose::ProbeQuery(first) => {
                 self.class = Some(ServerClass::of_probes(first, probe_code(&response)));
             }
-            Purpose::Wanted | Purpose::Unwanted | Purpose::PositionOfWrite => {
+            Purpose::Wanted | Purpose::Unwanted | Purpose::PositionOfStatement => {
                 self.follow(&head, &response);
             }
         }
@@ -185,7 +185,7 @@ impl Session {
                 }
             }
             Response::LogPosition { index, .. }
-                if head.purpose == Purpose::PositionOfWrite || self.is_local() =>
+                if head.purpose == Purpose::PositionOfStatement || self.is_local() =>
             {
                 self.record_position(index);
             }
