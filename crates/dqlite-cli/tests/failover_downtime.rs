@@ -1,5 +1,6 @@
 //! Measures how long writes are blocked when the leader of three nodes ends. Prints the times of
-//! three trials, or of `DQLITE_TRIALS`.
+//! three trials, or of `DQLITE_TRIALS`. If `DQLITE_PYTHON` names an interpreter with the packages
+//! `dqlite`, `SQLAlchemy` and Django, clients in Python are measured, too.
 
 #![expect(
     clippy::unwrap_used,
@@ -9,14 +10,18 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
 use dqlite::{Config, Outcome};
 use dqlite_testkit::Cluster;
+use dqlite_testkit::chaos::clients::ClientKind;
 use dqlite_testkit::chaos::network::Network;
+use dqlite_testkit::chaos::report;
+use dqlite_testkit::chaos::workloads::{self, Journal, PythonClient, Shared};
 use dqlite_testkit::cluster::ClusterError;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -26,6 +31,8 @@ const WRITERS: usize = 4;
 /// The longest time without an acknowledged write on a busy machine.
 const OUTAGE_MAX: Duration = Duration::from_secs(5);
 const SETTLED: Duration = Duration::from_millis(300);
+/// The time between two writes of a client in Python.
+const PYTHON_PAUSE: Duration = Duration::from_millis(5);
 
 fn trials() -> usize {
     let wanted = std::env::var("DQLITE_TRIALS").ok();
@@ -127,6 +134,21 @@ impl Load {
     }
 }
 
+/// Starts a client of each kind, if there is an interpreter for them.
+fn start_python_clients(cluster: &Cluster, shared: &Arc<Shared>) -> Vec<JoinHandle<Journal>> {
+    let Some(python) = std::env::var_os("DQLITE_PYTHON") else {
+        return Vec::new();
+    };
+    workloads::prepare(&config(cluster).with_database(workloads::DATABASE)).unwrap();
+    let start = |kind| {
+        let client = PythonClient::start(kind, python.as_ref(), &cluster.addresses(), PYTHON_PAUSE);
+        let (mut client, shared) = (client.unwrap(), Arc::clone(shared));
+        client.wait_ready().unwrap();
+        thread::spawn(move || client.run(&shared).unwrap())
+    };
+    ClientKind::PYTHON.map(start).into()
+}
+
 /// Returns the longest time without any acknowledged write.
 fn outage(outcomes: &[WriteOutcomes]) -> Duration {
     let mut times: Vec<Instant> = outcomes
@@ -179,13 +201,19 @@ fn measure(
     give_back: impl Fn(&Cluster, usize) -> Result<(), ClusterError>,
 ) {
     let load = Load::new(cluster);
-    let (mut outages, mut stalls) = (Vec::new(), Vec::new());
+    let shared = Arc::new(Shared::new());
+    let python_clients = start_python_clients(cluster, &shared);
+    let (mut outages, mut stalls, mut spans) = (Vec::new(), Vec::new(), Vec::new());
     let (mut refused, mut unknown) = (0, 0);
     for _ in 0..trials() {
         cluster.wait_for_voters(NODES).unwrap();
         cluster.wait_until_caught_up(DATABASE).unwrap();
         let leader = cluster.wait_for_leader().unwrap();
-        let outcomes = load.around(|| take_away(cluster, leader));
+        let outcomes = load.around(|| {
+            let from = shared.now();
+            take_away(cluster, leader);
+            spans.push((from, shared.now()));
+        });
         outages.push(outage(&outcomes));
         stalls.push(stall(&outcomes));
         refused += outcomes.iter().map(|one| one.refused.len()).sum::<usize>();
@@ -204,10 +232,25 @@ fn measure(
         stalls,
     );
     println!("{what}: {refused} refused, {unknown} with unknown outcome");
+    shared.end();
+    for client in python_clients {
+        let journal = client.join().unwrap();
+        let outage = |&(from, until)| report::outage(&journal.acknowledged, from, until);
+        let what = format!("{what}, {}", journal.client);
+        report(&what, spans.iter().map(outage).collect());
+    }
 }
 
 fn start() -> Cluster {
     Cluster::start(Path::new(EXECUTABLE), NODES).unwrap()
+}
+
+fn create_network() -> Option<Network> {
+    let created = Network::create(NODES);
+    if let Err(reason) = &created {
+        println!("skipped, because it needs root and the command ip: {reason}");
+    }
+    created.ok()
 }
 
 /// Starts each node in a network of its own.
@@ -251,12 +294,8 @@ fn frozen_leader_blocks_writes_for_one_timeout() {
 
 #[test]
 fn unplugged_leader_blocks_writes_for_one_timeout() {
-    let network = match Network::create(NODES) {
-        Ok(network) => network,
-        Err(reason) => {
-            println!("skipped, because it needs root and the command ip: {reason}");
-            return;
-        }
+    let Some(network) = create_network() else {
+        return;
     };
     let unplug = |cluster: &Cluster, leader| {
         network.unplug(leader).unwrap();
@@ -264,4 +303,26 @@ fn unplugged_leader_blocks_writes_for_one_timeout() {
     };
     let plug = |_: &Cluster, leader| Ok(network.plug(leader)?);
     measure("unplugged leader", &start_within(&network), unplug, plug);
+}
+
+#[test]
+fn leader_without_power_blocks_writes_for_one_timeout() {
+    let Some(network) = create_network() else {
+        return;
+    };
+    let switch_off = |cluster: &Cluster, leader| {
+        network.unplug(leader).unwrap();
+        cluster.kill(leader).unwrap();
+        cluster.wait_for_leader_but(Some(leader)).unwrap();
+    };
+    let switch_on = |cluster: &Cluster, leader| {
+        network.plug(leader)?;
+        network.within(leader, || cluster.start_node(leader))?
+    };
+    measure(
+        "leader without power",
+        &start_within(&network),
+        switch_off,
+        switch_on,
+    );
 }

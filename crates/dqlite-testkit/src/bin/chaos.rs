@@ -57,9 +57,9 @@ struct Arguments {
     /// A directory for detailed logs of the nodes.
     #[arg(long)]
     logs: Option<PathBuf>,
-    /// Let leaders answer queries from their own memory.
+    /// Leave all queries of leaders to the engine.
     #[arg(long)]
-    local_reads: bool,
+    no_local_reads: bool,
     /// Skip the test of the checks.
     #[arg(long)]
     no_self_test: bool,
@@ -103,7 +103,7 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
         python: arguments.python.clone(),
         mistake: None,
         logs: arguments.logs.clone(),
-        local_reads: arguments.local_reads,
+        local_reads: !arguments.no_local_reads,
     };
     if !arguments.no_self_test {
         for mistake in [Mistake::ReadsStaleValues, Mistake::RepeatsUnknownWrites] {

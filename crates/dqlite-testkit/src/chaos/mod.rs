@@ -13,6 +13,7 @@ pub mod checks;
 pub mod clients;
 pub mod faults;
 pub mod network;
+pub mod read_levels;
 pub mod report;
 pub mod workloads;
 
@@ -20,7 +21,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use dqlite::{Config, LogLevel};
@@ -28,8 +29,9 @@ use dqlite::{Config, LogLevel};
 use self::clients::{ClientKind, Mistake};
 use self::faults::{Fault, Injector, Schedule, Step};
 use self::network::Network;
+use self::read_levels::Reader;
 use self::report::{PastFault, Report};
-use self::workloads::{DATABASE, Journal, PythonClient, Shared, Worker, Workload};
+use self::workloads::{DATABASE, PythonClient, Shared, Worker, Workload};
 use crate::cluster::{Cluster, ClusterError};
 use crate::ports;
 
@@ -89,7 +91,7 @@ pub fn run(
     let injector = Injector {
         cluster: &cluster,
         network,
-        large: config.clone().with_database(LARGE_DATABASE),
+        large: config.with_database(LARGE_DATABASE),
     };
     let shared = Shared::new();
     for (index, node) in cluster.nodes().iter().enumerate() {
@@ -102,12 +104,27 @@ pub fn run(
         injector.start(index)?;
     }
     injector.wait_until_complete()?;
-    let config = config.with_database(DATABASE);
-    workloads::prepare(&config)?;
+    run_clients(settings, &injector, &shared, stop)
+}
 
+/// Lets all clients work on a complete cluster during the faults, and checks what they saw.
+fn run_clients(
+    settings: &Settings,
+    injector: &Injector<'_>,
+    shared: &Shared,
+    stop: &Receiver<()>,
+) -> Result<Report, Error> {
+    let addresses = injector.cluster.addresses();
+    // Clients that share a configuration also share what they know about the leader.
+    let config = || Config::parse(&addresses.join(",")).map(|new| new.with_database(DATABASE));
+    workloads::prepare(&config()?)?;
     let runtime = tokio::runtime::Runtime::new()?;
+    let mut python_clients = start_python_clients(settings, &addresses)?;
+    python_clients
+        .iter_mut()
+        .try_for_each(PythonClient::wait_ready)?;
     let (mut violations, mut past) = (Vec::new(), Vec::new());
-    let journals = thread::scope(|scope| {
+    let (journals, readers) = thread::scope(|scope| {
         let mut working = Vec::new();
         for client in ClientKind::RUST {
             for workload in Workload::ALL {
@@ -115,30 +132,39 @@ pub fn run(
                     workload,
                     client,
                     mistake: settings.mistake,
-                    shared: &shared,
+                    shared,
                 };
-                // Clients that share a configuration also share what they know about the leader.
-                let config = Config::parse(&addresses.join(","))?.with_database(DATABASE);
                 let handle = runtime.handle();
-                working.push(scope.spawn(move || Ok(worker.run(&config, handle)?)));
+                working.push(scope.spawn(move || Ok(worker.run(&config()?, handle)?)));
             }
         }
-        for mut client in start_python_clients(settings, &addresses)? {
-            client.wait_ready()?;
-            working.push(scope.spawn(|| Ok(client.run(&shared)?)));
+        for client in python_clients {
+            working.push(scope.spawn(|| Ok(client.run(shared)?)));
         }
-        if let Err(reason) = break_nodes(settings, &injector, &shared, stop, &mut past) {
+        let reading = Reader::ALL
+            .map(|reader| scope.spawn(move || Ok((reader, reader.run(&config()?, shared)))));
+        if let Err(reason) = break_nodes(settings, injector, shared, stop, &mut past) {
             violations.push(reason.to_string());
         }
         thread::sleep(SETTLED);
         shared.end();
-        let join = |worker: thread::ScopedJoinHandle<'_, Result<Journal, Error>>| {
-            worker.join().map_err(|_| "a client panicked")?
-        };
-        working.into_iter().map(join).collect::<Result<Vec<_>, _>>()
-    })?;
-    violations.extend(workloads::check(&config, &journals)?);
-    Ok(Report::new(&past, &journals, violations))
+        (join_all(working), join_all(reading))
+    });
+    let (journals, readers) = (journals?, readers?);
+    violations.extend(workloads::check(&config()?, &journals)?);
+    violations.extend(read_levels::check(&readers));
+    let mut report = Report::new(&past, &journals, violations);
+    report.calls += readers.iter().map(|(_, seen)| seen.len()).sum::<usize>();
+    Ok(report)
+}
+
+fn join_all<'scope, T>(
+    clients: impl IntoIterator<Item = ScopedJoinHandle<'scope, Result<T, Error>>>,
+) -> Result<Vec<T>, Error> {
+    let results = clients.into_iter().map(ScopedJoinHandle::join);
+    results
+        .map(|result| result.map_err(|_| "a client panicked")?)
+        .collect()
 }
 
 fn start_python_clients(
@@ -148,7 +174,7 @@ fn start_python_clients(
     let Some(python) = &settings.python else {
         return Ok(Vec::new());
     };
-    let start = |kind| PythonClient::start(kind, python, addresses);
+    let start = |kind| PythonClient::start(kind, python, addresses, workloads::PAUSE);
     ClientKind::PYTHON.into_iter().map(start).collect()
 }
 

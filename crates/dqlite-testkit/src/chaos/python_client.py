@@ -3,7 +3,7 @@
 
 The first line says that it begins. It ends with its standard input.
 
-Arguments: kind of client, database, first item, addresses.
+Arguments: kind of client, database, first item, seconds between two items, addresses.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from django.db import close_old_connections, connection
 import dqlite
 import dqlite.sqlalchemy
 
-PAUSE = 0.02
+PAUSE = float(sys.argv[4])
 
 Add = Callable[[int], object]
 
@@ -119,7 +119,7 @@ async def use_pool(
 
 def main() -> None:
     """Add items until standard input ends."""
-    kind, database, first, *addresses = sys.argv[1:]
+    kind, database, first, _pause, *addresses = sys.argv[1:]
     items, over = itertools.count(int(first)), threading.Event()
 
     def wait() -> None:

@@ -74,7 +74,7 @@ impl Report {
 }
 
 /// The longest time between two of these writes that touches the span.
-fn outage(writes: &[Duration], from: Duration, until: Duration) -> Duration {
+pub fn outage(writes: &[Duration], from: Duration, until: Duration) -> Duration {
     let first = writes.partition_point(|write| *write < from);
     let last = writes.partition_point(|write| *write <= until);
     let mut longest = Duration::ZERO;

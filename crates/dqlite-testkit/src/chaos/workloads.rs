@@ -17,7 +17,7 @@ use super::clients::{Client, ClientKind, Mistake, Statement, WrongClient};
 /// The database of all workloads.
 pub const DATABASE: &str = "chaos";
 /// The time between two calls of one client, so that the machine is not at its limit.
-const PAUSE: Duration = Duration::from_millis(20);
+pub const PAUSE: Duration = Duration::from_millis(20);
 const ACCOUNTS: i64 = 8;
 const BALANCE: i64 = 100;
 const REGISTERS: i64 = 3;
@@ -72,7 +72,7 @@ impl Shared {
         self.is_over.store(true, Ordering::Release);
     }
 
-    fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Acquire)
     }
 
@@ -147,6 +147,8 @@ pub fn prepare(config: &Config) -> Result<()> {
     connection.execute_batch(&format!(
         "CREATE TABLE counter (n INTEGER NOT NULL);
          INSERT INTO counter VALUES (0);
+         CREATE TABLE sequence (n INTEGER NOT NULL);
+         INSERT INTO sequence VALUES (0);
          CREATE TABLE items (item INTEGER NOT NULL);
          CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL);
          CREATE TABLE registers (id INTEGER PRIMARY KEY, value INTEGER NOT NULL);
@@ -259,12 +261,18 @@ pub struct PythonClient {
 }
 
 impl PythonClient {
-    /// Starts it, without waiting until it works.
-    pub fn start(kind: ClientKind, python: &Path, addresses: &[String]) -> std::io::Result<Self> {
+    /// Starts it, without waiting until it works. It pauses between two items.
+    pub fn start(
+        kind: ClientKind,
+        python: &Path,
+        addresses: &[String],
+        pause: Duration,
+    ) -> std::io::Result<Self> {
         let first_item = PYTHON_ITEMS * (kind as i64 + 1);
         let mut process = Command::new(python)
             .args(["-c", PYTHON_CLIENT, &kind.to_string(), DATABASE])
             .arg(first_item.to_string())
+            .arg(pause.as_secs_f64().to_string())
             .args(addresses)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
