@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dqlite_proto::{NodeInfo, Role};
 use tokio::sync::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 use super::RaftTimes;
 use super::evidence::election_delay;
@@ -48,22 +48,15 @@ impl Elections {
             .filter(|member| member.role == Role::Voter)
             .map(|member| member.id)
             .collect();
+        let begun = Instant::now();
         for attempt in 0..ATTEMPTS {
-            let heartbeat = self.times.heartbeat;
-            sleep(election_delay(
-                self.node.id,
-                lost,
-                &voters,
-                attempt,
-                heartbeat,
-            ))
-            .await;
+            let delay = election_delay(self.node.id, lost, &voters, attempt, self.times.heartbeat);
+            sleep_until(begun + delay).await;
             if !self.lacks_leader(lost).await {
                 return;
             }
             tracing::info!("leader {lost} {reason}: starting an election");
             raft_clock::skip(self.times.election * 2);
-            sleep(self.times.election / 2).await;
         }
     }
 

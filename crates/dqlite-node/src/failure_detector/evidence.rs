@@ -79,12 +79,12 @@ fn nth_latest(times: impl Iterator<Item = Option<Duration>>, count: usize) -> Op
         .and_then(|index| times.get(index).copied())
 }
 
-/// How long the voter `own` waits before it skips its election timeout, after `dead` has ended.
+/// When the voter `own` skips its election timeout, counted from the end of `dead`.
 ///
 /// A voter supports a new leader only after its own timeout. So all that are needed for a majority
 /// skip theirs at once, except the last: it starts the election that succeeds. The rest follows in
-/// case that one fails. The order changes with each attempt, because a node with an older log
-/// cannot win.
+/// case that one fails. A node with an older log cannot win, so in later attempts all have their
+/// turn, one at a time: candidates that start together split the votes.
 pub(crate) fn election_delay(
     own: u64,
     dead: u64,
@@ -92,17 +92,20 @@ pub(crate) fn election_delay(
     attempt: u32,
     heartbeat: Duration,
 ) -> Duration {
-    let mut alive: Vec<u64> = voters.iter().copied().filter(|id| *id != dead).collect();
-    alive.sort_unstable();
-    if !alive.is_empty() {
-        let turn = attempt as usize % alive.len();
-        alive.rotate_left(turn);
-    }
-    let rank = alive.iter().position(|id| *id == own).unwrap_or_default();
-    let supporters = voters.len() / 2;
-    let turns = (rank + 1).saturating_sub(supporters);
+    let alive = voters.iter().filter(|id| **id != dead);
+    let [count, rank, supporters] = [
+        alive.clone().count(),
+        alive.filter(|id| **id < own).count(),
+        voters.len() / 2,
+    ]
+    .map(|number| u32::try_from(number).unwrap_or_default());
     // Raft looks at its clock once in a heartbeat interval.
-    heartbeat * 3 / 2 * u32::try_from(turns).unwrap_or(u32::MAX)
+    let first_turn = |place: u32| heartbeat * 3 / 2 * place.saturating_sub(supporters);
+    match attempt.checked_sub(1) {
+        None => first_turn(rank + 1),
+        // These turns are longer, so that an election that is under way can end.
+        Some(rounds) => first_turn(count) + heartbeat * 5 / 2 * (rounds * count + rank + 1),
+    }
 }
 
 #[cfg(test)]
@@ -201,8 +204,27 @@ mod tests {
             alive.map(|id| u64::try_from(delay(id)).unwrap()).collect()
         };
         assert_eq!(delays(&[1, 2, 3], 0), [0, 45]);
-        assert_eq!(delays(&[1, 2, 3], 1), [45, 0]);
+        assert_eq!(delays(&[1, 2, 3], 1), [120, 195]);
         assert_eq!(delays(&[1, 2, 3, 4, 5], 0), [0, 0, 45, 90]);
+    }
+
+    #[test]
+    fn candidates_never_start_together() {
+        for voters in [&[1, 2, 3][..], &[1, 2, 3, 4, 5]] {
+            let turns = |attempt| {
+                voters[1..]
+                    .iter()
+                    .map(move |id| election_delay(*id, 1, voters, attempt, HEARTBEAT))
+            };
+            let times: Vec<Duration> = (0..5)
+                .flat_map(turns)
+                .filter(|time| !time.is_zero())
+                .collect();
+            assert!(
+                times.is_sorted_by(|one, next| *one + HEARTBEAT < *next),
+                "{times:?}"
+            );
+        }
     }
 
     proptest! {

@@ -33,12 +33,14 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 const MAX_PENDING: usize = 32;
 /// Pauses between attempts to connect to a node whose link has ended. The kernel may close its port
 /// a moment after its connections.
-const PORT_CHECKS: [Duration; 5] = [
+const PORT_CHECKS: [Duration; 7] = [
     Duration::ZERO,
     Duration::from_millis(1),
     Duration::from_millis(4),
     Duration::from_millis(10),
     Duration::from_millis(20),
+    Duration::from_millis(40),
+    Duration::from_millis(80),
 ];
 
 /// The link to one voter; it closes when this is dropped.
@@ -237,6 +239,8 @@ async fn has_ended(address: &str) -> bool {
         sleep(pause).await;
         match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => {}
+            // The port was closed while this connection waited to be accepted.
+            Ok(Err(reason)) if reason.kind() == io::ErrorKind::ConnectionReset => {}
             Ok(Err(reason)) => return reason.kind() == io::ErrorKind::ConnectionRefused,
             Err(_) => return false,
         }
