@@ -368,7 +368,8 @@ impl Search {
             .iter()
             .any(|candidate| candidate.election_expected);
         let cap = if election {
-            MAX_ELECTION_PAUSE
+            // A pause makes the failover at most a quarter longer.
+            (now.saturating_duration_since(self.started) / 4).clamp(PAUSE_FIRST, MAX_ELECTION_PAUSE)
         } else {
             MAX_PAUSE
         };

@@ -199,6 +199,7 @@ fn election_uses_short_pauses() {
             panic!("no pause");
         };
         assert!(until - stage.now <= MAX_ELECTION_PAUSE);
+        assert!(until - stage.now <= PAUSE_FIRST.max((stage.now - stage.search.started) / 4));
         stage.now = until;
     }
 }
