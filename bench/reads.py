@@ -80,7 +80,7 @@ def reads(bench: Bench) -> None:
 def require(bench: Bench, taken: dict[str, Result]) -> None:
     """The most that a point query may take, compared with an echo."""
     for client in ("Rust", "asyncio"):
-        echo, query = taken[f"echo server, {client}"], taken[f"{client}, `local_reads`"]
+        echo, query = taken[f"echo server, {client}"], taken[client]
         text = f"point query of {client}, over an echo"
         bench.require(text, 1.5, query.median_ms / echo.median_ms, at_most=True)
 
@@ -91,12 +91,12 @@ def all_readers(stack: ExitStack, bench: Bench, file: str) -> dict[str, Reader]:
     for cluster in (on, off):
         cluster.execute(TABLES)
     readers: dict[str, Reader] = {
-        "Rust, `local_reads`": partial(rust, urls=[on.unix_url()]),
-        "Rust": partial(rust, urls=[off.unix_url()]),
+        "Rust": partial(rust, urls=[on.unix_url()]),
+        "Rust, `local_reads` off": partial(rust, urls=[off.unix_url()]),
         "Rust, three nodes, `local`": partial(rust, urls=on.local_urls()),
-        "asyncio, `local_reads`": partial(python, "asyncio", url=on.unix_url()),
-        "asyncio, `local_reads`, uvloop": partial(python, "uvloop", url=on.unix_url()),
-        "asyncio": partial(python, "asyncio", url=off.unix_url()),
+        "asyncio": partial(python, "asyncio", url=on.unix_url()),
+        "asyncio, uvloop": partial(python, "uvloop", url=on.unix_url()),
+        "asyncio, `local_reads` off": partial(python, "asyncio", url=off.unix_url()),
     }
     if bench.has_packages:
         url = f"dqlite://{off.leader().address}/{DATABASE}"
@@ -117,10 +117,10 @@ def beside_reads(bench: Bench) -> None:
     rates: dict[str, list[float]] = {}
     with ExitStack() as stack:
         nodes = {
-            "8 readers": stack.enter_context(Nodes(bench.executable, local_reads=False)),
-            "8 readers, `local_reads`": stack.enter_context(
-                Nodes(bench.executable, local_reads=True)
+            "8 readers, `local_reads` off": stack.enter_context(
+                Nodes(bench.executable, local_reads=False)
             ),
+            "8 readers": stack.enter_context(Nodes(bench.executable, local_reads=True)),
         }
         sides: dict[str, Measure] = {}
         for name, cluster in nodes.items():
