@@ -267,7 +267,8 @@ def small_writes(conn: dqlite.Connection, leader: dqlite.Node) -> tuple[float, i
     disk, deadline = 0, time.monotonic() + TIMEOUT_S
     while (had_begun := takes_snapshot(path)) or len(times) < SMALL_WRITES:
         if time.monotonic() > deadline:
-            raise TimeoutError("a snapshot")
+            text = "the leader has taken no snapshot"
+            raise TimeoutError(text)
         took = timed(lambda: conn.execute("INSERT INTO small (content) VALUES ('small')"))
         if had_begun or takes_snapshot(path):
             times.append(took)
