@@ -4,6 +4,7 @@
 //!   But the first read of a connection maps the region where the log ends. This is the second
 //!   region once the log has more than about 8000 frames, and then the process aborts. So all
 //!   regions before the requested one are mapped first.
+//! * libdqlite 1.18.7 loses the page with which a database grows past 5 GiB, see [`is_dropped`].
 //! * The size of transactions is limited, see [`transaction_limit`].
 //! * Readers of the engine's memory learn of pages before they change, see
 //!   [`local_reads`].
@@ -23,6 +24,7 @@ use crate::engine::local_reads::{self, DatabasePages, PAGE_BYTES};
 const PREFIX: &[u8] = b"dqlite-";
 /// The version of the interface that has shared memory, and nothing newer.
 const VERSION: c_int = 2;
+const GIB: i64 = 1 << 30;
 
 static OPEN: OnceLock<VfsOpen> = OnceLock::new();
 static METHOD_PAIR: OnceLock<MethodPair> = OnceLock::new();
@@ -158,12 +160,25 @@ unsafe extern "C" fn write(
     };
     // SAFETY: SQLite's arguments.
     unsafe {
-        let write = || (methods.theirs.write)(file, bytes, count, offset);
+        let write_once = || (methods.theirs.write)(file, bytes, count, offset);
+        let write = || match write_once() {
+            OK if is_dropped(offset) => write_once(),
+            code => code,
+        };
         match (pages_of(file), u32::try_from(offset / PAGE_BYTES + 1)) {
             (Some(pages), Ok(number)) => pages.write_main(number, write),
             _ => write(),
         }
     }
+}
+
+/// Returns true if the engine drops the first write of the page at this offset.
+///
+/// *Engine*: SQLite never writes the page at 1 GiB, so the engine puts a placeholder there when the
+/// file grows. It computes the offset in 32 bits, and so does the same every 4 GiB later, where the
+/// placeholder replaces a real page. A second write fills the placeholder.
+const fn is_dropped(offset: i64) -> bool {
+    offset > GIB && offset % (4 * GIB) == GIB
 }
 
 unsafe extern "C" fn truncate(file: *mut File, size: i64) -> c_int {
@@ -208,4 +223,16 @@ unsafe extern "C" fn shm_map(
     }
     // SAFETY: SQLite's arguments.
     unsafe { (methods.theirs.shm_map)(file, region, bytes, extend, address) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_page_in_four_gibibytes_is_written_twice() {
+        let offsets = (0..10 * GIB / PAGE_BYTES).map(|page| page * PAGE_BYTES);
+        let dropped: Vec<i64> = offsets.filter(|offset| is_dropped(*offset)).collect();
+        assert_eq!(dropped, [5 * GIB, 9 * GIB]);
+    }
 }
