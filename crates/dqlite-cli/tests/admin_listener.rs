@@ -132,13 +132,22 @@ fn members_and_leader_are_watched() {
             let status = json(&admins[other], "/status");
             let mut members = status["members"].as_array().unwrap().iter();
             let found = members.find(|member| member["address"] == cluster.address(of).as_str());
-            (found.unwrap()["online"] == wanted)
+            found
+                .is_some_and(|member| member["online"] == wanted)
                 .then(|| status.clone())
                 .ok_or(status)
         };
         await_that("member", find).unwrap()
     };
     online(third, true);
+    // A follower learns of new members and roles a moment after its engine.
+    let has_three_voters = || {
+        let members = json(&admins[other], "/status")["members"].take();
+        let all = members.as_array().unwrap().iter();
+        let voters = all.filter(|member| member["role"] == "voter").count();
+        (voters == 3).then_some(()).ok_or(members)
+    };
+    await_that("three voters", has_three_voters).unwrap();
     cluster.pause(third).unwrap();
     assert_eq!(online(third, false)["diagnosis"]["verdict"], "degraded");
 
