@@ -38,11 +38,15 @@ fn compile(directory: &Path, arguments: &[&str], source: &str) -> Output {
 /// Puts `dqlite.h` into `directory`.
 fn fetch(directory: &Path) {
     let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/engine-bundle");
-    let fetched = Command::new(tool)
-        .arg("--header")
-        .arg(directory)
-        .output()
-        .unwrap();
+    let mut command = Command::new(tool);
+    // The tool runs cargo. Build scripts watch these variables of a test, and would run again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    let fetched = command.arg("--header").arg(directory).output().unwrap();
     let complaints = String::from_utf8_lossy(&fetched.stderr);
     assert!(fetched.status.success(), "{complaints}");
 }
