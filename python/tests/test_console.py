@@ -81,12 +81,17 @@ def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
         shown = admins[nodes.index(leader)]
         browser.get(f"http://{shown}/")
 
+        def texts(selector: str) -> list[str]:
+            # One call, because the page replaces its elements at any time.
+            script = "return [...document.querySelectorAll(arguments[0])].map(one => one.innerText)"
+            return browser.execute_script(script, selector)
+
         def text(selector: str) -> str:
-            return browser.find_element(By.CSS_SELECTOR, selector).text
+            return "".join(texts(selector))
 
         def leader_is(address: str) -> bool:
-            marked = browser.find_elements(By.CSS_SELECTOR, ".member.leader")
-            return len(marked) == 1 and address in marked[0].text
+            marked = texts(".member.leader")
+            return len(marked) == 1 and address in marked[0]
 
         eventually(lambda: text("#verdict strong") == "Healthy", "verdict")
         eventually(lambda: leader_is(leader.address), "mark of the leader")
