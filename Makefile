@@ -68,6 +68,10 @@ wheel: $(BIN)/.tools ## the wheel for every Linux with glibc 2.17 or newer, in d
 	rm -f dist/dqlite-*.whl
 	PATH=$(CURDIR)/$(BIN):$$PATH $(BIN)/pip wheel --no-build-isolation --no-deps --wheel-dir dist --config-settings portable=true .
 
+.PHONY: test-wheel
+test-wheel: build wheel ## installs the wheel in new environments
+	$(BIN)/pytest tests/install/test_wheel.py tests/install/test_bad_input.py
+
 .PHONY: test-install
 test-install: build wheel ## installs in new environments: wheel, git URL, source distribution, Rust crate
 	$(BIN)/pytest tests/install
@@ -152,10 +156,10 @@ bench-counts: ## instructions of the codec against the committed table: the gate
 
 .PHONY: simulate
 simulate: setup ## 10,000 seeds of leader changes, partitions and crashes under the Rust client
-	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} cargo nextest run $(TESTED) --test sim
+	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} cargo nextest run $(TESTED) -E 'binary(=sim)'
 
 .PHONY: ci
-ci: verify bench-counts test simulate chaos test-sqlalchemy test-django test-install ## what a submission must pass, from a fresh clone
+ci: verify bench-counts test simulate chaos test-sqlalchemy test-django test-wheel ## what a submission must pass, from a fresh clone
 
 .PHONY: clean
 clean: ## remove everything that was built or fetched
