@@ -1,4 +1,4 @@
-//! Frees the memory of a snapshot while the engine restores it.
+//! The memory of a snapshot that the engine restores: provides it early, and frees it early.
 //!
 //! *Engine*: at start it unpacks the newest snapshot into one block of memory. Then it copies page
 //! after page into the databases, and frees the block at the end. So a start would need twice the

@@ -78,7 +78,8 @@ pub(crate) struct LocalDatabase {
 
 impl LocalDatabase {
     /// Answers a query with the same message as the engine. Returns `None` if the query fails,
-    /// takes long, or has a long result. A call takes about a millisecond at most.
+    /// takes long, or has a long result. A call takes about a millisecond at most, or ten if it
+    /// must read the schema.
     pub(crate) fn answer(&self, sql: &[u8], params: ParamsRef<'_>) -> Option<Vec<u8>> {
         self.with_reader(|reader| reader.answer(sql, params))
     }
