@@ -98,8 +98,14 @@ fn cluster_is_operated_from_the_command_line() {
         }
     })
     .unwrap();
-    let (status, text) = run(&["healthcheck", &lead]);
-    assert_eq!(status, 1, "{text}");
+    // The survey sees at once that the leader is gone; the node itself needs a moment.
+    await_that("a failed health check", || {
+        match run(&["healthcheck", &lead]) {
+            (1, text) if text.contains("knows no leader") => Ok(()),
+            (status, text) => Err(format!("status {status}: {text}")),
+        }
+    })
+    .unwrap();
     assert_eq!(run(&["healthcheck", &lead, "--live"]).0, 0);
     assert_eq!(run(&["healthcheck", &gone, "--live"]).0, 1);
     let (status, text) = run(&["cluster", "watch", &lead, "--count", "2"]);
