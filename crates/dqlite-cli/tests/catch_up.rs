@@ -148,8 +148,13 @@ fn member_that_was_away_too_long_copies_files() {
 
 #[test]
 fn copy_continues_at_another_member_if_its_source_dies() {
-    let slow = |builder| small_limits(builder).restart(false);
-    let slow = |builder| slow(builder).option("copy_bytes_per_second", 12 << 20);
+    let slow = |builder| {
+        small_limits(builder)
+            .restart(false)
+            // The leader would be the first source if the follower's files lacked half as many.
+            .option("snapshot_trailing", 1024)
+            .option("copy_bytes_per_second", 9 << 20)
+    };
     let cluster = Cluster::start_with(Path::new(EXECUTABLE), 3, slow).unwrap();
     let leader = cluster.wait_for_leader().unwrap();
     let [lost, source] = [1, 2].map(|next| (leader + next) % 3);
