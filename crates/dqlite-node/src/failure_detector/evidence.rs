@@ -79,33 +79,22 @@ fn nth_latest(times: impl Iterator<Item = Option<Duration>>, count: usize) -> Op
         .and_then(|index| times.get(index).copied())
 }
 
-/// When the voter `own` skips its election timeout, counted from the end of `dead`.
+/// When the voter `own` starts another election, counted from the begin of the one that failed.
 ///
-/// A voter supports a new leader only after its own timeout. So all that are needed for a majority
-/// skip theirs at once, except the last: it starts the election that succeeds. The rest follows in
-/// case that one fails. A node with an older log cannot win, so in later attempts all have their
-/// turn, one at a time: candidates that start together split the votes.
+/// A node with an older log cannot win, so all except `dead` have their turn in each round. They
+/// have it one at a time: candidates that start together split the votes.
 pub(crate) fn election_delay(
     own: u64,
     dead: u64,
     voters: &[u64],
-    attempt: u32,
+    round: u32,
     heartbeat: Duration,
 ) -> Duration {
     let alive = voters.iter().filter(|id| **id != dead);
-    let [count, rank, supporters] = [
-        alive.clone().count(),
-        alive.filter(|id| **id < own).count(),
-        voters.len() / 2,
-    ]
-    .map(|number| u32::try_from(number).unwrap_or_default());
-    // Raft looks at its clock once in a heartbeat interval.
-    let first_turn = |place: u32| heartbeat * 3 / 2 * place.saturating_sub(supporters);
-    match attempt.checked_sub(1) {
-        None => first_turn(rank + 1),
-        // These turns are longer, so that an election that is under way can end.
-        Some(rounds) => first_turn(count) + heartbeat * 5 / 2 * (rounds * count + rank + 1),
-    }
+    let [count, rank] = [alive.clone().count(), alive.filter(|id| **id < own).count()]
+        .map(|number| u32::try_from(number).unwrap_or_default());
+    // Raft looks at its clock once in a heartbeat interval. The rest is for the election.
+    heartbeat * 5 / 2 * (round * count + rank + 1)
 }
 
 #[cfg(test)]
@@ -197,15 +186,15 @@ mod tests {
     }
 
     #[test]
-    fn one_survivor_starts_the_election_last() {
+    fn survivors_repeat_the_election_in_turns() {
         let delays = |voters: &[u64], attempt| -> Vec<u64> {
             let delay = |id: &u64| election_delay(*id, 1, voters, attempt, HEARTBEAT).as_millis();
             let alive = voters.iter().filter(|id| **id != 1);
             alive.map(|id| u64::try_from(delay(id)).unwrap()).collect()
         };
-        assert_eq!(delays(&[1, 2, 3], 0), [0, 45]);
-        assert_eq!(delays(&[1, 2, 3], 1), [120, 195]);
-        assert_eq!(delays(&[1, 2, 3, 4, 5], 0), [0, 0, 45, 90]);
+        assert_eq!(delays(&[1, 2, 3], 0), [75, 150]);
+        assert_eq!(delays(&[1, 2, 3], 1), [225, 300]);
+        assert_eq!(delays(&[1, 2, 3, 4, 5], 0), [75, 150, 225, 300]);
     }
 
     #[test]
@@ -216,10 +205,7 @@ mod tests {
                     .iter()
                     .map(move |id| election_delay(*id, 1, voters, attempt, HEARTBEAT))
             };
-            let times: Vec<Duration> = (0..5)
-                .flat_map(turns)
-                .filter(|time| !time.is_zero())
-                .collect();
+            let times: Vec<Duration> = (0..5).flat_map(turns).collect();
             assert!(
                 times.is_sorted_by(|one, next| *one + HEARTBEAT < *next),
                 "{times:?}"

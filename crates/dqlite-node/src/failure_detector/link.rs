@@ -133,7 +133,11 @@ impl Task {
                     RECONNECT_DELAY
                 }
             };
-            sleep(delay).await;
+            // The other node may be the new leader, whose end must be noticed.
+            tokio::select! {
+                () = sleep(delay) => {}
+                Ok(()) = self.views.changed() => {}
+            }
         }
     }
 
@@ -223,6 +227,8 @@ impl Task {
     async fn check_leader(&self) {
         let view = self.views.borrow().clone();
         let led = view.leader.is_some_and(|(id, _)| id == self.other.id);
+        // The view may be older than the last election.
+        let led = led || self.elections.follows(self.other.id).await;
         if led && has_ended(&self.other.address).await {
             let ended = "has ended";
             self.elections

@@ -15,10 +15,8 @@
 //! unmodified engine.
 //!
 //! When a process ends, the kernel closes its connections and its port at once. The followers then
-//! do not wait for the timeout. Raft needs a majority without a leader before it elects one, and
-//! candidates that start together split the votes; so the nodes skip their timeouts one after the
-//! other, see [`evidence::election_delay`]. They do the same for a leader that was silent for the
-//! mean timeout, because raft's random timeouts sometimes need several elections.
+//! do not wait for the timeout. They do the same for a leader that was silent for the mean
+//! timeout, because raft's random timeouts sometimes need several elections; see [`election`].
 //!
 //! An unmodified node has no such link, so nothing explains its silence.
 
@@ -77,7 +75,11 @@ pub(crate) async fn run(
         return;
     }
     let times = RaftTimes::new(node.config.network_latency_ms);
-    let elections = Arc::new(Elections::new(Arc::clone(&node), times));
+    let elections = Arc::new(Elections::new(
+        Arc::clone(&node),
+        Arc::clone(&traffic),
+        times,
+    ));
     let mut followed = FollowedLeader::default();
     let mut links: HashMap<u64, Link> = HashMap::new();
     let mut ticks = interval(times.heartbeat.max(Duration::from_millis(10)));
