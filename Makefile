@@ -17,6 +17,11 @@ NATIVE := $(VENV)/.native
 # The same packages and features in every command, so that cargo compiles the crates once.
 TESTED := --locked --features dqlite-client/deadpool,dqlite-client/refinery,dqlite-client/stream
 
+# For steps that leave a CPU idle. Tests of clusters run alone.
+TWO_AT_A_TIME = $(MAKE) --jobs=2 --output-sync=line
+# Cargo would look for the job server of this make.
+unexport MAKEFLAGS MFLAGS
+
 # Tests and the demo take the engine of this checkout and nothing that happens to be installed.
 export DQLITE_ENGINE := $(CURDIR)/$(ENGINE)
 export CARGO_TERM_COLOR ?= always
@@ -34,6 +39,10 @@ setup: $(BIN)/.tools $(ENGINE)/BUNDLE.json ## Python tools, Rust test runner, en
 .PHONY: build
 build: setup $(NATIVE) ## the executable and the Python package, in $(VENV)
 
+.PHONY: build-tests
+build-tests: setup
+	cargo nextest run $(TESTED) --no-run
+
 .PHONY: demo
 demo: build ## three nodes, a killed leader, nothing lost: a scripted failover with a verdict
 	@$(BIN)/python examples/python/demo.py
@@ -44,7 +53,7 @@ quick: setup ## what needs no node: protocol, client, Rust units; the loop while
 
 .PHONY: test
 test: build browser ## every test: Rust, documentation examples, Python
-	cargo nextest run $(TESTED)
+	cargo nextest run $(TESTED) --no-fail-fast
 	cargo test $(TESTED) --doc
 	$(BIN)/pytest
 
@@ -82,18 +91,24 @@ test-systems: wheel ## the wheel in minimal systems of Debian 11, 13 and the nex
 	$(BIN)/pytest tests/systems
 
 .PHONY: verify
-verify: build $(BIN)/.gates ## the read-only checks: formats, lints, types, documentation, licences
+verify: verify-rust verify-python ## the read-only checks: formats, lints, types, documentation, licences
+
+.PHONY: verify-rust
+verify-rust: $(BIN)/.gates
 	cargo fmt --all --check
-	cargo clippy --locked --workspace --all-targets -- -D warnings
-	cargo clippy --locked -p dqlite-client -p dqlite --no-default-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --document-private-items
+	cargo clippy --locked --profile lint --workspace --all-targets -- -D warnings
+	cargo clippy --locked --profile lint -p dqlite-client -p dqlite --no-default-features -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc --locked --profile lint --no-deps --document-private-items
+	cargo deny --locked check licenses bans sources
+
+.PHONY: verify-python
+verify-python: build $(BIN)/.gates
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/pyright
 	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
 	$(BIN)/mypy --strict python/tests/typing
 	$(BIN)/typos
-	cargo deny --locked check licenses bans sources
 
 .PHONY: fix
 fix: setup ## rewrite files: formats and what the linters can repair
@@ -115,8 +130,7 @@ drill-exact: $(ENGINE)/BUNDLE.json ## count through killed leaders, with and wit
 
 .PHONY: chaos
 DURATION ?= 100
-chaos: build ## kills, freezes, cuts off and stops nodes of real clusters while clients work, for DURATION seconds; the verdict is the last line
-	cargo nextest run $(TESTED) --no-run
+chaos: build build-tests ## kills, freezes, cuts off and stops nodes of real clusters while clients work, for DURATION seconds; the verdict is the last line
 	target/debug/chaos $(EXECUTABLE) --python $(BIN)/python --duration $(DURATION) $(if $(SEED),--seed $(SEED))
 
 .PHONY: bench
@@ -159,7 +173,10 @@ simulate: setup ## 10,000 seeds of leader changes, partitions and crashes under 
 	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} cargo nextest run $(TESTED) -E 'binary(=sim)'
 
 .PHONY: ci
-ci: verify bench-counts test simulate chaos test-sqlalchemy test-django test-wheel ## what a submission must pass, from a fresh clone
+ci: setup browser $(BIN)/.gates ## what a submission must pass, from a fresh clone
+	$(TWO_AT_A_TIME) verify-rust verify-python bench-counts build-tests
+	$(MAKE) test chaos
+	$(TWO_AT_A_TIME) wheel test-django test-sqlalchemy simulate test-wheel
 
 .PHONY: clean
 clean: ## remove everything that was built or fetched

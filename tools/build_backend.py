@@ -66,11 +66,10 @@ def build_wheel(
         _add_executable()
         return maturin.build_wheel(directory, config_settings, metadata_directory)
     os.environ["CARGO_ZIGBUILD_PYTHON_PATH"] = sys.executable
-    # This takes two more minutes and makes the wheel smaller.
-    os.environ["CARGO_PROFILE_RELEASE_LTO"] = "fat"
-    os.environ["CARGO_PROFILE_RELEASE_CODEGEN_UNITS"] = "1"
     LINKER.chmod(0o755)  # source distributions keep no modes
-    link = ["-C", f"linker={LINKER}"]
+    # Optimizing the whole program takes minutes and makes the wheel smaller. These arguments apply
+    # to the last crate only, so the other crates of a release build are reused.
+    link = ["-C", "lto=fat", "-C", "codegen-units=1", "-C", f"linker={LINKER}"]
     _add_executable("-C", "strip=symbols", *link)
     arguments = ["--compatibility", "manylinux2014", "--compression-level", "9", "--", *link]
     config_settings = {"build-args": shlex.join(arguments)}
