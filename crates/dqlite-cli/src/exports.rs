@@ -89,6 +89,24 @@ unsafe extern "C" fn sqlite3_exec(
     unsafe { hooks::exec(db, sql, callback, arg, message) }
 }
 
+/// # Safety
+/// As for SQLite's function.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn sqlite3_file_control(
+    db: *mut Db,
+    schema: *const c_char,
+    operation: c_int,
+    arg: *mut c_void,
+) -> c_int {
+    // SAFETY: the arguments are unchanged.
+    unsafe { hooks::file_control(db, schema, operation, arg) }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn sqlite3_malloc64(bytes: u64) -> *mut c_void {
+    hooks::malloc64(bytes)
+}
+
 /// Passes the return address to the hook, because the result depends on the caller.
 ///
 /// # Safety

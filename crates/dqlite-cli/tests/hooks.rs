@@ -20,7 +20,7 @@ use serde_json::Value as Json;
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
-const EXPORTED: [&str; 20] = [
+const EXPORTED: [&str; 22] = [
     "aligned_alloc",
     "calloc",
     "free",
@@ -32,6 +32,8 @@ const EXPORTED: [&str; 20] = [
     "sqlite3_column_count",
     "sqlite3_column_decltype",
     "sqlite3_exec",
+    "sqlite3_file_control",
+    "sqlite3_malloc64",
     "sqlite3_prepare_v2",
     "sqlite3_set_authorizer",
     "sqlite3_step",

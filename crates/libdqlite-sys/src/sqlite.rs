@@ -154,6 +154,8 @@ pub const ACTION_FUNCTION: c_int = 31;
 pub const OPEN_MAIN_DB: c_int = 0x100;
 /// `SQLITE_OPEN_WAL`.
 pub const OPEN_WAL: c_int = 0x80000;
+/// `SQLITE_FCNTL_FILE_POINTER`.
+pub const FILE_POINTER: c_int = 7;
 /// `SQLITE_CONFIG_LOG`: sets the [`Logger`] and its argument.
 pub const CONFIG_LOG: c_int = 16;
 /// `SQLITE_DBCONFIG_DEFENSIVE`.
@@ -327,6 +329,13 @@ sqlite! {
         arg: *mut c_void,
         message: *mut *mut c_char,
     ) -> c_int;
+    /// Asks or changes something about the file of a database.
+    file_control = "sqlite3_file_control": unsafe extern "C" fn(
+        db: *mut Db,
+        schema: *const c_char,
+        operation: c_int,
+        arg: *mut c_void,
+    ) -> c_int;
     /// Deletes a statement, or nothing if it is null.
     finalize = "sqlite3_finalize": unsafe extern "C" fn(statement: *mut Stmt) -> c_int;
     /// Returns 0 if a transaction is open.
@@ -338,6 +347,8 @@ sqlite! {
     last_insert_rowid = "sqlite3_last_insert_rowid": unsafe extern "C" fn(db: *mut Db) -> i64;
     /// Sets a limit of a connection and returns the former one.
     limit = "sqlite3_limit": unsafe extern "C" fn(db: *mut Db, limit: c_int, new: c_int) -> c_int;
+    /// Allocates memory.
+    malloc64 = "sqlite3_malloc64": unsafe extern "C" fn(bytes: u64) -> *mut c_void;
     /// Opens a connection.
     open_v2 = "sqlite3_open_v2": unsafe extern "C" fn(
         name: *const c_char,

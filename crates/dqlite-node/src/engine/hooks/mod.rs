@@ -28,6 +28,8 @@
 //!   `partial_commit`. An unmodified engine aborts on the next write.
 //! * `sqlite3_exec` reports the findings of `quick_check` and continues. An unmodified engine never
 //!   starts again on inconsistent data.
+//! * `sqlite3_file_control` and `sqlite3_malloc64` correct the list of pages for a snapshot or a
+//!   dump. An unmodified engine overwrites its memory if the database has just shrunk.
 //! * `sysconf` reports pages of 64 KiB. An unmodified engine sends results in pieces of 4 KiB, and
 //!   endless empty ones for long column names.
 //! * `sqlite3_prepare_v2`, `sqlite3_close` and `sqlite3_close_v2` map SQLite connections to
@@ -52,6 +54,7 @@ mod growth_limit;
 pub mod interrupt;
 mod malloc;
 mod original;
+mod page_list;
 mod page_size;
 mod partial_commit;
 mod quick_check;
@@ -74,6 +77,7 @@ pub use libdqlite_sys::sqlite::{Authorizer, Db, ExecCallback, Vfs};
 pub use malloc::{aligned_alloc, calloc, free, limit_buffers, malloc, realloc, trim_memory};
 pub use original::install;
 pub(super) use original::sqlite as original_sqlite;
+pub use page_list::{file_control, malloc64};
 pub use page_size::sysconf;
 pub use quick_check::{CheckFinding, findings};
 pub use raft_send::{Buffer, WriteCallback, uv_write};

@@ -25,6 +25,8 @@ pub const HOOKED: &[&str] = &[
     "sqlite3_column_count",
     "sqlite3_step",
     "sqlite3_exec",
+    "sqlite3_file_control",
+    "sqlite3_malloc64",
     "sysconf",
     "uv_now",
     "uv_write",

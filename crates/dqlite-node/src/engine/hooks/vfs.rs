@@ -135,6 +135,19 @@ pub(super) unsafe fn pages_of(file: *mut File) -> Option<&'static DatabasePages>
     unsafe { pages_place(file).and_then(|place| place.read()) }
 }
 
+/// The same for any file of SQLite; `None` unless it is a main file of the engine.
+///
+/// # Safety
+/// `file` is null or the file of an open connection.
+pub(super) unsafe fn pages_of_main_file(file: *mut File) -> Option<&'static DatabasePages> {
+    let ours = &METHOD_PAIR.get()?.ours;
+    // SAFETY: the caller's file. Only `open` gives these methods to a file.
+    unsafe {
+        let is_main = ptr::eq(file.as_ref()?.methods.cast(), ours);
+        if is_main { pages_of(file) } else { None }
+    }
+}
+
 unsafe extern "C" fn close(file: *mut File) -> c_int {
     let Some(methods) = METHOD_PAIR.get() else {
         return MISUSE;

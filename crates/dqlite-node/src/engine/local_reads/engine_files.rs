@@ -11,7 +11,7 @@ use libdqlite_sys::file_system::{FileFunctions, OPEN_READ_WRITE};
 use libdqlite_sys::sqlite::{File, OK, OPEN_MAIN_DB, OPEN_WAL, Vfs, VfsOpen};
 
 use super::log_frames::{
-    FRAME_HEADER, PAGE, PAGE_BYTES, frame_offset, frame_page_offset, frames_in,
+    FRAME_HEADER, PAGE, PAGE_BYTES, frame_offset, frame_page_offset, frames_in, pages_after,
 };
 
 /// The main file and the log of one database.
@@ -53,7 +53,7 @@ impl EngineFiles {
             self.main_pages() == 1 && self.main_page(1, &mut page)
         } else {
             let header = self.frame_header(frames).unwrap_or_default();
-            header[4..8] == [0, 0, 0, 1] && self.frame_page(frames, &mut page)
+            pages_after(header) == 1 && self.frame_page(frames, &mut page)
         };
         is_read && page[SIZE_AT..SIZE_AT + 4] == [0; 4]
     }

@@ -9,7 +9,7 @@ const LOG_HEADER: i64 = 32;
 /// Bytes of the header of a frame.
 pub(super) const FRAME_HEADER: usize = 24;
 /// The engine knows no other page size.
-pub(super) const PAGE: usize = 4096;
+pub(in crate::engine) const PAGE: usize = 4096;
 /// The same, for offsets.
 pub(in crate::engine) const PAGE_BYTES: i64 = 4096;
 /// Bytes of a frame: its header and a page.
@@ -28,6 +28,17 @@ pub(super) fn frame_page_offset(frame: u32) -> i64 {
 /// The number of whole frames in a log of this size.
 pub(super) fn frames_in(log_bytes: i64) -> u32 {
     u32::try_from((log_bytes - LOG_HEADER) / FRAME).unwrap_or(0)
+}
+
+/// The size of the database in pages after the frame with this header; 0 within a transaction.
+pub(super) fn pages_after(header: [u8; FRAME_HEADER]) -> u32 {
+    word(header, 4)
+}
+
+/// A header begins with the number of its page and the size of the database.
+fn word(header: [u8; FRAME_HEADER], at: usize) -> u32 {
+    let bytes = header.get(at..).and_then(<[u8]>::first_chunk);
+    u32::from_le_bytes(bytes.copied().unwrap_or_default()).swap_bytes()
 }
 
 /// The frames of a log, by their pages.
@@ -51,17 +62,12 @@ impl LogFrames {
         self.pages
     }
 
-    /// Adds the next frame by its header, which begins with the number of its page and the size of
-    /// the database, or 0 within a transaction.
+    /// Adds the next frame by its header.
     pub(super) fn add(&mut self, header: [u8; FRAME_HEADER]) {
-        let word = |at: usize| {
-            let bytes = header.get(at..).and_then(<[u8]>::first_chunk);
-            u32::from_le_bytes(bytes.copied().unwrap_or_default()).swap_bytes()
-        };
-        let (page, frame) = (word(0), self.count() + 1);
+        let (page, frame) = (word(header, 0), self.count() + 1);
         let before = self.newest.insert(page, frame).unwrap_or(0);
         self.frames.push((page, before));
-        self.pages = word(4);
+        self.pages = pages_after(header);
     }
 
     /// The newest of the first `count` frames with this page.

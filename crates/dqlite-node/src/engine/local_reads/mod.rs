@@ -32,8 +32,8 @@ use dqlite_proto::{Code, Failure, ParamsRef};
 use libdqlite_sys::sqlite::{Vfs, VfsOpen};
 
 use self::engine_files::EngineFiles;
-pub(super) use self::log_frames::PAGE_BYTES;
-pub(super) use self::pages::DatabasePages;
+pub(super) use self::log_frames::{PAGE, PAGE_BYTES};
+pub(super) use self::pages::{DatabasePages, PageCounts};
 use self::query::QueryConnection;
 pub(crate) use self::query::{PreparedQuery, QueryControl, READ_ONLY};
 use self::reader::Reader;

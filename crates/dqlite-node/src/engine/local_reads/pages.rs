@@ -15,7 +15,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::engine_files::EngineFiles;
-use super::log_frames::{LogFrames, PAGE};
+use super::log_frames::{LogFrames, PAGE, pages_after};
 
 /// New frames are looked at in pieces, so that a large transaction holds up nobody.
 const MAX_NEW_FRAMES: u32 = 2048;
@@ -64,9 +64,29 @@ pub(super) struct OpenedView {
     pub(super) pages: u32,
 }
 
+/// The size of a database in pages.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) struct PageCounts {
+    /// At the last checkpoint.
+    pub(in crate::engine) main: u32,
+    /// After the last transaction.
+    pub(in crate::engine) with_log: u32,
+}
+
 impl DatabasePages {
     fn lock(&self) -> MutexGuard<'_, Pages> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The sizes of the database; `None` if its log is empty.
+    pub(in crate::engine) fn counts(&self) -> Option<PageCounts> {
+        let pages = self.lock();
+        let files = pages.files.as_ref()?;
+        let last = Some(files.frames()).filter(|frames| *frames > 0)?;
+        Some(PageCounts {
+            main: files.main_pages(),
+            with_log: pages_after(files.frame_header(last)?),
+        })
     }
 
     /// Opens a view of the newest state. `None` if that is not possible now.
