@@ -18,6 +18,7 @@ use std::ptr;
 
 use libdqlite_sys::{Library, MemberInfo, SNAPSHOT_TRAILING_DYNAMIC, Symbols, Version};
 
+use crate::engine::checkpoint_threshold;
 use crate::engine::hooks::{expect_snapshot, snapshot_restored};
 use crate::engine::local_reads;
 use crate::engine::node_handle::{EngineError, NodeHandle};
@@ -158,6 +159,8 @@ impl Engine<Created> {
         };
         // SAFETY: as above. The handle closes it before it destroys the node.
         unsafe { raft_memory::find(library, node, set) };
+        // SAFETY: as above.
+        unsafe { checkpoint_threshold::find(library, node) };
         let engine = Self {
             raw,
             // If the directory cannot be read, the engine itself reports that.

@@ -16,6 +16,7 @@
 
 mod bind_value;
 mod bundle;
+mod checkpoint_threshold;
 pub(crate) mod event_loop;
 pub mod hooks;
 mod lifecycle;

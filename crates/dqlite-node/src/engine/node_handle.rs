@@ -5,6 +5,7 @@ use std::fmt;
 
 use libdqlite_sys::{Library, Node};
 
+use crate::engine::checkpoint_threshold;
 use crate::engine::peer_dialer::Dialer;
 use crate::engine::raft_memory;
 use crate::engine::snapshot_settings::SnapshotSettings;
@@ -132,6 +133,7 @@ impl Drop for NodeHandle {
         }
         self.snapshots.close();
         raft_memory::close();
+        checkpoint_threshold::close();
         // SAFETY: the node was never started, failed to start, or was stopped; the engine allows
         // the call in these states. The dialer came from `Box::into_raw`, and its user is gone with
         // the node.

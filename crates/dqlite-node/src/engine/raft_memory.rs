@@ -81,7 +81,8 @@ pub(super) unsafe fn find(library: &Library, node: *mut Node, set: impl Fn(u32) 
     let found = unsafe { find_pair(library, node, SAMPLES.map(timeouts), set) };
     let place = found.map(|pair| Place(pair.cast()));
     let place = place.filter(|place| {
-        place.word(SNAPSHOT_TIMEOUT) & u64::from(u32::MAX) == SNAPSHOT_TIMEOUT_MS
+        place.0.is_aligned()
+            && place.word(SNAPSHOT_TIMEOUT) & u64::from(u32::MAX) == SNAPSHOT_TIMEOUT_MS
             && place.read() == RaftState::default()
     });
     *PLACE.write().unwrap_or_else(PoisonError::into_inner) = place;

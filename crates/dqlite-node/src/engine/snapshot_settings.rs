@@ -112,17 +112,17 @@ pub(super) unsafe fn find_pair(
     let bytes = unsafe {
         std::mem::transmute::<usize, unsafe extern "C" fn(*mut c_void) -> u64>(size)(node.cast())
     };
-    let pairs = usize::try_from(bytes).unwrap_or(0) / size_of::<[u32; 2]>();
-    let mut places: Vec<NonNull<[AtomicU32; 2]>> = (0..pairs)
-        // SAFETY: within the allocation, which is aligned to 8 bytes.
-        .filter_map(|pair| NonNull::new(unsafe { node.cast::<[AtomicU32; 2]>().add(pair) }))
+    let numbers = usize::try_from(bytes).unwrap_or(0) / size_of::<u32>();
+    let mut places: Vec<NonNull<[AtomicU32; 2]>> = (0..numbers.saturating_sub(1))
+        .map(|first| node.wrapping_byte_add(first * size_of::<u32>()))
+        .filter_map(|pair| NonNull::new(pair.cast()))
         .collect();
     for (number, sample) in samples.iter().enumerate() {
         if !set(number) {
             return None;
         }
         places.retain(|place| {
-            // SAFETY: as above. The C compiler may have left any value there.
+            // SAFETY: aligned and within the node. The C compiler may have left any value there.
             let numbers = unsafe { place.as_ref() };
             numbers
                 .each_ref()

@@ -5,6 +5,7 @@
 //!   region once the log has more than about 8000 frames, and then the process aborts. So all
 //!   regions before the requested one are mapped first.
 //! * libdqlite 1.18.7 loses the page with which a database grows past 5 GiB, see [`is_dropped`].
+//! * Followers make checkpoints earlier, see [`checkpoint_threshold`].
 //! * The size of transactions is limited, see [`transaction_limit`].
 //! * Readers of the engine's memory learn of pages before they change, see
 //!   [`local_reads`].
@@ -18,6 +19,7 @@ use libdqlite_sys::sqlite::{File, MISUSE, OK, OPEN_MAIN_DB, OPEN_WAL, Vfs, VfsOp
 
 use super::original::sqlite;
 use super::transaction_limit;
+use crate::engine::checkpoint_threshold;
 use crate::engine::local_reads::{self, DatabasePages, PAGE_BYTES};
 
 /// The names of the engine's file systems are this prefix and a number.
@@ -84,6 +86,7 @@ unsafe extern "C" fn open(
             transaction_limit::limit(file);
             return code;
         }
+        checkpoint_threshold::update();
         set_pages(file, local_reads::database_opened(vfs, *theirs, name));
         let methods = (*file).methods.cast::<FileFunctions>();
         if let Some(methods) = methods.as_ref().filter(|m| m.version >= VERSION) {
