@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 import django
 import sqlalchemy as sa
 from django.conf import settings
-from django.db import close_old_connections, connection
+from django.db import close_old_connections, connection, connections
 
 import dqlite
 import dqlite.sqlalchemy
@@ -55,6 +55,7 @@ def connect_django(addresses: Sequence[str], database: str) -> Add:
     }
     settings.configure(DATABASES={"default": options})
     django.setup()
+    connections.all()  # imports the backend
 
     def add(item: int) -> None:
         close_old_connections()  # as at the beginning of each request
@@ -126,13 +127,14 @@ def main() -> None:
         sys.stdin.read()
         over.set()
 
+    add = None if kind == "asyncio" else CONNECT[kind](addresses, database)
     threading.Thread(target=wait).start()
     sys.stdout.write("ready\n")
     sys.stdout.flush()
-    if kind == "asyncio":
+    if add is None:
         asyncio.run(use_pool(addresses, database, items, over))
     else:
-        add_items(CONNECT[kind](addresses, database), items, over)
+        add_items(add, items, over)
 
 
 main()
