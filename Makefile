@@ -17,7 +17,7 @@ NATIVE := $(VENV)/.native
 # The same packages and features in every command, so that cargo compiles the crates once.
 TESTED := --locked --features dqlite-client/deadpool,dqlite-client/refinery,dqlite-client/stream
 
-# For steps that leave a CPU idle. Tests of clusters run alone.
+# For steps that leave a CPU idle. `test` and `chaos` run alone.
 TWO_AT_A_TIME = $(MAKE) --jobs=2 --output-sync=line
 # Cargo would look for the job server of this make.
 unexport MAKEFLAGS MFLAGS
