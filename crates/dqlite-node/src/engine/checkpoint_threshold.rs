@@ -14,8 +14,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use libdqlite_sys::{Library, Node};
 
+use super::node_memory::find_pair;
 use super::raft_memory;
-use super::snapshot_settings::find_pair;
 
 const LEADER_FRAMES: u32 = 1000;
 const FOLLOWER_FRAMES: u32 = 32;

@@ -25,6 +25,7 @@ pub(crate) mod local_reads;
 mod local_sqlite;
 mod locate;
 mod node_handle;
+mod node_memory;
 mod peer_dialer;
 mod peer_hangup;
 mod process;

@@ -14,7 +14,7 @@ use std::sync::{PoisonError, RwLock};
 
 use libdqlite_sys::{Library, Node};
 
-use super::snapshot_settings::find_pair;
+use super::node_memory::find_pair;
 
 /// Latencies whose timeouts nothing else in a node contains, in milliseconds.
 const SAMPLES: [u32; 2] = [200_002, 100_002];

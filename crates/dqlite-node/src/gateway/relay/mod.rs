@@ -13,6 +13,8 @@
 //! libdqlite (1.18.2 to 1.18.7) never ends the transaction of a statement whose socket is closed in
 //! the middle of a result, and a node with an unread result never stops.
 
+mod peer_streams;
+
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -23,16 +25,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dqlite_proto::{Code, Failure, Response};
-use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::buffer::{MAX_READ_BYTES, READ_BYTES, poll_drain};
+use super::buffer::poll_drain;
 use super::busy_poll::{AwaitedMessage, BusyPoll};
 use super::client_stream::Client;
 use super::connection_state::{ConnectionState, GatewayState, InterruptReason, message};
 use super::counters::{RefusalReason, add};
-use super::heartbeats;
 use super::local_session;
 use super::membership_requests;
 use super::replies::{self, Replies};
@@ -566,96 +566,12 @@ impl<C: Client> Relay<C> {
         self.client_in.clear();
     }
 
-    /// Returns true if the sender is the member that it names. Otherwise counts and logs the
-    /// refusal.
-    async fn authorizes(&mut self, identity: &PeerIdentity, around: &RelayContext) -> bool {
-        let certificate = self.client.as_ref().and_then(Client::certificate);
-        let security = &self.connection.gateway.security;
-        let authorized = if let Err(why) = security.may_be(certificate.as_ref(), &identity.address)
-        {
-            Err(why)
-        } else {
-            let authorized = around.peers.authorize(identity);
-            timeout(around.authorization_timeout, authorized)
-                .await
-                .unwrap_or_else(|_| Err("no answer in time".to_owned()))
-        };
-        let Err(why) = authorized else { return true };
-        self.connection.gateway.counters.refuse(RefusalReason::Peer);
-        if around.peers.should_log(&identity.address) {
-            let PeerIdentity { id, address } = identity;
-            tracing::warn!("a stream from {address} as node {id} is refused: {why}");
-        }
-        false
-    }
-
-    /// Returns true if the sender may have the files of this node's data. A node copies them before
-    /// it is a member, so whoever may add a member may also copy.
-    async fn may_copy(&mut self, identity: &PeerIdentity, around: &RelayContext) -> bool {
-        let certificate = self.client.as_ref().and_then(Client::certificate);
-        let security = &self.connection.gateway.security;
-        let may_join = security.may_administrate(certificate.as_ref())
-            && security
-                .may_be(certificate.as_ref(), &identity.address)
-                .is_ok();
-        may_join || self.authorizes(identity, around).await
-    }
-
     /// Answers all further requests from the memory of this node. The engine is not needed.
     async fn read_locally(mut self, name: &str, around: RelayContext) {
         if let Some(client) = self.client.take() {
             let buffers = (self.client_in.split(), self.client_out.split());
             drop(self);
             local_session::run(client, buffers, name, around).await;
-        }
-    }
-
-    /// Sends files to a node that catches up. The engine is not needed for them.
-    async fn send_files(mut self, phase: watch::Receiver<Phase>) -> io::Result<()> {
-        let Some(client) = self.client.take() else {
-            return Ok(());
-        };
-        let files = Arc::clone(&self.connection.gateway.files);
-        drop(self);
-        files.serve(client, phase).await
-    }
-
-    /// Answers the questions of another node's failure detector. The engine is not needed for them.
-    async fn answer_link(mut self, phase: watch::Receiver<Phase>) -> io::Result<()> {
-        let Some(client) = self.client.take() else {
-            return Ok(());
-        };
-        let gateway = Arc::clone(&self.connection.gateway);
-        drop(self);
-        heartbeats::serve(client, &gateway.raft_traffic, gateway.heartbeat, phase).await
-    }
-
-    /// Forwards a raft stream between two engines until either side closes or the gateway stops.
-    async fn forward_raft_stream(
-        mut self,
-        sender: u64,
-        message: &[u8],
-        mut phase: watch::Receiver<Phase>,
-    ) -> io::Result<()> {
-        let Some(client) = self.client.take() else {
-            return Ok(());
-        };
-        let traffic = Arc::clone(&self.connection.gateway.raft_traffic);
-        let oversized = Arc::clone(&self.connection.gateway.oversized);
-        let client = oversized.watch(client, &self.client_in);
-        let mut client = traffic.observe(sender, client);
-        self.engine.write_all(&self.engine_out).await?;
-        self.engine.write_all(message).await?;
-        self.engine.write_all(&self.client_in).await?;
-        let copy = tokio::io::copy_bidirectional_with_sizes(
-            &mut client,
-            &mut self.engine,
-            MAX_READ_BYTES,
-            READ_BYTES,
-        );
-        tokio::select! {
-            copied = copy => copied.map(drop),
-            _ = phase.wait_for(|phase| *phase == Phase::Cutting) => Ok(()),
         }
     }
 }
