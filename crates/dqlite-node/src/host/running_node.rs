@@ -18,7 +18,7 @@ use crate::catch_up;
 use crate::command::{Bye, Command};
 use crate::engine::{Engine, Running, SnapshotNumbers};
 use crate::error::HostError;
-use crate::failure_detector;
+use crate::failure_detector::{self, RaftTimes};
 use crate::freshness;
 use crate::gateway::GatewayHandle;
 use crate::membership::handover::{self, HandoverResult};
@@ -237,6 +237,10 @@ impl RunningNode {
             HandoverResult::default()
         });
         tracing::debug!("handed over after {:?}", begun.elapsed());
+        if given.leadership {
+            let heartbeat = RaftTimes::new(self.node.config.network_latency_ms).heartbeat;
+            tokio::time::sleep(stop.time_as_follower(heartbeat)).await;
+        }
         let drained = self.gateway.drain(stop.drain).await;
         tracing::debug!("drained after {:?}", begun.elapsed());
         self.watch.abort();

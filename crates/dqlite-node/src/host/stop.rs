@@ -56,6 +56,15 @@ impl StopPlan {
         }
     }
 
+    /// How long a node follows its successor before it stops.
+    ///
+    /// *Engine*: followers do not talk to each other, and lose their first messages to a node that
+    /// was restarted meanwhile. Until a heartbeat has repeated them, the new leader needs the old
+    /// one for its majority.
+    pub(crate) fn time_as_follower(self, heartbeat: Duration) -> Duration {
+        (heartbeat * 3).min(self.drain / 2)
+    }
+
     /// The result of a stop before the engine was started.
     pub(crate) fn early(state: &NodeState) -> Bye {
         state.enter(
@@ -86,6 +95,24 @@ impl StopPlan {
             handover: Some(Duration::from_secs(1)),
             drain: Duration::from_millis(250),
             engine: Duration::from_secs(1),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_steps_fit_the_deadline_on_a_slow_network() {
+        let within = |deadline| (StopPlan::within(true, deadline), deadline);
+        for (plan, deadline) in [
+            within(Duration::from_millis(100)),
+            within(Duration::from_secs(10)),
+            (StopPlan::orphaned(), Duration::from_secs(3)),
+        ] {
+            let follows = plan.time_as_follower(Duration::from_secs(5));
+            assert!(plan.handover.unwrap() + follows + plan.drain + plan.engine < deadline);
         }
     }
 }
