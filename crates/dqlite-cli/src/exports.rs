@@ -124,6 +124,44 @@ extern "C" fn sysconf_for_caller(name: c_int, caller: usize) -> c_long {
     hooks::sysconf(name, caller)
 }
 
+/// Rust cannot define a function with a variable number of arguments. Linux passes them like fixed
+/// ones, and the C library always reads six, too.
+///
+/// # Safety
+/// As for the C function.
+#[unsafe(no_mangle)]
+#[unsafe(naked)]
+unsafe extern "C" fn syscall(number: c_long) -> c_long {
+    #[cfg(target_arch = "x86_64")]
+    naked_asm!(
+        // The last argument is on the stack. It is copied, because a function may change its own.
+        ".cfi_startproc",
+        "push qword ptr [rsp + 8]",
+        ".cfi_adjust_cfa_offset 8",
+        "call {target}",
+        "add rsp, 8",
+        ".cfi_adjust_cfa_offset -8",
+        "ret",
+        ".cfi_endproc",
+        target = sym syscall_with_six_arguments,
+    );
+    #[cfg(target_arch = "aarch64")]
+    naked_asm!("b {target}", target = sym syscall_with_six_arguments);
+}
+
+unsafe extern "C" fn syscall_with_six_arguments(
+    number: c_long,
+    first: c_long,
+    second: c_long,
+    third: c_long,
+    fourth: c_long,
+    fifth: c_long,
+    sixth: c_long,
+) -> c_long {
+    // SAFETY: the arguments are unchanged.
+    unsafe { hooks::syscall(number, [first, second, third, fourth, fifth, sixth]) }
+}
+
 /// # Safety
 /// As for the C function.
 #[unsafe(no_mangle)]

@@ -42,6 +42,8 @@
 //!   heartbeat until the follower answers.
 //! * `uv_fs_write` sends a snapshot to the disk piece by piece. With an unmodified engine, commits
 //!   wait until the disk has all of it.
+//! * `syscall` does not wait for `io_destroy`. An unmodified engine stands still for 30 ms or more
+//!   after each segment of its log.
 //!
 //! [`verify`](verify::verify) checks after loading that the engine is bound to these functions.
 //! Only the executable may export the names.
@@ -52,6 +54,7 @@ mod decltype;
 pub(crate) mod group_commit;
 mod growth_limit;
 pub mod interrupt;
+mod io_destroy;
 mod malloc;
 mod original;
 mod page_list;
@@ -72,6 +75,7 @@ pub use authorizer::set_authorizer;
 pub(super) use authorizer::{MAX_LENGTH, is_denied};
 pub use decltype::column_decltype;
 pub use growth_limit::{forbid_growth, is_growth_forbidden};
+pub use io_destroy::syscall;
 pub use libdqlite_sys::Stmt;
 pub use libdqlite_sys::sqlite::{Authorizer, Db, ExecCallback, Vfs};
 pub use malloc::{aligned_alloc, calloc, free, limit_buffers, malloc, realloc, trim_memory};

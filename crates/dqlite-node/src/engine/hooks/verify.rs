@@ -27,6 +27,7 @@ pub const HOOKED: &[&str] = &[
     "sqlite3_exec",
     "sqlite3_file_control",
     "sqlite3_malloc64",
+    "syscall",
     "sysconf",
     "uv_now",
     "uv_write",
