@@ -13,7 +13,8 @@ use socket2::{Domain, SockRef, Socket};
 use crate::address::Address;
 use crate::error::{Error, ErrorKind, Loss, Result};
 use crate::transport::exchange::{self, Drain, Exchange, StopReason};
-use crate::transport::nonblocking::poll::{Interrupt, wait};
+use crate::transport::nonblocking::busy_poll::{self, BusyPoll};
+use crate::transport::nonblocking::poll::{Interrupt, is_readable_within, wait};
 use crate::transport::security::Channel;
 use crate::transport::silence::{SilenceObserver, SilenceReporter};
 use crate::transport::socket;
@@ -37,6 +38,7 @@ pub struct Link {
     /// True if a part of a reply has arrived and more is expected.
     mid_reply: bool,
     silence: SilenceReporter,
+    busy_poll: BusyPoll,
 }
 
 /// The result of a read.
@@ -66,6 +68,7 @@ impl Link {
             address,
             mid_reply: false,
             silence: SilenceReporter::default(),
+            busy_poll: BusyPoll::default(),
         }
     }
 
@@ -179,6 +182,12 @@ impl Link {
     /// Returns true if requests can be sent: the server is verified, or the connection has no TLS.
     pub(crate) fn is_open(&self) -> bool {
         self.channel.is_open()
+    }
+
+    /// Polls briefly for a node on this machine. Returns true if there is something to read.
+    fn answers_at_once(&mut self) -> bool {
+        let poll = || is_readable_within(self.socket.as_fd(), busy_poll::WINDOW);
+        !self.is_tcp && self.busy_poll.attempt(poll)
     }
 
     /// The error for a connection that the server has closed.
@@ -306,7 +315,9 @@ fn read(
     // A server may reject a request and close at once. Its reply must be read even if sending
     // failed.
     let flushed = link.flush();
-    if let Ok(done) = flushed {
+    if let Ok(done) = flushed
+        && !(done && link.answers_at_once())
+    {
         let ready = match wait(link, true, !done, deadline, interrupt) {
             Err(error) if error.kind() == ErrorKind::Usage => return Err(StopReason::Interrupted),
             ready => ready.map_err(StopReason::Broken)?,

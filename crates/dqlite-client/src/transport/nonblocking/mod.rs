@@ -11,6 +11,7 @@
 //!     while let Some(event) = link.event()? { .. }
 //! ```
 
+mod busy_poll;
 mod link;
 pub(crate) mod poll;
 

@@ -69,6 +69,18 @@ pub fn wait_or(
     Ok((!woken).then(|| readiness(&fds[0])))
 }
 
+/// Returns true if a descriptor becomes readable within `window`. Does not sleep.
+pub(super) fn is_readable_within(fd: BorrowedFd<'_>, window: Duration) -> bool {
+    let until = Instant::now() + window;
+    let mut fds = [PollFd::new(fd, PollFlags::POLLIN)];
+    while Instant::now() < until {
+        if nix::poll::poll(&mut fds, PollTimeout::ZERO) == Ok(1) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Waits for the server of `link`, and reports its silence.
 fn poll_server(
     link: &Link,
