@@ -293,6 +293,13 @@ impl ConnectionState {
         active + company
     }
 
+    /// Returns true if this client and others read locally while the engine works for a client.
+    pub(super) fn reads_beside_engine(&self) -> bool {
+        let reads = self.local_reads.as_ref();
+        reads.is_some_and(|reads| reads.has_company)
+            && self.gateway.active.load(Ordering::Relaxed) > 0
+    }
+
     /// Call this when the client learns that its database is open.
     pub(super) fn database_opened(&mut self) {
         let database = self.statements.database();

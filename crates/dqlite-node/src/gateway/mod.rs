@@ -16,6 +16,7 @@ mod busy_poll;
 mod client_stream;
 mod connection_state;
 mod counters;
+mod cpu_yield;
 mod group_commit;
 mod heartbeats;
 pub mod in_flight;

@@ -20,7 +20,6 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::thread;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -33,6 +32,7 @@ use super::busy_poll::{AwaitedMessage, BusyPoll};
 use super::client_stream::Client;
 use super::connection_state::{ConnectionState, GatewayState, InterruptReason, message};
 use super::counters::{RefusalReason, add};
+use super::cpu_yield;
 use super::local_session;
 use super::membership_requests;
 use super::replies::{self, Replies};
@@ -228,6 +228,11 @@ impl<C: Client> Relay<C> {
             }
             if !moved && !self.poll_timer(context) {
                 let Some(wait) = self.awaited_message() else {
+                    if self.connection.reads_beside_engine() {
+                        // Readers keep this thread busy. Each step of a commit would wait for the
+                        // end of its time slice.
+                        cpu_yield::yield_now();
+                    }
                     return Poll::Pending;
                 };
                 if !self.poll_for(wait, turn) {
@@ -253,7 +258,9 @@ impl<C: Client> Relay<C> {
         let asks = asks || self.connection.is_queued();
         let next = (open && passed && !asks).then_some((wait, self.connection.replies_done));
         let awake = self.busy_poll.should_poll(next, self.timer.now);
-        (awake && others == 0 && self.connection.gateway.may_busy_poll).then_some(wait)
+        let has_cpu =
+            self.connection.gateway.may_busy_poll && !cpu_yield::is_paused(self.timer.now);
+        (awake && others == 0 && has_cpu).then_some(wait)
     }
 
     /// Polls for the message until it arrives, or until other connections must run.
@@ -266,7 +273,7 @@ impl<C: Client> Relay<C> {
             };
             self.timer.now = Instant::now();
             match looked {
-                ReadAttempt::Nothing => thread::yield_now(),
+                ReadAttempt::Nothing => cpu_yield::yield_now(),
                 ReadAttempt::Unsupported => return false,
                 ReadAttempt::Read(read) => {
                     match wait {
