@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
 use dqlite::control::{FromNode, State};
-use dqlite::{Changes, Event, Node, NodeError};
+use dqlite::{Changes, Event, LogLevel, Node, NodeError};
 use dqlite_testkit::{Cluster, engine, ports};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use serde_json::Value;
@@ -367,4 +367,17 @@ fn explain_and_log_level() {
             })
             .any(|line| line.contains("DEBUG") && line.contains("engine stopped"))
     );
+}
+
+#[test]
+fn checkpoint_threshold_is_found_in_the_engine() {
+    let directory = TempDir::new().unwrap();
+    let builder = Node::builder(ports::free_address().unwrap(), directory.path().join("n"));
+    let builder = builder.executable(EXECUTABLE).engine(engine());
+    let node = builder.log_level(LogLevel::Debug).build().unwrap();
+    let events = node.events();
+    node.start().unwrap();
+    let (logged, _) = line(&events, "checkpoint threshold", "");
+    assert!(logged.contains("is 32 frames"), "{logged}");
+    node.stop().unwrap();
 }

@@ -40,6 +40,8 @@ pub(super) unsafe fn find(library: &Library, node: *mut Node) {
     let found = unsafe { find_pair(library, node, [DEFAULTS; 2], |_| true) };
     if found.is_none() {
         tracing::info!("this engine keeps its own checkpoint threshold; followers are slower");
+    } else {
+        tracing::debug!("the checkpoint threshold of followers is {FOLLOWER_FRAMES} frames");
     }
     *place() = found.map(Place);
 }
