@@ -41,7 +41,7 @@
 //! * `uv_write` sends a large raft message once. An unmodified engine repeats it with every
 //!   heartbeat until the follower answers.
 //! * `uv_fs_write` sends a snapshot to the disk piece by piece. With an unmodified engine, commits
-//!   wait until the disk has all of it.
+//!   wait until the disk has all of it, and snapshots of 2 GiB fail unless they are compressed.
 //! * `syscall` does not wait for `io_destroy`. An unmodified engine stands still for 30 ms or more
 //!   after each segment of its log.
 //!

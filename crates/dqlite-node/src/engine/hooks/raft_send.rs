@@ -40,6 +40,26 @@ pub struct Buffer {
     bytes: usize,
 }
 
+impl Buffer {
+    /// A buffer that libuv only reads.
+    pub(super) const fn of(content: &[u8]) -> Self {
+        Self {
+            base: content.as_ptr().cast_mut().cast(),
+            bytes: content.len(),
+        }
+    }
+
+    /// # Safety
+    /// The buffer is valid.
+    pub(super) const unsafe fn content(&self) -> &[u8] {
+        if self.bytes == 0 {
+            return &[];
+        }
+        // SAFETY: as promised by the caller.
+        unsafe { std::slice::from_raw_parts(self.base.cast(), self.bytes) }
+    }
+}
+
 type Write = unsafe extern "C" fn(
     *mut c_void,
     *mut c_void,

@@ -4,9 +4,14 @@
 //! it at the end. Commits then wait behind hundreds of megabytes. Here the thread that writes the
 //! snapshot waits for each piece, so a commit finds at most one in front of it. The log is not
 //! written with this function.
+//!
+//! *Engine*: it writes a snapshot without compression in one call, which fails from 2 GiB on. The
+//! log then grows without end. Here such a call is split.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_uint, c_void};
+use std::io::{self, BufWriter, Write};
+use std::slice;
 use std::sync::OnceLock;
 
 use libdqlite_sys::Library;
@@ -58,14 +63,80 @@ pub unsafe fn uv_fs_write(
     let Some(real) = REAL.get() else {
         return -libc::EINVAL;
     };
-    // SAFETY: all arguments are passed on unchanged.
-    let written = unsafe { real(event_loop, request, file, buffers, count, offset, callback) };
-    let cached = CACHED_BYTES.take() + usize::try_from(written).unwrap_or(0);
-    if cached < PIECE_BYTES {
-        CACHED_BYTES.set(cached);
-        return written;
+    if !callback.is_null() || buffers.is_null() || offset < 0 {
+        // SAFETY: all arguments are passed on unchanged.
+        return unsafe { real(event_loop, request, file, buffers, count, offset, callback) };
     }
-    write_out(file).map_or_else(|errno| -(errno as c_int), |()| written)
+    // SAFETY: the caller's buffers.
+    let contents = unsafe {
+        let buffers = slice::from_raw_parts(buffers, count as usize);
+        buffers.iter().map(|buffer| buffer.content())
+    };
+    let mut offset = offset;
+    write_pieces(contents, |piece| {
+        let buffer = Buffer::of(piece);
+        // SAFETY: the caller's request and file. Without a callback, libuv keeps no pointer.
+        let result = unsafe {
+            real(
+                event_loop,
+                request,
+                file,
+                &raw const buffer,
+                1,
+                offset,
+                callback,
+            )
+        };
+        let written = usize::try_from(result).map_err(|_| Errno::from_raw(-result))?;
+        offset += i64::from(result);
+        limit_cache(file, written)?;
+        Ok(written)
+    })
+}
+
+/// Joins and splits buffers into pieces for `write`. Returns their size, or a negative error code.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_possible_wrap,
+    reason = "the engine compares the result with the lowest 32 bits of the size"
+)]
+fn write_pieces<'a>(
+    mut contents: impl Iterator<Item = &'a [u8]> + Clone,
+    write: impl FnMut(&[u8]) -> io::Result<usize>,
+) -> c_int {
+    let bytes: usize = contents.clone().map(<[u8]>::len).sum();
+    let mut pieces = BufWriter::with_capacity(bytes.min(PIECE_BYTES), PieceWriter(write));
+    let written = contents.try_for_each(|content| pieces.write_all(content));
+    let written = written.and_then(|()| pieces.flush());
+    // Dropping the writer would repeat a failed piece.
+    drop(pieces.into_parts());
+    match written {
+        Ok(()) => bytes as c_int,
+        Err(reason) => -reason.raw_os_error().unwrap_or(libc::EIO),
+    }
+}
+
+/// Passes at most one piece to its function.
+struct PieceWriter<F>(F);
+
+impl<F: FnMut(&[u8]) -> io::Result<usize>> Write for PieceWriter<F> {
+    fn write(&mut self, content: &[u8]) -> io::Result<usize> {
+        self.0(&content[..content.len().min(PIECE_BYTES)])
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Counts written bytes, and waits for the disk when they make a piece.
+fn limit_cache(file: c_int, written: usize) -> Result<(), Errno> {
+    let cached = CACHED_BYTES.take() + written;
+    if cached >= PIECE_BYTES {
+        return write_out(file);
+    }
+    CACHED_BYTES.set(cached);
+    Ok(())
 }
 
 /// Waits until the disk has what was written, and removes it from the cache: nobody reads it soon.
@@ -78,6 +149,8 @@ fn write_out(file: c_int) -> Result<(), Errno> {
         | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     // SAFETY: the call takes only numbers, and does not change the content of the file.
     match Errno::result(unsafe { libc::sync_file_range(file, 0, 0, WRITE_AND_WAIT) }) {
+        // The writer would take this for a piece that was not written, and repeat it.
+        Err(Errno::EINTR) => return Err(Errno::EIO),
         // The system does not offer the call, and nothing was tried.
         Ok(_) | Err(Errno::ENOSYS | Errno::EPERM | Errno::EOPNOTSUPP | Errno::ESPIPE) => {}
         Err(errno) => return Err(errno),
@@ -93,6 +166,36 @@ mod tests {
     use std::os::fd::AsRawFd as _;
 
     use super::*;
+
+    #[test]
+    fn pieces_keep_their_order_despite_short_writes() {
+        let contents = [vec![1; 40], vec![], vec![2; 3 * PIECE_BYTES], vec![3; 4096]];
+        let mut file = Vec::new();
+        let result = write_pieces(contents.iter().map(Vec::as_slice), |piece| {
+            assert!(piece.len() <= PIECE_BYTES);
+            file.write(&piece[..piece.len().div_ceil(2)])
+        });
+        assert!(file == contents.concat());
+        assert_eq!(usize::try_from(result), Ok(file.len()));
+    }
+
+    #[test]
+    fn gigabytes_are_written_whole_or_until_the_first_error() {
+        let piece = vec![0; PIECE_BYTES];
+        let contents = std::iter::repeat_n(&piece[..], 4097);
+        let mut written = 0;
+        let result = write_pieces(contents.clone(), |piece| {
+            written += piece.len();
+            Ok(piece.len())
+        });
+        assert_eq!((written, result), (4097 << 20, 1 << 20));
+        let mut calls = 0;
+        let result = write_pieces(contents, |_| {
+            calls += 1;
+            Err(Errno::ENOSPC.into())
+        });
+        assert_eq!((calls, result), (1, -libc::ENOSPC));
+    }
 
     #[test]
     fn content_stays_and_errors_are_reported() {
