@@ -19,6 +19,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::integrity::{closed, snapshot_numbers};
+use super::older_snapshot;
 use super::snapshot_file::{content_bytes, unfinished, wait_until_finished};
 use crate::engine::{SnapshotNumbers, SnapshotSettings};
 
@@ -54,6 +55,9 @@ pub(crate) async fn run(directory: PathBuf, settings: SnapshotSettings, most: Sn
             settings.set(numbers(&LogFiles::read(&directory)?, most));
             let begun = Instant::now();
             if let Some(file) = unfinished(&directory)? {
+                if let Err(reason) = older_snapshot::remove_if_large(&directory, &file) {
+                    tracing::debug!("the older snapshot stays: {reason}");
+                }
                 wait_until_finished(&file);
             }
             io::Result::Ok(begun.elapsed())

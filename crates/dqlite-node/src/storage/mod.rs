@@ -6,6 +6,7 @@ pub mod inspection;
 pub mod integrity;
 pub(crate) mod lock;
 pub(crate) mod log_limit;
+mod older_snapshot;
 pub mod raft_log;
 pub(crate) mod read_ahead;
 pub(crate) mod snapshot_file;

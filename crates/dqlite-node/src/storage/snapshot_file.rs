@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::integrity::{names, snapshot_numbers};
 
-/// The engine writes a compressed snapshot under a name with this prefix.
+/// The engine writes a snapshot under a name with this prefix.
 const UNFINISHED: &str = "tmp-";
 /// How often an unfinished snapshot is looked at.
 const INTERVAL: Duration = Duration::from_millis(20);
