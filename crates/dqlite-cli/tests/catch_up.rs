@@ -147,6 +147,26 @@ fn member_that_was_away_too_long_copies_files() {
 }
 
 #[test]
+fn killed_leader_gets_the_missing_entries_and_keeps_its_id() {
+    let options = |builder| small_limits(builder).restart(false);
+    let cluster = Cluster::start_with(Path::new(EXECUTABLE), 3, options).unwrap();
+    insert(&mut connect(&cluster), 50);
+    cluster.wait_until_caught_up("app").unwrap();
+    let killed = cluster.wait_for_leader().unwrap();
+    let before = cluster.node(killed).id();
+    cluster.kill(killed).unwrap();
+    cluster.wait_for_leader_but(Some(killed)).unwrap();
+    insert(&mut connect(&cluster), 5);
+    // The engine's sends begin to fail when a node has been away for a second.
+    std::thread::sleep(Duration::from_millis(1500));
+
+    cluster.start_node(killed).unwrap();
+    cluster.wait_until_caught_up("app").unwrap();
+    assert_eq!(count_as_leader(&cluster, killed), 55);
+    assert_eq!(cluster.node(killed).id(), before);
+}
+
+#[test]
 fn copy_continues_at_another_member_if_its_source_dies() {
     let slow = |builder| {
         small_limits(builder)

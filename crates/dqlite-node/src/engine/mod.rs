@@ -18,6 +18,7 @@ mod bind_value;
 mod bundle;
 mod checkpoint_threshold;
 pub(crate) mod event_loop;
+mod follower_progress;
 pub mod hooks;
 mod lifecycle;
 mod load;

@@ -14,6 +14,7 @@ use std::sync::{PoisonError, RwLock};
 
 use libdqlite_sys::{Library, Node};
 
+use super::follower_progress::Progress;
 use super::node_memory::find_pair;
 
 /// Latencies whose timeouts nothing else in a node contains, in milliseconds.
@@ -27,6 +28,9 @@ const COMMITTED: isize = 2;
 const APPLIED: isize = 3;
 const STORED: isize = 4;
 const ROLE: isize = 5;
+/// The number of members, and a leader's pointer to the progress of each.
+const MEMBERS: isize = -5;
+const PROGRESS: isize = 6;
 /// `RAFT_LEADER`.
 const LEADER: u16 = 3;
 
@@ -67,6 +71,28 @@ pub(crate) fn read() -> Option<RaftState> {
     // While it is locked, the node exists.
     let place = PLACE.read().unwrap_or_else(PoisonError::into_inner);
     place.map(Place::read)
+}
+
+/// On a leader, calls `change` with the progress of each member and the last committed entry.
+///
+/// # Safety
+/// The engine stores [`Progress`] in this form. This is its loop thread, which is not in the middle
+/// of changing its role or the members.
+pub(super) unsafe fn change_progress(change: impl Fn(&mut Progress, u64)) {
+    let locked = PLACE.read().unwrap_or_else(PoisonError::into_inner);
+    let Some(place) = locked.filter(|place| place.read().leads) else {
+        return;
+    };
+    // SAFETY: the node exists. A leader has one record for each member, used by this thread only.
+    unsafe {
+        let members = place.0.offset(MEMBERS).cast::<u32>().read() as usize;
+        let first = place.0.offset(PROGRESS).cast::<*mut Progress>().read();
+        if !first.is_null() {
+            for progress in std::slice::from_raw_parts_mut(first, members) {
+                change(progress, place.word(COMMITTED));
+            }
+        }
+    }
 }
 
 /// Finds the state of a node. `set` is the engine's function for the latency, which returns 0 if it

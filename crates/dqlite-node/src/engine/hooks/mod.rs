@@ -39,7 +39,7 @@
 //! * `uv_now` is the clock of raft (`engine/raft_clock.rs`): slow while a node is busy, fast when
 //!   one has died. An unmodified engine takes a busy leader for a dead one.
 //! * `uv_write` sends a large raft message once. An unmodified engine repeats it with every
-//!   heartbeat until the follower answers.
+//!   heartbeat until the follower answers. It also calls `engine/follower_progress.rs`.
 //! * `uv_fs_write` sends a snapshot to the disk piece by piece. With an unmodified engine, commits
 //!   wait until the disk has all of it, and snapshots of 2 GiB fail unless they are compressed.
 //! * `syscall` does not wait for `io_destroy`. An unmodified engine stands still for 30 ms or more

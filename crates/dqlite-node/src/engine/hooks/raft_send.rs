@@ -16,6 +16,7 @@ use std::time::Duration;
 use libdqlite_sys::Library;
 use nix::sys::stat::fstat;
 
+use crate::engine::follower_progress;
 use crate::engine::raft_clock::process_time;
 
 /// Copies of smaller messages do no harm.
@@ -121,9 +122,14 @@ pub unsafe fn uv_write(
     let Some(real) = REAL.get() else {
         return UV_EINVAL;
     };
-    // SAFETY: the caller's arguments: a connected stream, and `count` buffers.
+    // SAFETY: the caller's arguments: a connected stream, and `count` buffers. Only the loop
+    // thread may write to a stream.
     unsafe {
-        if let Some(message) = large_message(buffers, count)
+        let entries = append_entries(buffers, count);
+        if entries.is_some() {
+            follower_progress::correct();
+        }
+        if let Some((message, LARGE..)) = entries
             && let Some(connection) = connection(real, stream)
             && !should_send(connection, message, (real.queued_bytes)(stream) > 0)
         {
@@ -145,27 +151,30 @@ struct FirstEntry {
     previous: u64,
 }
 
+/// The first entry and the size of all entries, if the buffers are entries or a heartbeat.
+///
 /// # Safety
 /// `buffers` are `count` valid buffers.
-unsafe fn large_message(buffers: *const Buffer, count: c_uint) -> Option<FirstEntry> {
-    // Only raft sends several buffers: a header, and one for each entry.
+unsafe fn append_entries(buffers: *const Buffer, count: c_uint) -> Option<(FirstEntry, usize)> {
+    // Raft sends a header, and one buffer for each entry. A reply to a client that begins with the
+    // same word is shorter.
     let entries = usize::try_from(count).ok()?.checked_sub(1)?;
-    if entries == 0 || buffers.is_null() {
+    if buffers.is_null() {
         return None;
     }
     // SAFETY: as promised by the caller.
     let buffers = unsafe { std::slice::from_raw_parts(buffers, entries + 1) };
     let (header, payload) = buffers.split_first()?;
     let bytes: usize = payload.iter().map(|entry| entry.bytes).sum();
-    if bytes < LARGE || header.base.is_null() || header.bytes < HEADER_WORDS * 8 {
+    if header.base.is_null() || header.bytes < HEADER_WORDS * 8 {
         return None;
     }
     // SAFETY: the buffer has at least that many bytes.
     let words = unsafe { header.base.cast::<[[u8; 8]; HEADER_WORDS]>().read() };
-    first_entry(words, header.bytes, entries)
+    Some((first_entry(words, header.bytes, entries)?, bytes))
 }
 
-/// Reads the header of a message; `None` if it contains no entries.
+/// Reads the header of a message; `None` if it is of another type.
 fn first_entry(words: [[u8; 8]; HEADER_WORDS], bytes: usize, entries: usize) -> Option<FirstEntry> {
     let [kind, size, term, previous, _, _, count] = words.map(u64::from_le_bytes);
     let is_whole = size.checked_add(16) == u64::try_from(bytes).ok()
