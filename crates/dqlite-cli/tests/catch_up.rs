@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
-use dqlite::{Config, Event, NodeBuilder};
+use dqlite::{Config, Consistency, Event, NodeBuilder};
 use dqlite_client::cluster::blocking::Admin;
 use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::await_that;
@@ -195,4 +195,19 @@ fn copy_continues_at_another_member_if_its_source_dies() {
     insert(&mut connect(&cluster), 10);
     cluster.wait_until_caught_up("app").unwrap();
     assert_eq!(count_as_leader(&cluster, lost), 410);
+}
+
+#[test]
+fn node_without_data_leaves_local_reads_to_another() {
+    let addresses = [(); 2].map(|()| dqlite_testkit::ports::free_address().unwrap());
+    let options = |builder: NodeBuilder| builder.option("two_node", "spare");
+    let cluster = Cluster::describe_at(Path::new(EXECUTABLE), &addresses, options).unwrap();
+    cluster.start_node(0).unwrap();
+    cluster.start_node(1).unwrap();
+    cluster.node(1).wait_ready(TIMEOUT).unwrap();
+    insert(&mut connect(&cluster), 1);
+
+    let config = cluster.node(1).client("app").unwrap();
+    let mut local = Connection::open(&config.with_consistency(Consistency::Local)).unwrap();
+    assert_eq!(count(&mut local), 1);
 }

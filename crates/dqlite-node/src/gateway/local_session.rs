@@ -297,6 +297,11 @@ impl<C: Client> LocalSession<C> {
     /// Answers a POSITION.
     async fn set_needs(&mut self, needs: Needs) {
         self.needs = needs;
+        if raft_memory::read().is_some_and(|raft| raft.applied == 0) {
+            let text = "the node has no data: it is a spare, or still joins; ask another node";
+            self.fail(stale(text.to_owned()));
+            return;
+        }
         let freshness = Arc::clone(&self.gateway.freshness);
         if let Err(failure) = needs.meet(&freshness).await {
             self.fail(failure);
