@@ -65,8 +65,6 @@ pub enum FailureKind {
     Busy,
     /// The read transaction is too old to begin writing.
     BusySnapshot,
-    /// This server has not applied what a local read needs.
-    Stale,
     /// Another membership change, or a checkpoint, is going on.
     InProgress,
     /// A second OPEN on one connection.
@@ -105,6 +103,8 @@ pub enum FailureKind {
     Aborted,
     /// Everything else that SQLite reports: syntax, missing tables, ...
     Sql,
+    /// This server has not applied what a local read needs.
+    Stale,
 }
 
 impl FailureKind {
