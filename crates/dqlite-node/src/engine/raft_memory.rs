@@ -1,5 +1,5 @@
 //! Reads the state of raft in the memory of the running engine: how much of the log is committed
-//! and applied here, and whether this node leads.
+//! and applied here, and whether this node leads. Also changes a leader's records of its members.
 //!
 //! *Engine*: libdqlite has no function for it. Its structure `raft` is within the memory of the
 //! node, and there the two timeouts are followed by the positions in the log. The timeouts are
