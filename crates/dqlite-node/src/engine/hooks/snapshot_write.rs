@@ -63,7 +63,7 @@ pub unsafe fn uv_fs_write(
     let Some(real) = REAL.get() else {
         return -libc::EINVAL;
     };
-    if !callback.is_null() || buffers.is_null() || offset < 0 {
+    if !callback.is_null() || buffers.is_null() {
         // SAFETY: all arguments are passed on unchanged.
         return unsafe { real(event_loop, request, file, buffers, count, offset, callback) };
     }
@@ -88,7 +88,10 @@ pub unsafe fn uv_fs_write(
             )
         };
         let written = usize::try_from(result).map_err(|_| Errno::from_raw(-result))?;
-        offset += i64::from(result);
+        // *Engine*: compressed snapshots have the offset -1, which means the position of the file.
+        if offset >= 0 {
+            offset += i64::from(result);
+        }
         limit_cache(file, written)?;
         Ok(written)
     })
@@ -162,10 +165,49 @@ fn write_out(file: c_int) -> Result<(), Errno> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
     use std::fs;
     use std::os::fd::AsRawFd as _;
+    use std::ptr::{null, null_mut};
 
     use super::*;
+
+    thread_local! {
+        /// The offsets that [`record_offset`] was called with.
+        static OFFSETS: RefCell<Vec<i64>> = const { RefCell::new(Vec::new()) };
+    }
+
+    /// Stands in for libuv.
+    unsafe extern "C" fn record_offset(
+        _: *mut c_void,
+        _: *mut c_void,
+        _: c_int,
+        buffer: *const Buffer,
+        _: c_uint,
+        offset: i64,
+        _: *const c_void,
+    ) -> c_int {
+        OFFSETS.with_borrow_mut(|offsets| offsets.push(offset));
+        // SAFETY: the hook passes one valid buffer.
+        c_int::try_from(unsafe { (*buffer).content() }.len()).unwrap()
+    }
+
+    #[test]
+    fn writes_with_and_without_an_offset_wait_for_each_piece() {
+        REAL.get_or_init(|| record_offset);
+        let file = tempfile::tempfile().unwrap();
+        let content = vec![7; PIECE_BYTES + 5];
+        let buffers = [Buffer::of(&content)];
+        let (file, buffers) = (file.as_raw_fd(), buffers.as_ptr());
+        for (offset, expected) in [(8, [8, 8 + (1 << 20)]), (-1, [-1, -1])] {
+            // SAFETY: the stand-in only reads the buffer.
+            let written =
+                unsafe { uv_fs_write(null_mut(), null_mut(), file, buffers, 1, offset, null()) };
+            assert_eq!(usize::try_from(written), Ok(content.len()));
+            assert_eq!(OFFSETS.take(), expected);
+            assert_eq!(CACHED_BYTES.take(), 5);
+        }
+    }
 
     #[test]
     fn pieces_keep_their_order_despite_short_writes() {
