@@ -11,8 +11,8 @@ use dqlite_proto::guard::{Guard, Policy, Rows, Verdict};
 use dqlite_proto::message::Asked;
 use dqlite_proto::params_check::TupleCheck;
 use dqlite_proto::{
-    Abandoned, Bytes, Code, Columns, Event, Failure, Header, Limits, Params, ParamsRef, Request,
-    Response, RowsFrame, ServerClass, Session, Ticket, ValueRef, encoding, sql,
+    Abandoned, AnyRequest, Bytes, Code, Columns, Event, Failure, Header, Limits, Params, ParamsRef,
+    Request, Response, RowsFrame, ServerClass, Session, Ticket, ValueRef, encoding, sql,
 };
 
 /// A header and a body. What decodes must encode and decode to the same again.
@@ -21,7 +21,7 @@ pub fn decode_request(data: &[u8]) {
         return;
     };
     let header = Header::decode(*header);
-    let Ok(request) = Request::decode(header, whole_words(body)) else {
+    let Ok(request) = AnyRequest::decode(header, whole_words(body)) else {
         return;
     };
     let mut bytes = Vec::new();
@@ -31,9 +31,9 @@ pub fn decode_request(data: &[u8]) {
     let (again, behind) = bytes.split_first_chunk().expect("a header");
     let again = Header::decode(*again);
     assert_eq!(again.body_bytes(), behind.len() as u64);
-    let read = Request::decode(again, behind).expect("our own bytes");
+    let read = AnyRequest::decode(again, behind).expect("our own bytes");
     assert_same_request(&request, &read);
-    if let Request::ExecSql { sql, .. } | Request::QuerySql { sql, .. } = request {
+    if let AnyRequest::ExecSql { sql, .. } | AnyRequest::QuerySql { sql, .. } = request {
         lex(sql.as_bytes());
     }
 }
@@ -44,7 +44,7 @@ fn whole_words(body: &[u8]) -> &[u8] {
 }
 
 /// Equal up to values that are not equal to themselves.
-fn assert_same_request(one: &Request<'_>, other: &Request<'_>) {
+fn assert_same_request(one: &AnyRequest<'_>, other: &AnyRequest<'_>) {
     assert_eq!(one.kind(), other.kind());
     assert_eq!(one.body_size(0), other.body_size(0));
 }

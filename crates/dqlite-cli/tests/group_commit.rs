@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use dqlite::Node;
 use dqlite_proto::batch::{StatementReply, push_statement};
-use dqlite_proto::{Bytes, Code, Params, ParamsRef, Request, Response, ValueRef};
+use dqlite_proto::{AnyRequest, Bytes, Code, Params, ParamsRef, Request, Response, ValueRef};
 use dqlite_testkit::raw_client::{Raw, Reply, exec, query};
 use dqlite_testkit::{engine, ports};
 use tempfile::TempDir;
@@ -285,10 +285,11 @@ fn results(reply: &Reply) -> Vec<StatementReply> {
 /// Runs a whole transaction as a client does, and describes its results.
 fn run_batch(raw: &mut Raw, statements: &[&str]) -> String {
     let tuple = batch(statements);
-    let request = Request::Batch {
+    let request = AnyRequest::Batch {
         statements: tuple.as_ref(),
     };
-    let results = results(&raw.ask(&request).unwrap());
+    raw.send_any(&request).unwrap();
+    let results = results(&raw.reply().unwrap());
     let described = results.into_iter().map(|result| match result.rows {
         Some(rows) => format!("{rows:?} {}", result.last_insert_id),
         None => format!("{} {}", result.rows_affected, result.last_insert_id),
@@ -459,7 +460,9 @@ fn transactions_of_several_clients_share_a_commit() {
     let tuple = batch(&texts);
     let statements = tuple.as_ref();
     for client in &mut clients {
-        served.send(&mut [(client, Request::Batch { statements })]);
+        let before = served.counted("requests");
+        client.send_any(&AnyRequest::Batch { statements }).unwrap();
+        served.await_count("requests", before + 1);
     }
     holder.run("COMMIT").unwrap();
     for client in &mut clients {

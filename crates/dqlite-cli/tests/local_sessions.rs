@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{Code, Request, RequestKind, Response, Value};
+use dqlite_proto::{AnyRequest, Code, LogPosition, Request, RequestKind, Response, Value};
 use dqlite_testkit::cluster::Cluster;
 use dqlite_testkit::raw_client::{Answer, RawClient, query};
 
@@ -40,17 +40,18 @@ fn position(
     timeout: Duration,
 ) -> Result<Position, Code> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap();
-    let request = Request::Position {
+    let request = AnyRequest::Position {
         index,
         max_age_ms: millis(max_age),
         timeout_ms: millis(timeout),
     };
-    client.send(&[request]).unwrap();
-    match client.reply().unwrap().decode().unwrap() {
-        Response::LogPosition { index, age_ms, .. } => Ok(Position { index, age_ms }),
-        Response::Failure(failure) => Err(failure.code),
-        response => panic!("{response:?}"),
+    client.send_any(&request).unwrap();
+    let reply = client.reply().unwrap();
+    if let Some(failure) = reply.failure() {
+        return Err(failure.code);
     }
+    let LogPosition { index, age_ms, .. } = LogPosition::decode(reply.header, &reply.body).unwrap();
+    Ok(Position { index, age_ms })
 }
 
 fn written(client: &mut RawClient) -> u64 {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dqlite_proto::{Capabilities, NodeInfo, Request, Response, Role};
+use dqlite_proto::{AnyRequest, Capabilities, NodeInfo, Request, Response, Role};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -229,23 +229,14 @@ async fn ask(
     } else {
         LIMIT
     };
-    let request = Request::Position {
+    let request = AnyRequest::Position {
         index: 0,
         max_age_ms: millis(max_age),
         timeout_ms: millis(limit),
     };
-    match peer.call_within(&request, LIMIT * 2).await? {
-        Response::LogPosition {
-            age_ms,
-            term,
-            log_end,
-            ..
-        } => {
-            let age = (age_ms < u64::MAX).then(|| Duration::from_millis(age_ms));
-            Ok((peer, PeerPosition { term, log_end, age }))
-        }
-        _ => Err(io::Error::from(io::ErrorKind::InvalidData).into()),
-    }
+    let position = peer.position(&request, LIMIT * 2).await?;
+    let (term, log_end, age) = (position.term, position.log_end, position.age());
+    Ok((peer, PeerPosition { term, log_end, age }))
 }
 
 /// Opens a connection for questions. Other servers would open a database instead.

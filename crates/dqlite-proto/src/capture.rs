@@ -10,7 +10,8 @@ use bytes::Bytes;
 use crate::encoding::WORD;
 use crate::error::ProtocolError;
 use crate::framing::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY, Header, Limits};
-use crate::message::{DecodeContext, Request, RequestKind, Response, ResponseKind};
+use crate::log_position::LogPosition;
+use crate::message::{AnyRequest, DecodeContext, Request, RequestKind, Response, ResponseKind};
 use crate::rows::Columns;
 
 /// The direction of a capture.
@@ -63,6 +64,17 @@ pub enum CaptureItem<'a> {
     Stopped(FrameError),
 }
 
+/// An item of a capture, or an extension that only our nodes know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AnyItem<'a> {
+    /// An item of the standard protocol, or a malformed one.
+    Standard(CaptureItem<'a>),
+    /// A request that is an extension.
+    Extension(Header, AnyRequest<'a>),
+    /// The reply to POSITION.
+    LogPosition(LogPosition),
+}
+
 /// A position in a capture.
 #[derive(Clone, Debug)]
 pub struct CaptureReader {
@@ -82,13 +94,31 @@ impl CaptureReader {
     }
 
     /// Returns the next item and its offset; `None` at the end. `capture` must be the same in each
-    /// call.
+    /// call. Extensions count as malformed.
     pub fn next<'a>(&mut self, capture: &'a Bytes) -> Option<(usize, CaptureItem<'a>)> {
         let at = self.at;
         let rest = capture.get(at..).filter(|rest| !rest.is_empty())?;
         let (bytes, found) = self.found(capture, rest);
         self.at = at.saturating_add(bytes);
         Some((at, found))
+    }
+
+    /// Like [`next`](Self::next), but decodes extensions.
+    pub fn next_any<'a>(&mut self, capture: &'a Bytes) -> Option<(usize, AnyItem<'a>)> {
+        let (at, item) = self.next(capture)?;
+        let CaptureItem::Malformed { header, .. } = item else {
+            return Some((at, AnyItem::Standard(item)));
+        };
+        let body = capture.get(at.saturating_add(WORD)..self.at)?;
+        let extension = match self.direction {
+            Direction::Requests => AnyRequest::decode(header, body)
+                .ok()
+                .map(|request| AnyItem::Extension(header, request)),
+            Direction::Replies => LogPosition::decode(header, body)
+                .ok()
+                .map(AnyItem::LogPosition),
+        };
+        Some((at, extension.unwrap_or(AnyItem::Standard(item))))
     }
 
     /// Returns the first item of `rest` and its length.
@@ -146,6 +176,10 @@ impl CaptureReader {
     }
 
     fn reply(&mut self, header: Header, body: &Bytes) -> Result<Response, ProtocolError> {
+        if ResponseKind(header.kind) == ResponseKind::LOG_POSITION {
+            // This error says more than "unknown type".
+            LogPosition::decode(header, body)?;
+        }
         let limits = Limits {
             reply_bytes_max: usize::MAX,
             dump_bytes_max: usize::MAX,

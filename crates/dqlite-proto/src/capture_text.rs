@@ -15,10 +15,11 @@ use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
 
-use crate::capture::{CaptureItem, CaptureReader};
+use crate::capture::{AnyItem, CaptureItem, CaptureReader};
 use crate::framing::{HANDSHAKE, Header};
+use crate::log_position::LogPosition;
 use crate::membership::Role;
-use crate::message::{FieldValue, Request, Response, ResponseKind};
+use crate::message::{AnyRequest, FieldValue, Response, ResponseKind};
 use crate::params::ParamsRef;
 use crate::rows::RowsFrame;
 use crate::value::ValueRef;
@@ -67,8 +68,12 @@ impl Iterator for Trace {
     type Item = Entry;
 
     fn next(&mut self) -> Option<Entry> {
-        let (at, found) = self.walk.next(&self.capture)?;
-        let text = describe(&found, self.rows_shown);
+        let (at, found) = self.walk.next_any(&self.capture)?;
+        let text = match found {
+            AnyItem::Standard(item) => describe(&item, self.rows_shown),
+            AnyItem::Extension(header, request) => describe_request(&request, header),
+            AnyItem::LogPosition(position) => describe_position(&position),
+        };
         Some(Entry { at, text })
     }
 }
@@ -77,7 +82,7 @@ fn describe(found: &CaptureItem<'_>, rows_shown: usize) -> String {
     match found {
         CaptureItem::Handshake(HANDSHAKE) => "handshake version=1".to_owned(),
         CaptureItem::Handshake(_) => "handshake version=legacy".to_owned(),
-        CaptureItem::Request(header, request) => describe_request(request, *header),
+        CaptureItem::Request(header, request) => describe_request(&request.to_any(), *header),
         CaptureItem::Reply(_, Response::Rows(frame)) => describe_rows(frame, rows_shown),
         CaptureItem::Reply(header, response) => describe_response(response, *header),
         CaptureItem::Malformed {
@@ -101,7 +106,7 @@ fn describe(found: &CaptureItem<'_>, rows_shown: usize) -> String {
     }
 }
 
-fn describe_request(request: &Request<'_>, header: Header) -> String {
+fn describe_request(request: &AnyRequest<'_>, header: Header) -> String {
     let mut text = request.kind().to_string();
     if header.schema != 0 {
         push(&mut text, "schema", header.schema);
@@ -115,7 +120,7 @@ fn describe_request(request: &Request<'_>, header: Header) -> String {
             FieldValue::Role(role) => push(&mut text, field.name, role),
         }
     }
-    if matches!(request, Request::Promote { .. }) {
+    if matches!(request, AnyRequest::Promote { .. }) {
         push(&mut text, "role", Role::Voter);
     }
     text
@@ -185,24 +190,16 @@ fn describe_response(response: &Response, header: Header) -> String {
             push(&mut text, "failure_domain", metadata.failure_domain);
             push(&mut text, "weight", metadata.weight);
         }
-        Response::LogPosition { .. } => push_position(&mut text, response),
     }
     text
 }
 
-fn push_position(text: &mut String, response: &Response) {
-    if let Response::LogPosition {
-        index,
-        age_ms,
-        term,
-        log_end,
-    } = response
-    {
-        push(text, "index", index);
-        push(text, "age_ms", age_ms);
-        push(text, "term", term);
-        push(text, "log_end", log_end);
+fn describe_position(position: &LogPosition) -> String {
+    let mut text = ResponseKind::LOG_POSITION.to_string();
+    for (name, number) in position.fields() {
+        push(&mut text, name, number);
     }
+    text
 }
 
 fn describe_rows(frame: &RowsFrame, shown: usize) -> String {

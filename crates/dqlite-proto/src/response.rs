@@ -12,7 +12,7 @@ use crate::message::ResponseKind;
 use crate::reply_matching;
 use crate::rows::{Columns, RowsError, RowsFrame};
 
-/// A reply.
+/// A reply of the standard protocol. Our nodes also send a [`LogPosition`](crate::LogPosition).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
 pub enum Response {
@@ -51,14 +51,6 @@ pub enum Response {
     Files(Vec<File>),
     /// The reply to DESCRIBE.
     Metadata(Metadata),
-    /// What the node has applied: all that was committed up to `index` in the log, and more than
-    /// `age_ms` ago (`u64::MAX`: unknown). The term and the end of the log are for other nodes.
-    LogPosition {
-        index: u64,
-        age_ms: u64,
-        term: u64,
-        log_end: u64,
-    },
 }
 
 /// The facts about a request that are needed to decode its reply.
@@ -104,7 +96,6 @@ impl Response {
             Self::Empty => ResponseKind::EMPTY,
             Self::Files(_) => ResponseKind::FILES,
             Self::Metadata(_) => ResponseKind::METADATA,
-            Self::LogPosition { .. } => ResponseKind::LOG_POSITION,
         }
     }
 
@@ -118,7 +109,8 @@ impl Response {
         asked: &DecodeContext<'_>,
     ) -> Result<Self, ProtocolError> {
         let kind = ResponseKind(header.kind);
-        if header.schema > u8::from(kind == ResponseKind::STMT) || kind.name().is_none() {
+        let is_standard = kind.name().is_some() && kind != ResponseKind::LOG_POSITION;
+        if header.schema > u8::from(kind == ResponseKind::STMT) || !is_standard {
             return Err(FrameError::Unknown {
                 kind: header.kind,
                 schema: header.schema,
@@ -183,12 +175,6 @@ impl Response {
                 Self::Empty
             }
             ResponseKind::FILES => files(reader, body)?,
-            ResponseKind::LOG_POSITION => Self::LogPosition {
-                index: reader.u64()?,
-                age_ms: reader.u64()?,
-                term: reader.u64()?,
-                log_end: reader.u64()?,
-            },
             _ => Self::Metadata(Metadata {
                 failure_domain: reader.u64()?,
                 weight: reader.u64()?,
@@ -269,16 +255,6 @@ impl Response {
             Self::Metadata(metadata) => {
                 encoding::put_u64(out, metadata.failure_domain);
                 encoding::put_u64(out, metadata.weight);
-            }
-            Self::LogPosition {
-                index,
-                age_ms,
-                term,
-                log_end,
-            } => {
-                for number in [index, age_ms, term, log_end] {
-                    encoding::put_u64(out, *number);
-                }
             }
         }
     }

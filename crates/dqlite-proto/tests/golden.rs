@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use dqlite_proto::message::Asked;
 use dqlite_proto::{
-    Bytes, Columns, File, Header, Limits, Params, ProtocolError, Request, RequestKind, Response,
-    Role, RowsFrame, Value, ValueRef,
+    AnyRequest, Bytes, Columns, File, Header, Limits, LogPosition, Params, ProtocolError,
+    RequestKind, Response, Role, RowsFrame, Value, ValueRef,
 };
 use serde_json::{Value as Json, json};
 use support::{Block, blocks, unhex};
@@ -44,10 +44,12 @@ fn requests() -> impl Iterator<Item = Block> {
     })
 }
 
+/// The replies of the standard protocol.
 fn replies() -> impl Iterator<Item = Block> {
     blocks()
         .into_iter()
         .filter(|block| !block.is_request() && !block.is_malformed())
+        .filter(|block| block.key("message") != "LOG_POSITION")
 }
 
 fn split(bytes: &[u8]) -> (Header, &[u8]) {
@@ -58,7 +60,7 @@ fn split(bytes: &[u8]) -> (Header, &[u8]) {
 }
 
 /// Builds the request that a block describes and hands it on.
-fn with_request<T>(block: &Block, then: impl FnOnce(&Request<'_>) -> T) -> Option<T> {
+fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Option<T> {
     let json = block.json();
     let text = |key: &str| json[key].as_str().unwrap_or_default().to_owned();
     let number = |key: &str| json[key].as_u64().expect("a number");
@@ -67,60 +69,60 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&Request<'_>) -> T) -> Optio
     let params = params.as_ref();
     let statement = || u32::try_from(number("stmt")).expect("a statement id");
     let request = match block.key("message") {
-        "LEADER" => Request::Leader,
-        "CLIENT" => Request::Client { id: number("id") },
-        "HEARTBEAT" => Request::Heartbeat {
+        "LEADER" => AnyRequest::Leader,
+        "CLIENT" => AnyRequest::Client { id: number("id") },
+        "HEARTBEAT" => AnyRequest::Heartbeat {
             timestamp: number("timestamp"),
         },
-        "OPEN" => Request::Open {
+        "OPEN" => AnyRequest::Open {
             name: &name,
             flags: number("flags"),
             vfs: &vfs,
         },
-        "PREPARE" => Request::Prepare { sql: &sql },
-        "EXEC" => Request::Exec {
+        "PREPARE" => AnyRequest::Prepare { sql: &sql },
+        "EXEC" => AnyRequest::Exec {
             statement: statement(),
             params,
         },
-        "QUERY" => Request::Query {
+        "QUERY" => AnyRequest::Query {
             statement: statement(),
             params,
         },
-        "FINALIZE" => Request::Finalize {
+        "FINALIZE" => AnyRequest::Finalize {
             statement: statement(),
         },
-        "EXEC_SQL" => Request::ExecSql { sql: &sql, params },
-        "QUERY_SQL" => Request::QuerySql { sql: &sql, params },
-        "INTERRUPT" => Request::Interrupt,
-        "CONNECT" => Request::Connect {
+        "EXEC_SQL" => AnyRequest::ExecSql { sql: &sql, params },
+        "QUERY_SQL" => AnyRequest::QuerySql { sql: &sql, params },
+        "INTERRUPT" => AnyRequest::Interrupt,
+        "CONNECT" => AnyRequest::Connect {
             id: number("id"),
             address: &address,
         },
-        "ADD" => Request::Add {
+        "ADD" => AnyRequest::Add {
             id: number("id"),
             address: &address,
         },
         "ASSIGN" => {
             let role = Role::from_wire(number("role")).expect("a role");
-            Request::Assign {
+            AnyRequest::Assign {
                 id: number("id"),
                 role,
             }
         }
-        "PROMOTE" => Request::Promote { id: number("id") },
-        "REMOVE" => Request::Remove { id: number("id") },
-        "DUMP" => Request::Dump { name: &name },
-        "CLUSTER" => Request::Cluster {
+        "PROMOTE" => AnyRequest::Promote { id: number("id") },
+        "REMOVE" => AnyRequest::Remove { id: number("id") },
+        "DUMP" => AnyRequest::Dump { name: &name },
+        "CLUSTER" => AnyRequest::Cluster {
             format: number("format"),
         },
-        "TRANSFER" => Request::Transfer { id: number("id") },
-        "DESCRIBE" => Request::Describe {
+        "TRANSFER" => AnyRequest::Transfer { id: number("id") },
+        "DESCRIBE" => AnyRequest::Describe {
             format: number("format"),
         },
-        "WEIGHT" => Request::Weight {
+        "WEIGHT" => AnyRequest::Weight {
             weight: number("weight"),
         },
-        "POSITION" => Request::Position {
+        "POSITION" => AnyRequest::Position {
             index: number("index"),
             max_age_ms: number("max_age_ms"),
             timeout_ms: number("timeout_ms"),
@@ -157,7 +159,7 @@ fn requests_are_encoded_to_the_captured_bytes() {
 fn captured_requests_are_decoded() {
     for block in requests().filter(|block| !block.name.ends_with("/tag9")) {
         let (header, body) = split(&block.bytes);
-        let decoded = Request::decode(header, body).expect(&block.name);
+        let decoded = AnyRequest::decode(header, body).expect(&block.name);
         with_request(&block, |request| {
             assert_eq!(decoded.kind(), request.kind());
             // A tuple of no values and no tuple are the same request.
@@ -177,8 +179,8 @@ fn incomplete_requests_are_refused() {
     for block in requests() {
         let (header, body) = split(&block.bytes);
         for cut in 0..body.len() {
-            let read = Request::decode(header, &body[..cut]);
-            let whole = Request::decode(header, body);
+            let read = AnyRequest::decode(header, &body[..cut]);
+            let whole = AnyRequest::decode(header, body);
             // A text can lose padding behind its tuple only by losing the tuple: then fewer
             // parameters remain. Nothing else may be read from less than the whole.
             if let (Ok(read), Ok(whole)) = (read, whole) {
@@ -317,12 +319,6 @@ fn describe(response: &Response) -> Json {
         Response::Metadata(metadata) => {
             json!({"failure_domain": metadata.failure_domain, "weight": metadata.weight})
         }
-        Response::LogPosition {
-            index,
-            age_ms,
-            term,
-            log_end,
-        } => json!({"index": index, "age_ms": age_ms, "term": term, "log_end": log_end}),
         Response::Rows(_) => json!(null),
     }
 }
@@ -369,6 +365,20 @@ fn replies_are_encoded_to_the_captured_bytes() {
         decode(&block).expect(&block.name).encode(&mut bytes);
         assert_eq!(bytes, block.bytes, "{}", block.name);
     }
+}
+
+#[test]
+fn log_position_is_decoded_and_encoded() {
+    let block = blocks().into_iter().find(|b| b.name == "position/4711");
+    let block = block.expect("a block");
+    let (header, body) = split(&block.bytes);
+    let position = LogPosition::decode(header, body).unwrap();
+    assert_eq!(Json::from_iter(position.fields()), block.json());
+    assert_eq!(position.to_message(), block.bytes);
+    for cut in 0..body.len() {
+        assert!(LogPosition::decode(header, &body[..cut]).is_err());
+    }
+    assert!(decode(&block).is_err(), "it is no standard reply");
 }
 
 #[test]
@@ -456,7 +466,7 @@ fn malformed_requests_do_not_decode() {
         if block.name.ends_with("_then_select") || content.contains(&block.name.as_str()) {
             continue;
         }
-        let refused = header.check(64 << 20).is_err() || Request::decode(header, body).is_err();
+        let refused = header.check(64 << 20).is_err() || AnyRequest::decode(header, body).is_err();
         assert!(refused, "{}", block.name);
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use dqlite_proto::outcome::{self, Effect, FailureKind, Outcome, Retry, Verdict};
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{
-    DecodeError, Failure, Params, ParamsRef, Progress, Request, Response, RowsFrame, Session,
-    Ticket, ValueRef,
+    AnyRequest, DecodeError, Failure, Params, ParamsRef, Progress, Request, Response, RowsFrame,
+    Session, Ticket, ValueRef,
 };
 use pyo3::prelude::*;
 use pyo3::types::PyList;
@@ -45,7 +45,7 @@ impl PendingStatement {
     ) -> std::result::Result<Ticket, dqlite_proto::Violation> {
         let (sql, params) = (statement.sql(), params.as_ref());
         if statement.is_batch() {
-            return session.queue(&Request::Batch { statements: params });
+            return session.queue_any(&AnyRequest::Batch { statements: params });
         }
         session.queue(&match (statement.returns_rows(), id) {
             (true, None) => Request::QuerySql { sql, params },

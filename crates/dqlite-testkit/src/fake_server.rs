@@ -25,8 +25,8 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use dqlite_proto::frame::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{
-    Code, Columns, Failure, Header, Metadata, NodeInfo, Request, RequestKind, Response, Role,
-    RowsFrame, ValueRef,
+    AnyRequest, Code, Columns, Failure, Header, Metadata, NodeInfo, Request, RequestKind, Response,
+    Role, RowsFrame, ValueRef,
 };
 
 /// The id of the fake server, which is the leader.
@@ -297,10 +297,12 @@ pub struct Seen {
 }
 
 type Script = dyn FnMut(&Call<'_>) -> Act + Send;
+type ExtensionScript = dyn FnMut(usize, AnyRequest<'_>) -> Act + Send;
 
 struct Shared {
     address: String,
     script: Mutex<Box<Script>>,
+    extensions: Mutex<Box<ExtensionScript>>,
     seen: Mutex<Vec<Seen>>,
     /// Copies of the connections' sockets, by number.
     sockets: Mutex<Vec<Option<TcpStream>>>,
@@ -314,12 +316,13 @@ pub struct FakeServer {
 }
 
 impl FakeServer {
-    /// Starts a server that calls `script` for each request.
+    /// Starts a server that calls `script` for each standard request.
     pub fn start(script: impl FnMut(&Call<'_>) -> Act + Send + 'static) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let shared = Arc::new(Shared {
             address: listener.local_addr()?.to_string(),
             script: Mutex::new(Box::new(script)),
+            extensions: Mutex::new(Box::new(|_, _| Act::close())),
             seen: Mutex::default(),
             sockets: Mutex::default(),
             stopping: AtomicBool::new(false),
@@ -332,6 +335,12 @@ impl FakeServer {
             shared,
             acceptor: Some(acceptor),
         })
+    }
+
+    /// Calls `script` for each extension, with the number of the connection. Without a script, an
+    /// extension closes the connection.
+    pub fn on_extension(&self, script: impl FnMut(usize, AnyRequest<'_>) -> Act + Send + 'static) {
+        *lock(&self.shared.extensions) = Box::new(script);
     }
 
     /// Starts a server that answers like a single node.
@@ -432,20 +441,22 @@ fn converse(mut socket: &TcpStream, connection: usize, shared: &Shared) -> io::R
         let size = usize::try_from(header.body_bytes()).unwrap_or(usize::MAX);
         let mut body = vec![0; size];
         socket.read_exact(&mut body)?;
-        let request = Request::decode(header, &body).map_err(io::Error::other)?;
+        let request = AnyRequest::decode(header, &body).map_err(io::Error::other)?;
         lock(&shared.seen).push(Seen {
             connection,
             kind: request.kind(),
             sql: statement(&request).map(str::to_owned),
         });
         let address = &shared.address;
-        let call = Call {
-            connection,
-            index,
-            request,
-            address,
+        let act = match request.to_standard() {
+            Some(request) => lock(&shared.script)(&Call {
+                connection,
+                index,
+                request,
+                address,
+            }),
+            None => lock(&shared.extensions)(connection, request),
         };
-        let act = lock(&shared.script)(&call);
         if !mute && let Some(end) = perform(act, socket, &mut mute, &shared.stopping)? {
             return Ok(end);
         }
@@ -484,11 +495,11 @@ fn perform(
     Ok(None)
 }
 
-fn statement<'a>(request: &Request<'a>) -> Option<&'a str> {
+fn statement<'a>(request: &AnyRequest<'a>) -> Option<&'a str> {
     match request {
-        Request::Prepare { sql } | Request::ExecSql { sql, .. } | Request::QuerySql { sql, .. } => {
-            Some(sql)
-        }
+        AnyRequest::Prepare { sql }
+        | AnyRequest::ExecSql { sql, .. }
+        | AnyRequest::QuerySql { sql, .. } => Some(sql),
         _ => None,
     }
 }

@@ -181,10 +181,12 @@ impl Handshake {
                     self.prepare = Some(session.request_position(self.goal.max_age_ms)?);
                 }
             }
-            Response::LogPosition { index, .. } if self.prepare == Some(ticket) => {
+            Response::Empty if self.is_local && self.prepare == Some(ticket) => {
                 self.prepare = None;
-                if self.goal.max_age_ms.is_some() {
-                    session.positions().include_earlier_writes(index);
+                if self.goal.max_age_ms.is_some()
+                    && let Some(position) = session.last_position()
+                {
+                    session.positions().include_earlier_writes(position.index);
                 }
             }
             Response::Result { .. } if self.prepare == Some(ticket) => self.prepare = None,

@@ -6,13 +6,18 @@ use std::time::Instant;
 
 use crate::support::{LONG, config, modern, runtime};
 use dqlite_client::blocking::Connection;
-use dqlite_client::proto::{Capabilities, LOCAL_SESSION, Request, Response};
+use dqlite_client::proto::{
+    AnyRequest, Capabilities, LOCAL_SESSION, LogPosition, Request, Response,
+};
 use dqlite_client::{Code, Config, Consistency, ErrorKind, Retry, connect};
 use dqlite_testkit::fake_server::{Act, Call, FakeServer};
 
 /// A node that reads locally, and follows a leader that cannot be reached.
 fn follower(mut act: impl FnMut(&Call<'_>) -> Option<Act> + Send + 'static) -> FakeServer {
-    FakeServer::start(move |call| act(call).unwrap_or_else(|| usual(call))).expect("a server")
+    let server = FakeServer::start(move |call| act(call).unwrap_or_else(|| usual(call)));
+    let server = server.expect("a server");
+    report_positions(&server, |_, needed| needed);
+    server
 }
 
 fn usual(call: &Call<'_>) -> Act {
@@ -30,18 +35,25 @@ fn of_our_node(call: &Call<'_>) -> Act {
         Request::Client { .. } => Act::reply(&Response::Welcome {
             heartbeat_timeout_ms: Capabilities::OURS.with_local_reads().to_welcome(),
         }),
-        Request::Position { index, .. } => position(index),
         _ => call.usual(),
     }
 }
 
-fn position(index: u64) -> Act {
-    Act::reply(&Response::LogPosition {
-        index,
-        age_ms: 3,
-        term: 1,
-        log_end: index,
-    })
+/// Answers POSITION. `applied` gets the number of the connection and the position that it needs.
+fn report_positions(server: &FakeServer, applied: impl Fn(usize, u64) -> u64 + Send + 'static) {
+    server.on_extension(move |connection, request| {
+        let AnyRequest::Position { index, .. } = request else {
+            return Act::close();
+        };
+        let index = applied(connection, index);
+        let position = LogPosition {
+            index,
+            age_ms: 3,
+            term: 1,
+            log_end: index,
+        };
+        Act::bytes(position.to_message())
+    });
 }
 
 fn local(config: &Config) -> Config {
@@ -73,16 +85,15 @@ fn follower_answers_local_reads() {
 fn local_read_waits_for_own_writes() {
     let needed = Arc::new(AtomicU64::new(0));
     let seen = Arc::clone(&needed);
-    let server = FakeServer::start(move |call| match call.request {
+    let server = FakeServer::start(of_our_node).unwrap();
+    report_positions(&server, move |connection, index| {
         // The first connection is that of the writer.
-        Request::Position { .. } if call.connection == 0 => position(42),
-        Request::Position { index, .. } => {
-            seen.fetch_max(index, Ordering::Release);
-            position(index)
+        if connection == 0 {
+            return 42;
         }
-        _ => of_our_node(call),
-    })
-    .unwrap();
+        seen.fetch_max(index, Ordering::Release);
+        index
+    });
     let config = config(&[server.address()]);
     let mut writer = Connection::open(&config).unwrap();
     let mut reader = Connection::open(&local(&config)).unwrap();
@@ -96,21 +107,24 @@ fn local_read_waits_for_own_writes() {
 fn next_node_has_what_earlier_reads_saw() {
     let needed = Arc::new(AtomicU64::new(0));
     let seen = Arc::clone(&needed);
-    let mut applied = 50;
+    let applied = Arc::new(AtomicU64::new(50));
+    let reported = Arc::clone(&applied);
     let server = follower(move |call| match call.request {
         Request::QuerySql {
             sql: "SELECT n", ..
         }
         | Request::Query { .. } => {
-            applied += 1;
+            applied.fetch_add(1, Ordering::Release);
             None
         }
-        Request::Position { .. } if call.connection == 0 => Some(position(applied)),
-        Request::Position { index, .. } => {
-            seen.fetch_max(index, Ordering::Release);
-            Some(position(index))
-        }
         _ => None,
+    });
+    report_positions(&server, move |connection, index| {
+        if connection == 0 {
+            return reported.load(Ordering::Acquire);
+        }
+        seen.fetch_max(index, Ordering::Release);
+        index
     });
     let config = local(&config(&[server.address()]));
     let mut first = Connection::open(&config).unwrap();

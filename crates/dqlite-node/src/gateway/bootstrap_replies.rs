@@ -8,7 +8,7 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 use dqlite_proto::frame::{Piece, Scanner};
-use dqlite_proto::{Capabilities, Code, Failure, NodeInfo, Request, Response};
+use dqlite_proto::{AnyRequest, Capabilities, Code, Failure, NodeInfo, Response};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 
@@ -25,16 +25,16 @@ pub(crate) struct BootstrapResponder {
 }
 
 impl BootstrapResponder {
-    fn reply(&self, request: &Request<'_>) -> Response {
+    fn reply(&self, request: &AnyRequest<'_>) -> Response {
         match request {
-            Request::Leader => Response::Server {
+            AnyRequest::Leader => Response::Server {
                 id: 0,
                 address: String::new(),
             },
-            Request::Client { .. } => Response::Welcome {
+            AnyRequest::Client { .. } => Response::Welcome {
                 heartbeat_timeout_ms: Capabilities::OURS.to_welcome(),
             },
-            Request::Cluster { .. } => Response::Servers(self.claim.iter().cloned().collect()),
+            AnyRequest::Cluster { .. } => Response::Servers(self.claim.iter().cloned().collect()),
             _ => {
                 let message = "not leader: this node has no cluster yet".to_owned();
                 Response::Failure(Failure {
@@ -73,7 +73,7 @@ where
                         continue;
                     };
                     let body = body.split();
-                    let request = Request::decode(header, &body).map_err(io::Error::other)?;
+                    let request = AnyRequest::decode(header, &body).map_err(io::Error::other)?;
                     let Backend::Bootstrap(early) = &*backend.borrow() else {
                         return Ok(());
                     };

@@ -19,8 +19,8 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use dqlite_proto::message::RequestError;
 use dqlite_proto::wire::Reader;
 use dqlite_proto::{
-    Capabilities, Code, Failure, Header, LOCAL_SESSION, ParamsRef, Request, RequestKind, Response,
-    outcome,
+    AnyRequest, Capabilities, Code, Failure, Header, LOCAL_SESSION, LogPosition, ParamsRef,
+    RequestKind, Response, outcome,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
@@ -61,11 +61,11 @@ pub(super) fn opened_locally(body: &[u8]) -> Option<String> {
 }
 
 /// The reply to a POSITION that needs nothing.
-pub(super) fn position(freshness: &Freshness) -> Response {
+pub(super) fn position(freshness: &Freshness) -> LogPosition {
     // In this order, the positions include everything that the age promises.
     let age = freshness.age().map(|age| age.as_millis());
     let raft = raft_memory::read().unwrap_or_default();
-    Response::LogPosition {
+    LogPosition {
         index: raft.committed,
         age_ms: age.map_or(u64::MAX, |age| u64::try_from(age).unwrap_or(u64::MAX)),
         term: raft.term,
@@ -232,21 +232,21 @@ impl<C: Client> LocalSession<C> {
             self.fail(refused_schema());
             return Ok(());
         }
-        match Request::decode(header, &body) {
-            Ok(Request::Query { statement, params }) => {
+        match AnyRequest::decode(header, &body) {
+            Ok(AnyRequest::Query { statement, params }) => {
                 let Some(sql) = self.statements.get(&statement).cloned() else {
                     self.fail(failure(Code::NOTFOUND, outcome::NO_STATEMENT));
                     return Ok(());
                 };
                 return self.query(&sql, params, header.schema, &body, 8).await;
             }
-            Ok(Request::QuerySql { sql, params }) => {
+            Ok(AnyRequest::QuerySql { sql, params }) => {
                 let tuple = 8 + dqlite_proto::wire::text_size(sql.len());
                 let sql = sql.as_bytes();
                 return self.query(sql, params, header.schema, &body, tuple).await;
             }
-            Ok(Request::Prepare { sql }) => self.prepare(sql, header.schema).await,
-            Ok(Request::Finalize { statement }) => {
+            Ok(AnyRequest::Prepare { sql }) => self.prepare(sql, header.schema).await,
+            Ok(AnyRequest::Finalize { statement }) => {
                 let known = self.statements.remove(&statement).is_some();
                 if known {
                     self.reply(&Response::Empty);
@@ -254,12 +254,12 @@ impl<C: Client> LocalSession<C> {
                     self.fail(failure(Code::NOTFOUND, outcome::NO_STATEMENT));
                 }
             }
-            Ok(Request::Position {
+            Ok(AnyRequest::Position {
                 index: 0,
                 max_age_ms: 0,
                 timeout_ms: 0,
-            }) => self.reply(&position(&self.gateway.freshness)),
-            Ok(Request::Position {
+            }) => self.reply_position(),
+            Ok(AnyRequest::Position {
                 index,
                 max_age_ms,
                 timeout_ms,
@@ -271,14 +271,14 @@ impl<C: Client> LocalSession<C> {
                 };
                 self.set_needs(needs).await;
             }
-            Ok(Request::Interrupt) => self.reply(&Response::Empty),
-            Ok(Request::Client { .. }) => self.reply(&Response::Welcome {
+            Ok(AnyRequest::Interrupt) => self.reply(&Response::Empty),
+            Ok(AnyRequest::Client { .. }) => self.reply(&Response::Welcome {
                 heartbeat_timeout_ms: Capabilities::OURS.with_local_reads().to_welcome(),
             }),
-            Ok(Request::Exec { .. } | Request::ExecSql { .. } | Request::Batch { .. }) => {
+            Ok(AnyRequest::Exec { .. } | AnyRequest::ExecSql { .. } | AnyRequest::Batch { .. }) => {
                 self.fail(failure(Code::READONLY, READ_ONLY));
             }
-            Ok(Request::Open { .. }) => self.fail(failure(Code::BUSY, outcome::ALREADY_OPEN)),
+            Ok(AnyRequest::Open { .. }) => self.fail(failure(Code::BUSY, outcome::ALREADY_OPEN)),
             Ok(_) => self.fail(refused(
                 "refused: this connection only reads, from the memory of its own node; ask on \
                  another connection",
@@ -310,7 +310,7 @@ impl<C: Client> LocalSession<C> {
         // A node that was just asked for the first time soon knows its age.
         let limit = needs.timeout.min(FIRST_AGE_LIMIT);
         freshness.wait(Duration::MAX, Instant::now() + limit).await;
-        self.reply(&position(&freshness));
+        self.reply_position();
     }
 
     async fn prepare(&mut self, sql: &str, schema: u8) {
@@ -454,6 +454,11 @@ impl<C: Client> LocalSession<C> {
         response_into(response, &mut self.output);
     }
 
+    fn reply_position(&mut self) {
+        let position = position(&self.gateway.freshness);
+        self.output.extend_from_slice(&position.to_message());
+    }
+
     fn fail(&mut self, failure: Failure) {
         self.reply(&Response::Failure(failure));
     }
@@ -524,6 +529,8 @@ fn failure(code: Code, message: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use dqlite_proto::Request;
+
     use super::*;
 
     fn encoded(requests: &[Request<'_>]) -> Vec<u8> {

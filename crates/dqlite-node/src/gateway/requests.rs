@@ -10,7 +10,7 @@ use dqlite_proto::tuple::TupleCheck;
 use dqlite_proto::wire::Reader;
 use dqlite_proto::{Code, DecodeError, Failure, Header, Request, RequestKind};
 
-use super::connection_state::{ConnectionState, message, refused};
+use super::connection_state::{ConnectionState, refused};
 use super::counters::{RefusalReason, add};
 use super::local_session::{opened_locally, position};
 use crate::catch_up;
@@ -340,7 +340,10 @@ impl Requests {
             return ControlFlow::Break(Some(RequestStep::ReadLocally { name }));
         }
         let position = position(&connection.gateway.freshness);
-        connection.guard.slots().answer(message(&position));
+        connection
+            .guard
+            .slots()
+            .answer(position.to_message().into());
         ControlFlow::Break(None)
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dqlite_client::tls::TlsError;
 use dqlite_proto::{
-    Event, Failure, Limits, Metadata, NodeInfo, Params, ProtocolError, Request, Response, Session,
-    ValueRef, Violation,
+    AnyRequest, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, Params, ProtocolError,
+    Request, Response, Session, ValueRef, Violation,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
@@ -105,6 +105,22 @@ impl PeerClient {
         limit: Duration,
     ) -> Result<Response, PeerError> {
         self.session.queue(request)?;
+        self.reply_within(limit).await
+    }
+
+    /// Sends a POSITION and waits for the reply.
+    pub(crate) async fn position(
+        &mut self,
+        request: &AnyRequest<'_>,
+        limit: Duration,
+    ) -> Result<LogPosition, PeerError> {
+        self.session.queue_any(request)?;
+        self.reply_within(limit).await?;
+        let position = self.session.last_position();
+        position.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData).into())
+    }
+
+    async fn reply_within(&mut self, limit: Duration) -> Result<Response, PeerError> {
         timeout(limit, self.exchange())
             .await
             .map_err(|_| PeerError::Timeout(limit))?

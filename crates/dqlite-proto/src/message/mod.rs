@@ -4,9 +4,14 @@
 //! text in captures and `dqlite.wire` in Python follow from it, and so do the guard's rules for
 //! requests of fixed layout. Replies are in [`response`].
 //!
+//! Programs match [`Request`] and [`Response`] exhaustively, so these get no more variants. A new
+//! request is a row under `extensions`, and a new reply is a type of its own.
+//!
 //! [`response`]: crate::response
 
 mod field;
+#[macro_use]
+mod macros;
 
 use std::fmt;
 
@@ -22,36 +27,6 @@ use crate::server_class::ServerClass;
 pub use self::field::{FieldType, FieldValue, RequestField, RequestForm};
 pub use crate::response::{Asked, DecodeContext, Response};
 
-macro_rules! kinds {
-    ($(#[$doc:meta])* $type:ident: $($name:ident = $number:literal,)*) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub struct $type(pub u8);
-
-        impl $type {
-            $(#[doc = concat!("`", stringify!($name), "`, type ", $number, ".")]
-            pub const $name: Self = Self($number);)*
-
-            /// The name in the protocol; `None` for numbers without a meaning.
-            pub const fn name(self) -> Option<&'static str> {
-                match self {
-                    $(Self::$name => Some(stringify!($name)),)*
-                    _ => None,
-                }
-            }
-        }
-
-        impl fmt::Display for $type {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                match self.name() {
-                    Some(name) => f.write_str(name),
-                    None => write!(f, "type {}", self.0),
-                }
-            }
-        }
-    };
-}
-
 /// The effect of a request on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RequestEffect {
@@ -65,265 +40,127 @@ pub enum RequestEffect {
     Setting,
 }
 
-/// `number KIND Variant -> REPLY, Effect { field: type = default, }`. The word in brackets stands
-/// in front of the fields and has no meaning; `!` is for requests without a reply.
-macro_rules! requests {
-    ($(
-        $(#[$doc:meta])*
-        $number:literal $kind:ident $variant:ident $([$lead:ident])?
-        -> $reply:tt, $effect:ident
-        $({ $(
-            $(#[$field_doc:meta])* $field:ident: $type:ty $(= $default:expr)?,
-        )* })?
-    )* also $(
-        $(#[$also_doc:meta])*
-        $also_kind:ident $also_variant:ident if words == $also_words:literal
-        { $($(#[$also_field_doc:meta])* $also_field:ident: $also_type:ty,)* }
-    )*) => {
-        kinds! {
-            /// The type number of a request.
-            RequestKind: $($kind = $number,)*
-        }
-
-        impl RequestKind {
-            /// The reply when nothing goes wrong; `None` for requests without a reply.
-            pub const fn reply(self) -> Option<ResponseKind> {
-                match self {
-                    $(Self::$kind => reply!($reply),)*
-                    _ => None,
-                }
-            }
-
-            /// The effect on a server; `None` for numbers without a meaning.
-            pub const fn effect(self) -> Option<RequestEffect> {
-                match self {
-                    $(Self::$kind => Some(RequestEffect::$effect),)*
-                    _ => None,
-                }
-            }
-        }
-
-        /// A request: what a client encodes, and what the other side decodes.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Request<'a> {
-            $($(#[$doc])* $variant $({ $($(#[$field_doc])* $field: $type,)* })?,)*
-            $($(#[$also_doc])* $also_variant {
-                $($(#[$also_field_doc])* $also_field: $also_type,)*
-            },)*
-        }
-
-        impl<'a> Request<'a> {
-            /// The type number.
-            pub const fn kind(&self) -> RequestKind {
-                match self {
-                    $(Self::$variant { .. } => RequestKind::$kind,)*
-                    $(Self::$also_variant { .. } => RequestKind::$also_kind,)*
-                }
-            }
-
-            /// The fields with their names, in the order of the protocol.
-            pub fn fields(&self) -> Vec<RequestField<'a>> {
-                match self {
-                    $(Self::$variant $({ $($field,)* })? => vec![$($(RequestField {
-                        name: stringify!($field),
-                        value: $field.value(),
-                        is_default: false $(|| *$field == $default)?,
-                    },)*)?],)*
-                    $(Self::$also_variant { $($also_field,)* } => vec![$(RequestField {
-                        name: stringify!($also_field),
-                        value: $also_field.value(),
-                        is_default: false,
-                    },)*],)*
-                }
-            }
-
-            /// All forms of requests, to build one from named values.
-            pub fn forms() -> Vec<RequestForm<'a>> {
-                vec![
-                    $(RequestForm {
-                        kind: RequestKind::$kind,
-                        fields: vec![$($((
-                            stringify!($field),
-                            <$type>::TYPE,
-                            <[FieldValue<'a>]>::first(&[$(<$type>::value(&$default))?]).copied(),
-                        ),)*)?],
-                        build: |_values| Some(Self::$variant $({
-                            $($field: _values.next().and_then(Field::of)?,)*
-                        })?),
-                    },)*
-                    $(RequestForm {
-                        kind: RequestKind::$also_kind,
-                        fields: vec![$((stringify!($also_field), <$also_type>::TYPE, None),)*],
-                        build: |values| Some(Self::$also_variant {
-                            $($also_field: values.next().and_then(Field::of)?,)*
-                        }),
-                    },)*
-                ]
-            }
-
-            fn put_body(&self, schema: u8, out: &mut Vec<u8>) -> Result<(), Violation> {
-                match self {
-                    $(Self::$variant $({ $($field,)* })? => {
-                        $($lead.put(schema, out)?;)?
-                        $($($field.put(schema, out)?;)*)?
-                    })*
-                    $(Self::$also_variant { $($also_field,)* } => {
-                        $($also_field.put(schema, out)?;)*
-                    })*
-                }
-                Ok(())
-            }
-
-            fn take_body(
-                header: Header,
-                reader: &mut Reader<'a>,
-            ) -> Result<Option<Self>, DecodeError> {
-                let schema = header.schema;
-                Ok(Some(match RequestKind(header.kind) {
-                    $(RequestKind::$also_kind if header.words == $also_words => {
-                        Self::$also_variant { $($also_field: Part::take(schema, reader)?,)* }
-                    })*
-                    $(RequestKind::$kind => {
-                        $($lead::take(schema, reader)?;)?
-                        Self::$variant $({ $($field: Part::take(schema, reader)?,)* })?
-                    })*
-                    _ => return Ok(None),
-                }))
-            }
-
-            /// Size of the body in bytes.
-            pub fn body_size(&self, schema: u8) -> usize {
-                match self {
-                    $(Self::$variant $({ $($field,)* })? => 0_usize
-                        $(.saturating_add($lead.size(schema)))?
-                        $($(.saturating_add($field.size(schema)))*)?,)*
-                    $(Self::$also_variant { $($also_field,)* } => 0_usize
-                        $(.saturating_add($also_field.size(schema)))*,)*
-                }
-            }
-        }
-    };
-}
-
-macro_rules! reply {
-    (!) => {
-        None
-    };
-    ($reply:ident) => {
-        Some(ResponseKind::$reply)
-    };
-}
-
 requests! {
-    /// Asks for the leader.
-    0 LEADER Leader [Unused] -> SERVER, Read
-    /// Registers a number for the client. It has no effect.
-    1 CLIENT Client -> WELCOME, Read { /** Any number. */ id: u64, }
-    /// No server implements it. Never send it.
-    2 HEARTBEAT Heartbeat -> !, Read { /** Any number. */ timestamp: u64, }
-    /// Opens the one database of a connection, creating it if needed; see [`Request::open`].
-    3 OPEN Open -> DB, Read {
-        /// Name of the database.
-        name: &'a str,
-        /// 0, or [`LOCAL_SESSION`]. Unmodified servers ignore it.
-        flags: u64 = 0,
-        /// Ignored by servers.
-        vfs: &'a str = "",
+    standard {
+        /// Asks for the leader.
+        0 LEADER Leader [Unused] -> SERVER, Read
+        /// Registers a number for the client. It has no effect.
+        1 CLIENT Client -> WELCOME, Read { /** Any number. */ id: u64, }
+        /// No server implements it. Never send it.
+        2 HEARTBEAT Heartbeat -> !, Read { /** Any number. */ timestamp: u64, }
+        /// Opens the one database of a connection, creating it if needed; see [`Request::open`].
+        3 OPEN Open -> DB, Read {
+            /// Name of the database.
+            name: &'a str,
+            /// 0, or [`LOCAL_SESSION`]. Unmodified servers ignore it.
+            flags: u64 = 0,
+            /// Ignored by servers.
+            vfs: &'a str = "",
+        }
+        /// Prepares a statement.
+        4 PREPARE Prepare [Database] -> STMT, Read { /** One statement. */ sql: &'a str, }
+        /// Runs a prepared statement that returns no rows.
+        5 EXEC Exec [DatabaseHalf] -> RESULT, Statement {
+            /// Its id.
+            statement: u32,
+            /// As many as it needs.
+            params: ParamsRef<'a> = ParamsRef::NONE,
+        }
+        /// Runs a prepared statement that returns rows.
+        6 QUERY Query [DatabaseHalf] -> ROWS, Statement {
+            /// Its id.
+            statement: u32,
+            /// As many as it needs.
+            params: ParamsRef<'a> = ParamsRef::NONE,
+        }
+        /// Releases a prepared statement. An unknown id may crash the server.
+        7 FINALIZE Finalize [DatabaseHalf] -> EMPTY, Read { /** Its id. */ statement: u32, }
+        /// Runs statements that return no rows.
+        8 EXEC_SQL ExecSql [Database] -> RESULT, Statement {
+            /// One statement, or several, which are not atomic.
+            sql: &'a str,
+            /// As many as they need.
+            params: ParamsRef<'a> = ParamsRef::NONE,
+        }
+        /// Runs one statement that returns rows.
+        9 QUERY_SQL QuerySql [Database] -> ROWS, Statement {
+            /// One statement.
+            sql: &'a str,
+            /// As many as it needs.
+            params: ParamsRef<'a> = ParamsRef::NONE,
+        }
+        /// Interrupts the running statement. Unmodified servers answer it only after the statement
+        /// has ended.
+        10 INTERRUPT Interrupt [Database] -> EMPTY, Read
+        /// Turns the connection into a stream between nodes; never from a client.
+        11 CONNECT Connect -> !, Read {
+            /// The raft id of the connecting node.
+            id: u64,
+            /// Its address.
+            address: &'a str,
+        }
+        /// Adds a node as a spare.
+        12 ADD Add -> EMPTY, Membership {
+            /// Its raft id.
+            id: u64,
+            /// Its address.
+            address: &'a str,
+        }
+        /// Assigns a role to a node. A new voter must catch up first, which can take a minute.
+        13 ASSIGN Assign -> EMPTY, Membership {
+            /// Its raft id.
+            id: u64,
+            /// The role.
+            role: Role,
+        }
+        /// Removes a node.
+        14 REMOVE Remove -> EMPTY, Membership { /** Its raft id. */ id: u64, }
+        /// Requests the files of a database.
+        15 DUMP Dump -> FILES, Read { /** Name of the database. */ name: &'a str, }
+        /// Requests the members; see [`Request::cluster`].
+        16 CLUSTER Cluster -> SERVERS, Read {
+            /// 0: ids and addresses; 1: and roles.
+            format: u64,
+        }
+        /// Transfers leadership.
+        17 TRANSFER Transfer -> EMPTY, Membership {
+            /// To whom; 0 lets the leader choose.
+            id: u64,
+        }
+        /// Requests the metadata of the node; see [`Request::describe`].
+        18 DESCRIBE Describe -> METADATA, Read {
+            /// 0. Any other number crashes an unmodified server.
+            format: u64,
+        }
+        /// Sets the weight of the node until it restarts.
+        19 WEIGHT Weight -> EMPTY, Setting {
+            /// Nodes with a larger weight become voters later.
+            weight: u64,
+        }
     }
-    /// Prepares a statement.
-    4 PREPARE Prepare [Database] -> STMT, Read { /** One statement. */ sql: &'a str, }
-    /// Runs a prepared statement that returns no rows.
-    5 EXEC Exec [DatabaseHalf] -> RESULT, Statement {
-        /// Its id.
-        statement: u32,
-        /// As many as it needs.
-        params: ParamsRef<'a> = ParamsRef::NONE,
+    extensions {
+        /// Runs several statements in one transaction. Only servers that
+        /// [announce it](crate::Capabilities::runs_batches) know it; see [`batch`](crate::batch).
+        20 BATCH Batch [Database] -> ROWS, Statement {
+            /// The statements with their parameters.
+            statements: ParamsRef<'a>,
+        }
+        /// Says what later local reads of this connection need, waits for it, and requests the
+        /// position of the node then. If all fields are 0, the needs stay as they are. Only servers
+        /// that [read locally](crate::Capabilities::reads_locally) know it.
+        21 POSITION Position -> LOG_POSITION, Read {
+            /// The position in the log that the node must have applied.
+            index: u64 = 0,
+            /// How old an answer may be; 0 for any age.
+            max_age_ms: u64 = 0,
+            /// How long to wait for both.
+            timeout_ms: u64 = 0,
+        }
     }
-    /// Runs a prepared statement that returns rows.
-    6 QUERY Query [DatabaseHalf] -> ROWS, Statement {
-        /// Its id.
-        statement: u32,
-        /// As many as it needs.
-        params: ParamsRef<'a> = ParamsRef::NONE,
+    also {
+        /// The short form of ASSIGN that means voter.
+        ASSIGN Promote if words == 1 { /** Raft id of the node. */ id: u64, }
     }
-    /// Releases a prepared statement. An unknown id may crash the server.
-    7 FINALIZE Finalize [DatabaseHalf] -> EMPTY, Read { /** Its id. */ statement: u32, }
-    /// Runs statements that return no rows.
-    8 EXEC_SQL ExecSql [Database] -> RESULT, Statement {
-        /// One statement, or several, which are not atomic.
-        sql: &'a str,
-        /// As many as they need.
-        params: ParamsRef<'a> = ParamsRef::NONE,
-    }
-    /// Runs one statement that returns rows.
-    9 QUERY_SQL QuerySql [Database] -> ROWS, Statement {
-        /// One statement.
-        sql: &'a str,
-        /// As many as it needs.
-        params: ParamsRef<'a> = ParamsRef::NONE,
-    }
-    /// Interrupts the running statement. Unmodified servers answer it only after the statement has
-    /// ended.
-    10 INTERRUPT Interrupt [Database] -> EMPTY, Read
-    /// Turns the connection into a stream between nodes; never from a client.
-    11 CONNECT Connect -> !, Read {
-        /// The raft id of the connecting node.
-        id: u64,
-        /// Its address.
-        address: &'a str,
-    }
-    /// Adds a node as a spare.
-    12 ADD Add -> EMPTY, Membership {
-        /// Its raft id.
-        id: u64,
-        /// Its address.
-        address: &'a str,
-    }
-    /// Assigns a role to a node. A new voter must catch up first, which can take a minute.
-    13 ASSIGN Assign -> EMPTY, Membership {
-        /// Its raft id.
-        id: u64,
-        /// The role.
-        role: Role,
-    }
-    /// Removes a node.
-    14 REMOVE Remove -> EMPTY, Membership { /** Its raft id. */ id: u64, }
-    /// Requests the files of a database.
-    15 DUMP Dump -> FILES, Read { /** Name of the database. */ name: &'a str, }
-    /// Requests the members; see [`Request::cluster`].
-    16 CLUSTER Cluster -> SERVERS, Read { /** 0: ids and addresses; 1: and roles. */ format: u64, }
-    /// Transfers leadership.
-    17 TRANSFER Transfer -> EMPTY, Membership { /** To whom; 0 lets the leader choose. */ id: u64, }
-    /// Requests the metadata of the node; see [`Request::describe`].
-    18 DESCRIBE Describe -> METADATA, Read {
-        /// 0. Any other number crashes an unmodified server.
-        format: u64,
-    }
-    /// Sets the weight of the node until it restarts.
-    19 WEIGHT Weight -> EMPTY, Setting {
-        /// Nodes with a larger weight become voters later.
-        weight: u64,
-    }
-    /// Runs several statements in one transaction. Only servers that
-    /// [announce it](crate::Capabilities::runs_batches) know it; see [`batch`](crate::batch).
-    20 BATCH Batch [Database] -> ROWS, Statement {
-        /// The statements with their parameters.
-        statements: ParamsRef<'a>,
-    }
-    /// Says what later local reads of this connection need, waits for it, and requests the position
-    /// of the node then. If all fields are 0, the needs stay as they are. Only servers that [read
-    /// locally](crate::Capabilities::reads_locally) know it.
-    21 POSITION Position -> LOG_POSITION, Read {
-        /// The position in the log that the node must have applied.
-        index: u64 = 0,
-        /// How old an answer may be; 0 for any age.
-        max_age_ms: u64 = 0,
-        /// How long to wait for both.
-        timeout_ms: u64 = 0,
-    }
-    also
-    /// The short form of ASSIGN that means voter.
-    ASSIGN Promote if words == 1 { /** Raft id of the node. */ id: u64, }
 }
 
 kinds! {
@@ -372,6 +209,34 @@ impl<'a> Request<'a> {
         Self::Describe { format: 0 }
     }
 
+    /// The type number.
+    pub const fn kind(&self) -> RequestKind {
+        self.to_any().kind()
+    }
+
+    /// Size of the body in bytes.
+    pub fn body_size(&self, schema: u8) -> usize {
+        self.to_any().body_size(schema)
+    }
+
+    /// See [`AnyRequest::schema`].
+    pub const fn schema(&self, class: ServerClass) -> Result<u8, Violation> {
+        self.to_any().schema(class)
+    }
+
+    /// See [`AnyRequest::encode`].
+    pub fn encode(&self, schema: u8, out: &mut Vec<u8>) -> Result<(), Violation> {
+        self.to_any().encode(schema, out)
+    }
+
+    /// See [`AnyRequest::decode`]. An extension counts as an unknown type.
+    pub fn decode(header: Header, body: &'a [u8]) -> Result<Self, RequestError> {
+        let request = AnyRequest::decode(header, body)?;
+        request.to_standard().ok_or_else(|| unknown(header))
+    }
+}
+
+impl<'a> AnyRequest<'a> {
     /// Returns the schema for this class of server: the simplest one that can carry the request.
     pub const fn schema(&self, class: ServerClass) -> Result<u8, Violation> {
         let params = match self {
@@ -426,14 +291,7 @@ impl<'a> Request<'a> {
     /// servers do; a parameter tuple must end with the body.
     pub fn decode(header: Header, body: &'a [u8]) -> Result<Self, RequestError> {
         let mut reader = Reader::new(body);
-        match Self::take_body(header, &mut reader)? {
-            Some(request) => Ok(request),
-            None => Err(FrameError::Unknown {
-                kind: header.kind,
-                schema: header.schema,
-            }
-            .into()),
-        }
+        Self::take_body(header, &mut reader)?.ok_or_else(|| unknown(header))
     }
 }
 
@@ -446,4 +304,8 @@ pub enum RequestError {
     /// Its body is malformed.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
+}
+
+const fn unknown(Header { kind, schema, .. }: Header) -> RequestError {
+    RequestError::Frame(FrameError::Unknown { kind, schema })
 }

@@ -33,7 +33,8 @@ use bytes::BytesMut;
 use crate::capability::Capabilities;
 use crate::error::{Failure, ProtocolError, Violation};
 use crate::framing::{HANDSHAKE, Limits};
-use crate::message::{Request, RequestKind, Response};
+use crate::log_position::LogPosition;
+use crate::message::{AnyRequest, Request, RequestKind, Response};
 use crate::params::ParamsRef;
 use crate::result_code::Code;
 use crate::rows::{Columns, RowsFrame};
@@ -140,6 +141,7 @@ pub struct Session {
     local: Option<LocalReads>,
     /// The reply to a statement whose position is not known yet.
     held: Option<Event>,
+    last_position: Option<LogPosition>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,6 +212,7 @@ impl Session {
             positions: Arc::default(),
             local: None,
             held: None,
+            last_position: None,
         }
     }
 
@@ -217,14 +220,19 @@ impl Session {
     ///
     /// After an error nothing was queued or changed.
     pub fn queue(&mut self, request: &Request<'_>) -> Result<Ticket, Violation> {
+        self.queue_any(&request.to_any())
+    }
+
+    /// Like [`queue`](Self::queue), also for extensions.
+    pub fn queue_any(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
         self.check(request)?;
         let schema = request.schema(self.class.unwrap_or_default())?;
         self.tell_needs(request);
         let ticket = self.enqueue(request, schema, Purpose::Wanted)?;
         match *request {
-            Request::Open { .. } => self.database = Database::Opening,
-            Request::Prepare { .. } => self.preparing = self.preparing.saturating_add(1),
-            Request::Finalize { statement } => {
+            AnyRequest::Open { .. } => self.database = Database::Opening,
+            AnyRequest::Prepare { .. } => self.preparing = self.preparing.saturating_add(1),
+            AnyRequest::Finalize { statement } => {
                 self.statements.remove(&statement);
             }
             _ => {}
@@ -240,8 +248,8 @@ impl Session {
         if self.state != SessionState::Live {
             return Err(Violation::Lost);
         }
-        let prepare = Request::Prepare { sql: "" };
-        let query = Request::QuerySql {
+        let prepare = AnyRequest::Prepare { sql: "" };
+        let query = AnyRequest::QuerySql {
             sql: "",
             params: ParamsRef::NONE,
         };

@@ -11,7 +11,8 @@ use std::time::Instant;
 
 use super::{Event, Purpose, Session, Ticket};
 use crate::error::Violation;
-use crate::message::{Request, RequestEffect};
+use crate::log_position::LogPosition;
+use crate::message::{AnyRequest, RequestEffect};
 
 /// The longest age that a server is asked about. Without a limit it does not find out how old its
 /// answers are.
@@ -117,14 +118,14 @@ impl Session {
 
     /// Requests the position of the server. On a local session, the request waits for what the
     /// reads need. It also waits for an answer that is not older than `max_age_ms`, if that is
-    /// given.
+    /// given. The reply is in [`last_position`](Self::last_position).
     pub fn request_position(&mut self, max_age_ms: Option<u64>) -> Result<Ticket, Violation> {
         let request = match &self.local {
             Some(local) => {
                 let max_age_ms = max_age_ms.unwrap_or(local.needs.max_age_ms);
                 self.local_needs(self.positions.last_seen(), max_age_ms)
             }
-            None => Request::Position {
+            None => AnyRequest::Position {
                 index: 0,
                 max_age_ms: max_age_ms.unwrap_or(0),
                 timeout_ms: max_age_ms.map_or(0, |_| AGE_TIMEOUT_MS),
@@ -133,14 +134,19 @@ impl Session {
         self.enqueue(&request, 0, Purpose::Wanted)
     }
 
+    /// The last reply to a POSITION. Its event has the response [`Empty`](crate::Response::Empty).
+    pub const fn last_position(&self) -> Option<LogPosition> {
+        self.last_position
+    }
+
     /// The request with the needs of a local session.
-    fn local_needs(&mut self, index: u64, max_age_ms: u64) -> Request<'static> {
+    fn local_needs(&mut self, index: u64, max_age_ms: u64) -> AnyRequest<'static> {
         let mut timeout_ms = 0;
         if let Some(local) = &mut self.local {
             local.told = (index, max_age_ms);
             timeout_ms = local.needs.timeout_ms;
         }
-        Request::Position {
+        AnyRequest::Position {
             index,
             max_age_ms,
             timeout_ms,
@@ -148,14 +154,14 @@ impl Session {
     }
 
     /// Tells the server of a local session what the next statement needs, if that has changed.
-    pub(super) fn tell_needs(&mut self, request: &Request<'_>) {
+    pub(super) fn tell_needs(&mut self, request: &AnyRequest<'_>) {
         let Some(local) = &self.local else { return };
         let (index, max_age_ms) = local.told;
         let needed = (
             self.positions.last_seen().max(index),
             local.needs.max_age_ms,
         );
-        let reads = matches!(request, Request::Prepare { .. })
+        let reads = matches!(request, AnyRequest::Prepare { .. })
             || request.kind().effect() == Some(RequestEffect::Statement);
         if reads && (index, max_age_ms) != needed {
             let request = self.local_needs(needed.0, needed.1);
@@ -165,14 +171,17 @@ impl Session {
     }
 
     /// Requests the position of a write or of a local query, behind it.
-    pub(super) fn follow_statement(&mut self, request: &Request<'_>) {
+    pub(super) fn follow_statement(&mut self, request: &AnyRequest<'_>) {
         let is_followed = if self.is_local() {
-            matches!(request, Request::Query { .. } | Request::QuerySql { .. })
+            matches!(
+                request,
+                AnyRequest::Query { .. } | AnyRequest::QuerySql { .. }
+            )
         } else {
             self.may_write(request) && self.positions.begin_write()
         };
         if is_followed && self.capabilities.reads_locally() {
-            let request = Request::Position {
+            let request = AnyRequest::Position {
                 index: 0,
                 max_age_ms: 0,
                 timeout_ms: 0,
@@ -182,14 +191,14 @@ impl Session {
         }
     }
 
-    fn may_write(&mut self, request: &Request<'_>) -> bool {
+    fn may_write(&mut self, request: &AnyRequest<'_>) -> bool {
         match request {
-            Request::Prepare { sql } => {
+            AnyRequest::Prepare { sql } => {
                 self.has_returning |= mentions_returning(sql);
                 false
             }
-            Request::QuerySql { sql, .. } => mentions_returning(sql),
-            Request::Query { .. } => self.has_returning,
+            AnyRequest::QuerySql { sql, .. } => mentions_returning(sql),
+            AnyRequest::Query { .. } => self.has_returning,
             _ => request.kind().effect() == Some(RequestEffect::Statement),
         }
     }

@@ -9,7 +9,8 @@ use crate::capability::Capabilities;
 use crate::encoding::WORD;
 use crate::error::{DecodeError, Failure, ProtocolError};
 use crate::framing::{FrameError, Header};
-use crate::message::{DecodeContext, Request, RequestKind, Response, ResponseKind};
+use crate::log_position::LogPosition;
+use crate::message::{AnyRequest, DecodeContext, RequestKind, Response, ResponseKind};
 use crate::outcome::FailureKind;
 use crate::reply_matching;
 use crate::result_code::Code;
@@ -85,7 +86,12 @@ impl Session {
             known: self.columns.as_ref(),
             limits: &self.limits,
         };
-        let response = Response::decode(header, body, &asked)?;
+        let response = if kind == ResponseKind::LOG_POSITION {
+            self.last_position = Some(LogPosition::decode(header, body)?);
+            Response::Empty
+        } else {
+            Response::decode(header, body, &asked)?
+        };
         if let Response::Stmt { id, .. } = response
             && self.statements.contains_key(&id)
         {
@@ -178,16 +184,18 @@ impl Session {
                 self.statements.insert(id, params);
                 if head.purpose == Purpose::Unwanted && self.state == SessionState::Live {
                     self.statements.remove(&id);
-                    let finalize = Request::Finalize { statement: id };
+                    let finalize = AnyRequest::Finalize { statement: id };
                     // This cannot fail: the request is small, and the limit for outstanding
                     // requests does not apply.
                     let _ = self.enqueue(&finalize, 0, Purpose::Unwanted);
                 }
             }
-            Response::LogPosition { index, .. }
-                if head.purpose == Purpose::PositionOfStatement || self.is_local() =>
-            {
-                self.record_position(index);
+            Response::Empty if head.kind == RequestKind::POSITION => {
+                if let Some(position) = self.last_position
+                    && (head.purpose == Purpose::PositionOfStatement || self.is_local())
+                {
+                    self.record_position(position.index);
+                }
             }
             Response::Failure(ref failure) => self.follow_failure(head, failure),
             _ => {}

@@ -4,29 +4,29 @@ use super::{Database, Pending, Purpose, Session, SessionState, Ticket};
 use crate::database_name;
 use crate::encoding::WORD;
 use crate::error::Violation;
-use crate::message::Request;
+use crate::message::AnyRequest;
 
 impl Session {
-    pub(super) fn check(&self, request: &Request<'_>) -> Result<(), Violation> {
+    pub(super) fn check(&self, request: &AnyRequest<'_>) -> Result<(), Violation> {
         if self.state != SessionState::Live {
             return Err(Violation::Lost);
         }
         match *request {
-            Request::Open { name, .. } => {
+            AnyRequest::Open { name, .. } => {
                 if self.database != Database::Closed {
                     return Err(Violation::AlreadyOpen);
                 }
                 database_name::check_database(name)
             }
-            Request::Dump { name } => database_name::check_database(name),
-            Request::Prepare { .. } => {
+            AnyRequest::Dump { name } => database_name::check_database(name),
+            AnyRequest::Prepare { .. } => {
                 let statements = self.statements.len().saturating_add(self.preparing);
                 if statements >= self.limits.statements_max {
                     return Err(Violation::TooManyStatements(statements));
                 }
                 self.check_open()
             }
-            Request::Exec { statement, params } | Request::Query { statement, params } => {
+            AnyRequest::Exec { statement, params } | AnyRequest::Query { statement, params } => {
                 let expected = self.check_statement(statement)?;
                 if expected != params.len() as u64 {
                     return Err(Violation::ParameterCount {
@@ -36,19 +36,19 @@ impl Session {
                 }
                 Ok(())
             }
-            Request::Finalize { statement } => self.check_statement(statement).map(|_| ()),
-            Request::Batch { .. } if !self.capabilities.runs_batches() => {
+            AnyRequest::Finalize { statement } => self.check_statement(statement).map(|_| ()),
+            AnyRequest::Batch { .. } if !self.capabilities.runs_batches() => {
                 Err(Violation::Harmful("BATCH"))
             }
-            Request::ExecSql { .. } | Request::QuerySql { .. } | Request::Batch { .. } => {
+            AnyRequest::ExecSql { .. } | AnyRequest::QuerySql { .. } | AnyRequest::Batch { .. } => {
                 self.check_open()
             }
-            Request::Heartbeat { .. } => Err(Violation::Harmful("HEARTBEAT")),
-            Request::Connect { .. } => Err(Violation::Harmful("CONNECT")),
-            Request::Cluster { format: 2.. } | Request::Describe { format: 1.. } => {
+            AnyRequest::Heartbeat { .. } => Err(Violation::Harmful("HEARTBEAT")),
+            AnyRequest::Connect { .. } => Err(Violation::Harmful("CONNECT")),
+            AnyRequest::Cluster { format: 2.. } | AnyRequest::Describe { format: 1.. } => {
                 Err(Violation::Harmful("an unknown format"))
             }
-            Request::Add { address, .. } if address.len() > self.limits.address_bytes_max => {
+            AnyRequest::Add { address, .. } if address.len() > self.limits.address_bytes_max => {
                 let max = self.limits.address_bytes_max;
                 Err(Violation::AddressTooLong {
                     bytes: address.len(),
@@ -74,7 +74,7 @@ impl Session {
 
     pub(super) fn enqueue(
         &mut self,
-        request: &Request<'_>,
+        request: &AnyRequest<'_>,
         schema: u8,
         purpose: Purpose,
     ) -> Result<Ticket, Violation> {
@@ -88,7 +88,7 @@ impl Session {
         let full = self.queue.len() >= self.limits.requests_in_flight_max
             || (in_flight > self.limits.bytes_in_flight_max && !self.queue.is_empty());
         // INTERRUPT and FINALIZE must not wait for the requests that they end.
-        let waits = purpose != Purpose::Unwanted && !matches!(request, Request::Interrupt);
+        let waits = purpose != Purpose::Unwanted && !matches!(request, AnyRequest::Interrupt);
         if full && waits {
             return Err(Violation::WindowFull);
         }
@@ -102,7 +102,7 @@ impl Session {
             purpose,
             end: self.send_buffer.end(),
             size,
-            roles: !matches!(request, Request::Cluster { format: 0 }),
+            roles: !matches!(request, AnyRequest::Cluster { format: 0 }),
             columns: None,
         });
         Ok(ticket)

@@ -1,9 +1,9 @@
 //! How old the answer to a read may be.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dqlite_proto::session::LONGEST_AGE_MS;
-use dqlite_proto::{Event, FailureKind, Response};
+use dqlite_proto::{Event, FailureKind};
 use pyo3::prelude::*;
 
 use super::BorrowedSocket;
@@ -36,10 +36,11 @@ pub(crate) fn staleness(
         link.session_mut().request_position(Some(LONGEST_AGE_MS))
     })?;
     let why = match borrowed.next_event(py, until, None) {
-        Ok(Some(Event::Reply {
-            response: Response::LogPosition { age_ms, .. },
-            ..
-        })) => return Ok((age_ms != u64::MAX).then(|| milliseconds(age_ms))),
+        Ok(Some(Event::Reply { .. })) => {
+            let link = borrowed.link.as_deref();
+            let age = link.and_then(|link| link.session().last_position()?.age());
+            return Ok(age.as_ref().map(Duration::as_secs_f64));
+        }
         Ok(Some(Event::Failed { failure, .. })) if failure.kind() == FailureKind::Stale => {
             return Ok(None);
         }
@@ -62,9 +63,4 @@ pub(crate) fn staleness(
         }
     };
     Err(errors::ExceptionBuilder::new(py, "OperationalError", why).error())
-}
-
-#[expect(clippy::cast_precision_loss, reason = "ages are far below 2^52 ms")]
-const fn milliseconds(time: u64) -> f64 {
-    time as f64 / 1000.0
 }

@@ -7,10 +7,10 @@ mod replies;
 mod requests;
 mod values;
 
-use dqlite_proto::capture::{Direction, Found, Walk};
+use dqlite_proto::capture::{AnyItem, Direction, Found, Walk};
 use dqlite_proto::frame::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::trace::Trace;
-use dqlite_proto::{Bytes, Header};
+use dqlite_proto::{Bytes, Header, ResponseKind};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict};
@@ -37,7 +37,7 @@ pub(crate) fn wire_decode<'py>(
     let capture = Bytes::from_owner(capture);
     let mut walk = Walk::new(direction);
     let mut messages = Vec::new();
-    while let Some((at, found)) = walk.next(&capture) {
+    while let Some((at, found)) = walk.next_any(&capture) {
         messages.push(message(py, at, found)?);
     }
     Ok(messages)
@@ -57,9 +57,7 @@ pub(crate) fn wire_encode<'py>(
     }
     let (bytes, only) = if message == HANDSHAKE_NAME {
         (handshake(&mut fields)?.to_vec(), 0)
-    } else if let Some(response) = replies::build(message, &mut fields)? {
-        let mut bytes = Vec::new();
-        response.encode(&mut bytes);
+    } else if let Some(bytes) = replies::encode(message, &mut fields)? {
         let header = bytes.first_chunk().copied().map(Header::decode);
         (bytes, header.map_or(0, |header| header.schema))
     } else {
@@ -102,19 +100,37 @@ fn way(py: Python<'_>, direction: &str, capture: &[u8]) -> PyResult<Direction> {
     })
 }
 
-fn message<'py>(py: Python<'py>, at: usize, found: Found<'_>) -> PyResult<Message<'py>> {
+fn message<'py>(py: Python<'py>, at: usize, item: AnyItem<'_>) -> PyResult<Message<'py>> {
     let fields = PyDict::new(py);
-    let (name, schema, error) = match found {
+    let (name, schema, error) = match item {
+        AnyItem::Standard(found) => show(found, &fields)?,
+        AnyItem::Extension(header, request) => {
+            requests::show(&request, &fields)?;
+            (request.kind().to_string(), header.schema, None)
+        }
+        AnyItem::LogPosition(position) => {
+            for (name, number) in position.fields() {
+                fields.set_item(name, number)?;
+            }
+            (ResponseKind::LOG_POSITION.to_string(), 0, None)
+        }
+    };
+    Ok((at, name, schema, fields, error))
+}
+
+/// Writes the fields of an item into a dict. Returns its name, schema and error.
+fn show(found: Found<'_>, fields: &Bound<'_, PyDict>) -> PyResult<(String, u8, Option<String>)> {
+    Ok(match found {
         Found::Handshake(version) => {
             fields.set_item("version", version)?;
             (HANDSHAKE_NAME.to_owned(), 0, None)
         }
         Found::Request(header, request) => {
-            requests::show(&request, &fields)?;
+            requests::show(&request.to_any(), fields)?;
             (request.kind().to_string(), header.schema, None)
         }
         Found::Reply(header, response) => {
-            let broken = replies::show(&response, &fields)?;
+            let broken = replies::show(&response, fields)?;
             let error = broken.map(|error| error.to_string());
             (response.kind().to_string(), header.schema, error)
         }
@@ -133,8 +149,7 @@ fn message<'py>(py: Python<'py>, at: usize, found: Found<'_>) -> PyResult<Messag
             (name, schema, Some(error))
         }
         Found::Stopped(error) => (String::new(), 0, Some(error.to_string())),
-    };
-    Ok((at, name, schema, fields, error))
+    })
 }
 
 fn handshake(fields: &mut Fields<'_, '_>) -> PyResult<[u8; 8]> {

@@ -2,8 +2,8 @@
 
 use dqlite_proto::wire::WORD;
 use dqlite_proto::{
-    Code, Columns, DecodeError, Failure, File, Metadata, NodeInfo, Response, ResponseKind, Role,
-    RowsFrame,
+    Code, Columns, DecodeError, Failure, File, LogPosition, Metadata, NodeInfo, Response,
+    ResponseKind, Role, RowsFrame,
 };
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -65,17 +65,6 @@ pub(super) fn show(
             shown.set_item("failure_domain", metadata.failure_domain)?;
             shown.set_item("weight", metadata.weight)?;
         }
-        Response::LogPosition {
-            index,
-            age_ms,
-            term,
-            log_end,
-        } => {
-            shown.set_item("index", index)?;
-            shown.set_item("age_ms", age_ms)?;
-            shown.set_item("term", term)?;
-            shown.set_item("log_end", log_end)?;
-        }
     }
     Ok(None)
 }
@@ -102,8 +91,8 @@ fn show_rows(frame: &RowsFrame, shown: &Bound<'_, PyDict>) -> PyResult<Option<De
     }
 }
 
-/// Creates a reply from its fields; `None` if no reply has this name.
-pub(super) fn build(name: &str, fields: &mut Fields<'_, '_>) -> PyResult<Option<Response>> {
+/// Returns the bytes of a reply; `None` if no reply has this name.
+pub(super) fn encode(name: &str, fields: &mut Fields<'_, '_>) -> PyResult<Option<Vec<u8>>> {
     let kinds = (0..=u8::MAX).map(ResponseKind);
     let Some(kind) = kinds.into_iter().find(|kind| kind.name() == Some(name)) else {
         return Ok(None);
@@ -140,16 +129,24 @@ pub(super) fn build(name: &str, fields: &mut Fields<'_, '_>) -> PyResult<Option<
             failure_domain: fields.take("failure_domain", None)?,
             weight: fields.take("weight", None)?,
         }),
-        ResponseKind::LOG_POSITION => Response::LogPosition {
-            index: fields.take("index", None)?,
-            age_ms: fields.take("age_ms", None)?,
-            term: fields.take("term", None)?,
-            log_end: fields.take("log_end", None)?,
-        },
+        ResponseKind::LOG_POSITION => return Ok(Some(log_position(fields)?.to_message())),
         _ => return Ok(None),
     };
     fields.finish()?;
-    Ok(Some(response))
+    let mut bytes = Vec::new();
+    response.encode(&mut bytes);
+    Ok(Some(bytes))
+}
+
+fn log_position(fields: &mut Fields<'_, '_>) -> PyResult<LogPosition> {
+    let position = LogPosition {
+        index: fields.take("index", None)?,
+        age_ms: fields.take("age_ms", None)?,
+        term: fields.take("term", None)?,
+        log_end: fields.take("log_end", None)?,
+    };
+    fields.finish()?;
+    Ok(position)
 }
 
 /// Creates a failure from its code or name. If both are passed, they must agree.

@@ -1,7 +1,7 @@
 //! Requests as Python values, and back. Names and types come from the table of `dqlite_proto`.
 
 use dqlite_proto::message::{FieldType, FieldValue, RequestForm};
-use dqlite_proto::{Params, Request, Role, ServerClass};
+use dqlite_proto::{AnyRequest, Params, Role, ServerClass};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyInt, PyList, PyString};
 
@@ -9,7 +9,7 @@ use super::fields::Fields;
 use super::values;
 
 /// Writes the fields of a request into a dict.
-pub(super) fn show(request: &Request<'_>, shown: &Bound<'_, PyDict>) -> PyResult<()> {
+pub(super) fn show(request: &AnyRequest<'_>, shown: &Bound<'_, PyDict>) -> PyResult<()> {
     for field in request.fields() {
         shown.set_item(field.name, to_python(shown.py(), field.value)?)?;
     }
@@ -22,7 +22,7 @@ pub(super) fn encode(
     schema: Option<u8>,
     fields: &mut Fields<'_, '_>,
 ) -> PyResult<Option<Vec<u8>>> {
-    let forms = Request::forms();
+    let forms = AnyRequest::forms();
     let named = || forms.iter().filter(|form| form.kind.name() == Some(name));
     let Some(form) = named()
         .find(|form| is_complete(form, fields))

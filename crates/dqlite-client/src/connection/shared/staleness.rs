@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dqlite_proto::outcome::{self, Call, Effect};
 use dqlite_proto::session::LONGEST_AGE_MS;
-use dqlite_proto::{Event, FailureKind, Response, Session, Ticket};
+use dqlite_proto::{Event, FailureKind, Session, Ticket};
 
 use super::ConnectionCore;
 use crate::connection::shared::driver::Driver;
@@ -42,20 +42,15 @@ struct PositionRequest {
 impl Exchange for PositionRequest {
     type Output = Option<Duration>;
 
-    fn event(&mut self, _: &mut Session, event: Event) -> Result<Option<Self::Output>> {
+    fn event(&mut self, session: &mut Session, event: Event) -> Result<Option<Self::Output>> {
         match event {
-            Event::Reply {
-                response: Response::LogPosition { age_ms, .. },
-                ..
-            } => Ok(Some(
-                (age_ms != u64::MAX).then(|| Duration::from_millis(age_ms)),
-            )),
+            Event::Reply { .. } => Ok(Some(session.last_position().and_then(|last| last.age()))),
             Event::Failed { failure, .. } if failure.kind() == FailureKind::Stale => Ok(Some(None)),
             Event::Failed { failure, .. } => {
                 let verdict = outcome::of_failure(&failure, CALL);
                 Err(Error::rejected(&self.address, failure, verdict, CALL))
             }
-            _ => Err(unexpected(&self.address)),
+            Event::Rows { .. } => Err(unexpected(&self.address)),
         }
     }
 

@@ -6,7 +6,8 @@ use dqlite_proto::outcome::{self, Call, Effect};
 use dqlite_proto::session::Progress;
 use dqlite_proto::sql::{Statement, StatementKind, Tokens};
 use dqlite_proto::{
-    Event, Outcome, ParamsRef, Request, Response, Retry, RowsFrame, ServerClass, Session, Ticket,
+    AnyRequest, Event, Outcome, ParamsRef, Request, Response, Retry, RowsFrame, ServerClass,
+    Session, Ticket,
 };
 
 use crate::error::{Error, ErrorKind, Loss, Result};
@@ -237,12 +238,12 @@ impl<'s> Plan<'s> {
         address: &str,
     ) -> Result<RunningStatement<'s>> {
         let (sql, params) = (&*self.sql, self.params.as_ref());
-        let ticket = session.queue(&match self.route {
-            Route::Exec => Request::ExecSql { sql, params },
-            Route::Query => Request::QuerySql { sql, params },
-            Route::Prepare { .. } => Request::Prepare { sql },
-            Route::Run { rows, id } => run(rows, id, params),
-            Route::Batch => Request::Batch { statements: params },
+        let ticket = session.queue_any(&match self.route {
+            Route::Exec => AnyRequest::ExecSql { sql, params },
+            Route::Query => AnyRequest::QuerySql { sql, params },
+            Route::Prepare { .. } => AnyRequest::Prepare { sql },
+            Route::Run { rows, id } => run(rows, id, params).to_any(),
+            Route::Batch => AnyRequest::Batch { statements: params },
         })?;
         Ok(RunningStatement {
             preparing: matches!(self.route, Route::Prepare { .. }),

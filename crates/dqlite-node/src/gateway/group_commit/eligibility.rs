@@ -81,7 +81,7 @@ mod tests {
             for text in texts {
                 batch::push_statement(&mut tuple, text, &none).unwrap();
             }
-            let request = dqlite_proto::Request::Batch {
+            let request = dqlite_proto::AnyRequest::Batch {
                 statements: tuple.as_ref(),
             };
             let mut message = Vec::new();
