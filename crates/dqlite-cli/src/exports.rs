@@ -256,6 +256,21 @@ unsafe extern "C" fn uv_write(
 }
 
 /// # Safety
+/// As for libuv's function: a request and a path.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn uv_fs_open(
+    event_loop: *mut c_void,
+    request: *mut c_void,
+    path: *const c_char,
+    flags: c_int,
+    mode: c_int,
+    callback: *const c_void,
+) -> c_int {
+    // SAFETY: the arguments are unchanged.
+    unsafe { hooks::uv_fs_open(event_loop, request, path, flags, mode, callback) }
+}
+
+/// # Safety
 /// As for libuv's function: a request, an open file and `count` valid buffers.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn uv_fs_write(

@@ -20,7 +20,7 @@ use serde_json::Value as Json;
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
-const EXPORTED: [&str; 23] = [
+const EXPORTED: [&str; 24] = [
     "aligned_alloc",
     "calloc",
     "free",
@@ -41,6 +41,7 @@ const EXPORTED: [&str; 23] = [
     "sqlite3_vfs_register",
     "syscall",
     "sysconf",
+    "uv_fs_open",
     "uv_fs_write",
     "uv_now",
     "uv_write",

@@ -1,33 +1,75 @@
-//! A node that has used up its memory keeps its databases from growing, and goes on otherwise.
+//! A node that has used up its memory refuses what would need more, and goes on otherwise.
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "helpers of tests fail by panicking, too"
+)]
+
+use std::path::Path;
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use dqlite::blocking::Connection;
+use dqlite::blocking::{Connection, LocalCopies};
 use dqlite::control::FromNode;
-use dqlite::{Config, Event, Node, Outcome};
+use dqlite::{Config, Consistency, Event, NodeBuilder, Outcome};
+use dqlite_proto::{Code, Request};
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::raw_client::RawClient;
+use dqlite_testkit::{Cluster, sqlite_reader};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const LIMIT: u64 = 200 << 20;
 const INSERT: &str = "INSERT INTO blobs VALUES (randomblob(1000000))";
+/// So many rows of [`fill`] fit into the memory once, but not twice.
+const ROWS: i64 = 270;
+
+/// Starts nodes that have the table `blobs`.
+fn start(nodes: usize, options: impl Fn(NodeBuilder) -> NodeBuilder) -> (Cluster, Connection) {
+    let options = |node: NodeBuilder| options(node.memory_limit_bytes(LIMIT));
+    let cluster = Cluster::start_with(Path::new(EXECUTABLE), nodes, options).unwrap();
+    let mut client = Connection::open(&config(&cluster)).unwrap();
+    let create = "CREATE TABLE blobs (data BLOB)";
+    client.execute(create, ()).unwrap();
+    (cluster, client)
+}
+
+fn config(cluster: &Cluster) -> Config {
+    let config = Config::parse(&cluster.addresses().join(",")).unwrap();
+    let mut config = config.with_database("app");
+    config.connect_timeout = Duration::from_mins(1);
+    config
+}
+
+/// Leaves most of the memory to the data.
+fn short_log(node: NodeBuilder) -> NodeBuilder {
+    node.snapshot_threshold(8).snapshot_trailing(16)
+}
+
+/// A row that is refused for a moment, while a snapshot holds the log, is inserted later.
+fn fill(client: &mut Connection) {
+    for row in 1..=ROWS {
+        let insert = "INSERT OR IGNORE INTO blobs (rowid, data) VALUES (?, zeroblob(500000))";
+        await_that("room for a row", || client.execute(insert, (row,))).unwrap();
+    }
+}
+
+fn count(client: &mut Connection) -> i64 {
+    let count = "SELECT count(*) FROM blobs";
+    client.query_scalar(count, ()).unwrap()
+}
+
+fn warnings(events: &Receiver<Event>) -> Vec<String> {
+    let codes = events.try_iter().filter_map(|event| match event {
+        Event::Control(FromNode::Warn { code, .. }) => Some(code),
+        _ => None,
+    });
+    codes.collect()
+}
 
 #[test]
 fn databases_stop_growing_at_the_memory_limit() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::builder(ports::free_address().unwrap(), directory.path())
-        .executable(EXECUTABLE)
-        .engine(engine())
-        .memory_limit_bytes(LIMIT)
-        .start()
-        .unwrap();
-    let events = node.events();
-    let mut config = Config::parse(node.address()).unwrap().with_database("app");
-    config.connect_timeout = Duration::from_secs(20);
-    let mut client = Connection::open(&config).unwrap();
-    client
-        .execute("CREATE TABLE blobs (data BLOB)", ())
-        .unwrap();
+    let (cluster, mut client) = start(1, |node| node);
+    let events = cluster.node(0).events();
 
     let refused = await_that("a refusal", || client.execute(INSERT, ()).err().ok_or(())).unwrap();
     let text = refused.to_string();
@@ -36,20 +78,20 @@ fn databases_stop_growing_at_the_memory_limit() {
         "{text}"
     );
     assert_eq!(refused.outcome(), Outcome::Refused);
-    let warned = events.try_iter().filter_map(|event| match event {
-        Event::Control(FromNode::Warn { code, .. }) => Some(code),
-        _ => None,
-    });
-    let warned: Vec<String> = warned.collect();
-    assert!(warned.contains(&"memory_full".to_owned()), "{warned:?}");
+    let mut warned = Vec::new();
+    await_that("two warnings", || {
+        warned.extend(warnings(&events));
+        let place = |code| warned.iter().position(|warning| warning == code);
+        match (place("memory_nearly_full"), place("memory_full")) {
+            (Some(first), Some(second)) if first < second => Ok(()),
+            _ => Err(warned.clone()),
+        }
+    })
+    .unwrap();
 
-    let mut count = || -> i64 {
-        let row = client.query_one("SELECT count(*) FROM blobs", ());
-        row.and_then(|row| row.get(0)).unwrap()
-    };
-    let rows = count();
+    let rows = count(&mut client);
     assert!(rows > 10, "{rows}");
-    let mut client = Connection::open(&config).unwrap();
+    let mut client = Connection::open(&config(&cluster)).unwrap();
     client
         .execute("DELETE FROM blobs WHERE rowid <= 5", ())
         .unwrap();
@@ -57,4 +99,67 @@ fn databases_stop_growing_at_the_memory_limit() {
     client.execute(INSERT, ()).unwrap();
     client.execute("DELETE FROM blobs", ()).unwrap();
     client.execute("UPDATE blobs SET data = NULL", ()).unwrap();
+}
+
+#[test]
+fn transaction_that_the_memory_cannot_commit_is_refused() {
+    let (_cluster, mut client) = start(1, |node| node);
+    let insert = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?) \
+                  INSERT INTO blobs SELECT zeroblob(100000) FROM n";
+    // 100 MB fit into the memory, but their commit does not.
+    let refused = client.execute(insert, (1000,)).unwrap_err();
+    let text = refused.to_string();
+    assert!(
+        text.contains("200 MiB") && text.contains("use smaller transactions"),
+        "{text}"
+    );
+    assert_eq!(refused.outcome(), Outcome::Refused);
+    assert_eq!(count(&mut client), 0);
+    client.execute(insert, (100,)).unwrap();
+    assert_eq!(count(&mut client), 100);
+}
+
+#[test]
+fn database_without_memory_for_its_dump_is_copied_in_pieces() {
+    let (cluster, mut client) = start(1, short_log);
+    fill(&mut client);
+    let mut raw = RawClient::dial(&cluster.address(0)).unwrap();
+    raw.send(&[Request::Dump { name: "app" }]).unwrap();
+    let failure = raw.reply().unwrap().failure().unwrap();
+    assert_eq!(failure.code, Code::TOOBIG);
+    assert!(failure.message.contains("memory_limit_bytes"), "{failure}");
+
+    let folder = tempfile::tempdir().unwrap();
+    let copies = LocalCopies::new(&config(&cluster), folder.path());
+    let copy = copies.refresh().unwrap();
+    let rows = sqlite_reader::query(copy.path(), "SELECT count(*) FROM blobs").unwrap();
+    assert_eq!(rows, ROWS.to_string());
+}
+
+#[test]
+fn leader_without_memory_for_its_snapshot_tells_the_member_to_copy() {
+    let (cluster, mut client) = start(3, |node| short_log(node).restart(true));
+    cluster.wait_until_caught_up("app").unwrap();
+    let away = (cluster.wait_for_leader().unwrap() + 1) % 3;
+    let (node, before) = (cluster.node(away), cluster.node(away).id());
+    cluster.stop_node(away).unwrap();
+    fill(&mut client);
+
+    let events: Vec<_> = cluster.nodes().iter().map(dqlite::Node::events).collect();
+    cluster.start_node(away).unwrap();
+    await_that("a new id", || {
+        let id = node.id();
+        (id != before && id != 0).then_some(()).ok_or(id)
+    })
+    .unwrap();
+    cluster.wait_for_voters(3).unwrap();
+    let warned: Vec<String> = events.iter().flat_map(warnings).collect();
+    assert!(warned.contains(&"member_outdated".to_owned()), "{warned:?}");
+    let local = node.client("app").unwrap();
+    let mut local = Connection::open(&local.with_consistency(Consistency::Local)).unwrap();
+    await_that("all rows", || match count(&mut local) {
+        ROWS => Ok(()),
+        rows => Err(rows),
+    })
+    .unwrap();
 }

@@ -24,6 +24,7 @@ mod freshness;
 pub mod gateway;
 pub mod host;
 pub mod membership;
+mod memory_budget;
 mod node_context;
 mod node_state;
 mod peer;

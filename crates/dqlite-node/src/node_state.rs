@@ -12,7 +12,8 @@ use tokio::sync::mpsc;
 use crate::admin::history::EventHistory;
 use crate::command::milliseconds;
 use crate::engine::Library;
-use crate::host::status::{open_fds, resident_bytes};
+use crate::host::status::open_fds;
+use crate::memory_budget::resident_bytes;
 use crate::time::unix_ms;
 
 /// Number of decisions kept for `explain`.

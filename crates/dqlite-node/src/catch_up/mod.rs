@@ -3,7 +3,7 @@
 //! ```text
 //!  newcomer: identity ─► which member has how much? ─► small: raft sends it, as to any member
 //!                                                  └─► large: copy files ─► start engine ─► join
-//!  member:   raft sends too much at once ─► restart ─► new identity ─► like a newcomer
+//!  member:   raft cannot send what it lacks ─► restart ─► new identity ─► like a newcomer
 //! ```
 //!
 //! *Engine*: raft sends everything that a member lacks in one message, and members drop messages of
@@ -13,6 +13,7 @@
 //! The newcomer copies before it is a member, because the leader promotes a new member at once. A
 //! node sends its files to whoever may add a member.
 
+mod outdated;
 mod oversized;
 mod progress;
 mod protocol;
@@ -21,14 +22,13 @@ mod source;
 mod source_client;
 
 use std::path::Path;
-use std::sync::Arc;
 
 use dqlite_control::{Missing, State};
 use dqlite_proto::NodeInfo;
 use nix::sys::statvfs::statvfs;
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+pub(crate) use self::outdated::{restart_if_outdated, tell_outdated_members};
 pub(crate) use self::oversized::OversizedMessages;
 use self::progress::Progress;
 pub(crate) use self::protocol::SCHEMA;
@@ -39,14 +39,13 @@ use self::source_client::{CopyError, SourceClient};
 use crate::config::NodeConfig;
 use crate::config::address::canonical;
 use crate::error::HostError;
+use crate::host::memory_limit;
 use crate::membership::discovery::RetryDelay;
-use crate::node_context::NodeContext;
+use crate::memory_budget;
 use crate::node_state::NodeState;
-use crate::peer::promotion::MAX_MESSAGE_MIB;
 use crate::storage::data_dir::DataDir;
 use crate::storage::integrity::snapshot_numbers;
 use crate::tls::Security;
-use crate::watchdog::WatchdogVerdict;
 
 /// The node that needs data.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +86,9 @@ pub(crate) async fn copy_large_data(node: Newcomer<'_>) -> Result<bool, HostErro
     loop {
         let (offers, mut missing) = node.offers().await;
         let most = offers.iter().map(|offer| offer.message_bytes).max();
-        let is_large = most.unwrap_or(0) > u64::from(node.config.copy_above_bytes);
+        // Raft has already failed for an outdated node, perhaps for lack of the leader's memory.
+        let is_large =
+            most.is_some_and(|bytes| bytes > max_message_bytes(node.config) || is_outdated(path));
         if files.is_none() && !is_large {
             return Ok(false);
         }
@@ -126,52 +127,11 @@ pub(crate) async fn copy_large_data(node: Newcomer<'_>) -> Result<bool, HostErro
     }
 }
 
-/// Ends the process if the leader sends more than this node can take at once, and other members can
-/// send files. The next start copies them.
-pub(crate) async fn restart_if_outdated(
-    node: Arc<NodeContext>,
-    messages: Arc<OversizedMessages>,
-    verdicts: mpsc::Sender<WatchdogVerdict>,
-) {
-    messages.found().await;
-    let members = node.state.members();
-    let own = Newcomer {
-        config: &node.config,
-        dir: &node.dir,
-        state: &node.state,
-        security: &node.security,
-        id: node.id,
-        members: &members,
-    };
-    let (offers, _) = own.offers().await;
-    let Some(bytes) = offers.iter().map(|offer| offer.message_bytes).max() else {
-        messages.ignore();
-        let text = format!(
-            "this node lacks more data than the {MAX_MESSAGE_MIB} MiB that raft can send, or \
-             little less, and no member can send files: update the other nodes"
-        );
-        node.state.warn("cannot_catch_up", text);
-        return;
-    };
-    if let Err(reason) = mark_outdated(node.dir.path(), true) {
-        messages.ignore();
-        node.state.warn(
-            "cannot_catch_up",
-            format!("mark the data as too old: {reason}"),
-        );
-        return;
-    }
-    let evidence = format!(
-        "this node was away for too long; it starts again with a copy of {} MiB",
-        bytes >> 20
-    );
-    // The process ends with the first verdict.
-    let _ = verdicts
-        .send(WatchdogVerdict {
-            name: "outdated",
-            evidence,
-        })
-        .await;
+/// The most data that this node takes as one message. It holds the message, its old data and the
+/// new data in memory at the same time.
+pub(crate) fn max_message_bytes(config: &NodeConfig) -> u64 {
+    let room = memory_limit::limit(config).map_or(u64::MAX, memory_budget::reserve);
+    room.min(config.copy_above_bytes.into())
 }
 
 impl Newcomer<'_> {

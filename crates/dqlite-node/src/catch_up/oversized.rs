@@ -52,7 +52,12 @@ impl OversizedMessages {
         self.found.notified().await;
     }
 
-    /// Lets snapshots of any size pass to the engine.
+    /// Call this when the leader says that it withholds such a message.
+    pub(crate) fn report(&self) {
+        self.found.notify_one();
+    }
+
+    /// Lets messages of any size pass to the engine. Those that it drops are still reported.
     pub(crate) fn ignore(&self) {
         self.is_ignored.store(true, Ordering::Relaxed);
     }
@@ -80,18 +85,18 @@ pub(crate) struct Watched<S> {
 impl<S> Watched<S> {
     fn is_too_large(&mut self, bytes: &[u8]) -> bool {
         let messages = &self.messages;
+        let is_ignored = messages.is_ignored.load(Ordering::Relaxed);
         let is_too_large = |(kind, size): (u16, u64)| {
             size > match kind {
-                SNAPSHOT => messages.snapshot_bytes_max,
+                SNAPSHOT if !is_ignored => messages.snapshot_bytes_max,
                 _ => MAX_MESSAGE_MIB << 20,
             }
         };
         let found = self.scanner.sizes(bytes).any(is_too_large);
-        let found = found && !messages.is_ignored.load(Ordering::Relaxed);
         if found {
-            messages.found.notify_one();
+            messages.report();
         }
-        found
+        found && !is_ignored
     }
 }
 
@@ -249,6 +254,17 @@ mod tests {
                 "{length}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn message_that_the_engine_drops_is_reported_even_if_ignored() {
+        let messages = Arc::new(OversizedMessages::new(39));
+        messages.ignore();
+        let header = message(5, &[3, 9, 3, 1, 16, 0, 0, 501 << 20], 0);
+        let mut stream = messages.watch(&header[..], &[]);
+        stream.read_to_end(&mut Vec::new()).await.unwrap();
+        let found = tokio::time::timeout(std::time::Duration::ZERO, messages.found());
+        found.await.unwrap();
     }
 
     #[tokio::test]

@@ -41,6 +41,11 @@ pub(super) enum Question {
         /// The number of bytes.
         bytes: u64,
     },
+    /// From a leader, who wants no files: raft cannot send what this member lacks.
+    Outdated {
+        /// The member that is meant. Its address may have a new one by now.
+        id: u64,
+    },
 }
 
 /// The answer of the source.

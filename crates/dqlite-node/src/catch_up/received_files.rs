@@ -510,7 +510,7 @@ mod tests {
         let source = Arc::clone(source);
         let served = tokio::spawn(async move {
             let (_running, phase) = watch::channel(Phase::Serving);
-            let _ = source.serve(sending, phase).await;
+            let _ = source.serve(sending, phase, |_| ()).await;
         });
         assert_eq!(
             receive_message::<Answer>(&mut ready).await.unwrap(),

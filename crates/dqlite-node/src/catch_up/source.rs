@@ -55,10 +55,12 @@ impl FileSource {
     }
 
     /// Answers the questions of one receiver until it closes the connection or the node stops.
+    /// `outdated` gets the id of a member that must copy files itself.
     pub(crate) async fn serve<S>(
         self: &Arc<Self>,
         mut stream: S,
         mut phase: watch::Receiver<Phase>,
+        outdated: impl Fn(u64) + Sync,
     ) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -85,6 +87,10 @@ impl FileSource {
                         offset,
                         bytes,
                     } => self.send_part(&mut stream, &name, offset, bytes).await?,
+                    Question::Outdated { id } => {
+                        outdated(id);
+                        send_message(&mut stream, &Answer::Ready).await?;
+                    }
                 }
             }
         };

@@ -130,6 +130,14 @@ impl SourceClient {
         Ok(part)
     }
 
+    /// Tells the node that it must copy files, if it has this id.
+    pub(super) async fn tell_outdated(&mut self, id: u64) -> Result<(), CopyError> {
+        match self.ask(&Question::Outdated { id }).await? {
+            Answer::Ready => Ok(()),
+            other => Err(unexpected(other)),
+        }
+    }
+
     async fn ask(&mut self, question: &Question) -> Result<Answer, CopyError> {
         let asked = async {
             send_message(&mut self.stream, question).await?;

@@ -19,7 +19,7 @@ use std::ptr;
 use libdqlite_sys::{Library, MemberInfo, SNAPSHOT_TRAILING_DYNAMIC, Symbols, Version};
 
 use crate::engine::checkpoint_threshold;
-use crate::engine::hooks::{expect_snapshot, snapshot_restored};
+use crate::engine::hooks::{expect_snapshot, set_started, snapshot_restored};
 use crate::engine::local_reads;
 use crate::engine::node_handle::{EngineError, NodeHandle};
 use crate::engine::peer_dialer::Dialer;
@@ -312,9 +312,11 @@ impl Engine<Bound> {
     /// Starts the engine's threads and returns when it serves. A large log takes time to load.
     pub fn start(mut self) -> Result<Engine<Running>, EngineError> {
         let raw = &self.raw;
+        set_started(false);
         expect_snapshot(self.state.snapshot_bytes);
         // SAFETY: created, bound and not started. This call consumes the state.
         let code = unsafe { (raw.library().symbols().dqlite_node_start)(raw.node()) };
+        set_started(true);
         let freed = snapshot_restored();
         tracing::debug!("freed {} MiB of the snapshot during the start", freed >> 20);
         raw.check("start", code)?;

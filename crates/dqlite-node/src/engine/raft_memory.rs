@@ -9,6 +9,7 @@
 
 use std::ffi::c_int;
 use std::ptr::NonNull;
+use std::slice;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 
@@ -28,8 +29,9 @@ const COMMITTED: isize = 2;
 const APPLIED: isize = 3;
 const STORED: isize = 4;
 const ROLE: isize = 5;
-/// The number of members, and a leader's pointer to the progress of each.
-const MEMBERS: isize = -5;
+/// The pointer to the members, their number, and a leader's pointer to the progress of each.
+const MEMBERS: isize = -6;
+const MEMBER_COUNT: isize = -5;
 const PROGRESS: isize = 6;
 /// `RAFT_LEADER`.
 const LEADER: u16 = 3;
@@ -44,6 +46,14 @@ struct Place(NonNull<AtomicU64>);
 unsafe impl Send for Place {}
 // SAFETY: as above.
 unsafe impl Sync for Place {}
+
+/// A member of the cluster, as the engine stores it.
+#[repr(C)]
+struct Member {
+    id: u64,
+    _address: usize,
+    _role: c_int,
+}
 
 /// What raft knows on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,24 +83,28 @@ pub(crate) fn read() -> Option<RaftState> {
     place.map(Place::read)
 }
 
-/// On a leader, calls `change` with the progress of each member and the last committed entry.
+/// On a leader, calls `change` with the id and progress of each member and the last committed
+/// entry.
 ///
 /// # Safety
-/// The engine stores [`Progress`] in this form. This is its loop thread, which is not in the middle
-/// of changing its role or the members.
-pub(super) unsafe fn change_progress(change: impl Fn(&mut Progress, u64)) {
+/// The engine stores [`Member`] and [`Progress`] in this form. This is its loop thread, which is
+/// not in the middle of changing its role or the members.
+pub(super) unsafe fn change_progress(change: impl Fn(u64, &mut Progress, u64)) {
     let locked = PLACE.read().unwrap_or_else(PoisonError::into_inner);
     let Some(place) = locked.filter(|place| place.read().leads) else {
         return;
     };
     // SAFETY: the node exists. A leader has one record for each member, used by this thread only.
     unsafe {
-        let members = place.0.offset(MEMBERS).cast::<u32>().read() as usize;
-        let first = place.0.offset(PROGRESS).cast::<*mut Progress>().read();
-        if !first.is_null() {
-            for progress in std::slice::from_raw_parts_mut(first, members) {
-                change(progress, place.word(COMMITTED));
-            }
+        let count = place.0.offset(MEMBER_COUNT).cast::<u32>().read() as usize;
+        let members = place.0.offset(MEMBERS).cast::<*const Member>().read();
+        let records = place.0.offset(PROGRESS).cast::<*mut Progress>().read();
+        if members.is_null() || records.is_null() {
+            return;
+        }
+        let records = slice::from_raw_parts_mut(records, count);
+        for (member, progress) in slice::from_raw_parts(members, count).iter().zip(records) {
+            change(member.id, progress, place.word(COMMITTED));
         }
     }
 }

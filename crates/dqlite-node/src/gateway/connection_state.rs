@@ -24,7 +24,9 @@ use super::statement_log::StatementLog;
 use crate::catch_up::{FileSource, OversizedMessages};
 use crate::config::runtime::RuntimeOptions;
 use crate::engine::hooks::interrupt::Handle;
-use crate::engine::hooks::{MAX_TRANSACTION_BYTES, TRANSACTION_TOO_LARGE, is_growth_forbidden};
+use crate::engine::hooks::{
+    MAX_TRANSACTION_BYTES, TRANSACTION_LACKS_MEMORY, TRANSACTION_TOO_LARGE, is_growth_forbidden,
+};
 use crate::engine::local_reads;
 use crate::failure_detector::RaftTraffic;
 use crate::freshness::Freshness;
@@ -496,25 +498,31 @@ impl ConnectionState {
         }
     }
 
-    fn memory_full(&self) -> Failure {
+    fn memory_full(&self, consequence: &str) -> Failure {
         let mebibytes = self.gateway.memory_limit >> 20;
         Failure {
             code: Code::FULL,
             message: format!(
-                "refused: the node has used up its {mebibytes} MiB of memory \
-                 (memory_limit_bytes), so databases cannot grow; delete data, or give all nodes \
-                 more memory"
+                "refused: the node may use {mebibytes} MiB of memory (memory_limit_bytes), \
+                 {consequence}, or give all nodes more memory"
             ),
         }
     }
 
     /// Gives the error message a reason that the engine does not know.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
-        if i32::try_from(failure.code.0) == Ok(TRANSACTION_TOO_LARGE) {
-            return self.transaction_too_large();
-        }
-        if failure.code == Code::FULL && is_growth_forbidden() {
-            return self.memory_full();
+        match i32::try_from(failure.code.0) {
+            Ok(TRANSACTION_TOO_LARGE) => return self.transaction_too_large(),
+            Ok(TRANSACTION_LACKS_MEMORY) => {
+                return self.memory_full(
+                    "and has too little left to commit this transaction; use smaller transactions",
+                );
+            }
+            _ if failure.code == Code::FULL && is_growth_forbidden() => {
+                return self
+                    .memory_full("and has none left, so databases cannot grow; delete data");
+            }
+            _ => {}
         }
         match self.interrupt_reason {
             Some(InterruptReason::TimedOut(limit)) if failure.code == Code::INTERRUPT => Failure {

@@ -16,7 +16,7 @@ use super::group_commit::GroupCommit;
 use super::{
     Backend, BootstrapResponder, DatabaseSessions, Gateway, GatewayTotals, KnownMembers, Listeners,
 };
-use crate::catch_up::{FileSource, OversizedMessages};
+use crate::catch_up::{FileSource, OversizedMessages, max_message_bytes};
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
 use crate::engine::Version;
@@ -74,7 +74,7 @@ impl GatewayHandle {
             known_members: Arc::default(),
             raft_traffic: Arc::default(),
             freshness: Arc::default(),
-            oversized: Arc::new(OversizedMessages::new(config.copy_above_bytes.into())),
+            oversized: Arc::new(OversizedMessages::new(max_message_bytes(config))),
             backend,
             listeners,
             gateway: None,

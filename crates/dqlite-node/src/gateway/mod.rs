@@ -17,6 +17,7 @@ mod client_stream;
 mod connection_state;
 mod counters;
 mod cpu_yield;
+mod dump_limit;
 mod group_commit;
 mod heartbeats;
 pub mod in_flight;

@@ -12,6 +12,7 @@ use dqlite_proto::{Code, DecodeError, Failure, Header, Request, RequestKind};
 
 use super::connection_state::{ConnectionState, refused};
 use super::counters::{RefusalReason, add};
+use super::dump_limit;
 use super::local_session::{opened_locally, position};
 use crate::catch_up;
 use crate::engine::local_reads;
@@ -248,9 +249,8 @@ impl Requests {
         let kind = RequestKind(header.kind);
         let body = &input[HEADER..HEADER + shown];
         let size = HEADER + here;
-        if kind == RequestKind::OPEN && whole && !has_room(body, connection) {
-            let why = refused("refused: too many databases");
-            self.refuse(header, RefusalReason::DatabaseName, why, input, connection);
+        if whole && let Some((reason, why)) = lack_of_room(kind, body, connection) {
+            self.refuse(header, reason, why, input, connection);
             return None;
         }
         if kind == RequestKind::HEARTBEAT
@@ -461,10 +461,24 @@ fn tag(out: &mut BytesMut, connection: &mut ConnectionState) {
     out.extend_from_slice(&message);
 }
 
-fn has_room(open: &[u8], connection: &ConnectionState) -> bool {
-    Reader::new(open)
-        .text()
-        .map_or(true, |name| connection.gateway.has_room_for(name))
+/// The refusal of a complete request for which the node has no room.
+fn lack_of_room(
+    kind: RequestKind,
+    body: &[u8],
+    connection: &ConnectionState,
+) -> Option<(RefusalReason, Failure)> {
+    match kind {
+        RequestKind::OPEN
+            if !connection
+                .gateway
+                .has_room_for(Reader::new(body).text().ok()?) =>
+        {
+            let why = refused("refused: too many databases");
+            Some((RefusalReason::DatabaseName, why))
+        }
+        RequestKind::DUMP => Some((RefusalReason::Dump, dump_limit::refusal(body)?)),
+        _ => None,
+    }
 }
 
 fn available(left: u64, input: &[u8]) -> usize {

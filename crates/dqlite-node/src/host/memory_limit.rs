@@ -7,8 +7,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
 use crate::config::NodeConfig;
 use crate::engine::hooks::{forbid_growth, trim_memory};
+use crate::memory_budget::{MemoryBudget, resident_bytes};
 use crate::node_state::NodeState;
 
 /// The share of the machine's or container's memory that a node uses by default, in percent. The
@@ -19,18 +23,12 @@ const WARN_PERCENT: u64 = 85;
 /// Databases may grow again below this share of the limit.
 const CALM_PERCENT: u64 = 95;
 
+/// How often the memory is compared with the limit. A load can add 15 MB meanwhile.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often free memory is returned to the system.
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The limit, and how much of it is used.
-#[derive(Debug)]
-pub(crate) struct MemoryLimit {
-    /// `None` means no limit.
-    bytes: Option<u64>,
-    level: Level,
-    /// When free memory was last returned to the system.
-    trimmed: Instant,
-}
+/// The same while databases may not grow, because the limit may be exceeded by free memory only.
+const FULL_TRIM_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
@@ -43,49 +41,26 @@ enum Level {
     Exceeded,
 }
 
-impl MemoryLimit {
-    pub(crate) fn new(config: &NodeConfig) -> Self {
-        Self {
-            bytes: limit(config),
-            level: Level::Normal,
-            trimmed: Instant::now(),
-        }
+/// Compares the memory of the process with its limit, for as long as the node runs.
+pub(super) async fn run(limit: Option<u64>, state: &NodeState) {
+    if let Some(limit) = limit {
+        MemoryBudget::new(limit, available()).apply();
     }
-
-    /// Compares the memory of the process with the limit. Call this every second.
-    pub(crate) fn check(&mut self, state: &NodeState, used: u64) {
-        if self.trimmed.elapsed() >= TRIM_INTERVAL {
-            self.trim();
+    let (mut level, mut trimmed) = (Level::Normal, Instant::now());
+    loop {
+        if trimmed.elapsed() >= level.trim_interval() {
+            trim().await;
+            trimmed = Instant::now();
         }
-        let Some(limit) = self.bytes else { return };
-        let before = self.level;
-        self.level = next(before, used, limit);
-        if self.level == before {
-            return;
-        }
-        forbid_growth(self.level == Level::Exceeded);
-        let (used, limit) = (used >> 20, limit >> 20);
-        let text = format!("this node uses {used} MiB of its memory limit of {limit} MiB");
-        match self.level {
-            Level::Near if before == Level::Normal => state.warn("memory_nearly_full", text),
-            Level::Reached => self.trim(),
-            Level::Exceeded => {
-                let text = format!("{text}: databases cannot grow any more while it leads");
-                state.warn("memory_full", text);
+        if let (Some(limit), Some(used)) = (limit, resident_bytes()) {
+            let before = level;
+            level = next(before, used, limit);
+            if level != before {
+                forbid_growth(level == Level::Exceeded);
+                report(state, (before, level), used, limit);
             }
-            _ => tracing::info!("{text}"),
         }
-    }
-
-    /// Returns free memory to the system. The C library would keep what large transactions and old
-    /// log entries have left behind.
-    fn trim(&mut self) {
-        self.trimmed = Instant::now();
-        tokio::task::spawn_blocking(|| {
-            let begun = Instant::now();
-            trim_memory();
-            tracing::debug!("returned free memory in {:?}", begun.elapsed());
-        });
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -95,6 +70,39 @@ pub(crate) fn limit(config: &NodeConfig) -> Option<u64> {
         Some(bytes) => (bytes > 0).then_some(bytes),
         None => available().map(|bytes| bytes / 100 * DEFAULT_PERCENT),
     }
+}
+
+impl Level {
+    const fn trim_interval(self) -> Duration {
+        match self {
+            Self::Normal | Self::Near => TRIM_INTERVAL,
+            Self::Reached => Duration::ZERO,
+            Self::Exceeded => FULL_TRIM_INTERVAL,
+        }
+    }
+}
+
+fn report(state: &NodeState, change: (Level, Level), used: u64, limit: u64) {
+    let (used, limit) = (used >> 20, limit >> 20);
+    let text = format!("this node uses {used} MiB of its memory limit of {limit} MiB");
+    match change {
+        (Level::Normal, _) => state.warn("memory_nearly_full", text),
+        (_, Level::Exceeded) => {
+            let text = format!("{text}: databases cannot grow any more while it leads");
+            state.warn("memory_full", text);
+        }
+        (Level::Exceeded, _) | (_, Level::Normal) => tracing::info!("{text}"),
+        _ => {}
+    }
+}
+
+/// Returns free memory to the system. The C library would keep what large transactions and old log
+/// entries have left behind.
+async fn trim() {
+    let begun = Instant::now();
+    // It cannot panic, and is only cancelled when the process ends.
+    let _ = spawn_blocking(trim_memory).await;
+    tracing::debug!("returned free memory in {:?}", begun.elapsed());
 }
 
 fn next(level: Level, used: u64, limit: u64) -> Level {
@@ -162,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_stops_only_if_the_limit_is_still_exceeded_after_a_second() {
+    fn growth_stops_only_if_the_limit_is_still_exceeded_after_a_trim() {
         let mut level = Level::Normal;
         for (used, wanted) in [
             (84, Level::Normal),

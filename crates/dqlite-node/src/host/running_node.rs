@@ -10,13 +10,13 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 use super::commands::CommandHandler;
-use super::memory_limit::{self, MemoryLimit};
+use super::memory_limit;
 use super::stop::StopPlan;
 use super::{BEAT, status};
 use crate::admin::AdminListener;
 use crate::catch_up;
 use crate::command::{Bye, Command};
-use crate::engine::{Engine, Running, SnapshotNumbers};
+use crate::engine::{Engine, Running, SnapshotNumbers, SnapshotSettings};
 use crate::error::HostError;
 use crate::failure_detector::{self, RaftTimes};
 use crate::freshness;
@@ -68,6 +68,7 @@ impl RunningNode {
         let stuck = watchdog::stuck(Arc::clone(&node), gateway.sessions(), verdicts.0.clone());
         let outdated = catch_up::restart_if_outdated(
             Arc::clone(&node),
+            known.clone(),
             gateway.oversized(),
             verdicts.0.clone(),
         );
@@ -75,12 +76,8 @@ impl RunningNode {
             failure_detector::run(Arc::clone(&node), gateway.raft_traffic(), seen.clone());
         let freshness = freshness::run(Arc::clone(&node), gateway.freshness(), seen.clone());
         let membership = MembershipLoop::new(Arc::clone(&node), seen, known).run(joining);
-        let snapshots = SnapshotNumbers {
-            threshold: node.config.snapshot_threshold,
-            trailing: node.config.snapshot_trailing,
-        };
-        let settings = engine.snapshot_settings();
-        let log = log_limit::run(node.dir.path().to_owned(), settings, snapshots);
+        let told = catch_up::tell_outdated_members(Arc::clone(&node));
+        let limits = keep_limits(Arc::clone(&node), engine.snapshot_settings());
         Self {
             node,
             handler,
@@ -89,7 +86,7 @@ impl RunningNode {
             membership: tokio::spawn(membership),
             watch: tokio::spawn(watching),
             detached: tokio::spawn(async move {
-                tokio::join!(detached, stuck, outdated, log, freshness);
+                tokio::join!(detached, stuck, outdated, told, limits, freshness);
             }),
             failure_detector: tokio::spawn(detector),
             watchdog: None,
@@ -137,7 +134,6 @@ impl RunningNode {
     ) -> Result<Bye, HostError> {
         let state = Arc::clone(&self.node.state);
         let mut beats = tokio::time::interval(BEAT);
-        let mut memory = MemoryLimit::new(&self.node.config);
         let (done, mut left) = mpsc::channel(1);
         loop {
             tokio::select! {
@@ -166,7 +162,6 @@ impl RunningNode {
                     return Err(HostError::Wedged(verdict));
                 }
                 _ = beats.tick() => {
-                    memory.check(&state, status::resident_bytes().unwrap_or(0));
                     state.emit_beat(self.gateway.connections());
                     if let Some(admin) = &self.admin {
                         admin.update(&self.gateway);
@@ -272,6 +267,17 @@ impl RunningNode {
             left: false,
         }
     }
+}
+
+/// Keeps the log and the memory within their limits.
+async fn keep_limits(node: Arc<NodeContext>, settings: SnapshotSettings) {
+    let memory = memory_limit::limit(&node.config);
+    let snapshots = SnapshotNumbers {
+        threshold: node.config.snapshot_threshold,
+        trailing: node.config.snapshot_trailing,
+    };
+    let log = log_limit::run(node.dir.path().to_owned(), settings, snapshots, memory);
+    tokio::join!(log, memory_limit::run(memory, &node.state));
 }
 
 /// The engine does not store the weight, so it is set at each start.

@@ -15,6 +15,7 @@ use nix::sys::time::{TimeVal, TimeValLike as _};
 use serde_json::{Map, Value, json};
 
 use crate::gateway::GatewayHandle;
+use crate::memory_budget::resident_bytes;
 use crate::node_context::NodeContext;
 use crate::node_state::NodeState;
 use crate::peer::client::{PeerClient, PeerError};
@@ -171,13 +172,4 @@ pub(crate) fn open_fds() -> u64 {
 
 fn count_entries(path: &str) -> u64 {
     fs::read_dir(path).map_or(0, |entries| entries.count() as u64)
-}
-
-/// Resident memory in bytes.
-pub(crate) fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let mut lines = status.lines();
-    let line = lines.find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kilobytes << 10)
 }

@@ -65,6 +65,11 @@ impl PeerAuthorizer {
         }
     }
 
+    /// The id of this node.
+    pub(crate) const fn own_id(&self) -> u64 {
+        self.own.id
+    }
+
     /// Sets the certificates for requests to other nodes.
     pub(crate) fn with_security(self, security: Security) -> Self {
         Self { security, ..self }

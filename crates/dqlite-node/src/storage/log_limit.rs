@@ -4,7 +4,7 @@
 //! entries: with large transactions, the last 8192 of them are many times the data. So a snapshot
 //! is taken as soon as the log since the last one has a quarter of the size of the data, and only
 //! the entries since the snapshot before remain. With them, the older snapshot can replace a
-//! damaged one.
+//! damaged one. If the data leaves too little memory for such a log, snapshots come sooner.
 //!
 //! A snapshot writes all data. With gigabytes, one for every 1024 small transactions would keep the
 //! disk busy without a pause, so this number grows with the data.
@@ -28,6 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const MIN_LIMIT_BYTES: u64 = 32 << 20;
 /// The limit is this part of the data.
 const DATA_PARTS: u64 = 4;
+/// The limit when the data fills the memory. The log then fits into the reserve above it.
+const FULL_DATA_PARTS: u64 = 16;
 /// More than one segment of the log. The entries in an open segment are not counted, and new ones
 /// arrive before the snapshot begins.
 const UNCOUNTED_BYTES: u64 = 16 << 20;
@@ -47,12 +49,17 @@ struct LogFiles {
 }
 
 /// Adjusts the settings of the engine to the size of its log, for as long as the node runs.
-pub(crate) async fn run(directory: PathBuf, settings: SnapshotSettings, most: SnapshotNumbers) {
+pub(crate) async fn run(
+    directory: PathBuf,
+    settings: SnapshotSettings,
+    most: SnapshotNumbers,
+    memory_limit: Option<u64>,
+) {
     let directory = Arc::new(directory);
     loop {
         let (directory, settings) = (Arc::clone(&directory), settings.clone());
         let checked = spawn_blocking(move || {
-            settings.set(numbers(&LogFiles::read(&directory)?, most));
+            settings.set(numbers(&LogFiles::read(&directory)?, most, memory_limit));
             let begun = Instant::now();
             if let Some(file) = unfinished(&directory)? {
                 if let Err(reason) = older_snapshot::remove_if_large(&directory, &file) {
@@ -97,10 +104,14 @@ impl LogFiles {
 }
 
 /// The settings that keep the log within its limit.
-fn numbers(files: &LogFiles, configured: SnapshotNumbers) -> SnapshotNumbers {
+fn numbers(
+    files: &LogFiles,
+    configured: SnapshotNumbers,
+    memory_limit: Option<u64>,
+) -> SnapshotNumbers {
     let (index, data) = files.snapshot;
     let most = scaled(configured, data);
-    let limit = MIN_LIMIT_BYTES.max(data / DATA_PARTS);
+    let limit = limit_bytes(data, memory_limit);
     let new = files.segments.iter().filter(|(_, last, _)| *last > index);
     let bytes: u64 = new.map(|(.., bytes)| bytes).sum();
     let last = files.segments.last().map_or(index, |(_, last, _)| *last);
@@ -120,6 +131,14 @@ fn numbers(files: &LogFiles, configured: SnapshotNumbers) -> SnapshotNumbers {
         threshold,
         trailing: at_most(trailing, most.trailing).max(threshold),
     }
+}
+
+/// The size of the log that causes a snapshot. The memory holds twice as much, and the entries that
+/// arrive while the snapshot is written.
+fn limit_bytes(data: u64, memory_limit: Option<u64>) -> u64 {
+    let free = memory_limit.unwrap_or(u64::MAX).saturating_sub(data);
+    let limit = (free / 4).clamp(data / FULL_DATA_PARTS, data / DATA_PARTS);
+    limit.max(MIN_LIMIT_BYTES)
 }
 
 /// The highest numbers for so many bytes of data.
@@ -170,7 +189,7 @@ mod tests {
     }
 
     fn pair(files: &LogFiles) -> (u32, u32) {
-        let numbers = numbers(files, MOST);
+        let numbers = numbers(files, MOST, None);
         (numbers.threshold, numbers.trailing)
     }
 
@@ -191,6 +210,12 @@ mod tests {
         // With 800 MiB of data, the log may have 200 MiB.
         assert_eq!(pair(&files((60, 800 * MIB), &bulk)), (6144, 6144));
         assert_eq!(pair(&files((50, 800 * MIB), &bulk)), (50, 54));
+    }
+
+    #[test]
+    fn log_gets_shorter_as_the_data_fills_the_memory() {
+        let limit = |data| limit_bytes(data * MIB, Some(4000 * MIB)) / MIB;
+        assert_eq!([100, 2000, 3000, 4800].map(limit), [32, 500, 250, 300]);
     }
 
     #[test]

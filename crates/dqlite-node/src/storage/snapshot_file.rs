@@ -32,7 +32,17 @@ pub(crate) fn newest_content_bytes(directory: &Path) -> io::Result<u64> {
     let Some(name) = newest(&names) else {
         return Ok(0);
     };
-    let file = File::open(directory.join(name))?;
+    read_size(&directory.join(name))
+}
+
+/// The same for the snapshot at this path; `None` for other files, and if it cannot be read.
+pub(crate) fn unpacked_bytes(path: &Path) -> Option<u64> {
+    snapshot_numbers(path.file_name()?.to_str()?)?;
+    read_size(path).ok()
+}
+
+fn read_size(snapshot: &Path) -> io::Result<u64> {
+    let file = File::open(snapshot)?;
     Ok(content_bytes(&file)?.unwrap_or(file.metadata()?.len()))
 }
 

@@ -14,7 +14,7 @@
 //!   its data to start.
 //! * `sqlite3_vfs_register` maps the index of a long log in order. An unmodified engine aborts when
 //!   a log outgrows the first index pages. It also refuses transactions that are too large to be
-//!   sent to the other nodes; an unmodified engine then serves nobody any more.
+//!   sent to the other nodes, or for the memory; an unmodified engine then serves nobody any more.
 //! * `sqlite3_set_authorizer` denies ATTACH of files and dangerous pragmas, and sets DEFENSIVE and
 //!   a length limit of 480 MiB. An unmodified engine writes other files, and cannot restore a
 //!   changed schema.
@@ -40,6 +40,8 @@
 //!   one has died. An unmodified engine takes a busy leader for a dead one.
 //! * `uv_write` sends a large raft message once. An unmodified engine repeats it with every
 //!   heartbeat until the follower answers. It also calls `engine/follower_progress.rs`.
+//! * `uv_fs_open` withholds a snapshot that cannot be sent. An unmodified leader loads it, and so
+//!   needs twice the memory of its data when a member returns after a long absence.
 //! * `uv_fs_write` sends a snapshot to the disk piece by piece. With an unmodified engine, commits
 //!   wait until the disk has all of it, and snapshots of 2 GiB fail unless they are compressed.
 //! * `syscall` does not wait for `io_destroy`. An unmodified engine stands still for 30 ms or more
@@ -64,6 +66,7 @@ mod quick_check;
 mod raft_send;
 mod refresh_schema;
 mod restored_memory;
+mod snapshot_read;
 mod snapshot_write;
 mod step;
 mod stmt_readonly;
@@ -86,9 +89,13 @@ pub use page_size::sysconf;
 pub use quick_check::{CheckFinding, findings};
 pub use raft_send::{Buffer, WriteCallback, uv_write};
 pub(super) use restored_memory::{expect_snapshot, snapshot_restored};
+pub(super) use snapshot_read::set_started;
+pub(crate) use snapshot_read::take_outdated_members;
+pub use snapshot_read::uv_fs_open;
 pub use snapshot_write::uv_fs_write;
 pub use step::{bind_parameter_count, column_count, exec, step};
 pub use stmt_readonly::stmt_readonly;
+pub(crate) use transaction_limit::TRANSACTION_LACKS_MEMORY;
 pub use transaction_limit::{MAX_TRANSACTION_BYTES, TRANSACTION_TOO_LARGE};
 pub use verify::{HOOKED, InactiveHook, is_active, verify};
 pub use vfs::vfs_register;

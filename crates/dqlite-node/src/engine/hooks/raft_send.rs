@@ -127,7 +127,7 @@ pub unsafe fn uv_write(
     unsafe {
         let entries = append_entries(buffers, count);
         if entries.is_some() {
-            follower_progress::correct();
+            follower_progress::inspect();
         }
         if let Some((message, LARGE..)) = entries
             && let Some(connection) = connection(real, stream)

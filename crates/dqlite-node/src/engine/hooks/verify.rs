@@ -31,6 +31,7 @@ pub const HOOKED: &[&str] = &[
     "sysconf",
     "uv_now",
     "uv_write",
+    "uv_fs_open",
     "uv_fs_write",
 ];
 

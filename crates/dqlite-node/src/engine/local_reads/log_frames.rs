@@ -30,6 +30,17 @@ pub(super) fn frames_in(log_bytes: i64) -> u32 {
     u32::try_from((log_bytes - LOG_HEADER) / FRAME).unwrap_or(0)
 }
 
+/// The frame that begins at this offset.
+pub(in crate::engine) fn frame_at(offset: i64) -> Option<u32> {
+    let frame = frames_in(offset).checked_add(1)?;
+    (frame_offset(frame) == offset).then_some(frame)
+}
+
+/// The number of the page in the frame with this header.
+pub(in crate::engine) fn page_of(header: [u8; FRAME_HEADER]) -> u32 {
+    word(header, 0)
+}
+
 /// The size of the database in pages after the frame with this header; 0 within a transaction.
 pub(super) fn pages_after(header: [u8; FRAME_HEADER]) -> u32 {
     word(header, 4)
@@ -64,7 +75,7 @@ impl LogFrames {
 
     /// Adds the next frame by its header.
     pub(super) fn add(&mut self, header: [u8; FRAME_HEADER]) {
-        let (page, frame) = (word(header, 0), self.count() + 1);
+        let (page, frame) = (page_of(header), self.count() + 1);
         let before = self.newest.insert(page, frame).unwrap_or(0);
         self.frames.push((page, before));
         self.pages = pages_after(header);

@@ -32,7 +32,7 @@ use dqlite_proto::{Code, Failure, ParamsRef};
 use libdqlite_sys::sqlite::{Vfs, VfsOpen};
 
 use self::engine_files::EngineFiles;
-pub(super) use self::log_frames::{PAGE, PAGE_BYTES};
+pub(super) use self::log_frames::{PAGE, PAGE_BYTES, frame_at, page_of};
 pub(super) use self::pages::{DatabasePages, PageCounts};
 use self::query::QueryConnection;
 pub(crate) use self::query::{PreparedQuery, QueryControl, READ_ONLY};
@@ -62,6 +62,12 @@ pub(crate) fn is_possible() -> bool {
 /// The database of this name. It is empty if the engine has none.
 pub(crate) fn database(name: &str) -> Arc<LocalDatabase> {
     Arc::clone(databases().entry(name.as_bytes().into()).or_default())
+}
+
+/// The size of the database of this name; 0 if the engine has none.
+pub(crate) fn database_bytes(name: &[u8]) -> u64 {
+    let database = databases().get(name).cloned();
+    database.map_or(0, |database| u64::from(database.pages.size()) * PAGE as u64)
 }
 
 fn databases() -> MutexGuard<'static, Databases> {

@@ -89,6 +89,14 @@ impl DatabasePages {
         })
     }
 
+    /// The size of the database in pages after the last transaction.
+    pub(in crate::engine) fn size(&self) -> u32 {
+        match self.counts() {
+            Some(counts) => counts.with_log,
+            None => (self.lock().files.as_ref()).map_or(0, EngineFiles::main_pages),
+        }
+    }
+
     /// Opens a view of the newest state. `None` if that is not possible now.
     pub(super) fn open_view(&self) -> Option<OpenedView> {
         let mut pages = self.lock();

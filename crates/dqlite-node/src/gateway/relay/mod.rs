@@ -130,7 +130,7 @@ pub(super) async fn run<C: Client>(
                     return;
                 }
                 drop(permit);
-                if let Err(reason) = relay.send_files(around.phase).await {
+                if let Err(reason) = relay.send_files(around).await {
                     tracing::debug!("copy to {} ended: {reason}", identity.address);
                 }
                 return;

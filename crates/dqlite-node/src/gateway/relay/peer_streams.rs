@@ -60,13 +60,18 @@ impl<C: Client> Relay<C> {
     }
 
     /// Sends files to a node that catches up. The engine is not needed for them.
-    pub(super) async fn send_files(mut self, phase: watch::Receiver<Phase>) -> io::Result<()> {
+    pub(super) async fn send_files(mut self, around: RelayContext) -> io::Result<()> {
         let Some(client) = self.client.take() else {
             return Ok(());
         };
-        let files = Arc::clone(&self.connection.gateway.files);
+        let gateway = Arc::clone(&self.connection.gateway);
         drop(self);
-        files.serve(client, phase).await
+        let outdated = |id| {
+            if id == around.peers.own_id() {
+                gateway.oversized.report();
+            }
+        };
+        gateway.files.serve(client, around.phase, outdated).await
     }
 
     /// Answers the questions of another node's failure detector. The engine is not needed for them.
