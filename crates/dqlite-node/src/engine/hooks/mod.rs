@@ -65,6 +65,7 @@ mod partial_commit;
 mod quick_check;
 mod raft_send;
 mod refresh_schema;
+mod restored_heap;
 mod restored_memory;
 mod snapshot_read;
 mod snapshot_write;

@@ -18,11 +18,13 @@ use std::cell::Cell;
 use std::ffi::c_void;
 use std::slice;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use nix::libc;
+
+use super::restored_heap::GrowingHeap;
 
 const PAGE: usize = 4096;
 const WORD: usize = 8;
@@ -39,6 +41,7 @@ const POLL: Duration = Duration::from_millis(2);
 /// The size of the block that the engine is about to allocate; 0 if none is expected.
 static EXPECTED: AtomicUsize = AtomicUsize::new(0);
 static RESTORED: Mutex<Option<Restored>> = Mutex::new(None);
+static HEAP: Mutex<Option<GrowingHeap>> = Mutex::new(None);
 
 thread_local! {
     /// True for the thread that has allocated the block.
@@ -50,6 +53,7 @@ pub(in crate::engine) fn expect_snapshot(bytes: u64) {
     let bytes = usize::try_from(bytes).unwrap_or(0);
     if bytes >= MIN_BYTES {
         *RESTORED.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *heap() = Some(GrowingHeap::new(bytes));
         EXPECTED.store(bytes, Ordering::Relaxed);
         // Without this thread the start only takes longer.
         let _ = thread::Builder::new()
@@ -61,6 +65,7 @@ pub(in crate::engine) fn expect_snapshot(bytes: u64) {
 /// Call this when the engine has started. Returns the number of bytes that were freed early.
 pub(in crate::engine) fn snapshot_restored() -> usize {
     EXPECTED.store(0, Ordering::Relaxed);
+    *heap() = None;
     let restored = RESTORED.lock().unwrap_or_else(PoisonError::into_inner);
     restored.as_ref().map_or(0, |restored| restored.freed)
 }
@@ -87,6 +92,11 @@ unsafe fn while_starting(expected: usize, size: usize, block: *mut u8) {
         *RESTORED.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(Restored::new(block as usize, size));
     } else if RESTORES.get() {
+        if size == PAGE + SIZE_BYTES
+            && let Some(heap) = heap().as_mut()
+        {
+            heap.allocated(block as usize);
+        }
         let mut restored = RESTORED.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(restored) = restored.as_mut() {
             // SAFETY: the engine does not free the block before it has copied all pages, and this
@@ -94,6 +104,10 @@ unsafe fn while_starting(expected: usize, size: usize, block: *mut u8) {
             unsafe { restored.allocated(size, block as usize) };
         }
     }
+}
+
+fn heap() -> MutexGuard<'static, Option<GrowingHeap>> {
+    HEAP.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Lets the system provide the memory of the block while the engine unpacks the snapshot into it.
