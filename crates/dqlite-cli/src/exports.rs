@@ -102,6 +102,20 @@ unsafe extern "C" fn sqlite3_file_control(
     unsafe { hooks::file_control(db, schema, operation, arg) }
 }
 
+/// # Safety
+/// As for SQLite's function.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn sqlite3_wal_checkpoint_v2(
+    db: *mut Db,
+    schema: *const c_char,
+    mode: c_int,
+    frames: *mut c_int,
+    copied: *mut c_int,
+) -> c_int {
+    // SAFETY: the arguments are unchanged.
+    unsafe { hooks::wal_checkpoint_v2(db, schema, mode, frames, copied) }
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn sqlite3_malloc64(bytes: u64) -> *mut c_void {
     hooks::malloc64(bytes)

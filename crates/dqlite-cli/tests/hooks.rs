@@ -20,7 +20,7 @@ use serde_json::Value as Json;
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
-const EXPORTED: [&str; 24] = [
+const EXPORTED: [&str; 25] = [
     "aligned_alloc",
     "calloc",
     "free",
@@ -39,6 +39,7 @@ const EXPORTED: [&str; 24] = [
     "sqlite3_step",
     "sqlite3_stmt_readonly",
     "sqlite3_vfs_register",
+    "sqlite3_wal_checkpoint_v2",
     "syscall",
     "sysconf",
     "uv_fs_open",

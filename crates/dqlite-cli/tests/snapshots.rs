@@ -34,7 +34,7 @@ fn start(snapshot_threshold: u32) -> (Cluster, Connection) {
 }
 
 fn connect(cluster: &Cluster) -> Connection {
-    let config = Config::parse(&cluster.address(0)).unwrap();
+    let config = Config::parse(&cluster.addresses().join(",")).unwrap();
     Connection::open(&config.with_database("app")).unwrap()
 }
 
@@ -128,4 +128,31 @@ fn dump_after_vacuum_has_the_new_size() {
         assert_eq!(files[0].1.len(), 2 * 4096);
         run(&mut client, "INSERT INTO blobs VALUES ('')");
     }
+}
+
+#[test]
+fn followers_keep_what_they_apply_during_snapshots() {
+    let options = |node: dqlite::NodeBuilder| node.snapshot_threshold(8);
+    let cluster = Cluster::start_with(Path::new(EXECUTABLE), 3, options).unwrap();
+    let mut client = connect(&cluster);
+    // Snapshots of this size follow each other without a pause.
+    run(
+        &mut client,
+        "CREATE TABLE large AS SELECT randomblob(20000000)",
+    );
+    for table in 0..10 {
+        run(&mut client, &format!("CREATE TABLE t{table} (data)"));
+        for _ in 0..20 {
+            let insert = format!("INSERT INTO t{table} VALUES (randomblob(50000))");
+            run(&mut client, &insert);
+        }
+    }
+    cluster.wait_until_caught_up("app").unwrap();
+
+    cluster.flip_leader().unwrap();
+    let mut client = connect(&cluster);
+    run(&mut client, "INSERT INTO t9 SELECT * FROM t0");
+    let count: i64 = client.query_scalar("SELECT count(*) FROM t9", ()).unwrap();
+    let check: String = client.query_scalar("PRAGMA integrity_check", ()).unwrap();
+    assert_eq!((count, check.as_str()), (40, "ok"));
 }

@@ -88,3 +88,7 @@ pub const OPEN_NO_MUTEX: c_int = 0x8000;
 pub const SHARED_LOCK: c_int = 2 | 4;
 /// `SQLITE_SHM_UNLOCK | SQLITE_SHM_SHARED`.
 pub const SHARED_UNLOCK: c_int = 1 | 4;
+/// `SQLITE_SHM_LOCK | SQLITE_SHM_EXCLUSIVE`.
+pub const EXCLUSIVE_LOCK: c_int = 2 | 8;
+/// `SQLITE_SHM_UNLOCK | SQLITE_SHM_EXCLUSIVE`.
+pub const EXCLUSIVE_UNLOCK: c_int = 1 | 8;

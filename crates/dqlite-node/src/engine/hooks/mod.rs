@@ -28,6 +28,8 @@
 //!   `partial_commit`. An unmodified engine aborts on the next write.
 //! * `sqlite3_exec` reports the findings of `quick_check` and continues. An unmodified engine never
 //!   starts again on inconsistent data.
+//! * `sqlite3_exec` and `sqlite3_wal_checkpoint_v2` keep a follower from reading a growing log for
+//!   each transaction. On an unmodified engine, commits get slower for as long as a snapshot takes.
 //! * `sqlite3_file_control` and `sqlite3_malloc64` correct the list of pages for a snapshot or a
 //!   dump. An unmodified engine overwrites its memory if the database has just shrunk.
 //! * `sysconf` reports pages of 64 KiB. An unmodified engine sends results in pieces of 4 KiB, and
@@ -53,6 +55,7 @@
 mod authorizer;
 mod client_session;
 mod decltype;
+mod follower_open;
 pub(crate) mod group_commit;
 mod growth_limit;
 pub mod interrupt;
@@ -78,6 +81,7 @@ mod vfs;
 pub use authorizer::set_authorizer;
 pub(super) use authorizer::{MAX_LENGTH, is_denied};
 pub use decltype::column_decltype;
+pub use follower_open::wal_checkpoint_v2;
 pub use growth_limit::{forbid_growth, is_growth_forbidden};
 pub use io_destroy::syscall;
 pub use libdqlite_sys::Stmt;

@@ -17,6 +17,7 @@ pub fn install(library: &Library) {
         *library.sqlite()
     });
     raft_send::install(library);
+    super::follower_open::install(library);
     super::snapshot_read::install(library);
     super::snapshot_write::install(library);
     page_size::set_engine_range(library.extent());

@@ -20,7 +20,8 @@ use nix::libc;
 
 use super::raft_send::Buffer;
 
-const PIECE_BYTES: usize = 1 << 20;
+/// Larger pieces make a snapshot faster, and the commits beside it slower.
+const PIECE_BYTES: usize = 256 << 10;
 
 type FileWrite = unsafe extern "C" fn(
     *mut c_void,
@@ -199,7 +200,7 @@ mod tests {
         let content = vec![7; PIECE_BYTES + 5];
         let buffers = [Buffer::of(&content)];
         let (file, buffers) = (file.as_raw_fd(), buffers.as_ptr());
-        for (offset, expected) in [(8, [8, 8 + (1 << 20)]), (-1, [-1, -1])] {
+        for (offset, expected) in [(8, [8, 8 + (256 << 10)]), (-1, [-1, -1])] {
             // SAFETY: the stand-in only reads the buffer.
             let written =
                 unsafe { uv_fs_write(null_mut(), null_mut(), file, buffers, 1, offset, null()) };
@@ -223,8 +224,8 @@ mod tests {
 
     #[test]
     fn gigabytes_are_written_whole_or_until_the_first_error() {
-        let piece = vec![0; PIECE_BYTES];
-        let contents = std::iter::repeat_n(&piece[..], 4097);
+        let mebibyte = vec![0; 1 << 20];
+        let contents = std::iter::repeat_n(&mebibyte[..], 4097);
         let mut written = 0;
         let result = write_pieces(contents.clone(), |piece| {
             written += piece.len();

@@ -20,11 +20,14 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
 
 use libdqlite_sys::Stmt;
-use libdqlite_sys::sqlite::{Db, ExecCallback, INTERRUPT, MISUSE, ROW};
+use libdqlite_sys::sqlite::{Db, ExecCallback, INTERRUPT, MISUSE, OK, ROW};
 
 use super::interrupt::ExecStart;
 use super::original::sqlite;
-use super::{client_session, group_commit, growth_limit, interrupt, partial_commit, quick_check};
+use super::{
+    client_session, follower_open, group_commit, growth_limit, interrupt, partial_commit,
+    quick_check,
+};
 
 thread_local! {
     /// The statement whose parameters were bound last, unless it turned out to be a QUERY.
@@ -132,7 +135,7 @@ pub unsafe fn step(statement: *mut Stmt) -> c_int {
     }
 }
 
-/// Runs statements. None of them is an EXEC; one of them is the engine's `quick_check`.
+/// Runs statements. None of them is an EXEC; two of the engine's own are treated specially.
 ///
 /// # Safety
 /// The same as for SQLite.
@@ -148,9 +151,11 @@ pub unsafe fn exec(
     let _inside = SqliteCallGuard::enter();
     // SAFETY: the caller's arguments. `sql` is a text or null.
     unsafe {
-        let check = callback
-            .filter(|_| is_outermost && !sql.is_null() && CStr::from_ptr(sql) == quick_check::TEXT);
-        match check {
+        let text = (is_outermost && !sql.is_null()).then(|| CStr::from_ptr(sql));
+        if text == Some(follower_open::TEXT) && follower_open::skips_reading(real, db) {
+            return OK;
+        }
+        match callback.filter(|_| text == Some(quick_check::TEXT)) {
             Some(callback) => quick_check::run(real, db, callback, arg, message),
             None => (real.exec)(db, sql, callback, arg, message),
         }

@@ -27,6 +27,7 @@ pub const HOOKED: &[&str] = &[
     "sqlite3_exec",
     "sqlite3_file_control",
     "sqlite3_malloc64",
+    "sqlite3_wal_checkpoint_v2",
     "syscall",
     "sysconf",
     "uv_now",
