@@ -75,6 +75,28 @@ fn large_transactions_cause_a_snapshot_before_the_threshold() {
 }
 
 #[test]
+fn idle_nodes_free_the_log_of_a_large_transaction() {
+    let cluster = Cluster::start(Path::new(EXECUTABLE), 3).unwrap();
+    let mut client = connect(&cluster);
+    run(
+        &mut client,
+        "CREATE TABLE blobs AS SELECT zeroblob(120000000)",
+    );
+    for node in ["n0", "n1", "n2"] {
+        let directory = cluster.directory().join(node);
+        await_that("a snapshot and a short log", || {
+            let files = fs::read_dir(&directory).unwrap().flatten();
+            let sizes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
+            match (snapshots(&directory), sizes.sum::<u64>()) {
+                (found, ..60_000_000) if !found.is_empty() => Ok(()),
+                seen => Err(seen),
+            }
+        })
+        .unwrap();
+    }
+}
+
+#[test]
 fn snapshot_without_compression_has_all_rows() {
     let options =
         |node: dqlite::NodeBuilder| node.snapshot_threshold(32).snapshot_compression(false);

@@ -97,7 +97,7 @@ options! {
         group_commit: bool = true, Bool;
         /// The maximum number of log entries between two snapshots. With 256 MiB of data or more,
         /// it counts for each 128 MiB, up to 65,000 entries. A snapshot is also taken when the log
-        /// since the last one has a quarter of the size of the data, but at least 32 MiB.
+        /// since the last one has a sixth of the size of the data, but at least 32 MiB.
         snapshot_threshold: u32 = 1024, Integer(1, MAX_LOG_ENTRIES);
         /// The number of log entries that remain after a snapshot, for nodes that were away. With a
         /// large log or much data, the entries since the snapshot before remain instead. At least

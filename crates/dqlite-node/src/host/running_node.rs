@@ -16,7 +16,7 @@ use super::{BEAT, status};
 use crate::admin::AdminListener;
 use crate::catch_up;
 use crate::command::{Bye, Command};
-use crate::engine::{Engine, Running, SnapshotNumbers, SnapshotSettings};
+use crate::engine::{Engine, Running, SnapshotSettings};
 use crate::error::HostError;
 use crate::failure_detector::{self, RaftTimes};
 use crate::freshness;
@@ -272,11 +272,7 @@ impl RunningNode {
 /// Keeps the log and the memory within their limits.
 async fn keep_limits(node: Arc<NodeContext>, settings: SnapshotSettings) {
     let memory = memory_limit::limit(&node.config);
-    let snapshots = SnapshotNumbers {
-        threshold: node.config.snapshot_threshold,
-        trailing: node.config.snapshot_trailing,
-    };
-    let log = log_limit::run(node.dir.path().to_owned(), settings, snapshots, memory);
+    let log = log_limit::run(&node, settings, memory);
     tokio::join!(log, memory_limit::run(memory, &node.state));
 }
 

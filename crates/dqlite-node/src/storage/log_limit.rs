@@ -2,7 +2,7 @@
 //!
 //! The engine holds the log in memory and reads it at every start, besides the databases. It counts
 //! entries: with large transactions, the last 8192 of them are many times the data. So a snapshot
-//! is taken as soon as the log since the last one has a quarter of the size of the data, and only
+//! is taken as soon as the log since the last one has a sixth of the size of the data, and only
 //! the entries since the snapshot before remain. With them, the older snapshot can replace a
 //! damaged one. If the data leaves too little memory for such a log, snapshots come sooner.
 //!
@@ -12,24 +12,29 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::integrity::{closed, snapshot_numbers};
+use super::log_at_rest::{Look, Rest, write_entry};
 use super::older_snapshot;
-use super::snapshot_file::{content_bytes, unfinished, wait_until_finished};
-use crate::engine::{SnapshotNumbers, SnapshotSettings};
+use super::snapshot_file::{content_bytes, unfinished};
+use crate::engine::{SnapshotNumbers, SnapshotSettings, raft_memory};
+use crate::node_context::NodeContext;
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The engine is given so many intervals to delete the files that a snapshot has replaced.
+const MAX_CLEANUP_INTERVALS: u32 = 120;
 /// A log of this size is never too large.
 const MIN_LIMIT_BYTES: u64 = 32 << 20;
 /// The limit is this part of the data.
-const DATA_PARTS: u64 = 4;
+const DATA_PARTS: u64 = 6;
 /// The limit when the data fills the memory. The log then fits into the reserve above it.
 const FULL_DATA_PARTS: u64 = 16;
+/// At rest, the logs in memory may have this share of the data in percent, and twice the minimum.
+const REST_PERCENT: u64 = 40;
 /// More than one segment of the log. The entries in an open segment are not counted, and new ones
 /// arrive before the snapshot begins.
 const UNCOUNTED_BYTES: u64 = 16 << 20;
@@ -46,49 +51,128 @@ struct LogFiles {
     snapshot: (u64, u64),
     /// First entry, last entry and size of the closed segments, oldest first.
     segments: Vec<(u64, u64, u64)>,
+    /// The size of open segments that one large entry has overfilled. The next entry closes them.
+    overfilled_bytes: u64,
+    /// The snapshot that the engine is writing.
+    unfinished: Option<PathBuf>,
+}
+
+/// The numbers that were set last.
+///
+/// *Engine*: it reads the number of trailing entries twice. The one at the beginning of a snapshot
+/// counts for the disk. The one after the old files are deleted counts for the memory. If it rose
+/// in between, all entries would stay in memory.
+#[derive(Debug)]
+struct Setting {
+    numbers: SnapshotNumbers,
+    /// The last entry in the newest snapshot.
+    snapshot: u64,
+    /// For how many more intervals the engine may be deleting files.
+    cleanup: u32,
 }
 
 /// Adjusts the settings of the engine to the size of its log, for as long as the node runs.
-pub(crate) async fn run(
-    directory: PathBuf,
-    settings: SnapshotSettings,
-    most: SnapshotNumbers,
-    memory_limit: Option<u64>,
-) {
-    let directory = Arc::new(directory);
+pub(crate) async fn run(node: &NodeContext, settings: SnapshotSettings, memory_limit: Option<u64>) {
+    let most = SnapshotNumbers {
+        threshold: node.config.snapshot_threshold,
+        trailing: node.config.snapshot_trailing,
+    };
+    let (mut setting, mut rest) = (None, Rest::default());
+    let mut ticks = interval(INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let (directory, settings) = (Arc::clone(&directory), settings.clone());
-        let checked = spawn_blocking(move || {
-            settings.set(numbers(&LogFiles::read(&directory)?, most, memory_limit));
-            let begun = Instant::now();
-            if let Some(file) = unfinished(&directory)? {
-                if let Err(reason) = older_snapshot::remove_if_large(&directory, &file) {
-                    tracing::debug!("the older snapshot stays: {reason}");
-                }
-                wait_until_finished(&file);
-            }
-            io::Result::Ok(begun.elapsed())
-        });
-        // After a snapshot, the engine deletes files before it shortens the log in memory. Until
-        // then the settings stay as they are.
-        let pause = match checked.await {
-            Ok(Ok(written)) => INTERVAL.max(written / 4),
-            // A file was deleted meanwhile, or the disk fails, which the engine reports.
-            _ => INTERVAL,
+        ticks.tick().await;
+        let directory = node.dir.path().to_owned();
+        // It fails if a file was deleted meanwhile, or if the disk fails, which the engine reports.
+        let Ok(Ok(files)) = spawn_blocking(move || read_and_make_room(&directory)).await else {
+            continue;
         };
-        sleep(pause).await;
+        let mut wanted = numbers(&files, most, memory_limit);
+        let setting = setting.get_or_insert_with(|| Setting::new(&files, wanted));
+        if let Some(raft) = raft_memory::read() {
+            rest.update(Look {
+                raft,
+                closed: files.last_closed(),
+                keeps_too_much: files.keeps_too_much(),
+                is_busy: files.unfinished.is_some() || setting.is_cleaning(&files),
+            });
+            if rest.wants_snapshot() {
+                wanted = numbers_at_rest(&files, raft.applied, most, memory_limit);
+            }
+        }
+        let is_set = settings.set(setting.update(&files, wanted, files.is_too_long(memory_limit)));
+        if is_set
+            && rest.wants_entry()
+            && let Err(reason) = write_entry(&node.engine).await
+        {
+            tracing::debug!("write an entry for a snapshot: {reason}");
+        }
+    }
+}
+
+fn read_and_make_room(directory: &Path) -> io::Result<LogFiles> {
+    let files = LogFiles::read(directory)?;
+    if let Some(file) = &files.unfinished
+        && let Err(reason) = older_snapshot::remove_if_large(directory, file)
+    {
+        tracing::debug!("the older snapshot stays: {reason}");
+    }
+    Ok(files)
+}
+
+impl Setting {
+    const fn new(files: &LogFiles, numbers: SnapshotNumbers) -> Self {
+        Self {
+            numbers,
+            snapshot: files.snapshot.0,
+            cleanup: 0,
+        }
+    }
+
+    const fn is_cleaning(&self, files: &LogFiles) -> bool {
+        self.cleanup > 0 || files.snapshot.0 != self.snapshot
+    }
+
+    /// Returns the numbers to set. If the next snapshot `is_due`, it begins as soon as it can.
+    fn update(
+        &mut self,
+        files: &LogFiles,
+        wanted: SnapshotNumbers,
+        is_due: bool,
+    ) -> SnapshotNumbers {
+        let (index, _) = files.snapshot;
+        let kept_from = index.saturating_sub(self.numbers.trailing.into());
+        let has_old_files = (files.segments.first()).is_some_and(|(_, last, _)| *last <= kept_from);
+        self.cleanup = match self.cleanup {
+            0 if index != self.snapshot => MAX_CLEANUP_INTERVALS,
+            left if has_old_files => left.saturating_sub(1),
+            // The memory follows the files.
+            left => left.saturating_sub(1).min(1),
+        };
+        self.snapshot = index;
+        self.numbers.threshold = wanted.threshold;
+        if files.unfinished.is_none() && (self.cleanup == 0 || is_due) {
+            self.numbers.trailing = wanted.trailing;
+        }
+        self.numbers
     }
 }
 
 impl LogFiles {
     fn read(directory: &Path) -> io::Result<Self> {
-        let mut found = Self::default();
+        let mut found = Self {
+            unfinished: unfinished(directory)?,
+            ..Self::default()
+        };
         let mut newest = None;
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if let Some((first, last)) = closed(&name) {
                 found.segments.push((first, last, entry.metadata()?.len()));
+            } else if name.starts_with("open-") {
+                let bytes = Some(entry.metadata()?.len()).filter(|bytes| *bytes > UNCOUNTED_BYTES);
+                found.overfilled_bytes += bytes.unwrap_or(0);
             } else if let Some((term, index, _)) = snapshot_numbers(&name) {
                 newest = newest.max(Some((term, index, entry.path())));
             }
@@ -101,6 +185,27 @@ impl LogFiles {
         found.segments.sort_unstable();
         Ok(found)
     }
+
+    /// The size of the log since the newest snapshot.
+    fn new_bytes(&self) -> u64 {
+        let new = (self.segments.iter()).filter(|(_, last, _)| *last > self.snapshot.0);
+        new.map(|(.., bytes)| bytes).sum()
+    }
+
+    fn last_closed(&self) -> u64 {
+        (self.segments.last()).map_or(self.snapshot.0, |(_, last, _)| *last)
+    }
+
+    /// The new entries count twice, because SQLite's logs may still have them.
+    fn keeps_too_much(&self) -> bool {
+        let all: u64 = self.segments.iter().map(|(.., bytes)| bytes).sum();
+        let kept = all + self.new_bytes() + 2 * self.overfilled_bytes;
+        kept > self.snapshot.1 / 100 * REST_PERCENT + 2 * MIN_LIMIT_BYTES
+    }
+
+    fn is_too_long(&self, memory_limit: Option<u64>) -> bool {
+        self.new_bytes() >= limit_bytes(self.snapshot.1, memory_limit)
+    }
 }
 
 /// The settings that keep the log within its limit.
@@ -112,11 +217,9 @@ fn numbers(
     let (index, data) = files.snapshot;
     let most = scaled(configured, data);
     let limit = limit_bytes(data, memory_limit);
-    let new = files.segments.iter().filter(|(_, last, _)| *last > index);
-    let bytes: u64 = new.map(|(.., bytes)| bytes).sum();
-    let last = files.segments.last().map_or(index, |(_, last, _)| *last);
-    let entries = last.saturating_sub(index);
-    let threshold = if bytes >= limit {
+    let bytes = files.new_bytes();
+    let entries = files.last_closed().saturating_sub(index);
+    let threshold = if files.is_too_long(memory_limit) {
         entries.max(1)
     } else {
         most.threshold.into()
@@ -130,6 +233,23 @@ fn numbers(
     SnapshotNumbers {
         threshold,
         trailing: at_most(trailing, most.trailing).max(threshold),
+    }
+}
+
+/// The settings for a snapshot at the entry after `applied`, with at most `most` trailing entries.
+fn numbers_at_rest(
+    files: &LogFiles,
+    applied: u64,
+    most: SnapshotNumbers,
+    memory_limit: Option<u64>,
+) -> SnapshotNumbers {
+    let (index, data) = files.snapshot;
+    let fitting = within(&files.segments, limit_bytes(data, memory_limit));
+    let kept_after = index.min(files.last_closed().saturating_sub(fitting));
+    let trailing = u32::try_from(applied.saturating_sub(kept_after) + 1).unwrap_or(u32::MAX);
+    SnapshotNumbers {
+        threshold: 1,
+        trailing: trailing.min(scaled(most, data).trailing),
     }
 }
 
@@ -185,6 +305,7 @@ mod tests {
         LogFiles {
             snapshot,
             segments: segments.to_vec(),
+            ..LogFiles::default()
         }
     }
 
@@ -207,15 +328,52 @@ mod tests {
             .map(|n| (10 * n + 1, 10 * n + 10, 40 * MIB))
             .collect();
         assert_eq!(pair(&files((0, 0), &bulk[..1])), (10, 14));
-        // With 800 MiB of data, the log may have 200 MiB.
-        assert_eq!(pair(&files((60, 800 * MIB), &bulk)), (6144, 6144));
-        assert_eq!(pair(&files((50, 800 * MIB), &bulk)), (50, 54));
+        // With 1200 MiB of data, the log may have 200 MiB.
+        assert_eq!(pair(&files((60, 1200 * MIB), &bulk)), (9216, 9216));
+        assert_eq!(pair(&files((50, 1200 * MIB), &bulk)), (50, 54));
+    }
+
+    #[test]
+    fn trailing_stays_until_the_engine_has_shortened_the_log() {
+        let bulk: Vec<_> = (0..10)
+            .map(|n| (10 * n + 1, 10 * n + 10, 40 * MIB))
+            .collect();
+        let before = files((50, 1200 * MIB), &bulk);
+        let mut setting = Setting::new(&before, numbers(&before, MOST, None));
+        let mut update = |files: &LogFiles| {
+            let wanted = numbers(files, MOST, None);
+            let set = setting.update(files, wanted, files.is_too_long(None));
+            (set.threshold, set.trailing)
+        };
+        let mut writing = before.clone();
+        writing.unfinished = Some("tmp-Ab3dE6".into());
+        writing.segments.push((101, 900, MIB));
+        assert_eq!(update(&writing), (850, 54));
+        for _ in 0..20 {
+            assert_eq!(update(&files((100, 1200 * MIB), &bulk)), (9216, 54));
+        }
+        let shortened = files((100, 1200 * MIB), &bulk[4..]);
+        assert_eq!(update(&shortened), (9216, 54));
+        assert_eq!(update(&shortened), (9216, 18_432));
+    }
+
+    #[test]
+    fn two_snapshots_at_rest_free_a_transaction_as_large_as_the_data() {
+        let trailing = |files: &LogFiles, applied| {
+            assert!(files.keeps_too_much());
+            numbers_at_rest(files, applied, MOST, None).trailing
+        };
+        let (large, small) = ((11, 11, 300 * MIB), (12, 12, 4096));
+        // The first keeps the entries that the snapshot before it needs.
+        assert_eq!(trailing(&files((10, MIB), &[large]), 11), 2);
+        assert_eq!(trailing(&files((12, 300 * MIB), &[large, small]), 12), 2);
+        assert!(!files((13, 300 * MIB), &[small]).keeps_too_much());
     }
 
     #[test]
     fn log_gets_shorter_as_the_data_fills_the_memory() {
         let limit = |data| limit_bytes(data * MIB, Some(4000 * MIB)) / MIB;
-        assert_eq!([100, 2000, 3000, 4800].map(limit), [32, 500, 250, 300]);
+        assert_eq!([100, 2000, 3000, 4800].map(limit), [32, 333, 250, 300]);
     }
 
     #[test]

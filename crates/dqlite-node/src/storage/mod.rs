@@ -5,6 +5,7 @@ pub mod info_yaml;
 pub mod inspection;
 pub mod integrity;
 pub(crate) mod lock;
+mod log_at_rest;
 pub(crate) mod log_limit;
 mod older_snapshot;
 pub mod raft_log;

@@ -5,17 +5,11 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use super::integrity::{names, snapshot_numbers};
 
 /// The engine writes a snapshot under a name with this prefix.
 const UNFINISHED: &str = "tmp-";
-/// How often an unfinished snapshot is looked at.
-const INTERVAL: Duration = Duration::from_millis(20);
-/// A file that stays unfinished for longer is given up.
-const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The newest complete snapshot among these file names.
 pub(crate) fn newest(names: &BTreeSet<String>) -> Option<&str> {
@@ -71,14 +65,6 @@ pub(super) fn unfinished(directory: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Waits until an unfinished snapshot is renamed or deleted.
-pub(super) fn wait_until_finished(path: &Path) {
-    let begun = Instant::now();
-    while path.exists() && begun.elapsed() < TIMEOUT {
-        sleep(INTERVAL);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_snapshot_is_found_and_followed_to_its_end() {
+    fn unfinished_snapshot_is_found() {
         let directory = tempfile::tempdir().unwrap();
         let at = directory.path();
         fs::write(at.join("snapshot-1-2-3"), "whole").unwrap();
@@ -112,8 +98,5 @@ mod tests {
         fs::write(at.join("tmp-Ab3dE6"), "begun").unwrap();
         let found = unfinished(at).unwrap().unwrap();
         assert_eq!(found, at.join("tmp-Ab3dE6"));
-        let following = std::thread::spawn(move || wait_until_finished(&found));
-        fs::rename(at.join("tmp-Ab3dE6"), at.join("snapshot-1-3-4")).unwrap();
-        following.join().unwrap();
     }
 }
