@@ -143,9 +143,9 @@ bench-hiqlite: ## builds hiqlite, so that `make bench` compares with it
 	cargo build --locked --release --manifest-path bench/hiqlite/Cargo.toml --target-dir target/bench/hiqlite
 
 .PHONY: scale
-scale: build ## three nodes with 100, 700 and 2000 MiB: memory, start, a lost machine (15 GB of disk)
-	cargo build --locked --release -p dqlite-cli
-	$(BIN)/python bench/scale.py --executable target/release/dqlite
+scale: build ## 100 to 8000 MiB: memory, start, a lost machine, backup (23 GB of memory, 42 GB of disk)
+	$(BIN)/python bench/scale.py --mebibytes 100 700 2000
+	$(BIN)/python bench/scale.py --mebibytes 8000 --nodes 1 --many
 
 .PHONY: bench-arrow
 bench-arrow: build ## bulk loads against single inserts, Arrow against rows

@@ -37,6 +37,7 @@ CONNECT_TIMEOUT_S = 60.0
 DISK_PER_DATA = 2.5
 """A node needs less. The rest is for the backup."""
 MEMORY_PER_DATA = 1.7
+MEMORY_AT_REST_PER_DATA = 1.3
 MEMORY_PER_NODE = 200 << 20
 
 
@@ -47,10 +48,13 @@ class Measured:
     mebibytes: int
     load: float
     memory: float
+    peak_memory: float
+    """Of the leader."""
     disk: float
-    write_p99: float
+    writes: list[float]
+    """The times of small writes during snapshots."""
     start: float
-    replacement: float | None
+    replacement: float
     backup: float | None
     restore: float | None
 
@@ -60,9 +64,11 @@ class Measured:
         start, replacement, backup, restore = (
             "-" if time is None else f"{time:.1f} s" for time in times
         )
+        p99 = quantiles(self.writes, n=100)[-1]
         return (
-            f"| {self.mebibytes} MiB | {self.load:.0f} MiB/s | {self.memory:.1f} x "
-            f"| {self.disk:.1f} x | {self.write_p99 * 1000:.0f} ms "
+            f"| {self.mebibytes} MiB | {self.load:.0f} MiB/s "
+            f"| {self.memory:.1f}, {self.peak_memory:.1f} x | {self.disk:.1f} x "
+            f"| {p99 * 1000:.0f}, {max(self.writes) * 1000:.0f} ms "
             f"| {start} | {replacement} | {backup} | {restore} |"
         )
 
@@ -104,7 +110,8 @@ def main() -> None:
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     if given.mebibytes:
-        print("| data | load | memory | disk | p99 | start | replacement | backup | restore |")
+        print("| data | load | memory at rest, peak | disk | write p99, max ", end="")
+        print("| start | replacement | backup | restore |")
         print("|---|---|---|---|---|---|---|---|---|", flush=True)
     for mebibytes in given.mebibytes:
         if fits(mebibytes, given.nodes, given.directory):
@@ -123,10 +130,12 @@ def main() -> None:
 def fits(mebibytes: int, nodes: int, directory: Path | None) -> bool:
     """Whether the machine has the disk space and memory for so much data; says if not."""
     disk = shutil.disk_usage(directory or tempfile.gettempdir()).free
-    memory = available_memory()
+    memory = kernel_bytes(Path("/proc/meminfo"), "MemAvailable")
     data = mebibytes << 20
-    needed_disk = int(nodes * data * DISK_PER_DATA)
-    needed_memory = int(nodes * (data * MEMORY_PER_DATA + MEMORY_PER_NODE))
+    # A second node joins a single one, when that is at rest.
+    needed_disk = int(max(nodes, 2) * data * DISK_PER_DATA)
+    copies = max(nodes * MEMORY_PER_DATA, 2 * MEMORY_AT_REST_PER_DATA)
+    needed_memory = int(copies * data + nodes * MEMORY_PER_NODE)
     if disk >= needed_disk and memory >= needed_memory:
         return True
     print(
@@ -165,10 +174,10 @@ def one_to_stop(nodes: list[dqlite.Node]) -> dqlite.Node:
     return next((node for node in nodes if not node.is_leader), nodes[0])
 
 
-def available_memory() -> int:
-    lines = Path("/proc/meminfo").read_text().splitlines()
-    kibibytes = dict(line.split(":") for line in lines)["MemAvailable"].split()[0]
-    return int(kibibytes) << 10
+def kernel_bytes(file: Path, name: str) -> int:
+    """A size in a file of the kernel whose lines are like `MemAvailable: 1024 kB`."""
+    fields = dict(line.split(":", 1) for line in file.read_text().splitlines())
+    return int(fields[name].split()[0]) << 10
 
 
 def connect(nodes: list[dqlite.Node], database: str) -> dqlite.Connection:
@@ -178,7 +187,11 @@ def connect(nodes: list[dqlite.Node], database: str) -> dqlite.Connection:
 def measure(mebibytes: int, nodes: list[dqlite.Node], *, restores: bool) -> Measured:
     with connect(nodes, "scale") as conn:
         load = timed(lambda: fill(conn, mebibytes))
-        p99, most_disk = small_writes(conn, next(node for node in nodes if node.is_leader))
+        leader = next(node for node in nodes if node.is_leader)
+        writes, most_disk = small_writes(conn, leader)
+    # On separate machines, the snapshots of other nodes would not slow down a start.
+    wait_for(lambda: not any(takes_snapshot(Path(n.data_dir)) for n in nodes), "all snapshots")
+    peak = peak_bytes(leader) / (mebibytes << 20)
     follower = one_to_stop(nodes)
     path = Path(follower.data_dir)
     # Free memory is returned every 30 s, so the node that nothing happens to is looked at later.
@@ -187,11 +200,7 @@ def measure(mebibytes: int, nodes: list[dqlite.Node], *, restores: bool) -> Meas
     disk = most_disk / (mebibytes << 20)
     follower.stop()
     start = timed(lambda: start_voter(follower))
-    replacement = None
-    if len(nodes) > 1:
-        follower.stop()
-        shutil.rmtree(path)
-        replacement = timed(lambda: start_voter(follower))
+    replacement = replace(follower) if len(nodes) > 1 else join(follower)
     file = path.parent / "backup.db"
     backup = time_or_none("backup", lambda: transfer.backup(url(nodes, "scale"), file))
     if at_rest is not None:
@@ -208,8 +217,31 @@ def measure(mebibytes: int, nodes: list[dqlite.Node], *, restores: bool) -> Meas
             restore = time_or_none("restore", lambda: transfer.restore(file, url(new, "scale")))
     used = memory / (mebibytes << 20)
     return Measured(
-        mebibytes, mebibytes / load, used, disk, p99, start, replacement, backup, restore
+        mebibytes, mebibytes / load, used, peak, disk, writes, start, replacement, backup, restore
     )
+
+
+def replace(node: dqlite.Node) -> float:
+    """The time until a member that has lost its disk is a voter again."""
+    node.stop()
+    shutil.rmtree(node.data_dir)
+    return timed(lambda: start_voter(node))
+
+
+def join(first: dqlite.Node) -> float:
+    """The time until a second node has the data of a single one. Then it leaves again."""
+    address, path = free_address(), Path(first.data_dir).with_name("second")
+    second = dqlite.Node(address, path, cluster=[first.address, address])
+    begin = time.perf_counter()
+    try:
+        second.start(TIMEOUT_S)
+        wait_for(lambda: second.state == "ready" and second.role == "standby", "a stand-by")
+        took = time.perf_counter() - begin
+        second.leave()
+    finally:
+        second.stop()
+    shutil.rmtree(path)
+    return took
 
 
 def measure_many(count: int, nodes: list[dqlite.Node]) -> ManySmall:
@@ -239,6 +271,10 @@ def resident_bytes(node: dqlite.Node) -> int:
     return node.status()["process"]["rss"]
 
 
+def peak_bytes(node: dqlite.Node) -> int:
+    return kernel_bytes(Path(f"/proc/{node.pid}/status"), "VmHWM")
+
+
 def free_address() -> str:
     with create_server(("127.0.0.1", 0)) as probe:
         return f"127.0.0.1:{probe.getsockname()[1]}"
@@ -255,10 +291,10 @@ def fill(conn: dqlite.Connection, mebibytes: int) -> None:
         conn.execute(insert, (rows, ROW_BYTES, ROW_BYTES))
 
 
-def small_writes(conn: dqlite.Connection, leader: dqlite.Node) -> tuple[float, int]:
+def small_writes(conn: dqlite.Connection, leader: dqlite.Node) -> tuple[list[float], int]:
     """Writes until the leader has taken whole snapshots.
 
-    Returns the time that 99 % of the writes during them do not exceed, and the highest disk use.
+    Returns the times of the writes during them, and the highest disk use.
     """
     path = Path(leader.data_dir)
     conn.execute("CREATE TABLE small (id INTEGER PRIMARY KEY, content TEXT)")
@@ -273,7 +309,7 @@ def small_writes(conn: dqlite.Connection, leader: dqlite.Node) -> tuple[float, i
         if had_begun or takes_snapshot(path):
             times.append(took)
             disk = max(disk, directory_bytes(path))
-    return quantiles(times, n=100)[-1], disk
+    return times, disk
 
 
 def takes_snapshot(path: Path) -> bool:
