@@ -48,7 +48,7 @@ class NodeOptions(TypedDict, total=False):
     snapshot_threshold: integer, 1 to 130000; default 1024
         The maximum number of log entries between two snapshots. With 256 MiB of data or more,
         it counts for each 128 MiB, up to 65,000 entries. A snapshot is also taken when the log
-        since the last one has a quarter of the size of the data, but at least 32 MiB.
+        since the last one has a sixth of the size of the data, but at least 32 MiB.
     snapshot_trailing: integer, 4 to 130000; default 8192
         The number of log entries that remain after a snapshot, for nodes that were away. With a
         large log or much data, the entries since the snapshot before remain instead. At least

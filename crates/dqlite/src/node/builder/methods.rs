@@ -112,7 +112,7 @@ impl NodeBuilder {
     }
 
     /// The maximum number of log entries between two snapshots. A snapshot is also taken when the
-    /// log since the last one has a quarter of the size of the data, but at least 32 MiB.
+    /// log since the last one has a sixth of the size of the data, but at least 32 MiB.
     pub fn snapshot_threshold(self, entries: u32) -> Self {
         self.option("snapshot_threshold", entries)
     }
