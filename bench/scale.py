@@ -235,7 +235,7 @@ def join(first: dqlite.Node) -> float:
     begin = time.perf_counter()
     try:
         second.start(TIMEOUT_S)
-        wait_for(lambda: second.state == "ready" and second.role == "standby", "a stand-by")
+        wait_for(lambda: second.state == "ready" and second.role == "stand-by", "a stand-by")
         took = time.perf_counter() - begin
         second.leave()
     finally:

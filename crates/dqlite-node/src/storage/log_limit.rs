@@ -88,7 +88,7 @@ pub(crate) async fn run(node: &NodeContext, settings: SnapshotSettings, memory_l
             continue;
         };
         let mut wanted = numbers(&files, most, memory_limit);
-        let setting = setting.get_or_insert_with(|| Setting::new(&files, wanted));
+        let setting = setting.get_or_insert_with(|| Setting::new(&files, most));
         if let Some(raft) = raft_memory::read() {
             rest.update(Look {
                 raft,
@@ -121,6 +121,7 @@ fn read_and_make_room(directory: &Path) -> io::Result<LogFiles> {
 }
 
 impl Setting {
+    /// `numbers` are those of the start, at which the engine may have begun a snapshot.
     const fn new(files: &LogFiles, numbers: SnapshotNumbers) -> Self {
         Self {
             numbers,
