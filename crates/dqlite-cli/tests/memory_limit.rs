@@ -49,7 +49,13 @@ fn short_log(node: NodeBuilder) -> NodeBuilder {
 fn fill(client: &mut Connection) {
     for row in 1..=ROWS {
         let insert = "INSERT OR IGNORE INTO blobs (rowid, data) VALUES (?, zeroblob(500000))";
-        await_that("room for a row", || client.execute(insert, (row,))).unwrap();
+        await_that("room for a row", || {
+            client.execute(insert, (row,)).inspect_err(|_| {
+                // Commits bring the next snapshot nearer.
+                client.execute("PRAGMA user_version = 1", ()).ok();
+            })
+        })
+        .unwrap();
     }
 }
 

@@ -84,13 +84,13 @@ fn idle_nodes_free_the_log_of_a_large_transaction() {
     );
     for node in ["n0", "n1", "n2"] {
         let directory = cluster.directory().join(node);
-        await_that("a snapshot and a short log", || {
+        let first = || snapshots(&directory).pop().ok_or(node);
+        await_that("snapshot", first).unwrap();
+        await_that("short log", || {
             let files = fs::read_dir(&directory).unwrap().flatten();
             let sizes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
-            match (snapshots(&directory), sizes.sum::<u64>()) {
-                (found, ..60_000_000) if !found.is_empty() => Ok(()),
-                seen => Err(seen),
-            }
+            let bytes: u64 = sizes.sum();
+            (bytes < 60_000_000).then_some(()).ok_or(bytes)
         })
         .unwrap();
     }

@@ -21,6 +21,7 @@ use super::integrity::{closed, snapshot_numbers};
 use super::log_at_rest::{Look, Rest, write_entry};
 use super::older_snapshot;
 use super::snapshot_file::{content_bytes, unfinished};
+use crate::engine::hooks::is_growth_forbidden;
 use crate::engine::{SnapshotNumbers, SnapshotSettings, raft_memory};
 use crate::node_context::NodeContext;
 
@@ -90,10 +91,12 @@ pub(crate) async fn run(node: &NodeContext, settings: SnapshotSettings, memory_l
         let mut wanted = numbers(&files, most, memory_limit);
         let setting = setting.get_or_insert_with(|| Setting::new(&files, most));
         if let Some(raft) = raft_memory::read() {
+            // A full node refuses most writes, so its log may never reach the limit.
+            let blocks_growth = is_growth_forbidden() && files.new_bytes() > 0;
             rest.update(Look {
                 raft,
                 closed: files.last_closed(),
-                keeps_too_much: files.keeps_too_much(),
+                keeps_too_much: files.keeps_too_much() || blocks_growth,
                 is_busy: files.unfinished.is_some() || setting.is_cleaning(&files),
             });
             if rest.wants_snapshot() {
