@@ -131,8 +131,9 @@ def test_pool_options_match_signature(make):
 
 def test_sqlalchemy_and_django_options_are_documented():
     in_url = {*SQLALCHEMY_OPTIONS, "host", "hosts"}
-    for heading, names in (("URL options", in_url), ("Django", DJANGO_OPTIONS)):
-        rows = table_rows("sqlalchemy-django.md", heading)
+    tables = ("sqlalchemy.md", "URL options", in_url), ("django.md", "Settings", DJANGO_OPTIONS)
+    for page, heading, names in tables:
+        rows = table_rows(page, heading)
         listed = {name.strip("`") for row in rows for name in row[0].split(", ")}
         assert names <= listed, heading
 
