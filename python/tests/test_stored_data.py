@@ -1,13 +1,19 @@
-"""Data that an earlier version stored opens whole.
+"""Data that a released commit stored opens whole.
 
-The archive holds the directories of three nodes, written by commit 2f010bc (format 1). All of them
-were killed at once while four clients were writing.
+Each archive in `stored_data` has the name of the commit that wrote it. `closed` is one node with
+compressed snapshots. `killed` is three nodes that were killed at once while four clients were
+writing; `facts.json` has the number of acknowledged writes of each client.
 """
 
+import hashlib
 import json
+import math
+import pickle
+import struct
 import subprocess
 import sys
 import tarfile
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -16,27 +22,71 @@ HERE = Path(__file__).parent / "stored_data"
 # The directories belong to their addresses, whose ports may be taken outside of such a network.
 LOOPBACK_ONLY = Path(__file__).parents[2] / "tools/loopback-only"
 
+PEOPLE = [
+    (1, "Ada", -(2**63), 5e-324, b""),
+    (2, "", 2**63 - 1, -sys.float_info.max, b"\0"),
+    (3, "𝔘𝔫𝔦𝔠𝔬𝔡𝔢 \n\t'quoted' \"twice\"", 0, 0.1, bytes(range(256))),  # noqa: RUF001 - beyond 16 bits
+    (4, None, None, None, None),
+    (5, "x" * 20_000, -1, math.inf, struct.pack("<q", -2) * 3000),
+]
+
+
+def blob(number):
+    return hashlib.sha256(str(number).encode()).digest()[:6] + bytes(number % 97)
+
+
+def order(number):
+    customer, is_paid = number * 1_000_003 % 9973, number % 2 == 0
+    note = f"Bestellung Nr. {number} für Zoë ☃" if number % 7 else None
+    return number, customer, number / 8, note, blob(number), is_paid, "2026-12-18 15:00:00"
+
+
+def stored_rows():
+    """Return the rows of all tables and views, by database."""
+    orders = [order(number) for number in range(5000)]
+    events = [(n, f"event {n % 10}", blob(1_000_000 + n)) for n in range(1500) if n % 10 != 3]
+    return {
+        "app": {
+            "people": PEOPLE,
+            "orders": orders,
+            "paid_orders": [(row[0], row[2]) for row in orders if row[5]],
+            "totals": [(-1, 1), *Counter(row[1] for row in orders).items()],
+        },
+        "archive": {"events": events},
+        "empty": {},
+        "names with spaces.db": {"t": [("there",)]},
+    }
+
+
+def check_writes(rows, acknowledged):
+    counts = Counter(writer for writer, _, _ in rows)
+    for writer, least in enumerate(acknowledged):
+        # The last write may have been stored before its client got the answer.
+        assert counts[writer] in {least, least + 1}
+    assert sorted(rows) == [
+        (writer, number, blob(writer * 1_000_000 + number))
+        for writer in range(len(acknowledged))
+        for number in range(counts[writer])
+    ]
+
 
 @pytest.mark.cluster
-@pytest.mark.timeout(150)
-def test_format_1_opens_whole(tmp_path):
-    with tarfile.open(HERE / "format-1.tar.xz") as archive:
+@pytest.mark.parametrize("name", ["2f010bc-closed", "2f010bc-killed", "c9ceebe-killed"])
+def test_stored_directory_opens_whole(name, tmp_path):
+    with tarfile.open(HERE / f"{name}.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
-    command = [LOOPBACK_ONLY, sys.executable, HERE / "read_cluster.py", tmp_path]
-    printed = subprocess.run(command, stdout=subprocess.PIPE, timeout=140, check=True).stdout
-    acknowledged, found = json.loads(printed)
+    facts, expected = json.loads((tmp_path / "facts.json").read_text()), stored_rows()
+    reader = [LOOPBACK_ONLY, sys.executable, HERE / "read_cluster.py", tmp_path]
+    printed = subprocess.check_output([*reader, *expected, "writes"])
+    copies, knows_token = pickle.loads(printed)
 
-    orders = 5000
-    lengths = sum(6 + number % 97 for number in range(orders))
-    integrity, counted, totals, people = found["app"]
-    assert integrity == [["ok"]]
-    assert counted == [[orders, sum(range(orders)), lengths, orders // 2]]
-    assert totals == [[orders + 1]]
-    assert people == [[1, "Ada", -(2**63), ""], [2, "", 2**63 - 1, "00"]]
-    events = [number for number in range(1500) if number % 10 != 3]
-    assert found["archive"] == [[[len(events), sum(events)]]]
-    assert found["names with spaces.db"] == [[["there"]]]
-    for (writer, count, last), least in zip(found["writes"][0], acknowledged, strict=True):
-        assert last == count - 1, f"writer {writer} lacks a row"
-        # The last write may have been stored before its client got the answer.
-        assert count in (least, least + 1)
+    assert knows_token
+    assert len(copies) == len(facts["addresses"])
+    for copy in copies:
+        assert {database["integrity"] for database in copy.values()} == {"ok"}
+        assert {"count_orders", "orders_by_customer", "orders_paid"} <= set(copy["app"]["schema"])
+        for database, tables in expected.items():
+            assert copy[database]["rows"].keys() == tables.keys()
+            for table, rows in tables.items():
+                assert sorted(copy[database]["rows"][table]) == sorted(rows), table
+        check_writes(copy["writes"]["rows"].get("writes", []), facts.get("acknowledged", []))

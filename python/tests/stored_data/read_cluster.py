@@ -1,42 +1,65 @@
-"""Start the cluster in a directory and print the contents of its databases as JSON."""
+"""Start the cluster in a directory, and print what each of its nodes has stored, as a pickle."""
 
 import json
+import pickle
 import sys
-from contextlib import ExitStack
+import time
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import dqlite
 
-QUERIES = {
-    "app": [
-        "PRAGMA integrity_check",
-        "SELECT count(*), sum(id), sum(length(data)), sum(paid) FROM orders",
-        "SELECT sum(orders) FROM totals",
-        "SELECT id, name, number, hex(data) FROM people WHERE id < 3 ORDER BY id",
-    ],
-    "archive": ["SELECT count(*), sum(id) FROM events"],
-    "names with spaces.db": ["SELECT x FROM t"],
-    "writes": ["SELECT writer, count(*), max(number) FROM writes GROUP BY writer"],
-}
+TIMEOUT_S = 60
+USED_TOKEN = "0123456789abcdef0123456789abcdef"
+TABLES = "SELECT name FROM sqlite_schema WHERE type IN ('table', 'view') AND name NOT GLOB '_*'"
+SCHEMA = "SELECT name FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_*' ORDER BY name"
+
+
+def make_leader(addresses, node):
+    deadline = time.monotonic() + TIMEOUT_S
+    while time.monotonic() < deadline:
+        with suppress(dqlite.Error), dqlite.Client(addresses) as client:
+            if client.leader() == node.address:
+                return
+            client.transfer(node.id)
+        time.sleep(0.02)
+    sys.exit(f"{node.address} does not become the leader")
+
+
+def read_database(addresses, database):
+    with dqlite.connect(addresses, database=database, types="raw") as connection:
+
+        def rows(sql):
+            return [tuple(row) for row in connection.fetch(sql)]
+
+        return {
+            "integrity": connection.fetchval("PRAGMA integrity_check"),
+            "schema": [name for (name,) in rows(SCHEMA)],
+            "rows": {name: rows(f"SELECT * FROM {name}") for (name,) in rows(TABLES)},
+        }
+
+
+def knows_token(addresses):
+    with dqlite.connect(addresses, database="app") as connection:
+        return connection.run_transaction(lambda _: False, token=USED_TOKEN, if_applied=True)
 
 
 def main():
-    top = Path(sys.argv[1])
-    facts = json.loads((top / "facts.json").read_text())
-    addresses = facts["addresses"]
+    top, databases = Path(sys.argv[1]), sys.argv[2:]
+    addresses = json.loads((top / "facts.json").read_text())["addresses"]
     with ExitStack() as stack:
         nodes = [
-            dqlite.Node(address, top / f"n{number}", cluster=addresses, on_damage="fail")
-            for number, address in enumerate(addresses, 1)
+            dqlite.Node(address, top / f"n{n}", cluster=addresses, on_damage="fail", ready_grace=0)
+            for n, address in enumerate(addresses, 1)
         ]
         for node in nodes:
             stack.enter_context(node)
-        nodes[0].wait_ready(60)
-        found = {}
-        for database, queries in QUERIES.items():
-            with dqlite.connect(addresses, database=database) as connection:
-                found[database] = [connection.execute(sql).fetchall() for sql in queries]
-        print(json.dumps([facts["acknowledged"], found], default=list))
+        copies = []
+        for node in nodes:
+            # The leader answers from its own copy.
+            make_leader(addresses, node)
+            copies.append({name: read_database(addresses, name) for name in databases})
+        pickle.dump((copies, knows_token(addresses)), sys.stdout.buffer)
 
 
 if __name__ == "__main__":
