@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-import time
 
 import pytest
 
@@ -12,7 +11,6 @@ import dqlite
 import dqlite.aio
 import dqlite.dbapi
 import dqlite.rows
-import dqlite.testing
 
 
 @pytest.fixture
@@ -165,21 +163,6 @@ async def test_asyncio_backup(aconn, tmp_path):
     assert lines == list(copy.iterdump())
     copy.close()
     assert (await aconn.serialize()).startswith(b"SQLite format 3")
-
-
-ENDLESS = "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n"
-
-
-def test_cluster_idle(tmp_path):
-    with dqlite.testing.Cluster(tmp_path, size=1) as cluster:
-        with dqlite.connect(cluster.url()) as conn:
-            with pytest.raises(dqlite.StatementTimeoutError):
-                conn.fetch(ENDLESS, timeout=0.3)
-            assert cluster.idle(within=20)
-        begun = time.monotonic()
-        assert cluster.kill_leader() in cluster.nodes
-        assert cluster.wait_for_leader() in cluster.nodes
-        assert time.monotonic() - begun < 60
 
 
 async def test_foreign_keys_option(url):

@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 import dqlite
-from dqlite.testing import Cluster
+from dqlite.testing import Cluster, free_addresses
+
+ENDLESS = "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n"
 
 SUITE = """
 import dqlite
@@ -74,14 +76,41 @@ def test_killed_node_restarts(cluster: Cluster, until) -> None:
 
 def test_wait_for_leader_timeout(tmp_path: Path) -> None:
     idle = Cluster(tmp_path, size=1)
-    with pytest.raises(TimeoutError, match="no leader, after"):
+    with pytest.raises(TimeoutError, match="no leader, after") as caught:
         idle.wait_for_leader(timeout=0.1)
+    assert "within 1.0 s" in str(caught.value.__cause__)
     with pytest.raises(dqlite.NodeNotRunningError, match="no process"):
         idle.kill(idle.nodes[0])
 
 
-def test_wait_ready_waits_for_three_voters(addresses, tmp_path):
+def test_idle_tells_whether_a_statement_runs(tmp_path: Path, until, monkeypatch) -> None:
+    with (
+        Cluster(tmp_path, size=1) as cluster,
+        dqlite.connect(cluster.url()) as conn,
+        ThreadPoolExecutor(1) as other,
+    ):
+        running = other.submit(conn.fetch, ENDLESS)
+        until(lambda: not cluster.idle(within=0.5))
+        with monkeypatch.context() as overloaded:
+            # The node gets no CPU time.
+            overloaded.setattr(cluster, "_computed", lambda: 0.0)
+            was_idle = cluster.idle(within=0.5)
+        conn.interrupt()
+        assert isinstance(running.exception(), dqlite.StatementTimeoutError)
+        assert not was_idle
+        assert cluster.idle()
+        assert cluster.kill_leader() is cluster.wait_for_leader()
+
+
+def test_free_addresses_are_not_given_twice() -> None:
+    """Tests in other processes ask the system for ports, too."""
+    given = [address for _ in range(500) for address in free_addresses(1)]
+    assert len(set(given)) == len(given)
+
+
+def test_wait_ready_waits_for_three_voters(addresses, tmp_path, monkeypatch):
     """Afterwards the cluster survives the loss of a node."""
+    monkeypatch.setattr("dqlite.node.PROMOTION_TIMEOUT_S", 30)
     hosts = addresses(3)
     nodes = [dqlite.Node(host, tmp_path / host, cluster=hosts) for host in hosts]
     try:

@@ -22,6 +22,7 @@ PATIENCE_S: Final = 30.0
 """The default timeout of all methods."""
 _PAUSE_S: Final = 0.02
 _REST_S: Final = 0.2
+_MIN_SEARCH_S: Final = 1.0
 
 
 class Cluster:
@@ -75,7 +76,8 @@ class Cluster:
         """Wait for a leader that is not `other_than`, and return it."""
 
         def led() -> Node | None:
-            node = self.leader()
+            with Client(self.addresses, connect_timeout=max(timeout, _MIN_SEARCH_S)) as client:
+                node = self._node(client.leader().address)
             return None if node is other_than else node
 
         return self._until(led, timeout, "there is no leader")
@@ -107,7 +109,7 @@ class Cluster:
         return self.kill()
 
     def idle(self, within: float = PATIENCE_S) -> bool:
-        """Return whether all nodes stop using the CPU within `seconds`.
+        """Return whether all nodes stop using the CPU within so many seconds.
 
         This shows that a cancelled statement has ended on the server.
         """
@@ -115,7 +117,8 @@ class Cluster:
         while True:
             before = self._computed()
             time.sleep(_REST_S)
-            if self._computed() - before < _REST_S / 2:
+            # On a busy machine, a running statement gets little CPU time, but it waits for more.
+            if self._computed() - before < _REST_S / 2 and not self._is_runnable():
                 return True
             if time.monotonic() > deadline:
                 return False
@@ -160,9 +163,18 @@ class Cluster:
         total = 0.0
         for pid in [node.pid for node in self.nodes]:
             with contextlib.suppress(OSError):
-                fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+                fields = _stat(Path(f"/proc/{pid}"))
                 total += (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
         return total
+
+    def _is_runnable(self) -> bool:
+        """Return whether a thread of a node runs or waits for a CPU."""
+        for node in self.nodes:
+            with contextlib.suppress(OSError):
+                threads = Path(f"/proc/{node.pid}/task").iterdir()
+                if any(_stat(thread)[0] == "R" for thread in threads):
+                    return True
+        return False
 
     def _signal(self, node: Node | None, number: signal.Signals) -> Node:
         chosen = self.wait_for_leader() if node is None else node
@@ -204,3 +216,8 @@ def free_addresses(count: int) -> list[str]:
                 dialled.recv(1)
         addresses.append(f"{host}:{port}")
     return addresses
+
+
+def _stat(task: Path) -> list[str]:
+    """Return the status fields of a process or thread in /proc, from its state on."""
+    return (task / "stat").read_text().rpartition(")")[2].split()
