@@ -15,12 +15,12 @@ import sqlite3
 import tempfile
 import time
 from pathlib import Path
-from socket import create_server
 from statistics import median
 
 import pyarrow as pa
 
 import dqlite
+from dqlite.testing import free_addresses
 
 ONE_BY_ONE_SHARE = 100
 """One in so many rows is inserted one by one, which takes long enough."""
@@ -34,8 +34,7 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="fail below the floors")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dqlite-bench-") as directory:
-        with create_server(("127.0.0.1", 0)) as probe:
-            address = f"127.0.0.1:{probe.getsockname()[1]}"
+        (address,) = free_addresses(1)
         with dqlite.Node(address, directory) as node:
             node.wait_ready(30)
             with dqlite.connect(f"dqlite://{address}/bench") as conn:

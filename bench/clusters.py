@@ -11,10 +11,10 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from socket import create_server
 from typing import Any, Self
 
 import dqlite
+from dqlite.testing import free_addresses
 
 ROOT = Path(__file__).resolve().parents[1]
 BUILT = ROOT / "target" / "bench"
@@ -70,7 +70,7 @@ class Nodes(DqliteCluster):
 
     def start(self) -> None:
         directory = Path(self.stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
-        self.addresses = [free_address() for _ in range(self.count)]
+        self.addresses = free_addresses(self.count)
         cluster = self.addresses if self.count > 1 else None
         for address in self.addresses:
             path = directory / address.rpartition(":")[2]
@@ -137,7 +137,7 @@ class Hiqlite:
 
     def __enter__(self) -> Self:
         directory = Path(self.stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
-        pairs = [f"{free_address()},{free_address()}" for _ in range(self.count)]
+        pairs = [",".join(free_addresses(2)) for _ in range(self.count)]
         try:
             for number in range(1, self.count + 1):
                 path = directory / str(number)
@@ -220,11 +220,6 @@ def child(stack: ExitStack, command: Sequence[str | Path]) -> subprocess.Popen[s
     stack.callback(process.wait)
     stack.callback(process.kill)
     return process
-
-
-def free_address() -> str:
-    with create_server(("127.0.0.1", 0)) as probe:
-        return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 def wait_for(holds: Callable[[], bool], otherwise: str) -> None:

@@ -20,11 +20,11 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from socket import create_server
 from statistics import quantiles
 
 import dqlite
 from dqlite import transfer
+from dqlite.testing import free_addresses
 
 ROW_BYTES = 500
 """Each row has so many random bytes and as many zeros, so that it can be compressed by half."""
@@ -152,7 +152,7 @@ def cluster(count: int, directory: Path | None) -> Iterator[list[dqlite.Node]]:
     with ExitStack() as stack:
         temporary = tempfile.TemporaryDirectory(prefix="dqlite-scale-", dir=directory)
         paths = [Path(stack.enter_context(temporary)) / f"n{index}" for index in range(count)]
-        addresses = [free_address() for _ in paths]
+        addresses = free_addresses(len(paths))
         nodes = [
             dqlite.Node(address, path, cluster=addresses)
             for address, path in zip(addresses, paths, strict=True)
@@ -230,7 +230,7 @@ def replace(node: dqlite.Node) -> float:
 
 def join(first: dqlite.Node) -> float:
     """The time until a second node has the data of a single one. Then it leaves again."""
-    address, path = free_address(), Path(first.data_dir).with_name("second")
+    address, path = free_addresses(1)[0], Path(first.data_dir).with_name("second")
     second = dqlite.Node(address, path, cluster=[first.address, address])
     begin = time.perf_counter()
     try:
@@ -273,11 +273,6 @@ def resident_bytes(node: dqlite.Node) -> int:
 
 def peak_bytes(node: dqlite.Node) -> int:
     return kernel_bytes(Path(f"/proc/{node.pid}/status"), "VmHWM")
-
-
-def free_address() -> str:
-    with create_server(("127.0.0.1", 0)) as probe:
-        return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 def fill(conn: dqlite.Connection, mebibytes: int) -> None:

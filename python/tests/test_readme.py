@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-import socket
 import subprocess
 import sys
 from pathlib import Path
+
+from dqlite.testing import free_addresses
 
 README = Path(__file__).parents[2] / "README.md"
 
@@ -26,8 +27,7 @@ def test_first_screen_has_the_commands() -> None:
 
 
 def test_python_example_runs(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    (address,) = free_addresses(1)
     program = tmp_path / "first.py"
     program.write_text(blocks("python")[0].replace("127.0.0.1:9001", address))
 

@@ -2,23 +2,15 @@
 
 import os
 import signal
-import socket
 import tempfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
 
 import dqlite
+from dqlite.testing import free_addresses
 
 SQL = "INSERT INTO events (text) VALUES (?)"
-
-
-def free_addresses(count):
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [f"127.0.0.1:{one.getsockname()[1]}" for one in sockets]
 
 
 def wait_until(condition):

@@ -7,9 +7,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from failover import free_addresses
-
 import dqlite
+from dqlite.testing import free_addresses
 
 ROUNDS = 30
 

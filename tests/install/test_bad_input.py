@@ -84,6 +84,7 @@ def test_interrupted_install_is_repaired(installed, tmp_path):
     command = [installed.bin / "dqlite", "engine", "install", target]
     first = subprocess.Popen(command, env=installed.env, stderr=subprocess.DEVNULL)
     while not list(target.parent.glob(".engine.work-*")):
+        assert first.poll() is None, "the installation ended before it could be interrupted"
         time.sleep(0.01)
     first.send_signal(signal.SIGKILL)
     first.wait()
