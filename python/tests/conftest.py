@@ -18,31 +18,18 @@ import pytest
 
 import dqlite
 from dqlite import wire
+from dqlite.testing import Cluster, free_addresses
 
 # `make` sets it; without `make`, the tests use the engine of this checkout.
 os.environ.setdefault("DQLITE_ENGINE", str(Path(__file__).parents[2] / ".engine"))
 
+WAIT_TIMEOUT_S = 45
+"""Only a test that fails waits so long."""
+
 _names = itertools.count(1)
 
 
-def free_addresses(count: int) -> list[str]:
-    """Return free addresses on 127.0.0.1.
-
-    Each port had a connection that the listening side closed, so it is in TIME_WAIT. The system
-    does not give it to other programs for a while.
-    """
-    addresses = []
-    for _ in range(count):
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            place = listener.getsockname()
-            with socket.create_connection(place) as dialled:
-                listener.accept()[0].close()
-                assert dialled.recv(1) == b""
-        addresses.append(f"{place[0]}:{place[1]}")
-    return addresses
-
-
-def wait_until(holds: Callable[[], Any], seconds: float = 20) -> Any:
+def wait_until(holds: Callable[[], Any], seconds: float = WAIT_TIMEOUT_S) -> Any:
     """Call `holds` until its result is true; errors of dqlite count as false."""
     deadline = time.monotonic() + seconds
     while True:
@@ -71,6 +58,18 @@ def children_of(pid: int) -> set[int]:
     return found
 
 
+def open_resources() -> set[str]:
+    """Return the descriptors and threads of this process.
+
+    Compare sets, not counts: what an earlier test has left may end at any time.
+    """
+    found = {f"thread {number}" for number in os.listdir("/proc/self/task")}
+    for number in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(FileNotFoundError):  # the descriptor of this listing
+            found.add(f"descriptor {number}: {os.readlink(f'/proc/self/fd/{number}')}")
+    return found
+
+
 class Busy:
     """The CPU time of a node, which shows whether a statement is running."""
 
@@ -91,42 +90,6 @@ class Busy:
     def computes(self, seconds: float = 0.05) -> bool:
         """Return whether the node has used so much CPU time since `mark`."""
         return self.seconds() - self._since >= seconds
-
-
-class Trio:
-    """A cluster of three nodes."""
-
-    def __init__(self, directory: Path) -> None:
-        self.addresses = free_addresses(3)
-        self.nodes = [
-            dqlite.Node(address, directory / f"n{i}", cluster=self.addresses)
-            for i, address in enumerate(self.addresses)
-        ]
-
-    def start(self) -> None:
-        for node in self.nodes:
-            node.start()
-        for node in self.nodes:
-            node.wait_ready(30)
-        with dqlite.Client(self.addresses) as client:
-            voters = [dqlite.Role.VOTER] * 3
-            wait_until(lambda: [member.role for member in client.cluster()] == voters, 30)
-
-    def stop(self) -> None:
-        for node in self.nodes:
-            node.close()
-
-    def leader(self) -> dqlite.Node:
-        with dqlite.Client(self.addresses) as client:
-            address = client.leader()
-        return next(node for node in self.nodes if node.address == address)
-
-    def kill_leader(self) -> dqlite.Node:
-        """Kill the process of the leader; its supervisor starts another."""
-        leader = self.leader()
-        assert leader.pid is not None
-        os.kill(leader.pid, signal.SIGKILL)
-        return leader
 
 
 class Relay:
@@ -242,7 +205,7 @@ def until() -> Callable[..., Any]:
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dqlite.Node]:
-    """One node for all tests; each test uses its own database."""
+    """One node for all tests of this process; each test uses its own database."""
     node = dqlite.Node(free_addresses(1)[0], tmp_path_factory.mktemp("server"))
     node.start()
     node.wait_ready(30)
@@ -277,25 +240,38 @@ def conn(url: str) -> Iterator[dqlite.Connection]:
 
 
 @pytest.fixture(scope="module")
-def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trio]:
+def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes for all tests of a module, which must not kill them."""
-    trio = Trio(tmp_path_factory.mktemp("trio"))
-    try:
-        trio.start()
-        yield trio
-    finally:
-        trio.stop()
+    with Cluster(tmp_path_factory.mktemp("trio")) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-def own_trio(tmp_path: Path) -> Iterator[Trio]:
+def own_trio(tmp_path: Path) -> Iterator[Cluster]:
     """Three nodes that the test may kill."""
-    trio = Trio(tmp_path)
-    try:
-        trio.start()
-        yield trio
-    finally:
-        trio.stop()
+    with Cluster(tmp_path) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def ctrl_c() -> Iterator[None]:
+    """Handle Ctrl-C as in a terminal, even if the tests run in the background."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)
+
+
+@pytest.fixture(scope="session")
+def resources() -> Callable[[], set[str]]:
+    """List the descriptors and threads of this process."""
+    return open_resources
+
+
+@pytest.fixture(scope="session")
+def resident_kib() -> Callable[[], int]:
+    """Return the present memory of this process; its peak may be that of an earlier test."""
+    page_kib = os.sysconf("SC_PAGE_SIZE") // 1024
+    return lambda: int(Path("/proc/self/statm").read_text().split()[1]) * page_kib
 
 
 @pytest.fixture
@@ -303,14 +279,14 @@ def no_children_left() -> Iterator[None]:
     """Check that the test leaves no child process behind."""
     before = children_of(os.getpid())
     yield
-    wait_until(lambda: children_of(os.getpid()) <= before, 5)
+    wait_until(lambda: children_of(os.getpid()) <= before)
 
 
 @pytest.fixture(scope="session")
 def eventually():
     """Wait for a condition while other tasks run."""
 
-    async def wait(holds, seconds=20):
+    async def wait(holds, seconds=WAIT_TIMEOUT_S):
         deadline = asyncio.get_running_loop().time() + seconds
         while True:
             if holds():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import pickle
-import time
 
 import pytest
 
@@ -167,11 +166,9 @@ def test_numbers_out_of_range(addresses):
 
 
 def test_membership_change_respects_timeout(addresses):
-    client = dqlite.Client(addresses(1), connect_timeout=0.3)
-    begun = time.monotonic()
-    with pytest.raises(dqlite.NoLeaderError):
+    client = dqlite.Client(addresses(1), timeout=3600, connect_timeout=0.3)
+    with pytest.raises(dqlite.NoLeaderError, match=r"within 0\.3 s"):
         client.assign(1, dqlite.Role.VOTER)
-    assert time.monotonic() - begun < 3
 
 
 @pytest.mark.parametrize("hosts", [[], ["host:0"], [""], ["a:99999"]])

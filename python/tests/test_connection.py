@@ -10,7 +10,6 @@ import pickle
 import signal
 import socket
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from enum import IntEnum
@@ -313,13 +312,11 @@ def test_rowcount_without_changes(conn):
 
 
 def test_connection_is_usable_after_timeout(conn):
-    begun = time.monotonic()
     with pytest.raises(TimeoutError) as caught:
         conn.fetch(ENDLESS + " limit 1", timeout=0.2)
     assert isinstance(caught.value, dqlite.StatementTimeoutError)
     assert "within 0.2 s" in str(caught.value)
     assert conn.fetchval("select 1") == 1
-    assert time.monotonic() - begun < 5
 
 
 def test_timeout_ends_statement_on_server(conn):
@@ -327,7 +324,7 @@ def test_timeout_ends_statement_on_server(conn):
     for _ in range(3):
         with pytest.raises(dqlite.StatementTimeoutError):
             conn.execute(f"insert into t {ENDLESS}", timeout=0.1)
-        assert conn.fetchval("select count(*) from t", timeout=5) == 0
+        assert conn.fetchval("select count(*) from t") == 0
     assert conn.session_number == 1
 
 
@@ -378,28 +375,17 @@ def test_timeout_in_transaction_requires_rollback(conn):
     assert conn.fetchval("select count(*) from t") == 0
 
 
-@pytest.fixture
-def ctrl_c():
-    """Handle Ctrl-C as in a terminal, even if the tests run in the background."""
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield
-    signal.signal(signal.SIGINT, before)
-
-
 @pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_ends_long_query(conn, busy, until):
-    sent = []
 
     def interrupt():
         until(busy.computes)
-        sent.append(time.monotonic())
         os.kill(os.getpid(), signal.SIGINT)
 
     thread = threading.Thread(target=interrupt)
     thread.start()
     with pytest.raises(KeyboardInterrupt):
-        conn.fetch(ENDLESS)
-    assert time.monotonic() - sent[0] < 5
+        conn.fetch(ENDLESS, timeout=None)
     thread.join()
     assert conn.fetchval("select 1") == 1
 
@@ -418,11 +404,11 @@ def test_threads_wait_for_transaction_block(conn):
         with conn.transaction():
             conn.execute("insert into t values (1)")
             inside.set()
-            done.wait(10)
+            done.wait(60)
 
     thread = threading.Thread(target=block)
     thread.start()
-    assert inside.wait(10)
+    assert inside.wait(60)
     with pytest.raises(dqlite.StatementTimeoutError, match="a transaction") as caught:
         conn.fetchval("select 1", timeout=0.05)
     assert caught.value.outcome == "not_sent"
@@ -473,10 +459,8 @@ def test_connection_cannot_be_pickled(conn):
 
 def test_unreachable_cluster(addresses):
     hosts = addresses(2)
-    begun = time.monotonic()
-    with pytest.raises(dqlite.NoLeaderError) as caught:
+    with pytest.raises(dqlite.NoLeaderError, match=r"within 0\.5 s") as caught:
         dqlite.connect(hosts, connect_timeout=0.5)
-    assert time.monotonic() - begun < 10
     assert [attempt[0] for attempt in caught.value.attempts] == hosts
     assert all(host in str(caught.value) for host in hosts)
     assert "connection refused" in str(caught.value)

@@ -66,8 +66,8 @@ def test_interrupted_read_ends_on_server(conn, soon, busy, until):
 
     def rests():
         busy.mark()
-        time.sleep(0.1)
-        return not busy.computes()
+        time.sleep(0.2)
+        return not busy.computes(0.005)
 
     until(rests)
 
@@ -299,12 +299,7 @@ def test_interrupt_ends_retry_pause(conn):
     assert conn.fetchval("select 1") == 1
 
 
-def waiting_ended(waiting):
-    with contextlib.suppress(Exception):
-        waiting.result(0.05)
-
-
-def test_interrupt_ends_leader_search():
+def test_interrupt_ends_leader_search(until):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         host, port = silent.getsockname()
         checked = dqlite.connection.options(
@@ -320,13 +315,9 @@ def test_interrupt_ends_leader_search():
         conn = dqlite.Connection(checked)
         with ThreadPoolExecutor(1) as other:
             looking = other.submit(conn.open)
-            begun = time.monotonic()
-            while not looking.done() and time.monotonic() - begun < 30:
-                conn.interrupt()
-                waiting_ended(looking)
+            until(lambda: conn.interrupt() or looking.done())
             with interrupted(outcome="not_sent"):
                 looking.result()
-        assert time.monotonic() - begun < 30
         conn.close()
 
 
@@ -369,8 +360,8 @@ import os, signal, sys, threading, dqlite
 signal.signal(signal.SIGINT, signal.default_int_handler)  # ignored in the background
 with dqlite.connect(sys.argv[1]) as conn:
     timer = threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT))
-    timer.start()
     try:
+        timer.start()
         conn.fetch(sys.argv[2])
     except KeyboardInterrupt:
         print(conn.fetchval("select 'interrupted'"))
@@ -403,19 +394,14 @@ def test_interrupt_in_forked_child(conn, soon):
     assert statuses == [0]
 
 
-def test_no_descriptor_leak(url):
-    def opened():
-        return len(os.listdir("/proc/self/fd"))
-
-    with dqlite.connect(url) as conn:
-        conn.fetchval("select 1")
-    before, kept = opened(), []
+def test_no_descriptor_leak(url, resources, until):
+    before, kept = resources(), []
     for _ in range(20):
         with dqlite.connect(url) as conn:
             conn.fetchval("select 1")
             conn.interrupt()
             kept.append(conn)
-    assert opened() <= before
+    until(lambda: resources() <= before)
 
 
 def test_interrupt_dbapi_connection(url, soon):

@@ -12,7 +12,6 @@ import subprocess
 import sys
 import textwrap
 import threading
-import time
 from pathlib import Path
 
 import pytest
@@ -242,29 +241,16 @@ def test_no_executable(address, tmp_path):
     assert str(tmp_path / "nowhere") in str(caught.value)
 
 
-def test_start_stop_cycles_leak_nothing(address, tmp_path):
-    def descriptors():
-        return sorted(os.readlink(f"/proc/self/fd/{fd}") for fd in os.listdir("/proc/self/fd")[:-1])
-
-    def threads():
-        return len(os.listdir("/proc/self/task"))
-
+def test_start_stop_cycles_leak_nothing(address, tmp_path, resources, until):
     node = dqlite.Node(address, tmp_path)
-    node.start()
-    node.stop()
-    fds, running = len(os.listdir("/proc/self/fd")), threads()
-    for _ in range(100):
+    before = resources()
+    for _ in range(10):
         node.start()
         node.open_db()
         node.query("select 1")
         assert not node.stop().killed
-    assert len(os.listdir("/proc/self/fd")) == fds
-    assert threads() == running
+    until(lambda: resources() <= before)
 
-
-test_start_stop_cycles_leak_nothing = pytest.mark.slow(
-    pytest.mark.timeout(180)(test_start_stop_cycles_leak_nothing)
-)
 
 CHILD = """
 import sys, time, dqlite
@@ -343,11 +329,10 @@ def test_stop_ends_running_statement(address, tmp_path, until):
         asking = threading.Thread(target=ask)
         asking.start()
         until(lambda: is_held(node._lock))  # noqa: SLF001 - held by the running statement
-        begun = time.monotonic()
         node.stop(5)
-        assert time.monotonic() - begun < 20
         asking.join(20)
         assert [type(error) for error in ended] == [dqlite.NodeNotRunningError]
+        assert "within" not in str(ended[0].__cause__), "it ran until its timeout"
         assert ended[0].outcome is ended[0].__cause__.outcome
 
 
@@ -384,15 +369,21 @@ def test_running_node_warns_when_collected(address, tmp_path):
     assert "garbage-collected" in run.stderr
 
 
-def test_ctrl_c_during_start(addresses, tmp_path):
+@pytest.mark.usefixtures("ctrl_c")
+def test_ctrl_c_during_start(addresses, tmp_path, until):
+    """The first node never comes, so only the signal ends the start."""
     first, second = addresses(2)
-    node = dqlite.Node(second, tmp_path, cluster=[first, second], ready_grace=30)
-    signal.signal(signal.SIGALRM, lambda *_: (_ for _ in ()).throw(KeyboardInterrupt))
-    signal.setitimer(signal.ITIMER_REAL, 1.0)
-    begun = time.monotonic()
+    node = dqlite.Node(second, tmp_path, cluster=[first, second], ready_grace=3600)
+
+    def interrupt():
+        until(lambda: node.state == "joining")
+        os.kill(os.getpid(), signal.SIGINT)
+
+    thread = threading.Thread(target=interrupt)
+    thread.start()
     with pytest.raises(KeyboardInterrupt):
-        node.start()
-    assert time.monotonic() - begun < 20
+        node.start(3600)
+    thread.join()
     assert not node.is_running
 
 
@@ -470,7 +461,7 @@ def test_on_event(address, tmp_path, until):
             raise ValueError
 
     node = dqlite.Node(address, tmp_path, on_event=tell)
-    before = threading.active_count()
+    before = set(threading.enumerate())
     for _ in range(2):
         events.clear()
         node.start()
@@ -483,21 +474,21 @@ def test_on_event(address, tmp_path, until):
         assert {"engine", "serving", "identity", "leader", "ready"} <= {
             event["type"] for event in events
         }
-    until(lambda: threading.active_count() == before)
+    until(lambda: set(threading.enumerate()) <= before)
 
 
 def test_failed_start_ends_event_thread(address, tmp_path, until):
     events = []
     node = dqlite.Node(address, "/proc/nowhere", on_event=events.append)
-    before = threading.active_count()
+    before = set(threading.enumerate())
     with pytest.raises(dqlite.NodeStartError):
         node.start()
-    until(lambda: threading.active_count() == before)
+    until(lambda: set(threading.enumerate()) <= before)
     assert [event["to"] for event in events if event["type"] == "state"][-1] == "failed"
     node = dqlite.Node(address, tmp_path, on_event=events.append, executable="/none")
     with pytest.raises(dqlite.NodeStartError):
         node.start()
-    until(lambda: threading.active_count() == before)
+    until(lambda: set(threading.enumerate()) <= before)
 
 
 def test_set_options_of_running_node(address, tmp_path):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import subprocess
 import sys
@@ -27,23 +26,6 @@ pytestmark = pytest.mark.usefixtures("no_children_left")
 @pytest.fixture
 def address(addresses: Callable[[int], list[str]]) -> str:
     return addresses(1)[0]
-
-
-def descriptors() -> list[str]:
-    found: list[str] = []
-    for entry in os.listdir("/proc/self/fd"):
-        with contextlib.suppress(FileNotFoundError):  # the descriptor of this listing
-            found.append(os.readlink(f"/proc/self/fd/{entry}").partition(":")[0])
-    return sorted(found)
-
-
-def threads() -> int:
-    return len(os.listdir("/proc/self/task"))
-
-
-def resident_kib() -> int:
-    status = Path("/proc/self/status").read_text()
-    return next(int(line.split()[1]) for line in status.splitlines() if line[:5] == "VmRSS")
 
 
 class Traffic:
@@ -82,7 +64,11 @@ class Traffic:
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 3 * CYCLES)
 def test_restarts_under_load_leak_nothing(
-    address: str, tmp_path: Path, until: Callable[..., object]
+    address: str,
+    tmp_path: Path,
+    until: Callable[..., object],
+    resources: Callable[[], set[str]],
+    resident_kib: Callable[[], int],
 ) -> None:
     node = dqlite.Node(address, tmp_path)
 
@@ -94,7 +80,7 @@ def test_restarts_under_load_leak_nothing(
         until(lambda: traffic.written >= written + 5)
         assert not node.stop().killed
 
-    before = descriptors(), threads()
+    before = resources()
     traffic = Traffic(node)
     try:
         for _ in range(10):  # allocators keep some memory
@@ -106,7 +92,7 @@ def test_restarts_under_load_leak_nothing(
     finally:
         traffic.end()
     written = traffic.written
-    until(lambda: (descriptors(), threads()) == before)
+    until(lambda: resources() <= before)
     print(f"{CYCLES} cycles, {written} writes, {warm} KiB and {grown} more")
     assert grown < 8192 + 4 * CYCLES
     with node:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import os
 import pickle
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -178,7 +178,7 @@ def test_open_transaction_is_rolled_back_on_release(pool):
         )
         assert cursor.fetchone() == (1,)
     assert pool.fetchval("select count(*) from t") == 0
-    pool.execute("insert into t values (2)", timeout=4)
+    pool.execute("insert into t values (2)")
 
 
 def test_callbacks(url):
@@ -219,28 +219,22 @@ def test_failed_setup_frees_place(url):
     with dqlite.ConnectionPool(url, max_size=1, setup=setup) as pool:
         for _ in range(3):
             with pytest.raises(KeyError):
-                pool.acquire(timeout=5)
+                pool.acquire()
         assert pool.get_size() == 0
 
 
-def test_max_idle(url):
+def test_max_idle(url, until):
     with dqlite.ConnectionPool(url, min_size=1, max_size=4, max_idle=0.1) as pool:
         held = [pool.acquire() for _ in range(4)]
         for conn in held:
             pool.release(conn)
-        deadline = time.monotonic() + 10
-        while pool.get_size() > 1:
-            assert time.monotonic() < deadline
-            pool.fetchval("select 1")
+        until(lambda: pool.fetchval("select 1") and pool.get_size() == 1)
 
 
-def test_max_lifetime(url):
+def test_max_lifetime(url, until):
     with dqlite.ConnectionPool(url, max_size=1, max_lifetime=0.001) as pool:
-        deadline = time.monotonic() + 10
-        while pool.get_stats()["opened"] < 2:
-            assert time.monotonic() < deadline
-            assert pool.fetchval("select 1") == 1
-        assert pool.get_size() == 1
+        until(lambda: pool.fetchval("select 1") and pool.get_stats()["opened"] >= 2)
+        assert pool.get_size() <= 1  # it may have expired again
 
 
 def test_resize(url):
@@ -259,7 +253,7 @@ def test_forgotten_connection_warns_and_frees_place(url):
         with pytest.warns(ResourceWarning, match="given back"):
             del conn
             gc.collect()
-        assert pool.fetchval("select 1", timeout=5) == 1
+        assert pool.fetchval("select 1") == 1
 
 
 def test_open_pool_warns_when_collected(url):
@@ -299,12 +293,12 @@ def test_forked_child_gets_own_connections(pool):
     assert pool.fetchval("select count(*) from t") == 3
 
 
-def test_no_descriptor_leak(url):
-    before = len(os.listdir("/proc/self/fd"))
+def test_no_descriptor_leak(url, resources, until):
+    before = resources()
     for _ in range(3):
         with dqlite.ConnectionPool(url, min_size=4, max_size=4) as pool:
             pool.fetchval("select 1")
-    assert len(os.listdir("/proc/self/fd")) == before
+    until(lambda: resources() <= before)
 
 
 def test_run_transaction(pool):
@@ -341,26 +335,35 @@ def test_run_transaction_retries(conn):
 
 
 @pytest.mark.cluster
-@pytest.mark.slow
-def test_failover_loses_no_acknowledged_row(own_trio):
+def test_failover_loses_no_acknowledged_row(own_trio, until):
+    numbers, acked, unknown, done = itertools.count(), set(), set(), threading.Event()
+
+    def write():
+        while not done.is_set():
+            assert pool.fetchval("select count(*) from t") is not None
+            number = next(numbers)
+            try:
+                pool.execute("insert into t values (?)", [number])
+                acked.add(number)
+            except dqlite.OutcomeUnknownError:
+                unknown.add(number)
+
+    def kill():
+        try:
+            until(lambda: len(acked) >= 100)
+            killed = own_trio.kill_leader()
+            until(lambda: killed.restarts and killed.state == "ready")
+            goal = len(acked) + 100
+            until(lambda: len(acked) >= goal)
+        finally:
+            done.set()
+
     with dqlite.ConnectionPool(own_trio.addresses, max_size=4, database="app") as pool:
         pool.execute("create table t(a)")
-        acked, unknown, end = [], [], time.monotonic() + 4
-
-        def write(_):
-            while time.monotonic() < end:
-                assert pool.fetchval("select count(*) from t") is not None
-                try:
-                    pool.execute("insert into t values ('k')")
-                    acked.append(1)
-                except dqlite.OutcomeUnknownError:
-                    unknown.append(1)
-
-        with ThreadPoolExecutor(8) as threads:
-            writing = [threads.submit(write, i) for i in range(8)]
-            own_trio.kill_leader()
-            for one in writing:
+        with ThreadPoolExecutor(9) as threads:
+            for one in [threads.submit(work) for work in [write] * 8 + [kill]]:
                 one.result()
-        found = pool.fetchval("select count(*) from t where a = 'k'")
-        assert 0 < len(acked) <= found <= len(acked) + len(unknown)
+        found = [a for (a,) in pool.fetch("select a from t")]
         assert pool.get_size() <= 4
+    assert len(found) == len(set(found))
+    assert acked <= set(found) <= acked | unknown

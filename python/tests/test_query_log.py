@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 import dqlite
@@ -15,7 +17,7 @@ async def aconn(url):
 
 
 def test_query_logger_gets_each_statement(conn):
-    told = []
+    told, begun = [], time.monotonic()
     conn.add_query_logger(told.append)
     conn.add_query_logger(told.append)
     conn.execute("create table t(a)")
@@ -36,7 +38,8 @@ def test_query_logger_gets_each_statement(conn):
     assert {query.address for query in told} == {conn.address}
     assert isinstance(told[-1].exception, dqlite.OperationalError)
     assert told[0].exception is None
-    assert all(0 <= query.wait <= query.elapsed < 30 for query in told)
+    assert all(0 <= query.wait <= query.elapsed for query in told)
+    assert sum(query.elapsed for query in told) <= time.monotonic() - begun
 
 
 def test_query_logger_error_is_raised(conn):

@@ -33,7 +33,7 @@ def test_clients_need_the_secret(node, tmp_path):
         assert conn.fetchval("SELECT 1") == 1
     for wrong in ({}, {"secret": OTHER}):
         with pytest.raises(dqlite.NoLeaderError, match="tls") as caught:
-            dqlite.connect(node.address, connect_timeout=2, **wrong)
+            dqlite.connect(node.address, **wrong)
         assert OTHER not in str(caught.value)
 
 
@@ -62,7 +62,7 @@ def test_environment_has_secret_for_nodes_and_clients(addresses, tmp_path, monke
         with dqlite.connect([node.address]) as conn:
             assert conn.fetchval("SELECT 1") == 1
         with pytest.raises(dqlite.NoLeaderError, match="tls"):
-            dqlite.connect(f"dqlite://{node.address}?secret=", connect_timeout=2)
+            dqlite.connect(f"dqlite://{node.address}?secret=")
 
 
 def test_weak_secret_is_refused_and_not_shown(tmp_path):

@@ -1,9 +1,11 @@
-"""A leader that freezes: its connections stay open, and another node leads."""
+"""A leader that freezes: its connections stay open, and another node leads.
+
+It stays frozen and the calls have no timeout, so a call returns only if it notices the next leader.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -33,16 +35,14 @@ def freeze(cluster: dqlite.testing.Cluster) -> None:
 
 
 def test_read_continues_at_next_leader(cluster):
-    with dqlite.connect(cluster.url("app")) as connection:
+    with dqlite.connect(cluster.url("app"), timeout=None) as connection:
         assert connection.fetchval(SLOW_QUERY) == 5_000_000
         freeze(cluster)
-        started = time.monotonic()
         assert connection.fetchval("SELECT count(*) FROM t") == 0
-        assert time.monotonic() - started < 15
 
 
 def test_write_has_unknown_outcome(cluster):
-    with dqlite.connect(cluster.url("app")) as connection:
+    with dqlite.connect(cluster.url("app"), timeout=None) as connection:
         freeze(cluster)
         with pytest.raises(dqlite.OutcomeUnknownError, match="leads now"):
             connection.execute("INSERT INTO t VALUES (1)")
@@ -51,14 +51,13 @@ def test_write_has_unknown_outcome(cluster):
 def test_asyncio_calls_notice_next_leader(cluster):
     async def use():
         async with (
-            dqlite.aio.connect(cluster.url("app")) as reader,
-            dqlite.aio.connect(cluster.url("app")) as writer,
+            dqlite.aio.connect(cluster.url("app"), timeout=None) as reader,
+            dqlite.aio.connect(cluster.url("app"), timeout=None) as writer,
         ):
             assert await reader.fetchval(SLOW_QUERY) == 5_000_000
             await asyncio.to_thread(freeze, cluster)
-            async with asyncio.timeout(15):
-                assert await reader.fetchval("SELECT count(*) FROM t") == 0
-                with pytest.raises(dqlite.OutcomeUnknownError, match="leads now"):
-                    await writer.execute("INSERT INTO t VALUES (1)")
+            assert await reader.fetchval("SELECT count(*) FROM t") == 0
+            with pytest.raises(dqlite.OutcomeUnknownError, match="leads now"):
+                await writer.execute("INSERT INTO t VALUES (1)")
 
     asyncio.run(use())

@@ -204,10 +204,10 @@ async def test_asyncio_session_lost_in_transaction(relay, database, eventually):
         assert await conn.fetchval("select count(*) from t") == 0
 
 
-def test_connection_recovers_after_outage(addresses, tmp_path):
+def test_connection_recovers_after_outage(addresses, tmp_path, until):
     """No leader is found for the BEGIN that follows a lost transaction."""
     with dqlite.Node(addresses(1)[0], tmp_path) as node:
-        conn = dqlite.connect(node.address, database="app", connect_timeout=0.3)
+        conn = until(lambda: dqlite.connect(node.address, database="app", connect_timeout=0.3))
         conn.execute("create table t(a)")
 
         def write():
@@ -224,6 +224,10 @@ def test_connection_recovers_after_outage(addresses, tmp_path):
                 attempt()
         node.start()
         node.wait_ready()
-        write()
+        for _ in range(100):
+            # A search may need more than the short timeout. No other error is allowed.
+            with contextlib.suppress(dqlite.NoLeaderError):
+                write()
+                break
         assert conn.fetchval("select count(*) from t") == 1
         conn.close()

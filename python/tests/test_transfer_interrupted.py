@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
 import resource
 import signal
 import sqlite3
@@ -26,9 +28,11 @@ ROW_BYTES = 100_000
 
 
 PEAK = """
-import resource, sqlite3, sys, dqlite
+import re, sqlite3, sys, dqlite
 def peak():
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    # getrusage would begin with the peak of the parent process.
+    with open("/proc/self/status") as status:
+        return int(re.search("VmHWM:(.*)kB", status.read())[1]) * 1024
 with dqlite.connect(sys.argv[1]) as conn:
     before = peak()
     conn.backup(sys.argv[2])
@@ -62,21 +66,28 @@ def start(*args: object, **options: Any) -> subprocess.Popen[str]:
     return subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True, **options)
 
 
+def received_bytes(folder: Path) -> int:
+    """Return the size of the copy that a backup is receiving; 0 if there is none."""
+    with contextlib.suppress(FileNotFoundError):
+        return sum(file.stat().st_size for file in folder.glob(".dqlite-*/dqlite-copy-*.db"))
+    return 0
+
+
 def start_and_freeze_backup(target: str, folder: Path) -> subprocess.Popen[str]:
     """Return a backup that has received a part of the database, and does not run on."""
     while True:
         backup = start("backup", target, "-o", folder / "new.db", "--json")
-        while backup.poll() is None:
-            arrived = [file.stat().st_size for file in folder.glob(".dqlite-*/dqlite-copy-*.db")]
-            if arrived and arrived[0] > 0:
-                backup.send_signal(signal.SIGSTOP)
-                break
-        arrived = [file.stat().st_size for file in folder.glob(".dqlite-*/dqlite-copy-*.db")]
-        if backup.poll() is None and arrived and arrived[0] < ROWS * ROW_BYTES / 2:
-            return backup
+        while backup.poll() is None and not received_bytes(folder):
+            pass
+        backup.send_signal(signal.SIGSTOP)
+        if backup.returncode is None:
+            os.waitid(os.P_PID, backup.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            if 0 < received_bytes(folder) < ROWS * ROW_BYTES / 2:
+                return backup
         # It was faster than this process.
         backup.send_signal(signal.SIGCONT)
-        backup.communicate()
+        _, errors = backup.communicate()
+        assert backup.returncode == 0, errors
         for file in folder.iterdir():
             file.unlink()
 

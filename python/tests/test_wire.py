@@ -147,8 +147,9 @@ def test_malformed_reply_is_skipped(block):
         first.encode()
 
 
-@pytest.mark.parametrize("seed", [int(os.environ.get("SEED", random.randrange(2**32)))])
-def test_random_bytes_do_not_raise(seed):
+def test_random_bytes_do_not_raise():
+    seed = int(os.environ.get("SEED", random.randrange(2**32)))
+    print(f"SEED={seed} repeats this run")
     chance = random.Random(seed)
     blocks = [block for block in GOLDEN if block.data]
     for _ in range(3000):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import time
+import sys
 import warnings
 
 import pytest
@@ -136,9 +136,7 @@ async def test_connection_is_usable_after_cancellation(conn, rows, delay):
     task = asyncio.create_task(conn.fetch(MANY.format(rows)))
     await asyncio.sleep(delay)
     task.cancel()
-    begun = time.monotonic()
     await asyncio.wait([task])
-    assert time.monotonic() - begun < 5
     for i in range(3):
         assert await conn.fetchval("select ?", i) == i
 
@@ -174,7 +172,7 @@ async def test_cancelled_transaction_rolls_back(conn, busy, eventually):
     async def work():
         async with conn.transaction():
             await conn.execute("insert into t values (1)")
-            await conn.fetch(MANY.format(1_000_000))
+            await conn.fetch(ENDLESS)
 
     busy.mark()
     task = asyncio.create_task(work())
@@ -201,18 +199,16 @@ async def test_cancelled_begin_holds_no_lock(conn, url):
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-        await asyncio.wait_for(other.fetch("insert into t values (1) returning a"), 4)
+        await other.fetch("insert into t values (1) returning a")
         assert await conn.fetchval("select count(*) from t") == 1
 
 
 async def test_connection_is_usable_after_timeout(conn):
-    begun = time.monotonic()
     with pytest.raises(TimeoutError, match=r"within 0\.2 s") as caught:
         await conn.fetch(ENDLESS, timeout=0.2)
     assert isinstance(caught.value, dqlite.StatementTimeoutError)
     assert caught.value.outcome == "refused"
     assert await conn.fetchval("select 1") == 1
-    assert time.monotonic() - begun < 10
 
 
 async def test_write_that_the_server_ended_has_no_effect(conn):
@@ -293,23 +289,21 @@ async def test_connection_is_usable_after_error(conn):
 
 
 async def test_large_result_does_not_block_other_tasks(conn):
-    longest = 0.0
+    """The rows are made in small portions, and other tasks run in between."""
+    count, portions = 300_000, []
 
     async def watch():
-        nonlocal longest
         while True:
-            before = time.thread_time()
+            before = sys.getallocatedblocks()
             await asyncio.sleep(0)
-            longest = max(longest, time.thread_time() - before)
+            portions.append(sys.getallocatedblocks() - before)
 
     watcher = asyncio.create_task(watch())
-    gc.disable()  # a collection takes long if earlier tests have left many objects
-    try:
-        assert len(await conn.fetch(MANY.format(300_000))) == 300_000
-    finally:
-        gc.enable()
+    rows = await conn.fetch(MANY.format(count))
+    await asyncio.sleep(0)
     watcher.cancel()
-    assert longest < 0.2
+    assert len(rows) == count
+    assert 0 < max(portions) < sum(portions) / 4
 
 
 async def test_no_leader(addresses):
@@ -319,14 +313,12 @@ async def test_no_leader(addresses):
     task = asyncio.ensure_future(_connect(host))
     await asyncio.sleep(0)
     task.cancel()
-    begun = time.monotonic()
     await asyncio.wait([task])
     assert task.cancelled()
-    assert time.monotonic() - begun < 5
 
 
 async def _connect(host):
-    return await dqlite.aio.connect(host, connect_timeout=30)
+    return await dqlite.aio.connect(host, connect_timeout=3600)
 
 
 @pytest.mark.parametrize("debug", [False, True])

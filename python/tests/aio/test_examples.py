@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 
 import pytest
 import trio as trio_module
@@ -92,13 +91,11 @@ def test_cursor_left_early(run, table):
 def test_connection_is_usable_after_timeout(run, table):
     async def main():
         async with dqlite.create_pool(table) as pool, pool.acquire() as c:
-            begun = time.monotonic()
             with pytest.raises(TimeoutError) as caught:
                 await c.fetch(ENDLESS, timeout=0.2)
             assert isinstance(caught.value, dqlite.StatementTimeoutError)
             assert await c.fetchval("select 1") == 1
             assert c.session_number == 1
-            assert time.monotonic() - begun < 10
 
     run(main)
 
@@ -138,27 +135,23 @@ def test_execute_as_context_manager(run, table):
 
 
 @pytest.mark.cluster
-@pytest.mark.slow
 def test_leader_killed_during_loop(run, own_trio):
-    database = "p25"
-
     async def main():
-        acked = unknown = 0
-        killed = False
-        async with dqlite.create_pool(own_trio.addresses, database=database) as pool:
-            await pool.execute("create table t(id integer primary key, a, b)")
-            start = time.monotonic()
-            while (gone := time.monotonic() - start) < 3 or not acked:
-                if gone > 0.5 and not killed:
-                    acked, killed = 0, own_trio.kill_leader() is not None
-                assert await pool.fetchval("select count(*) from t") is not None
+        acked, unknown = set(), set()
+        async with dqlite.create_pool(own_trio.addresses, database="app") as pool:
+            await pool.execute("create table t(a)")
+            for number in range(100):
+                if number == 50:
+                    own_trio.kill_leader()
+                assert await pool.fetchval("select count(*) from t") >= len(acked)
                 try:
-                    await pool.execute("insert into t(a) values (?)", "k" if killed else "before")
-                    acked += 1
+                    await pool.execute("insert into t values (?)", number)
+                    acked.add(number)
                 except dqlite.OutcomeUnknownError:
-                    unknown += 1
-            n = await pool.fetchval("select count(*) from t where a = 'k'")
-            assert killed
-            assert acked <= n <= acked + unknown
+                    unknown.add(number)
+            found = [a for (a,) in await pool.fetch("select a from t")]
+        assert max(acked) > 50
+        assert len(found) == len(set(found))
+        assert acked <= set(found) <= acked | unknown
 
     run(main)

@@ -10,7 +10,6 @@ import subprocess
 import sys
 import textwrap
 import threading
-import time
 
 import pytest
 
@@ -27,19 +26,12 @@ async def conn(url):
         yield connection
 
 
-async def ends_soon(url, seconds=5.0):
-    """Wait until no other statement runs, so that a write succeeds."""
-    async with dqlite.aio.connect(url) as other:
-        begun = time.monotonic()
-        await other.execute("create table if not exists probe(a)", timeout=seconds)
-        return time.monotonic() - begun
-
-
 async def test_timeout_ends_statement_on_server(conn, url):
     await conn.execute("create table t(a)")
     with pytest.raises(dqlite.StatementTimeoutError):
         await conn.execute(f"insert into t {ENDLESS}", timeout=0.1)
-    assert await ends_soon(url) < 4
+    async with dqlite.aio.connect(url) as other:
+        await other.execute("create table probe(a)")  # needs the write lock
     assert await conn.fetchval("select count(*) from t") == 0
     assert conn.session_number == 1
 

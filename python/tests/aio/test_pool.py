@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
-import time
+import itertools
 
 import pytest
 import trio
@@ -103,7 +102,7 @@ async def test_open_transaction_is_rolled_back_on_return(pool):
         await conn.execute("begin immediate")
         await conn.execute("insert into t values (1)")
     assert await pool.fetchval("select count(*) from t") == 0
-    await pool.execute("insert into t values (2)", timeout=4)
+    await pool.execute("insert into t values (2)")
 
 
 async def test_cancelled_waiters_lose_no_connection(pool):
@@ -116,7 +115,7 @@ async def test_cancelled_waiters_lose_no_connection(pool):
         assert all(task.cancelled() or task.exception() is None for task in tasks)
         assert all(task.result() == i for i, task in enumerate(tasks) if not task.cancelled())
     assert pool.get_size() <= 3
-    held = [await pool.acquire(timeout=5) for _ in range(3)]
+    held = [await pool.acquire() for _ in range(3)]
     assert len({conn.address for conn in held}) == 1
     for conn in held:
         await pool.release(conn)
@@ -164,7 +163,7 @@ async def test_callbacks(url):
         seen.clear()
         async with pool.acquire():
             seen.append("use")
-        assert await pool.fetchval("select 2", timeout=5) == 2
+        assert await pool.fetchval("select 2") == 2
         assert seen[:4] == [("check", 1), ("setup", 1), "use", ("reset", 1)]
         await pool.expire_connections()
         seen.clear()
@@ -198,7 +197,7 @@ async def test_failed_callback_frees_place(url):
     async with dqlite.create_pool(url, max_size=1, setup=fail) as pool:
         for _ in range(3):
             with pytest.raises(KeyError):
-                await pool.acquire(timeout=5)
+                await pool.acquire()
     async with dqlite.create_pool(url, max_size=1, reset=fail) as pool:
         for _ in range(3):
             assert await pool.fetchval("select 1") == 1
@@ -231,10 +230,10 @@ async def test_close_timeout(url):
 
 async def test_max_lifetime(url):
     async with dqlite.create_pool(url, max_size=1, max_lifetime=0.001) as pool:
-        deadline = time.monotonic() + 10
-        while pool.get_stats()["opened"] < 2:
-            assert time.monotonic() < deadline
+        for _ in range(2):
+            await asyncio.sleep(0.01)  # at least the lifetime
             assert await pool.fetchval("select 1") == 1
+        assert pool.get_stats()["opened"] >= 2
         assert pool.get_size() <= 1  # it may have expired again
 
 
@@ -252,14 +251,13 @@ async def test_cancelled_when_served(pool):
     assert pool.get_stats()["in_use"] == 0
 
 
-async def test_max_idle(url, until):
+async def test_max_idle(url, eventually):
     async with dqlite.create_pool(url, min_size=1, max_size=4, max_idle=0.2) as pool:
-        await asyncio.gather(*(pool.fetchval("select 1") for _ in range(4)))
+        held = [await pool.acquire() for _ in range(4)]
         assert pool.get_size() == 4
-        deadline = time.monotonic() + 10
-        while pool.get_size() > 1:
-            assert time.monotonic() < deadline
-            await asyncio.sleep(0.02)
+        for conn in held:
+            await pool.release(conn)
+        await eventually(lambda: pool.get_size() == 1)
 
 
 async def test_expire_connections(pool):
@@ -291,44 +289,45 @@ async def test_open_pool_warns_when_collected(url):
     await asyncio.sleep(0)
 
 
-async def test_no_descriptor_leak(url):
-    before = len(os.listdir("/proc/self/fd"))
+async def test_no_descriptor_leak(url, resources, eventually):
+    before = resources()
     for _ in range(5):
         async with dqlite.create_pool(url, min_size=5, max_size=5) as pool:
             await asyncio.gather(*(pool.fetchval("select 1") for _ in range(20)))
-    assert len(os.listdir("/proc/self/fd")) == before
+    await eventually(lambda: resources() <= before)
 
 
 @pytest.mark.cluster
-@pytest.mark.slow
-async def test_failover_loses_no_acknowledged_row(own_trio):
+async def test_failover_loses_no_acknowledged_row(own_trio, eventually):
+    numbers, acked, unknown, done = itertools.count(), set(), set(), asyncio.Event()
+
+    async def write():
+        while not done.is_set():
+            assert await pool.fetchval("select count(*) from t") is not None
+            number = next(numbers)
+            try:
+                await pool.execute("insert into t values (?)", number)
+                acked.add(number)
+            except dqlite.OutcomeUnknownError:
+                unknown.add(number)
+
+    async def kill():
+        try:
+            await eventually(lambda: len(acked) >= 100)
+            killed = await asyncio.to_thread(own_trio.kill_leader)
+            await eventually(lambda: killed.restarts and killed.state == "ready")
+            goal = len(acked) + 100
+            await eventually(lambda: len(acked) >= goal)
+        finally:
+            done.set()
+
     async with dqlite.create_pool(own_trio.addresses, max_size=8, database="app") as pool:
         await pool.execute("create table t(a)")
-        acked = unknown = 0
-        end, killed = time.monotonic() + 4, False
-
-        async def write():
-            nonlocal acked, unknown
-            while time.monotonic() < end:
-                assert await pool.fetchval("select count(*) from t") is not None
-                try:
-                    await pool.execute("insert into t values ('k')")
-                    acked += 1
-                except dqlite.OutcomeUnknownError:
-                    unknown += 1
-
-        async def kill():
-            nonlocal killed
-            await asyncio.sleep(1)
-            await asyncio.to_thread(own_trio.kill_leader)
-            killed = True
-
         await asyncio.gather(kill(), *(write() for _ in range(8)))
-        found = await pool.fetchval("select count(*) from t where a = 'k'")
-        assert killed
-        assert acked > 0
-        assert acked <= found <= acked + unknown
+        found = [a for (a,) in await pool.fetch("select a from t")]
         assert pool.get_size() <= 8
+    assert len(found) == len(set(found))
+    assert acked <= set(found) <= acked | unknown
 
 
 @pytest.mark.cluster

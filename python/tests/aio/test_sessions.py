@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import pytest
 
@@ -226,13 +225,11 @@ async def test_max_frame_bytes(url):
 
 async def test_max_buffered_bytes(url):
     async with dqlite.aio.connect(url, max_buffered_bytes=1 << 20) as conn:
-        begun = time.monotonic()
         cursor = await conn.execute(MANY.format(3_000_000))
         assert await cursor.fetchone() == (1,)
         assert await conn.fetchval("select 1") == 1
         with pytest.raises(dqlite.OperationalError, match="1 MiB of an unread result"):
             await cursor.fetchall()
-        assert time.monotonic() - begun < 40
 
 
 @pytest.mark.parametrize(

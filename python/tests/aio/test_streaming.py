@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import resource
 
 import pytest
 
@@ -44,18 +43,15 @@ async def test_rows_keep_their_order(conn):
     assert await cursor.fetchone() is None
 
 
-async def test_slow_reader_uses_bounded_memory(conn):
-    cursor = conn.cursor(WIDE.format(150_000), prefetch=100)
-    seen = 0
-    async for _ in cursor:
+async def test_slow_reader_uses_bounded_memory(conn, resident_kib):
+    seen, sizes = 0, []
+    async for _ in conn.cursor(WIDE.format(150_000), prefetch=100):
         seen += 1
-        if seen == 1000:
-            before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        if seen % 10_000 == 0:
+        if seen % 10_000 == 1:
+            sizes.append(resident_kib())
             await asyncio.sleep(0.01)
     assert seen == 150_000
-    after = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    assert after - before < 30_000, "KiB, of 150 MB"
+    assert max(sizes) - sizes[0] < 30_000, "KiB, of 150 MB"
 
 
 async def test_other_statement_buffers_the_rest(conn):

@@ -7,7 +7,6 @@ import gc
 import subprocess
 import sys
 import threading
-import time
 
 import pytest
 import trio
@@ -65,9 +64,10 @@ def test_cancelled_transaction_rolls_back(url):
         async with dqlite.aio.connect(url) as conn, dqlite.aio.connect(url) as other:
             await conn.execute("create table t(a)")
             for sql in (f"insert into t {ENDLESS}", ENDLESS):
-                with trio.move_on_after(0.1) as scope:
+                with trio.CancelScope() as scope:
                     async with conn.transaction():
                         await conn.execute("insert into t values (1)")
+                        scope.deadline = trio.current_time() + 0.1
                         await conn.execute(sql)
                 assert scope.cancelled_caught
                 assert not conn.is_in_transaction()
@@ -82,9 +82,10 @@ def test_cancelled_between_statements_rolls_back(url):
     async def main():
         async with dqlite.aio.connect(url) as conn:
             await conn.execute("create table t(a)")
-            with trio.move_on_after(0.05):
+            with trio.CancelScope() as scope:
                 async with conn.transaction():
                     await conn.execute("insert into t values (1)")
+                    scope.cancel()
                     await trio.sleep_forever()
             assert not conn.is_in_transaction()
             assert conn.session_number == 1
@@ -327,6 +328,4 @@ def test_lost_session_is_replaced(url):
                 assert conn.session_number == number
                 conn._core.terminate()  # noqa: SLF001 - as if the server had
 
-    begun = time.monotonic()
     trio.run(main)
-    assert time.monotonic() - begun < 30

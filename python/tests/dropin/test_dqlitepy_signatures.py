@@ -105,9 +105,11 @@ def test_signatures(function, recorded) -> None:
 
 
 def test_properties_have_docstrings() -> None:
-    for name in ("address", "bind_address", "data_dir", "id", "is_running"):
-        assert isinstance(inspect.getattr_static(dqlitepy.Node, name), property)
-    assert isinstance(dqlitepy.Client.cluster_addresses, property)
+    names = ("address", "bind_address", "data_dir", "id", "is_running")
+    properties = [inspect.getattr_static(dqlitepy.Node, name) for name in names]
+    for one in (*properties, dqlitepy.Client.cluster_addresses):
+        assert isinstance(one, property)
+        assert one.__doc__, one.fget
 
 
 def test_node_info() -> None:

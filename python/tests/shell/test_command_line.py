@@ -95,20 +95,27 @@ def test_data_directory_and_node_store_are_targets(run, server, tmp_path):
     assert (done.returncode, "dqlite import" in done.stderr) == (64, True)
 
 
-def test_examples_of_the_help_work(run, server, tmp_path):
+@pytest.fixture
+def own_server(addresses, tmp_path):
+    """A node for examples, which choose the names of their databases themselves."""
+    with dqlite.Node(addresses(1)[0], tmp_path / "node") as node:
+        yield node
+
+
+def test_examples_of_the_help_work(run, own_server, tmp_path):
     text = run("shell", "--help").stdout
     examples = re.findall(r"^  (dqlite .*?)(?:   .*)?$", text, re.MULTILINE)
     assert len(examples) >= 6
     (tmp_path / "schema.sql").write_text("CREATE TABLE IF NOT EXISTS t (a);")
     for example in examples[1:]:
-        command, _, output = example.replace("localhost:9001", server.address).partition(" > ")
+        command, _, output = example.replace("localhost:9001", own_server.address).partition(" > ")
         command, _, stdin = command.partition(" < ")
         done = run(*shlex.split(command)[1:], stdin=(tmp_path / stdin).read_text() if stdin else "")
         assert done.returncode == 0, (example, done.stderr)
         assert bool(done.stdout) == (not stdin), (example, output)
 
 
-def test_examples_of_transfers_work(run, server, database, tmp_path):
+def test_examples_of_transfers_work(run, own_server, database, tmp_path):
     with sqlite3.connect(tmp_path / "old.db") as old:
         old.execute("CREATE TABLE animals (name)")
         old.execute("INSERT INTO animals VALUES ('cat')")
@@ -123,30 +130,33 @@ def test_examples_of_transfers_work(run, server, database, tmp_path):
         examples = re.findall(r"^  (dqlite .*?)(?:  .*)?$", text, re.MULTILINE)
         assert len(examples) == count
         for example in examples:
-            own = re.sub(r"localhost:9001 app\b", f"{server.address} {database}", example)
-            done = run(*shlex.split(own.replace("localhost:9001", server.address))[1:])
+            own = re.sub(r"localhost:9001 app\b", f"{own_server.address} {database}", example)
+            done = run(*shlex.split(own.replace("localhost:9001", own_server.address))[1:])
             assert done.returncode == 0, (example, done.stderr)
             assert done.stdout, example
 
 
-def test_examples_of_the_manual_work(run, server, tmp_path):
+def test_examples_of_the_manual_work(run, own_server, tmp_path):
     """Each line `$ dqlite ...` is followed by its output."""
     blocks = re.findall(r"```console\n(.*?)```", MANUAL.read_text(), re.DOTALL)
     steps = [step for block in blocks for step in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]]
     assert len(steps) >= 5
     for step in steps:
         command, _, expected = step.partition("\n")
-        words = shlex.split(command.replace("h1:9001", server.address))
+        words = shlex.split(command.replace("h1:9001", own_server.address))
         done = run(*words[1:])
-        output = (done.stdout + done.stderr).replace(server.address, "h1:9001")
+        output = (done.stdout + done.stderr).replace(own_server.address, "h1:9001")
         assert output == expected, command
 
 
-def test_completions_and_manual_pages(run, tmp_path):
+@pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+def test_completions_are_valid_bash(run):
     script = run("completions", "bash").stdout
     assert "--read-only" in script
-    if bash := shutil.which("bash"):
-        subprocess.run([bash, "-n"], input=script.encode(), check=True)
+    subprocess.run(["bash", "-n"], input=script.encode(), check=True)
+
+
+def test_manual_pages(run, tmp_path):
     assert run("man").stdout.startswith(".")
     assert run("man", "--dir", "pages").returncode == 0
     assert (tmp_path / "pages/dqlite-shell.1").exists()

@@ -114,10 +114,9 @@ def test_history_outlives_the_shell(start, url, database, tmp_path):
     second.expect_exact("remember me")
 
 
-def test_ctrl_c_ends_the_statement_and_not_the_shell(terminal, database, busy):
+def test_ctrl_c_ends_the_statement_and_not_the_shell(terminal, database, busy, until):
     terminal.sendline(ENDLESS)
-    while not busy.computes(0.2):
-        assert terminal.isalive()
+    until(lambda: busy.computes(0.2))
     terminal.sendintr()
     terminal.expect_exact("error: interrupted")
     terminal.expect(prompt(database))
@@ -192,7 +191,7 @@ def test_failover_costs_one_line(start, own_trio):
     child.expect_exact("1 row changed")
     child.expect(prompt("app"))
     for node in own_trio.nodes:
-        node.wait_ready(30)
+        node.wait_ready(30, survives=1)
     child.sendline("BEGIN; INSERT INTO t VALUES (3);")
     child.expect(prompt("app", "*"))
     own_trio.kill_leader()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
 
@@ -106,10 +105,9 @@ def test_unknown_command_gets_a_suggestion(run):
 
 def test_unreachable_cluster_ends_with_each_reason(run, addresses):
     one, two = addresses(2)
-    started = time.monotonic()
     done = run("shell", f"{one},{two}", "app", "--timeout", "500ms", "-e", "SELECT 1")
-    assert time.monotonic() - started < 10
     assert done.returncode == 3
+    assert "within 0.5 s" in done.stderr
     for address in (one, two):
         assert f"{address}  " in done.stderr
     assert "refused" in done.stderr
@@ -124,11 +122,10 @@ def test_closed_pipe_ends_an_endless_result(environment, url):
         assert process.wait(30) == 141
 
 
-def test_ctrl_c_ends_the_statement(environment, url, server, busy):
+def test_ctrl_c_ends_the_statement(environment, url, busy, until):
     shell = [sys.executable, "-m", "dqlite", "shell", url, "-e", f"{ENDLESS} count(*) FROM c"]
     with subprocess.Popen(shell, stderr=subprocess.PIPE, env=environment) as process:
-        while not busy.computes(0.2):
-            assert process.poll() is None
+        until(lambda: busy.computes(0.2))
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 130
 

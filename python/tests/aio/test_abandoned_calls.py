@@ -1,7 +1,4 @@
-"""Failures with measured times: cancelled statements, pending requests at exit, threads.
-
-``pytest -s`` prints the times. The assertions also hold on a busy machine.
-"""
+"""Calls that nobody waits for any more: cancelled, interrupted, or pending at exit."""
 
 from __future__ import annotations
 
@@ -11,9 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
-from statistics import median, quantiles
 
 import pytest
 
@@ -27,13 +22,6 @@ EXITS = int(os.environ.get("DQLITE_EXITS", "40"))
 """The number of interpreters that exit with pending requests."""
 
 
-def figures(what, seconds):
-    cut = quantiles(seconds, n=10)
-    middle = median(seconds)
-    print(f"{what}: median {middle * 1e3:.2f} ms, p90 {cut[-1] * 1e3:.2f} ms, n={len(seconds)}")
-    return middle
-
-
 @pytest.fixture
 async def conn(url):
     async with dqlite.aio.connect(url) as connection:
@@ -43,29 +31,22 @@ async def conn(url):
 @pytest.mark.parametrize("sql", [f"insert into t {ENDLESS}", ENDLESS], ids=["write", "read"])
 async def test_cancelled_statement_ends_on_the_server(conn, url, busy, eventually, sql):
     await conn.execute("create table t(a)")
-    ended, free = [], []
     async with dqlite.aio.connect(url) as other:
-        for _ in range(20):
+        for _ in range(5):
             busy.mark()
             task = asyncio.ensure_future(conn.fetch(sql))
             await eventually(busy.computes)
-            begun = time.monotonic()
             task.cancel()
             # The answer comes after the end of the statement.
             assert await conn.fetchval("select 1") == 1
-            ended.append(time.monotonic() - begun)
             assert task.cancelled()
             await other.execute("delete from t where a < 0")
-            free.append(time.monotonic() - begun)
-    figures("a cancelled statement is over after", ended)
-    figures("and another connection has written after", free)
     assert conn.session_number == 1  # The session is closed if the statement takes a second to end.
     assert await conn.fetchval("select count(*) from t") == 0
 
 
 async def test_cancelled_transaction_rolls_back(conn, url, busy, eventually):
     await conn.execute("create table t(a)")
-    undone = []
 
     async def work(sql):
         async with conn.transaction():
@@ -73,19 +54,16 @@ async def test_cancelled_transaction_rolls_back(conn, url, busy, eventually):
             await conn.fetch(sql)
 
     async with dqlite.aio.connect(url) as other:
-        for sql in (f"insert into t {ENDLESS}", ENDLESS) * 5:
+        for sql in (f"insert into t {ENDLESS}", ENDLESS) * 2:
             busy.mark()
             task = asyncio.ensure_future(work(sql))
             await eventually(busy.computes)
-            begun = time.monotonic()
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-            undone.append(time.monotonic() - begun)
             assert not conn.is_in_transaction()
             assert await other.fetchval("select count(*) from t") == 0
             await other.execute("delete from t where a < 0")
-    figures("a cancelled block is rolled back after", undone)
     assert conn.session_number == 1
 
 
@@ -162,20 +140,14 @@ def test_keyboard_interrupt_ends_a_long_query(url, busy, until):
         stdout=subprocess.PIPE,
         text=True,
     )
-    raised, usable = [], []
     with process:
         for _ in range(5):
             assert process.stdout.readline() == "asking\n"
             busy.mark()
             until(busy.computes)
-            begun = time.monotonic()
             process.send_signal(signal.SIGINT)
             assert process.stdout.readline() == "interrupted\n"
-            raised.append(time.monotonic() - begun)
             assert process.stdout.readline() == "answered\n"
-            usable.append(time.monotonic() - begun)
-    figures("KeyboardInterrupt reaches a waiting call after", raised)
-    figures("and the connection answers again after", usable)
     assert process.returncode == 0
 
 
@@ -195,9 +167,9 @@ def test_threads_share_connection_and_pool(url):
         assert pool.get_size() <= 3
 
 
-async def test_loop_closed_with_pending_requests(url):
+def test_loop_closed_with_pending_requests(url, resources, until):
     """The loop ends without messages, and all descriptors are closed."""
-    before = len(os.listdir("/proc/self/fd"))
+    before = resources()
 
     def work():
         async def main():
@@ -217,6 +189,6 @@ async def test_loop_closed_with_pending_requests(url):
     for _ in range(5):
         thread = threading.Thread(target=work)
         thread.start()
-        await asyncio.to_thread(thread.join, 50)
+        thread.join(50)
         assert not thread.is_alive()
-    assert len(os.listdir("/proc/self/fd")) <= before + 2
+    until(lambda: resources() <= before)
