@@ -18,7 +18,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 import dqlite
 from dqlite.sqlalchemy import run_async_transaction, url
 
-engine = create_async_engine(url(os.environ["DQLITE_URL"], aio=True))
+engine = create_async_engine(url(os.environ["DQLITE_URL"], sqlite=True))
 sessions = async_sessionmaker(engine, expire_on_commit=False)
 
 

@@ -1,21 +1,18 @@
-"""SQLAlchemy 2.0 and 2.1: ``dqlite://`` and ``dqlite+aio://``.
+"""SQLAlchemy 2.0 and 2.1: ``sqlite+dqlite://``, ``dqlite://`` and ``dqlite+aio://``.
 
 ::
 
-    engine = sqlalchemy.create_engine("dqlite://h1:9001/app?host=h2:9001&host=h3:9001")
-    engine = create_async_engine("dqlite+aio://h1:9001/app")
+    engine = sqlalchemy.create_engine("sqlite+dqlite://h1:9001/app?host=h2:9001&host=h3:9001")
+    engine = create_async_engine("sqlite+dqlite://h1:9001/app")
 
-A transaction begins with the first write and takes the write lock then. Reads before it are not
-part of a transaction. A session that reads a row in order to change it should lock first, with
-``with_for_update()``, or use `run_transaction`, which also repeats the work after a failover. With
-``?session_mode=immediate`` or ``execution_options(dqlite_session_mode="immediate")`` a transaction
-begins with the first statement; with ``deferred`` as well, but without the write lock.
+``sqlite+dqlite://`` is SQLite's dialect: its name, types, stored formats and defaults.
+``dqlite://`` has a name of its own, enforces foreign keys, stores the UTC offset of times, and
+declares Date, DateTime and Boolean columns as ``DATE_CHAR``, ``DATETIME_CHAR`` and ``BOOL``.
 
-Foreign keys are enforced. ``?foreign_keys=0`` switches that off for the connections of an engine.
-
-Date, DateTime and Boolean columns are declared as ``DATE_CHAR``, ``DATETIME_CHAR`` and ``BOOL``,
-which store NULL and all values correctly on every server. ``?ddl_types=native`` selects the
-standard names.
+A transaction begins with the first write, as with ``sqlite3``. Reads before it are not part of it.
+With ``isolation_level="SERIALIZABLE"`` they are. A session that reads a row in order to change it
+can also lock first, with ``with_for_update()``, or use `run_transaction`, which repeats the work
+after a failover.
 """
 
 from __future__ import annotations
@@ -29,6 +26,7 @@ from dqlite.sqlalchemy.aio import DqliteDialect_aio
 from dqlite.sqlalchemy.base import DqliteDialect
 from dqlite.sqlalchemy.compiler import DqliteCompiler
 from dqlite.sqlalchemy.retry import run_async_transaction, run_transaction
+from dqlite.sqlalchemy.sqlite import SQLiteDialect_dqlite
 
 with suppress(ImportError):  # only where Alembic is installed
     from dqlite.sqlalchemy import _alembic as _alembic
@@ -41,6 +39,7 @@ __all__ = [
     "DqliteDialect",
     "DqliteDialect_aio",
     "Insert",
+    "SQLiteDialect_dqlite",
     "dialect",
     "dialect_aio",
     "insert",

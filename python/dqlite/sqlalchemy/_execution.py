@@ -7,7 +7,7 @@ from typing import Any
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
 from dqlite._consistency import ReadLevel, connection_for
-from dqlite.sqlalchemy import _foreign_keys
+from dqlite.sqlalchemy import _foreign_keys, _transactions
 
 
 class DqliteExecutionContext(SQLiteExecutionContext):
@@ -28,8 +28,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             level = level._replace(consistency=options["dqlite_consistency"])
         if "dqlite_max_staleness" in options:
             level = level._replace(max_staleness=options["dqlite_max_staleness"])
-        begins = self._driver.session_mode != "auto" and self._driver.autocommit is False
-        if level.consistency == "leader" or begins:
+        if level.consistency == "leader" or _transactions.begins_at_read(self._driver):
             return self._dbapi_connection
         if getattr(self.compiled, "is_for_update", False):
             return self._dbapi_connection
@@ -38,14 +37,11 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def prepare_connection(self) -> None:
         """Run before each statement, where SQLAlchemy handles the errors of the driver."""
+        dialect: Any = self.dialect
         if getattr(self.compiled, "is_for_update", False):
             self._take_write_lock()
-        elif (table := _foreign_keys.dropped_table(self.statement or "")) is not None:
-            self._drops_table = True
-            if self._driver.in_transaction:
-                _foreign_keys.check_drop(self._driver, table)
-            else:
-                _foreign_keys.suspend(self._driver, "transaction")
+        elif dialect.protects_child_rows:
+            self._protect_child_rows()
 
     def post_exec(self) -> None:
         """Run after each successful statement."""
@@ -54,8 +50,18 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             _foreign_keys.resume(self._driver, "transaction")
 
     def _take_write_lock(self) -> None:
-        if self._driver.autocommit is False and not self._driver.in_transaction:
+        if _transactions.begins_at_write(self._driver) and not self._driver.in_transaction:
             _foreign_keys.fetch(self._driver, "BEGIN IMMEDIATE")
+
+    def _protect_child_rows(self) -> None:
+        table = _foreign_keys.dropped_table(self.statement or "")
+        if table is None:
+            return
+        self._drops_table = True
+        if self._driver.in_transaction:
+            _foreign_keys.check_drop(self._driver, table)
+        else:
+            _foreign_keys.suspend(self._driver, "transaction")
 
     @property
     def _driver(self) -> Any:

@@ -13,14 +13,15 @@ import re
 from typing import Any, Final, Literal
 
 from dqlite import exceptions
+from dqlite.sqlalchemy._session_settings import BLANK
 
 _DROP_TABLE: Final = re.compile(
-    r"""(?:\s+|--[^\n]*(?:\n|$)|/\*.*?\*/)*
+    rf"""{BLANK}*
         DROP\s+TABLE\s+(?:IF\s+EXISTS\s+)?(?:(?:main|temp|"main"|"temp")\s*\.\s*)?
         (?:"(?P<quoted>(?:[^"]|"")+)"|\[(?P<bracketed>[^]]+)\]
           |`(?P<ticked>[^`]+)`|(?P<plain>[^\s;]+))
     """,
-    re.IGNORECASE | re.DOTALL | re.VERBOSE,
+    re.IGNORECASE | re.VERBOSE,
 )
 _CHILD_KEYS: Final = """
     SELECT child.name, key."from" FROM sqlite_master child, pragma_foreign_key_list(child.name) key
@@ -41,7 +42,7 @@ def dropped_table(statement: str) -> str | None:
 
 def suspend(connection: Any, until: Literal["transaction", "checkin"]) -> None:
     """Switch enforcement off, unless a transaction is open or it is off already."""
-    if connection.in_transaction or connection.enforcement_resumes is not None:
+    if connection.in_transaction or getattr(connection, "enforcement_resumes", None) is not None:
         return
     if fetch(connection, "PRAGMA foreign_keys") != [(1,)]:
         return

@@ -34,13 +34,17 @@ def registered_node(name: str) -> HasHosts | None:
     return _nodes.get(name)
 
 
-def url(target: str | Sequence[str], *, aio: bool = False) -> URL:
-    """Return the SQLAlchemy URL for a URL, a host or several hosts of `dqlite.connect`."""
+def url(target: str | Sequence[str], *, aio: bool = False, sqlite: bool = False) -> URL:
+    """Return the SQLAlchemy URL for a URL, a host or several hosts of `dqlite.connect`.
+
+    It begins with ``dqlite://``, with `aio` ``dqlite+aio://``, and with `sqlite`
+    ``sqlite+dqlite://``, which serves both kinds of engine.
+    """
     text = target if isinstance(target, str) else ",".join(target)
     scheme, separator, rest = text.partition("://")
     if not separator:
         scheme, rest = "dqlite", text
-    if scheme not in {"dqlite", "dqlites"}:
+    if scheme not in {"dqlite", "dqlites", "sqlite+dqlite"}:
         text = f"an SQLAlchemy URL cannot be made of {target!r}"
         raise exc.ArgumentError(text)
     parts = urlsplit(f"//{rest}")
@@ -49,6 +53,8 @@ def url(target: str | Sequence[str], *, aio: bool = False) -> URL:
     if scheme == "dqlites":
         query.append(("tls", "1"))
     driver = "dqlite+aio" if aio else "dqlite"
+    if sqlite or scheme == "sqlite+dqlite":
+        driver = "sqlite+dqlite"
     tail = f"?{urlencode(query)}" if query else ""
     return make_url(f"{driver}://{hosts[0]}{parts.path}{tail}")
 
@@ -86,10 +92,11 @@ def arguments(given: Mapping[str, Any]) -> dict[str, Any]:
     options: dict[str, Any] = {}
     for key, value in given.items():
         name = _RENAMED.get(key, key)
-        if name in _IGNORED or name == "uri":
+        if name in _IGNORED:
             continue
         if name not in _KNOWN and name not in {"address", "database"}:
-            known = ", ".join(sorted([*_KNOWN, "address", "creator_fn", "database", "dial_func"]))
+            others = ("address", "autocommit", "creator_fn", "database", "dial_func")
+            known = ", ".join(sorted([*_KNOWN, *others]))
             text = f"unknown option {key!r} in connect_args; known are {known}"
             raise exc.ArgumentError(text)
         options[name] = value
@@ -168,9 +175,12 @@ def _choice(*words: str) -> Callable[[str], str]:
 
 _KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
     "timeout": _seconds,
+    "statement_timeout": _seconds,
     "connect_timeout": _seconds,
     "busy_timeout": _seconds,
     "session_mode": _choice("auto", "immediate", "deferred", "exclusive", "read_only"),
+    "isolation_level": _choice("deferred", "immediate", "exclusive"),
+    "detect_types": int,
     "ddl_types": _choice("safe", "native"),
     "foreign_keys": _boolean,
     "consistency": _choice("leader", "linearizable", "local"),
@@ -209,6 +219,7 @@ _IGNORED: Final[Mapping[str, Callable[[str], Any]]] = {
     "max_message_size": _integer,
     "trust_server_heartbeat": _boolean,
     "check_same_thread": _boolean,
+    "uri": _boolean,
 }
 
 

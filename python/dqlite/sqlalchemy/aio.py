@@ -1,33 +1,32 @@
-"""The dialect ``dqlite+aio://``."""
+"""The asyncio driver of both dialects, and the dialect ``dqlite+aio://``."""
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
+from functools import partial
 from typing import Any
 
 from sqlalchemy import pool, util
 from sqlalchemy.connectors.asyncio import (
-    AsyncAdapt_dbapi_connection,
     AsyncAdapt_dbapi_cursor,
     AsyncAdapt_dbapi_ss_cursor,
     AsyncAdapt_terminate,
 )
+from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
 from sqlalchemy.engine import URL
 from sqlalchemy.util import concurrency
 
 from dqlite import dbapi
+from dqlite._connect_options import Options
 from dqlite._dial_bridge import DialBridge, reject_all
 from dqlite._leader_request import DialFunc
-from dqlite._transaction_control import WriteTransactionControl
 from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
-from dqlite.sqlalchemy.base import (
-    DqliteDialect,
-    check_session_mode,
-    prepare,
-    session_options,
-)
+from dqlite.sqlalchemy._session_settings import SessionSettings
+from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
+from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
 
 # Renamed in SQLAlchemy 2.1.
 _await: Any = getattr(util, "await_only", None) or concurrency.await_
@@ -51,14 +50,42 @@ class AdaptedStream(AsyncAdapt_dbapi_ss_cursor):
     __slots__ = ()
 
 
-class AdaptedConnection(AsyncAdapt_terminate, AsyncAdapt_dbapi_connection):
-    """Adapts the asyncio connection to SQLAlchemy's synchronous interface."""
+class AdaptedConnection(AsyncAdapt_aiosqlite_connection, AsyncAdapt_terminate):
+    """Adapts the asyncio connection to SQLAlchemy's synchronous interface.
 
-    __slots__ = ("enforcement_resumes",)
-    enforcement_resumes: str | None
+    Programs look for the class of aiosqlite's adapter before they set `isolation_level`.
+    """
 
-    _cursor_cls = AdaptedCursor
-    _ss_cursor_cls = AdaptedStream
+    enforcement_resumes: str | None = None
+    chosen_level: ChosenLevel | None = None
+
+    def __init__(self, dbapi: Any, connection: Any) -> None:
+        """Adapt an open connection."""
+        super().__init__(dbapi, connection)
+        self._execute_mutex = asyncio.Lock()  # the base class of SQLAlchemy 2.0 has none
+
+    def cursor(self, server_side: bool = False) -> Any:
+        """Return a new cursor."""
+        adapter: Any = self
+        return AdaptedStream(adapter) if server_side else AdaptedCursor(adapter)
+
+    def execute(self, operation: Any, parameters: Any = None) -> Any:
+        """Run one statement on a new cursor, and return the cursor."""
+        cursor = self.cursor()
+        cursor.execute(operation, parameters)
+        return cursor
+
+    def commit(self) -> None:
+        """Commit the open transaction, also that of an explicit BEGIN at the level AUTOCOMMIT."""
+        _await(self._connection.commit())
+        if self.in_transaction:
+            self.execute("COMMIT")
+
+    def rollback(self) -> None:
+        """Roll back the open transaction, also that of an explicit BEGIN."""
+        _await(self._connection.rollback())
+        if self.in_transaction:
+            self.execute("ROLLBACK")
 
     @property
     def closed(self) -> bool:
@@ -82,6 +109,17 @@ class AdaptedConnection(AsyncAdapt_terminate, AsyncAdapt_dbapi_connection):
         self._connection.autocommit = value
 
     @property
+    def isolation_level(self) -> str | None:
+        """The mode of implicit transactions, or None for none. Setting None commits."""
+        return self._connection.isolation_level  # type: ignore[no-any-return]
+
+    @isolation_level.setter
+    def isolation_level(self, value: str | None) -> None:
+        if value is None:
+            self.commit()
+        self._connection.isolation_level = value
+
+    @property
     def session_mode(self) -> Any:
         """The mode in which transactions begin."""
         return self._connection.session_mode
@@ -100,7 +138,7 @@ class AdaptedConnection(AsyncAdapt_terminate, AsyncAdapt_dbapi_connection):
         return type(self)(self.dbapi, self._connection.with_consistency(consistency, **options))
 
     def ping(self) -> bool:
-        """Return True if the node still responds and is the leader."""
+        """Return True if the connection reaches the leader."""
         return bool(_await(self._connection.ping()))
 
     async def _terminate_graceful_close(self) -> None:
@@ -113,7 +151,11 @@ class AdaptedConnection(AsyncAdapt_terminate, AsyncAdapt_dbapi_connection):
 class _AioModule:
     """The attributes of a PEP 249 module that SQLAlchemy uses."""
 
-    exceptions_module = dbapi
+    exceptions_module = sqlite = dbapi
+
+    def connect(self, *, async_creator_fn: Any) -> AdaptedConnection:
+        """Adapt the connection of an ``async_creator``."""
+        return AdaptedConnection(self, _await(async_creator_fn()))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(dbapi, name)
@@ -124,13 +166,11 @@ class _ExecutionContext(DqliteExecutionContext):
         return self.answering_connection().cursor(server_side=True)
 
 
-class DqliteDialect_aio(DqliteDialect):  # noqa: N801 - SQLAlchemy's naming scheme
-    """The dialect for asyncio, on `dqlite.aio`."""
+class AsyncioDriver(BaseDialect):
+    """Makes a dialect use `dqlite.aio`."""
 
-    driver = "aio"
     is_async = True
     supports_server_side_cursors = True
-    supports_statement_cache = True
     execution_ctx_cls = _ExecutionContext
 
     @classmethod
@@ -143,13 +183,10 @@ class DqliteDialect_aio(DqliteDialect):  # noqa: N801 - SQLAlchemy's naming sche
         """Return the pool class for asyncio."""
         return pool.AsyncAdaptedQueuePool
 
-    def connect(self, *cargs: Any, **cparams: Any) -> Any:
-        """Open a connection; ``connect_args`` may contain ``async_creator_fn``."""
+    def _driver_connection(self, cargs: tuple[Any, ...], cparams: dict[str, Any]) -> Any:
         creator = cparams.pop("async_creator_fn", None)
-        mode = check_session_mode(cparams.pop("session_mode", self.session_mode))
         opening = creator(*cargs, **cparams) if creator else self.open(_open, *cargs, **cparams)
-        connection = AdaptedConnection(self.dbapi, _await(opening))
-        return prepare(connection, mode)
+        return AdaptedConnection(self.dbapi, _await(opening))
 
     def do_terminate(self, dbapi_connection: Any) -> None:
         """Close the socket without waiting."""
@@ -158,6 +195,32 @@ class DqliteDialect_aio(DqliteDialect):  # noqa: N801 - SQLAlchemy's naming sche
     def get_driver_connection(self, connection: Any) -> Any:
         """Return the asyncio connection."""
         return connection._connection  # noqa: SLF001 - as SQLAlchemy's adapters keep it
+
+
+class DqliteDialect_aio(AsyncioDriver, DqliteDialect):  # noqa: N801 - SQLAlchemy's naming scheme
+    """The dialect ``dqlite://`` for asyncio."""
+
+    driver = "aio"
+    supports_statement_cache = True
+
+
+class _EngineExecutor(Executor):
+    """Keeps the settings of a connection when it replaces a lost session."""
+
+    def __init__(self, options: Options) -> None:
+        super().__init__(options)
+        self._settings = SessionSettings(self)
+        self.on_connect = partial(_restore, self._settings)
+
+    async def perform(self, projection: Any, sql: str, *args: Any, **options: Any) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+        answer = await super().perform(projection, sql, *args, **options)
+        self._settings.note(sql, self)
+        return answer
+
+
+async def _restore(settings: SessionSettings, new: Executor) -> None:
+    for sql in settings.statements():
+        await new.perform(new.projections.result, sql, ())
 
 
 class _BridgedConnection(Connection):
@@ -181,18 +244,23 @@ class _BridgedConnection(Connection):
 
 
 async def _open(
-    target: Any, dial_func: DialFunc | None = None, *, is_lazy: bool = False, **opts: Any
+    target: Any,
+    dial_func: DialFunc | None = None,
+    *,
+    control: EngineControl,
+    is_lazy: bool,
+    **opts: Any,
 ) -> Connection:
-    control = WriteTransactionControl(autocommit=False)
-    checked = session_options(target, reconnect=is_lazy, **opts)
+    checked = session_options(target, reconnect=True, **opts)
     if dial_func is None:
-        executor = Executor(checked)
+        executor = _EngineExecutor(checked)
         if not is_lazy:
             await executor.open()
         return Connection(executor, control)
     config = checked.config
     bridge = await DialBridge.open(dial_func, config.connect_timeout, config.hosts)
-    executor = Executor(session_options(bridge, redirect_policy=reject_all, **opts))
+    checked = session_options(bridge, redirect_policy=reject_all, reconnect=True, **opts)
+    executor = _EngineExecutor(checked)
     try:
         await executor.open()
     except BaseException:

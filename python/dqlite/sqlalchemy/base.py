@@ -1,4 +1,4 @@
-"""The dialect ``dqlite://``."""
+"""The dialect ``dqlite://``, and what it shares with ``sqlite+dqlite://``."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from dqlite._connect_options import HasHosts, Options, options
 from dqlite._consistency import ReadLevel
 from dqlite._dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
 from dqlite._leader_request import DialFunc
-from dqlite._transaction_control import SessionMode, WriteTransactionControl
-from dqlite.sqlalchemy import _errors, _foreign_keys, _pool_events
+from dqlite._transaction_control import SessionMode
+from dqlite.sqlalchemy import _errors, _foreign_keys, _pool_events, _transactions
+from dqlite.sqlalchemy._connection import EngineConnection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._url import arguments, target_of
 from dqlite.sqlalchemy.compiler import DqliteCompiler, DqliteTypeCompiler
@@ -47,44 +48,25 @@ class _SessionMode(ConnectionCharacteristic):
         return dbapi_conn.session_mode
 
 
-class DqliteDialect(SQLiteDialect_pysqlite):
+class BaseDialect(SQLiteDialect_pysqlite):
     """SQLite's dialect over connections that follow the leader of a cluster."""
 
-    name = "dqlite"
-    driver = "native"
-    supports_statement_cache = True
-    supports_sane_rowcount = True
-    supports_sane_multi_rowcount = True
-    insert_executemany_returning = True  # pyright: ignore[reportAssignmentType]
-    update_executemany_returning = True
-    delete_executemany_returning = True
     has_terminate = True
     default_paramstyle = "qmark"
     execution_ctx_cls = DqliteExecutionContext
     statement_compiler = DqliteCompiler
-    type_compiler_cls = DqliteTypeCompiler
-    colspecs: ClassVar[Any] = {
-        **SQLiteDialect_pysqlite.colspecs,
-        types.Date: Date,
-        types.DateTime: DateTime,
-        types.Time: Time,
-        types.TIMESTAMP: DateTime,
-    }
-    ischema_names: ClassVar[Any] = {
-        **sqlite.ischema_names,
-        "TIMESTAMP_CHAR": types.TIMESTAMP,
-    }
     connection_characteristics: ClassVar[Any] = {
         **SQLiteDialect_pysqlite.connection_characteristics,
         "dqlite_session_mode": _SessionMode(),
     }
+    default_autocommit: ClassVar[int]
+    """The ``autocommit`` of new connections."""
+    protects_child_rows = False
+    """Whether DROP TABLE keeps the rows of child tables although foreign keys are enforced."""
 
-    def __init__(
-        self, ddl_types: str = "safe", session_mode: SessionMode = "auto", **kw: Any
-    ) -> None:
+    def __init__(self, session_mode: SessionMode = "auto", **kw: Any) -> None:
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
         super().__init__(**kw)
-        self.ddl_types = ddl_types
         self.session_mode: SessionMode = check_session_mode(session_mode)
         self.read_level = ReadLevel("leader", None, leader_fallback=False)
 
@@ -101,7 +83,6 @@ class DqliteDialect(SQLiteDialect_pysqlite):
     def create_connect_args(self, url: URL) -> Any:
         """Return the target and the options of a connection."""
         target, opts = target_of(url)
-        self.ddl_types = opts.pop("ddl_types", self.ddl_types)
         self.session_mode = opts.pop("session_mode", self.session_mode)
         self._take_read_level(opts)
         return [target], opts
@@ -110,29 +91,42 @@ class DqliteDialect(SQLiteDialect_pysqlite):
         given = {name: opts.pop(name) for name in ReadLevel._fields if name in opts}
         self.read_level = self.read_level._replace(**given)
 
+    def driver_options(self, given: dict[str, Any]) -> dict[str, Any]:
+        """Return the options of the driver for those of the URL and of ``connect_args``."""
+        return given
+
     def open(self, connect: Callable[..., Any], *cargs: Any, **cparams: Any) -> Any:
         """Open a connection. If any node answers reads, the first write searches the leader."""
         self._take_read_level(cparams)
-        return connect(*cargs, is_lazy=self.read_level.consistency == "local", **cparams)
+        control = _transactions.EngineControl(
+            cparams.pop("autocommit", self.default_autocommit),
+            cparams.pop("isolation_level", "IMMEDIATE"),
+        )
+        is_lazy = self.read_level.consistency == "local"
+        return connect(*cargs, control=control, is_lazy=is_lazy, **self.driver_options(cparams))
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
         """Open a connection; ``connect_args`` may contain ``creator_fn``."""
+        self.session_mode = check_session_mode(cparams.pop("session_mode", self.session_mode))
+        detect_types = cparams.pop("detect_types", None)
+        connection = self._driver_connection(cargs, cparams)
+        if detect_types is not None:
+            self.get_driver_connection(connection).detect_types = detect_types
+        return prepare(connection, self.session_mode)
+
+    def _driver_connection(self, cargs: tuple[Any, ...], cparams: dict[str, Any]) -> Any:
         creator = cparams.pop("creator_fn", None)
-        mode = check_session_mode(cparams.pop("session_mode", self.session_mode))
-        connection = creator(*cargs, **cparams) if creator else self.open(_open, *cargs, **cparams)
-        return prepare(connection, mode)
+        return creator(*cargs, **cparams) if creator else self.open(_open, *cargs, **cparams)
 
     @classmethod
     def engine_created(cls, engine: Any) -> None:
         """Register the event handlers of the engine and its pool."""
-        _errors.register(engine)
-        _pool_events.register(engine.pool, is_async=cls.is_async)
+        if cls.is_async == engine.dialect.is_async:  # SQLAlchemy also calls the class of the URL
+            _errors.register(engine)
+            _pool_events.register(engine.pool, is_async=cls.is_async)
 
     def on_connect(self) -> Any:
-        """Return None. SQLite's dialect registers Python functions here, which dqlite cannot run.
-
-        Foreign keys are enforced by default; ``?foreign_keys=0`` switches that off.
-        """
+        """Return None. SQLite's dialect registers Python functions, which dqlite cannot run."""
         return None
 
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
@@ -162,23 +156,30 @@ class DqliteDialect(SQLiteDialect_pysqlite):
         return ["SERIALIZABLE", "AUTOCOMMIT"]
 
     def set_isolation_level(self, dbapi_connection: Any, level: Any) -> None:
-        """Switch between transactions and autocommit."""
-        dbapi_connection.autocommit = level == "AUTOCOMMIT"
+        """Set a level. With SERIALIZABLE, a transaction begins with its first statement."""
+        _transactions.set_level(dbapi_connection, level)
+
+    def reset_isolation_level(self, dbapi_conn: Any) -> None:
+        """Return to the level of the engine, or to none: SERIALIZABLE is not the same as none."""
+        _transactions.clear_level(dbapi_conn)
+        if self._on_connect_isolation_level is not None:
+            super().reset_isolation_level(dbapi_conn)  # pyright: ignore[reportUnknownMemberType]
 
     def get_isolation_level(self, dbapi_connection: Any) -> Any:
         """Return the current isolation level."""
-        return "AUTOCOMMIT" if dbapi_connection.autocommit is True else "SERIALIZABLE"
+        return _transactions.level_of(dbapi_connection)
 
     def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
         """Return True if each statement is committed automatically."""
-        return dbapi_conn.autocommit is True
+        return not (dbapi_conn.in_transaction or _transactions.begins_at_write(dbapi_conn))
 
     def get_default_isolation_level(self, dbapi_conn: Any) -> Any:
-        """Return the isolation level of a new connection."""
-        return "SERIALIZABLE"
+        """Return the isolation level of the transactions of a new connection."""
+        level = _transactions.level_of(dbapi_conn)
+        return "SERIALIZABLE" if level == "AUTOCOMMIT" else level
 
     def do_ping(self, dbapi_connection: Any) -> bool:
-        """Return True if the node still responds and is the leader."""
+        """Return True if the connection reaches the leader."""
         if self.read_level.consistency == "local":
             return True  # the connection replaces a lost session itself
         try:
@@ -197,6 +198,8 @@ class DqliteDialect(SQLiteDialect_pysqlite):
 
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:
         """Return True if the connection was lost or its node is no longer the leader."""
+        if isinstance(e, exceptions.ClusterError) and self.read_level.consistency != "local":
+            return True  # a new connection may know more nodes, such as that of a `dial_func`
         driver = getattr(connection, "dbapi_connection", connection)
         return isinstance(e, _DISCONNECT_ERRORS) or bool(getattr(driver, "closed", False))
 
@@ -207,6 +210,46 @@ class DqliteDialect(SQLiteDialect_pysqlite):
     def _get_server_version_info(self, connection: Any) -> Any:
         version: str = connection.exec_driver_sql("SELECT sqlite_version()").scalar_one()
         return tuple(int(number) for number in version.split("."))
+
+
+class DqliteDialect(BaseDialect):
+    """A dialect with a name of its own, which enforces foreign keys and stores UTC offsets."""
+
+    name = "dqlite"
+    driver = "native"
+    supports_statement_cache = True
+    supports_sane_rowcount = True
+    supports_sane_multi_rowcount = True
+    insert_executemany_returning = True  # pyright: ignore[reportAssignmentType]
+    update_executemany_returning = True
+    delete_executemany_returning = True
+    type_compiler_cls = DqliteTypeCompiler
+    colspecs: ClassVar[Any] = {
+        **SQLiteDialect_pysqlite.colspecs,
+        types.Date: Date,
+        types.DateTime: DateTime,
+        types.Time: Time,
+        types.TIMESTAMP: DateTime,
+    }
+    ischema_names: ClassVar[Any] = {
+        **sqlite.ischema_names,
+        "TIMESTAMP_CHAR": types.TIMESTAMP,
+    }
+    default_autocommit = _transactions.Autocommit.BEGIN_AT_FIRST_WRITE
+    protects_child_rows = True
+
+    def __init__(
+        self, ddl_types: str = "safe", session_mode: SessionMode = "auto", **kw: Any
+    ) -> None:
+        """Accept arguments of ``create_engine``; options in the URL take precedence."""
+        super().__init__(session_mode, **kw)
+        self.ddl_types = ddl_types
+
+    def create_connect_args(self, url: URL) -> Any:
+        """Return the target and the options of a connection."""
+        targets, opts = super().create_connect_args(url)
+        self.ddl_types = opts.pop("ddl_types", self.ddl_types)
+        return targets, opts
 
 
 def check_session_mode(mode: Any) -> SessionMode:
@@ -225,32 +268,24 @@ def prepare(connection: Any, mode: SessionMode) -> Any:
     return connection
 
 
-class _BridgedConnection(dbapi.Connection):
-    """A connection whose traffic goes through the streams of a `dial_func`."""
-
-    bridge: DialBridgeThread | None = None
-
-    def close(self) -> None:
-        """Close the connection and the bridge; idempotent."""
-        super().close()
-        if self.bridge is not None:
-            self.bridge.close()
-
-
 def _open(
-    target: Any, dial_func: DialFunc | None = None, *, is_lazy: bool = False, **opts: Any
-) -> dbapi.Connection:
-    control = WriteTransactionControl(autocommit=False)
-    checked = session_options(target, reconnect=is_lazy, **opts)
+    target: Any,
+    dial_func: DialFunc | None = None,
+    *,
+    control: _transactions.EngineControl,
+    is_lazy: bool,
+    **opts: Any,
+) -> EngineConnection:
+    checked = session_options(target, reconnect=True, **opts)
     if dial_func is None:
-        connection = dbapi.Connection(checked, control)
+        connection = EngineConnection(checked, control)
         if not is_lazy:
             connection.open()
         return connection
     config = checked.config
     bridge = DialBridgeThread(dial_func, config.connect_timeout, config.hosts)
-    checked = session_options(bridge, redirect_policy=reject_all, **opts)
-    bridged = _BridgedConnection(checked, control)
+    checked = session_options(bridge, redirect_policy=reject_all, reconnect=True, **opts)
+    bridged = EngineConnection(checked, control)
     bridged.bridge = bridge
     try:
         bridged.open()
@@ -273,10 +308,11 @@ def session_options(
     """
     opts = arguments(opts)
     address = opts.pop("address", None)
+    timeout = opts.pop("timeout", ...)
     return options(
         target if address is None or isinstance(target, HasHosts) else [address],
         database=opts.pop("database", None),
-        timeout=opts.pop("timeout", ...),
+        timeout=opts.pop("statement_timeout", timeout),
         connect_timeout=opts.pop("connect_timeout", ...),
         busy_timeout=opts.pop("busy_timeout", 5.0),
         types="raw",

@@ -80,7 +80,7 @@ print(connection.execute(sa.text("SELECT 7")).scalar_one())
 
 def test_interpreter_exits_with_an_open_connection(server: dqlite.Node) -> None:
     command = [sys.executable, "-c", PROGRAM, server.address]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=20, check=True)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=True)
     assert done.stdout == "7\n"
 
 

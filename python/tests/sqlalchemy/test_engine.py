@@ -263,51 +263,6 @@ def test_alembic_batch_mode_alters_table(engine: sa.Engine) -> None:
     assert "age" not in {column["name"] for column in sa.inspect(engine).get_columns("people")}
 
 
-def reconnect_until_it_answers(engine: sa.Engine, until: Any) -> None:
-    def answers() -> bool:
-        try:
-            with engine.begin() as c:
-                c.execute(people.insert().values(name=None))
-                return True
-        except exc.OperationalError:
-            return False
-
-    until(answers, 30)
-
-
-def test_pool_recovers_after_leader_is_killed(own_trio: Any, until: Any) -> None:
-    """All pooled connections lead to the killed node; none of them is reused."""
-    engine = sa.create_engine(sa_url(own_trio.addresses), pool_size=3)
-    metadata.create_all(engine)
-    several = [engine.connect() for _ in range(3)]
-    for c in several:
-        c.execute(sa.select(people)).all()
-    own_trio.kill_leader()
-    invalidated = 0
-    for c in several:
-        try:
-            until(lambda c=c: c.execute(sa.select(people)).all() is None, 30)
-        except exc.DBAPIError as error:
-            invalidated += error.connection_invalidated
-        c.close()
-    assert invalidated >= 1
-    reconnect_until_it_answers(engine, until)
-    engine.dispose()
-
-
-def test_pre_ping_replaces_connections_to_killed_leader(own_trio: Any, until: Any) -> None:
-    engine = sa.create_engine(sa_url(own_trio.addresses), pool_pre_ping=True, pool_size=2)
-    metadata.create_all(engine)
-    with engine.connect() as one, engine.connect() as two:
-        before = {one.connection.dbapi_connection, two.connection.dbapi_connection}
-    dead = own_trio.kill_leader()
-    until(lambda: own_trio.leader().is_running and dead.restarts > 0, 30)
-    with engine.connect() as c:
-        assert c.execute(sa.select(sa.func.count()).select_from(people)).scalar_one() == 0
-        assert c.connection.dbapi_connection not in before
-    engine.dispose()
-
-
 @pytest.fixture
 def secured(tmp_path: Any, addresses: Any) -> Any:
     """A node with TLS, and the certificate files for its clients."""

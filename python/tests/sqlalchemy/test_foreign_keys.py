@@ -178,3 +178,8 @@ def test_foreign_keys_are_enforced_unless_switched_off(engine: sa.Engine, url: s
         with other.connect() as c:
             assert c.exec_driver_sql("PRAGMA foreign_keys").scalar_one() == 0
         other.dispose()
+
+
+def test_search_for_drop_table_ends_on_deeply_indented_sql(engine: sa.Engine) -> None:
+    with engine.connect() as c:
+        assert c.exec_driver_sql(" " * 200 + "/* a */" * 200 + "SELECT 7").scalar_one() == 7

@@ -56,6 +56,7 @@ class Work:
 
     def __call__(self, session: orm.Session, name: str) -> str:
         self.calls += 1
+        session.execute(sa.text("SELECT 1"))  # the connection repeats a lost BEGIN itself
         order = Order(name=name)
         session.add(order)
         if self.lost == "statement" and self.calls == 1:
@@ -141,7 +142,11 @@ async def test_exception_rolls_back_once(sessions: Any, relay: Any, run: Any) ->
 
 
 @both
-async def test_lost_read_is_repeated(sessions: Any, relay: Any, run: Any) -> None:
+@pytest.mark.parametrize(("mode", "attempts"), [("deferred", 2), ("auto", 1)])
+async def test_lost_read_is_repeated(
+    sessions: Any, relay: Any, run: Any, mode: str, attempts: int
+) -> None:
+    """Outside a transaction, the connection repeats the read alone."""
     await run(sessions, Work(relay), "ann")
     calls = []
 
@@ -150,8 +155,8 @@ async def test_lost_read_is_repeated(sessions: Any, relay: Any, run: Any) -> Non
         relay.swallows = len(calls) == 1
         return session.scalar(sa.select(sa.func.count()).select_from(Order))
 
-    assert await run(sessions, read, mode="auto") == 1
-    assert len(calls) == 2
+    assert await run(sessions, read, mode=mode) == 1
+    assert len(calls) == attempts
 
 
 def test_open_session_can_be_reused(sessions: Any, relay: Any) -> None:

@@ -27,7 +27,7 @@ class Account(Base):
 
 @pytest.fixture
 def engine(url: str) -> Any:
-    engine = sa.create_engine(sa_url(url), connect_args={"busy_timeout": 0.2, "timeout": 20})
+    engine = sa.create_engine(sa_url(url), connect_args={"busy_timeout": 45})
     Base.metadata.create_all(engine)
     with orm.Session(engine) as session:
         session.add_all([Account(id=1, total=0), Account(id=2, total=0)])
@@ -112,7 +112,7 @@ async def test_busy_timeout_waits_where_the_server_does_not(
         other.begin()
         timer = threading.Timer(0.4, other.commit)
         timer.start()
-        url = f"{driver}://{node.address}/app"
+        url = f"{driver}://{node.address}/app?busy_timeout=45"
         if driver == "dqlite":
             engine = sa.create_engine(url)
             with engine.begin() as c:
