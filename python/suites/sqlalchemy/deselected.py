@@ -11,7 +11,7 @@ _SCHEMA = "needs a second schema but does not check the requirement 'schemas'"
 DESELECTED = {
     r"ComponentReflectionTestExtra.*::test_check_constraint_\w+\[True": _SCHEMA,
     r"ComponentReflectionTest_.*::test_metadata\[.*True\]": _SCHEMA,
-    r"IsolationLevelTest.*::test_dialect_user_setting_is_restored": (
+    r"IsolationLevelTest_dqlite.*::test_dialect_user_setting_is_restored": (
         "needs an isolation level other than the default and AUTOCOMMIT"
     ),
 }

@@ -6,6 +6,8 @@ skips by default.
 
 from __future__ import annotations
 
+from typing import Any
+
 from sqlalchemy.testing import exclusions
 from sqlalchemy.testing.requirements import SuiteRequirements
 
@@ -60,9 +62,10 @@ class Requirements(SuiteRequirements):
         """Return a collation of SQLite."""
         return "NOCASE"
 
-    def get_isolation_levels(self, config: object) -> dict[str, object]:
+    def get_isolation_levels(self, config: Any) -> dict[str, object]:
         """Return the supported isolation levels."""
-        return {"default": "SERIALIZABLE", "supported": ["SERIALIZABLE", "AUTOCOMMIT"]}
+        of_sqlite = ["READ UNCOMMITTED"] if config.db.name == "sqlite" else []
+        return {"default": "SERIALIZABLE", "supported": [*of_sqlite, "SERIALIZABLE", "AUTOCOMMIT"]}
 
 
 def _switch(is_open: bool) -> property:

@@ -1,13 +1,13 @@
-"""Run SQLAlchemy's dialect suite, sync and asyncio, with one node.
+"""Run SQLAlchemy's dialect suite with one node.
 
-Usage: run.py [--aio | --sync] [arguments of pytest]. It tests the SQLAlchemy version that
-Python imports. The last line is the summary of pytest.
+Usage: run.py [--variants NAME,...] [arguments of pytest]. It tests the SQLAlchemy version that
+Python imports, by default in all variants. The last line of each is the summary of pytest.
 """
 
 from __future__ import annotations
 
+import argparse
 import os
-import socket
 import subprocess
 import sys
 import tempfile
@@ -16,28 +16,37 @@ from pathlib import Path
 import sqlalchemy
 
 import dqlite
+from dqlite.testing import free_addresses
 
 HERE = Path(__file__).parent
 os.environ.setdefault("DQLITE_ENGINE", str(HERE.parents[2] / ".engine"))
 
+VARIANTS = {
+    "sqlite": "sqlite+dqlite",
+    "sqlite-aio": "sqlite+dqlite_aio",
+    "dqlite": "dqlite",
+    "dqlite-aio": "dqlite+aio",
+}
+
 
 def main() -> int:
-    """Start a node, run the suite once for each driver, stop the node."""
-    arguments = sys.argv[1:]
-    drivers = {"--sync": "dqlite", "--aio": "dqlite+aio"}
-    chosen = [drivers[word] for word in arguments if word in drivers] or list(drivers.values())
-    arguments = [word for word in arguments if word not in drivers]
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    """Start a node, run the suite once for each variant, stop the node."""
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument("--variants", default=",".join(VARIANTS), help="default: %(default)s")
+    given, arguments = parser.parse_known_args()
+    chosen = given.variants.split(",")
+    if unknown := [name for name in chosen if name not in VARIANTS]:
+        parser.error(f"unknown variant {unknown[0]!r}; known are {', '.join(VARIANTS)}")
+    (address,) = free_addresses(1)
     status = 0
     with (
         tempfile.TemporaryDirectory(prefix="dqlite-suite-") as directory,
         dqlite.Node(address, directory) as node,
     ):
         node.wait_ready(30)
-        for number, driver in enumerate(chosen):
-            print(f"== {driver}, SQLAlchemy {sqlalchemy.__version__}", flush=True)
-            status |= run(f"{driver}://{address}/suite{number}", arguments)
+        for number, name in enumerate(chosen):
+            print(f"== {name}, SQLAlchemy {sqlalchemy.__version__}", flush=True)
+            status |= run(f"{VARIANTS[name]}://{address}/suite{number}", arguments)
     return status
 
 
