@@ -69,7 +69,13 @@ def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         nodes = [
             stack.enter_context(
-                dqlite.Node(address, tmp_path / str(n), cluster=cluster, admin_address=admins[n])
+                dqlite.Node(
+                    address,
+                    tmp_path / str(n),
+                    cluster=cluster,
+                    admin_address=admins[n],
+                    ready_grace=0,
+                )
             )
             for n, address in enumerate(cluster)
         ]

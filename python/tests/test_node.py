@@ -389,7 +389,7 @@ def test_ctrl_c_during_start(addresses, tmp_path, until):
 
 def test_wait_ready_names_missing_nodes(addresses, tmp_path):
     first, second = addresses(2)
-    with dqlite.Node(second, tmp_path, cluster=[first, second]) as node:
+    with dqlite.Node(second, tmp_path, cluster=[first, second], ready_grace=0) as node:
         with pytest.raises(dqlite.NoLeaderError) as caught:
             node.wait_ready(0.5)
         assert first in str(caught.value) + str(caught.value.attempts)

@@ -46,6 +46,7 @@ def secured(
             address,
             place / f"n{i}",
             cluster=several,
+            ready_grace=0,
             tls_cert=directory / "127.0.0.1.pem",
             tls_key=directory / "127.0.0.1.key",
             tls_ca=directory / "ca.pem",
@@ -56,7 +57,7 @@ def secured(
         for node in nodes:
             node.start()
         for node in nodes:
-            node.wait_ready(30)
+            node.wait_ready(30, survives=1)
         yield Secured(directory, nodes)
     finally:
         for node in nodes:
@@ -194,7 +195,10 @@ def test_one_self_signed_certificate_for_all(
     subprocess.run([*command, "-keyout", str(key)], check=True, capture_output=True, timeout=60)
     three = addresses(3)
     tls = {"tls_cert": cert, "tls_key": key, "tls_ca": cert, "tls_server_name": "example.com"}
-    nodes = [dqlite.Node(a, tmp_path / str(i), cluster=three, **tls) for i, a in enumerate(three)]
+    nodes = [
+        dqlite.Node(a, tmp_path / str(i), cluster=three, ready_grace=0, **tls)
+        for i, a in enumerate(three)
+    ]
     own = dqlite.TLS(cert, cert, key, "example.com")
 
     async def ask() -> object:
@@ -205,7 +209,7 @@ def test_one_self_signed_certificate_for_all(
         for node in nodes:
             node.start()
         for node in nodes:
-            node.wait_ready(30)
+            node.wait_ready(30, survives=1)
         with dqlite.connect(three, database="app", tls=own) as conn:
             conn.execute("CREATE TABLE t (n)")
             conn.execute("INSERT INTO t VALUES (7)")

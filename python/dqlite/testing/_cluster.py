@@ -8,6 +8,7 @@ import signal
 import socket
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, TypeVar
@@ -45,8 +46,10 @@ class Cluster:
 
     def start(self, timeout: float = PATIENCE_S) -> None:
         """Start the nodes, and wait until each is a voter (the first three, if there are more)."""
-        for node in self.nodes:
-            node.start(timeout)
+        # All at once: a node that starts alone waits a second for the others.
+        with ThreadPoolExecutor() as threads:
+            for starting in [threads.submit(node.start, timeout) for node in self.nodes]:
+                starting.result()
         for node in self.nodes:
             node.wait_ready(timeout)
         wanted = min(len(self.nodes), 3)
