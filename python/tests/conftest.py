@@ -92,6 +92,23 @@ class Busy:
         return self.seconds() - self._since >= seconds
 
 
+class Memory:
+    """The peak memory of this process, without the peaks of earlier tests."""
+
+    def mark(self) -> None:
+        """Start measuring."""
+        Path("/proc/self/clear_refs").write_text("5")  # resets the peak
+        self._since = self._peak_kib()
+
+    def grown_kib(self) -> int:
+        """Return how far the memory has been above that at `mark`."""
+        return self._peak_kib() - self._since
+
+    @staticmethod
+    def _peak_kib() -> int:
+        return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])
+
+
 class Relay:
     """A Unix socket in front of a node; it records requests and can break connections."""
 
@@ -267,11 +284,10 @@ def resources() -> Callable[[], set[str]]:
     return open_resources
 
 
-@pytest.fixture(scope="session")
-def resident_kib() -> Callable[[], int]:
-    """Return the present memory of this process; its peak may be that of an earlier test."""
-    page_kib = os.sysconf("SC_PAGE_SIZE") // 1024
-    return lambda: int(Path("/proc/self/statm").read_text().split()[1]) * page_kib
+@pytest.fixture
+def memory() -> Memory:
+    """The peak memory of this process."""
+    return Memory()
 
 
 @pytest.fixture

@@ -68,7 +68,7 @@ def test_restarts_under_load_leak_nothing(
     tmp_path: Path,
     until: Callable[..., object],
     resources: Callable[[], set[str]],
-    resident_kib: Callable[[], int],
+    memory,
 ) -> None:
     node = dqlite.Node(address, tmp_path)
 
@@ -85,15 +85,15 @@ def test_restarts_under_load_leak_nothing(
     try:
         for _ in range(10):  # allocators keep some memory
             cycle()
-        warm = resident_kib()
+        memory.mark()
         for _ in range(CYCLES):
             cycle()
-        grown = resident_kib() - warm
+        grown = memory.grown_kib()
     finally:
         traffic.end()
     written = traffic.written
     until(lambda: resources() <= before)
-    print(f"{CYCLES} cycles, {written} writes, {warm} KiB and {grown} more")
+    print(f"{CYCLES} cycles, {written} writes, {grown} KiB more")
     assert grown < 8192 + 4 * CYCLES
     with node:
         node.open_db("app")

@@ -43,15 +43,16 @@ async def test_rows_keep_their_order(conn):
     assert await cursor.fetchone() is None
 
 
-async def test_slow_reader_uses_bounded_memory(conn, resident_kib):
-    seen, sizes = 0, []
+async def test_slow_reader_uses_bounded_memory(conn, memory):
+    seen = 0
     async for _ in conn.cursor(WIDE.format(150_000), prefetch=100):
         seen += 1
-        if seen % 10_000 == 1:
-            sizes.append(resident_kib())
+        if seen == 1000:
+            memory.mark()
+        if seen % 10_000 == 0:
             await asyncio.sleep(0.01)
     assert seen == 150_000
-    assert max(sizes) - sizes[0] < 30_000, "KiB, of 150 MB"
+    assert memory.grown_kib() < 30_000, "of 150 MB"
 
 
 async def test_other_statement_buffers_the_rest(conn):

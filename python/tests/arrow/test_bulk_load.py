@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
-import resource
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -229,13 +228,13 @@ def test_dbapi_load_does_not_commit(url: str, conn: dqlite.Connection) -> None:
     door.close()
 
 
-def test_load_uses_bounded_memory(conn: dqlite.Connection) -> None:
+def test_load_uses_bounded_memory(conn: dqlite.Connection, memory) -> None:
     conn.execute("CREATE TABLE k (a INTEGER PRIMARY KEY, b)")
     conn.bulk_load("k", ((number, "some text") for number in range(-100_000, 0)))
-    before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    memory.mark()
     rows = ((number, "some text") for number in range(1_000_000))
     assert conn.bulk_load("k", rows) == 1_000_000
-    grown = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
+    grown = memory.grown_kib()
     assert count(conn) == 1_100_000
     assert grown < 40 << 10, f"{grown} KiB"
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime as dt
 import gc
-import resource
 import threading
 from typing import Any
 
@@ -337,16 +336,16 @@ def test_returning(conn: dqlite.Connection) -> None:
     assert pa.table(rows)["ten"].to_pylist() == [10, 20]
 
 
-def test_stream_uses_bounded_memory(conn: dqlite.Connection) -> None:
+def test_stream_uses_bounded_memory(conn: dqlite.Connection, memory) -> None:
     def stream(rows: int) -> int:
         stream = conn.execute(counted(rows)).fetch_arrow_stream(batch_rows=10_000)
         reader = pa.RecordBatchReader.from_stream(stream)
         return sum(batch.num_rows for batch in reader)
 
     stream(100_000)
-    before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    memory.mark()
     assert stream(1_000_000) == 1_000_000
-    grown = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
+    grown = memory.grown_kib()
     assert grown < 40 << 10, f"{grown} KiB for a stream of some 40 MiB"
 
 
