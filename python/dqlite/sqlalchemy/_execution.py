@@ -7,6 +7,7 @@ from typing import Any
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
 from dqlite._consistency import ReadLevel, connection_for
+from dqlite._sql_text import classify
 from dqlite.sqlalchemy import _foreign_keys, _transactions
 
 
@@ -21,13 +22,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def answering_connection(self) -> Any:
         """Return the connection, or the one for its read level if the statement reads."""
-        dialect: Any = self.dialect
-        level: ReadLevel = dialect.read_level
-        options: Any = self.execution_options
-        if "dqlite_consistency" in options:
-            level = level._replace(consistency=options["dqlite_consistency"])
-        if "dqlite_max_staleness" in options:
-            level = level._replace(max_staleness=options["dqlite_max_staleness"])
+        level = self._read_level()
         if level.consistency == "leader" or _transactions.begins_at_read(self._driver):
             return self._dbapi_connection
         if getattr(self.compiled, "is_for_update", False):
@@ -42,12 +37,41 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             self._take_write_lock()
         elif dialect.protects_child_rows:
             self._protect_child_rows()
+        if self._read_level().consistency == "linearizable":
+            self._confirm_leader()
 
     def post_exec(self) -> None:
         """Run after each successful statement."""
         super().post_exec()
         if self._drops_table and not self._driver.in_transaction:  # in autocommit mode
             _foreign_keys.resume(self._driver, "transaction")
+
+    def _read_level(self) -> ReadLevel:
+        dialect: Any = self.dialect
+        level: ReadLevel = dialect.read_level
+        options: Any = self.execution_options
+        if "dqlite_consistency" in options:
+            level = level._replace(consistency=options["dqlite_consistency"])
+        if "dqlite_max_staleness" in options:
+            level = level._replace(max_staleness=options["dqlite_max_staleness"])
+        return level
+
+    def _confirm_leader(self) -> None:
+        """If a linearizable read begins a transaction, send its BEGIN at that level."""
+        if self._driver.in_transaction or not _transactions.begins_at_read(self._driver):
+            return
+        if classify(self.statement or "") not in {("select", False), ("values", False)}:
+            return
+        state = self._session_state()
+        before = state.options.consistency
+        state.options = state.options._replace(consistency="linearizable")
+        try:
+            _foreign_keys.fetch(self._driver, "SELECT 1")
+        finally:
+            state.options = state.options._replace(consistency=before)
+
+    def _session_state(self) -> Any:
+        return self._driver._state  # noqa: SLF001 - of this package
 
     def _take_write_lock(self) -> None:
         if _transactions.begins_at_write(self._driver) and not self._driver.in_transaction:

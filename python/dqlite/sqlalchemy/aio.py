@@ -25,7 +25,7 @@ from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._session_settings import SessionSettings
-from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
+from dqlite.sqlalchemy._transactions import EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
 
 # Renamed in SQLAlchemy 2.1.
@@ -50,14 +50,13 @@ class AdaptedStream(AsyncAdapt_dbapi_ss_cursor):
     __slots__ = ()
 
 
-class AdaptedConnection(AsyncAdapt_aiosqlite_connection, AsyncAdapt_terminate):
-    """Adapts the asyncio connection to SQLAlchemy's synchronous interface.
+class _AiosqliteAdapter(AsyncAdapt_aiosqlite_connection):
+    """The adapter of aiosqlite with our cursors.
 
-    Programs look for the class of aiosqlite's adapter before they set `isolation_level`.
+    Programs look for its class before they set `isolation_level`.
     """
 
-    enforcement_resumes: str | None = None
-    chosen_level: ChosenLevel | None = None
+    __slots__ = ("_execute_mutex", "chosen_level")
 
     def __init__(self, dbapi: Any, connection: Any) -> None:
         """Adapt an open connection."""
@@ -74,6 +73,13 @@ class AdaptedConnection(AsyncAdapt_aiosqlite_connection, AsyncAdapt_terminate):
         cursor = self.cursor()
         cursor.execute(operation, parameters)
         return cursor
+
+
+class AdaptedConnection(_AiosqliteAdapter, AsyncAdapt_terminate):
+    """Adapts the asyncio connection to SQLAlchemy's synchronous interface."""
+
+    __slots__ = ("enforcement_resumes",)
+    enforcement_resumes: str | None
 
     def commit(self) -> None:
         """Commit the open transaction, also that of an explicit BEGIN at the level AUTOCOMMIT."""
@@ -164,6 +170,9 @@ class _AioModule:
 class _ExecutionContext(DqliteExecutionContext):
     def create_server_side_cursor(self) -> Any:
         return self.answering_connection().cursor(server_side=True)
+
+    def _session_state(self) -> Any:
+        return self._driver.driver_connection._core  # noqa: SLF001 - of this package
 
 
 class AsyncioDriver(BaseDialect):

@@ -77,3 +77,12 @@ async def test_asyncio_engine_reads_locally(engine: sa.Engine, url: str) -> None
             assert await connection.scalar(COUNT, execution_options=LINEARIZABLE) == number
     await local.dispose()
     assert scalar(engine, CONFIRMED) == 30
+
+
+def test_serializable_transaction_confirms_the_leader_once(engines: Any, engine: sa.Engine) -> None:
+    strict = engines("consistency=linearizable", isolation_level="SERIALIZABLE")
+    with strict.connect() as connection:
+        before = scalar(engine, CONFIRMED, **LINEARIZABLE)
+        assert [connection.scalar(COUNT), connection.scalar(COUNT)] == [0, 0]
+        assert connection.connection.dbapi_connection.in_transaction
+    assert scalar(engine, CONFIRMED) == before + 1
