@@ -13,8 +13,8 @@
 
 Without HOST the address of the cluster comes from the environment (``DQLITE_URL``,
 ``DQLITE_HOSTS``). OPTIONS accepts the options of `dqlite.connect` and ``transaction_mode``. Its
-default is ``"IMMEDIATE"``: a deferred transaction that reads first and writes later fails if
-another client has committed in between.
+default is ``"IMMEDIATE"``: `atomic` takes the write lock at its beginning, so nobody changes what
+the block has read.
 
 Django's SQLite backend registers Python functions with SQLite. A remote node cannot run them, so
 this backend uses plain SQL for dates, durations, padding and similar functions. REGEXP lookups,

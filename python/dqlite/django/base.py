@@ -15,7 +15,7 @@ from django.utils.asyncio import async_unsafe
 
 from dqlite import dbapi
 from dqlite._connect_options import options
-from dqlite._consistency import ReadLevel, connection_for
+from dqlite._consistency import CONFIRM, ReadLevel, connection_for, not_read
 from dqlite._transaction_control import LEGACY_TRANSACTION_CONTROL, WriteTransactionControl
 from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
@@ -42,6 +42,13 @@ _IGNORED_OPTIONS: Final = frozenset(
     {"cached_statements", "check_same_thread", "detect_types", "uri"}
 )
 """Options of Django's SQLite backend. They are accepted and have no effect."""
+
+_FIRST_WRITE: Final = "FIRST_WRITE"
+"""The transaction mode in which `atomic` begins its transaction with the first write.
+
+Reads before that do not wait for writers. But others may change what was read, so a block that
+saves it overwrites their change without an error.
+"""
 
 
 class DatabaseWrapper(sqlite.DatabaseWrapper):
@@ -85,17 +92,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
                 f"{', '.join(unknown)}; known are {', '.join(sorted(_KNOWN_OPTIONS))}"
             )
             raise ImproperlyConfigured(text)
-        mode = params.pop("transaction_mode", None)
-        mode = None if mode is None else str(mode).upper()
-        if mode is not None and mode not in self.transaction_modes:
-            known = ", ".join(repr(mode) for mode in sorted(self.transaction_modes))
-            text = (
-                f"settings.DATABASES[{self.alias!r}]['OPTIONS']['transaction_mode'] is improperly "
-                f"configured to '{settings['OPTIONS']['transaction_mode']}'. Use one of {known}, "
-                "or None."
-            )
-            raise ImproperlyConfigured(text)
-        self.transaction_mode = mode
+        self.transaction_mode = self._checked_mode(params.pop("transaction_mode", None))
         self.init_commands = str(params.pop("init_command", "")).split(";")
         self.enforces_foreign_keys = bool(params.pop("foreign_keys", True))
         level = {name: params.pop(name) for name in ReadLevel._fields if name in params}
@@ -105,6 +102,18 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         params["database"] = str(settings["NAME"])
         params["target"] = self._target(settings["HOST"], settings["PORT"])
         return params
+
+    def _checked_mode(self, given: object) -> str:
+        mode = str(given or "IMMEDIATE").upper()
+        if mode not in {*self.transaction_modes, _FIRST_WRITE}:
+            known = ", ".join(repr(mode) for mode in sorted(self.transaction_modes))
+            text = (
+                f"settings.DATABASES[{self.alias!r}]['OPTIONS']['transaction_mode'] is improperly "
+                f"configured to '{given}'. Use one of {known}, or None. "
+                f"{_FIRST_WRITE!r} is accepted, too, but it can lose updates."
+            )
+            raise ImproperlyConfigured(text)
+        return mode
 
     @staticmethod
     def _target(host: str, port: str | int) -> list[str] | None:
@@ -143,13 +152,16 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         )
         control = WriteTransactionControl(LEGACY_TRANSACTION_CONTROL, None)
         connection = dbapi.Connection(checked, control)
-        commands = [command.strip() for command in self.init_commands if command.strip()]
-        if commands:  # run again in each new session, also after a reconnect
-            connection.on_connect = lambda session: session.executescript(";".join(commands))
+        self._set_up_sessions(connection)
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
         self._process = os.getpid()
         return connection
+
+    def _set_up_sessions(self, connection: dbapi.Connection, *more: str) -> None:
+        """Let each new session run the initial commands and `more`, also after a failover."""
+        script = ";".join(command for command in (*self.init_commands, *more) if command.strip())
+        connection.on_connect = (lambda session: session.executescript(script)) if script else None
 
     def get_database_version(self) -> tuple[int, ...]:
         """Return the SQLite version of the server."""
@@ -166,21 +178,26 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return cursor
 
     def take_write_lock(self) -> None:
-        """Begin the transaction of the running `atomic` block, unless a write has begun it."""
-        if self._is_before_first_write():
+        """Begin the transaction that waits for its first write, if there is one."""
+        if not self.get_autocommit() and not self._driver.in_transaction:
             with self.cursor() as cursor:
                 cursor.execute("BEGIN IMMEDIATE")
 
     def disable_constraint_checking(self) -> bool:
-        """Stop enforcing foreign keys; return False inside `atomic`, where this is impossible.
-
-        Without an open transaction the setting would change, and nothing would restore it.
-        """
-        self.take_write_lock()
-        return super().disable_constraint_checking()
+        """Stop enforcing foreign keys; return False inside `atomic`, where this is impossible."""
+        if self._is_before_first_write():
+            self.take_write_lock()  # else the setting would change, and nothing would restore it
+        is_disabled = super().disable_constraint_checking()
+        if is_disabled:
+            # A migration drops the table that it has copied. A new session that enforced foreign
+            # keys would run their ON DELETE actions.
+            self._set_up_sessions(self._driver, "PRAGMA foreign_keys = OFF")
+        return is_disabled
 
     def enable_constraint_checking(self) -> None:
         """Enforce foreign keys again, unless OPTIONS switch them off."""
+        self.ensure_connection()
+        self._set_up_sessions(self._driver)
         if self.enforces_foreign_keys:
             super().enable_constraint_checking()
 
@@ -201,21 +218,29 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         wrapped: Any = self.wrap_database_errors
         with wrapped:
             self._driver.autocommit = LEGACY_TRANSACTION_CONTROL
-            level = None if autocommit else self.transaction_mode or "IMMEDIATE"
-            self._driver.isolation_level = level
+            mode = "IMMEDIATE" if self.transaction_mode == _FIRST_WRITE else self.transaction_mode
+            self._driver.isolation_level = None if autocommit else mode or "IMMEDIATE"
 
     def _start_transaction_under_autocommit(self) -> None:
-        """Begin the transaction of `atomic`: now if a mode is set, or else with the first write.
-
-        So readers do not wait for writers, and a block that reads first does not fail because
-        another client has committed in between.
-        """
+        """Begin the transaction of `atomic`."""
         self._early_savepoints = frozenset()
-        if self.transaction_mode is None:
+        if self.transaction_mode == _FIRST_WRITE:
             self._driver.isolation_level = "IMMEDIATE"
             self._driver.autocommit = False
-        else:
-            super()._start_transaction_under_autocommit()
+            return
+        if self.read_level is not None and self.read_level.consistency == "linearizable":
+            self._confirm_leader()
+        super()._start_transaction_under_autocommit()
+
+    def _confirm_leader(self) -> None:
+        """Let a majority confirm the node that will answer the reads of the transaction."""
+        wrapped: Any = self.wrap_database_errors
+        with wrapped:
+            try:
+                for statement in reversed(CONFIRM):
+                    self._driver.execute(statement)
+            except dbapi.Error as error:
+                raise not_read(error) from error.__cause__
 
     def _is_before_first_write(self) -> bool:
         driver = self.connection and self._driver

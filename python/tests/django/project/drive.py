@@ -15,8 +15,6 @@ from django.db import IntegrityError, NotSupportedError, connection, models, tra
 from django.db.models import functions
 from django.urls import path
 
-import dqlite
-
 
 def main(host: str, name: str) -> None:
     """Run all checks with the node at `host`."""
@@ -24,8 +22,6 @@ def main(host: str, name: str) -> None:
     call_command("migrate", verbosity=0)
     shop()
     nesting()
-    reading_then_writing()
-    savepoints_before_first_write()
     dates()
     distant_dates()
     rebuilt_tables()
@@ -150,63 +146,6 @@ def nesting() -> None:
     assert not seen
 
 
-def reading_then_writing() -> None:
-    """Read and write in `atomic` while another client writes."""
-    book = Shelf.book
-    mine = book.objects.get(title="b10")
-    with dqlite.connect(
-        f"dqlite://{settings.DATABASES['default']['HOST']}/{connection.settings_dict['NAME']}"
-    ) as other:
-        other.begin()
-        other.execute("UPDATE auth_book SET price = 2 WHERE title = 'b11'")
-        with transaction.atomic(), transaction.atomic():
-            assert book.objects.get(title="b11").price != 2
-            other.commit()
-            assert book.objects.get(title="b11").price == 2
-            mine.price = 3
-            mine.save()
-            other.busy_timeout = 0
-            assert is_locked(other)
-        with transaction.atomic():
-            assert not is_locked(other)
-            assert book.objects.select_for_update().get(pk=mine.pk).price == 3
-            assert is_locked(other)
-        assert not is_locked(other)
-
-
-def is_locked(other: dqlite.Connection) -> bool:
-    """Return whether the write lock is taken."""
-    try:
-        with other.transaction(timeout=0.2):
-            return False
-    except dqlite.OperationalError:
-        return True
-
-
-def savepoints_before_first_write() -> None:
-    """Roll back to a savepoint that was created before the transaction had written anything."""
-    book = Shelf.book
-    before = book.objects.count()
-    with transaction.atomic():
-        outer = transaction.savepoint()
-        book.objects.filter(title="b20").delete()
-        inner = transaction.savepoint()
-        book.objects.filter(title="b21").delete()
-        transaction.savepoint_rollback(inner)
-        assert book.objects.count() == before - 1
-        transaction.savepoint_rollback(outer)
-        assert book.objects.count() == before
-        book.objects.filter(title="b22").delete()
-        transaction.savepoint_commit(outer)
-        with connection.constraint_checks_disabled(), connection.cursor() as cursor:
-            assert cursor.execute("PRAGMA foreign_keys").fetchone() == (1,)
-    assert book.objects.count() == before - 1
-    with transaction.atomic():
-        assert not connection.disable_constraint_checking()
-    with connection.cursor() as cursor:
-        assert cursor.execute("PRAGMA foreign_keys").fetchone() == (1,)
-
-
 def dates() -> None:
     """Query dates in the time zone of Prague, where 23:30 UTC is the next day."""
     book = Shelf.book
@@ -266,22 +205,15 @@ def refusals() -> None:
         (lambda: list(book.objects.filter(title__regex="b.*")), "regex"),
         (lambda: book.objects.aggregate(models.StdDev("price")), "STDDEV"),
         (lambda: list(book.objects.annotate(h=functions.MD5("title"))), "MD5"),
-        (lambda: list(book.objects.select_for_update(nowait=True)), "nowait"),
-        (lambda: list(book.objects.select_for_update(skip_locked=True)), "skip_locked"),
-        (lambda: book.objects.select_for_update(of=("self",)).first(), "of"),
     ):
         assert word in refusal(ask), word
-    with transaction.atomic():
-        assert book.objects.select_for_update().first()
-    ask = book.objects.select_for_update().first
-    assert "atomic()" in refusal(ask, transaction.TransactionManagementError)
 
 
-def refusal(ask: Callable[[], object], kind: type[Exception] = NotSupportedError) -> str:
+def refusal(ask: Callable[[], object]) -> str:
     """Return the message of the exception that `ask` raises."""
     try:
         ask()
-    except kind as error:
+    except NotSupportedError as error:
         return str(error)
     return ""
 
@@ -348,7 +280,7 @@ def ages() -> None:
     connection.connection.close()
     connection.health_check_done = False
     connection.health_check_enabled = True
-    assert Shelf.book.objects.count() == 98
+    assert Shelf.book.objects.count() == 99
 
 
 if __name__ == "__main__":

@@ -1,0 +1,244 @@
+"""Transactions beside another client. Usage: transactions.py HOST NAME OPTIONS CHECK..."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import django
+from django.conf import settings
+from django.core.cache import cache
+from django.core.management import call_command
+from django.db import OperationalError, connection, models, transaction
+
+import dqlite
+from dqlite.django.reads import reading
+
+HOST, NAME, OPTIONS, *CHECKS = sys.argv[1:]
+
+settings.configure(
+    CACHES={"default": {"BACKEND": "django.core.cache.backends.db.DatabaseCache", "LOCATION": "c"}},
+    DATABASES={
+        "default": {
+            "ENGINE": "dqlite.django",
+            "NAME": NAME,
+            "HOST": HOST,
+            "OPTIONS": {"busy_timeout": 0, **json.loads(OPTIONS)},
+        }
+    },
+)
+django.setup()
+
+
+class Item(models.Model):  # noqa: DJ008 - never shown
+    """A row without a unique name, so that only a lock prevents duplicates."""
+
+    name = models.TextField()
+    n = models.IntegerField(default=0)
+
+    class Meta:
+        app_label = "shop"
+
+
+def main() -> None:
+    """Run each check on a table with one row."""
+    with connection.schema_editor() as editor:
+        editor.create_model(Item)
+    for check in CHECKS:
+        Item.objects.all().delete()
+        Item.objects.create(name="first")
+        globals()[check]()
+    connection.close()
+
+
+def race(request: Callable[[], Any]) -> list[Any]:
+    """Run a request twice, and return the results of the runs that the lock has not refused.
+
+    The second run happens just before the first one writes.
+    """
+    results = []
+
+    def run() -> None:
+        try:
+            results.append(request())
+        except OperationalError as error:
+            if "is locked" not in str(error):
+                raise
+
+    def run_and_close() -> None:
+        run()
+        connection.close()
+
+    def interleave(execute, sql, *rest):
+        if sql.startswith(("INSERT", "UPDATE")) and not rivals:
+            with ThreadPoolExecutor() as threads:
+                rivals.append(threads.submit(run_and_close).result())
+        return execute(sql, *rest)
+
+    rivals = []
+    with connection.execute_wrapper(interleave):
+        run()
+    assert rivals
+    return results
+
+
+def is_locked() -> bool:
+    """Return whether the write lock is taken."""
+    with dqlite.connect(f"dqlite://{HOST}/{NAME}", busy_timeout=0) as other:
+        try:
+            other.execute("BEGIN IMMEDIATE")
+        except dqlite.BusyError:
+            return True
+        other.execute("ROLLBACK")
+        return False
+
+
+def add_one(items: Any) -> None:
+    """Read the row, and save it with the next number."""
+    item = items.get()
+    item.n += 1
+    item.save()
+
+
+def read_and_save() -> None:
+    """Each request that commits is counted."""
+    commits = race(transaction.atomic(lambda: add_one(Item.objects)))
+    assert Item.objects.get().n == len(commits) == 1, commits
+
+
+def cache_as_lock() -> None:
+    """One caller takes over a lock that has expired."""
+    call_command("createcachetable")
+    cache.set("lock", "before", timeout=-10)
+    added = race(lambda: cache.add("lock", "mine"))
+    assert sorted(added) == [False, True], added
+
+
+def get_or_create() -> None:
+    """A row is created once inside `atomic`."""
+    race(transaction.atomic(lambda: Item.objects.get_or_create(name="new")))
+    assert Item.objects.filter(name="new").count() == 1
+
+
+def update_or_create() -> None:
+    """A row is created once, also without `atomic`."""
+    race(lambda: Item.objects.update_or_create(name="new", defaults={"n": 1}))
+    assert Item.objects.filter(name="new").count() == 1
+
+
+def lock_without_autocommit() -> None:
+    """select_for_update() begins the transaction."""
+    transaction.set_autocommit(False)
+    Item.objects.select_for_update().get()
+    assert is_locked()
+    transaction.commit()
+    transaction.set_autocommit(True)
+    assert not is_locked()
+
+
+def lock_arguments() -> None:
+    """select_for_update() accepts all arguments, and reads outside a transaction."""
+    for given in ({}, {"nowait": True}, {"skip_locked": True}, {"of": ["self"]}, {"no_key": True}):
+        items = Item.objects.select_for_update(**given)
+        with transaction.atomic():
+            assert items.get().name == "first"
+            assert is_locked()
+        assert items.get().name == "first"
+        assert not is_locked()
+
+
+def lock_at_beginning() -> None:
+    """`atomic` holds the lock before its first statement."""
+    with transaction.atomic():
+        assert is_locked()
+    assert not is_locked()
+
+
+def lock_at_first_write() -> None:
+    """Reads neither wait for a writer nor prevent a later write."""
+    with dqlite.connect(f"dqlite://{HOST}/{NAME}") as other:
+        other.begin()
+        other.execute("UPDATE shop_item SET n = 2")
+        with transaction.atomic(), transaction.atomic():
+            assert Item.objects.get().n == 0
+            other.commit()
+            assert Item.objects.get().n == 2
+            assert not is_locked()
+            add_one(Item.objects)
+            assert is_locked()
+    assert Item.objects.get().n == 3
+
+
+def savepoints() -> None:
+    """Roll back to a savepoint that was created before the transaction had written anything."""
+    with transaction.atomic():
+        outer = transaction.savepoint()
+        add_one(Item.objects)
+        inner = transaction.savepoint()
+        add_one(Item.objects)
+        transaction.savepoint_rollback(inner)
+        assert Item.objects.get().n == 1
+        transaction.savepoint_rollback(outer)
+        assert Item.objects.get().n == 0
+        add_one(Item.objects)
+        transaction.savepoint_commit(outer)
+    assert Item.objects.get().n == 1
+
+
+def ask(sql: str) -> Any:
+    """Return the first cell of a query."""
+    with connection.cursor() as cursor:
+        return cursor.execute(sql).fetchone()[0]
+
+
+def lose_session() -> None:
+    """End the session as a failover does."""
+    connection.connection._state.session.terminate()  # noqa: SLF001 - nothing public does
+
+
+def foreign_keys() -> None:
+    """Foreign keys stay on in `atomic`, and stay off in a migration that loses its session."""
+    with transaction.atomic():
+        assert not connection.disable_constraint_checking()
+    assert ask("PRAGMA foreign_keys") == 1
+    with connection.schema_editor(atomic=False):
+        lose_session()
+        assert ask("PRAGMA foreign_keys") == 0
+    lose_session()
+    assert ask("PRAGMA foreign_keys") == 1
+
+
+def lost_transaction() -> None:
+    """A block that ignores the loss of its session commits nothing."""
+    errors = []
+    try:
+        with transaction.atomic():
+            add_one(Item.objects)
+            lose_session()
+            with contextlib.suppress(django.db.Error):
+                Item.objects.count()
+            Item.objects.create(name="second")
+    except django.db.Error as error:
+        errors.append(error)
+    assert errors
+    assert list(Item.objects.values_list("name", "n")) == [("first", 0)]
+
+
+def linearizable_block() -> None:
+    """A majority confirms the leader before a transaction at this level, and only there."""
+    with reading("linearizable"), transaction.atomic():
+        Item.objects.get()
+    before = ask("SELECT n FROM _dqlite_fence")
+    with transaction.atomic():
+        Item.objects.get()
+    with reading("linearizable"), transaction.atomic():
+        Item.objects.get()
+    assert ask("SELECT n FROM _dqlite_fence") == before + 1
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,81 @@
+"""Django's transactions beside another client; the checks are in `project/transactions.py`."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import uuid
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+import dqlite
+from dqlite.testing import free_addresses
+
+PROGRAM = Path(__file__).parent / "project" / "transactions.py"
+
+Check = Callable[..., None]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dqlite.Node]:
+    """A node that refuses a second writer at once."""
+    (address,) = free_addresses(1)
+    with dqlite.Node(address, tmp_path_factory.mktemp("node"), busy_timeout_ms=0) as started:
+        yield started
+
+
+@pytest.fixture
+def check(node: dqlite.Node) -> Check:
+    """Runs checks in one process, with these OPTIONS."""
+
+    def run(*checks: str, **options: object) -> None:
+        command = [
+            sys.executable,
+            str(PROGRAM),
+            node.address,
+            uuid.uuid4().hex,
+            json.dumps(options),
+        ]
+        done = subprocess.run(
+            [*command, *checks], capture_output=True, text=True, timeout=50, check=False
+        )
+        assert done.returncode == 0, done.stderr
+
+    return run
+
+
+RACES = ("read_and_save", "cache_as_lock", "get_or_create", "update_or_create")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"transaction_mode": None}, {"transaction_mode": "exclusive"}, {"consistency": "local"}],
+    ids=str,
+)
+def test_atomic_locks_at_its_beginning_and_loses_no_update(check: Check, options: dict) -> None:
+    check(*RACES, "lock_at_beginning", **options)
+
+
+def test_deferred_atomic_refuses_the_write_after_a_stale_read(check: Check) -> None:
+    check(*RACES, transaction_mode="DEFERRED")
+
+
+def test_first_write_mode_lets_readers_pass_a_writer(check: Check) -> None:
+    check("lock_at_first_write", "update_or_create", transaction_mode="FIRST_WRITE")
+
+
+@pytest.mark.parametrize("mode", [None, "FIRST_WRITE"])
+def test_select_for_update_locks_with_any_argument(check: Check, mode: str | None) -> None:
+    check("lock_arguments", "lock_without_autocommit", transaction_mode=mode)
+
+
+@pytest.mark.parametrize("mode", [None, "FIRST_WRITE"])
+def test_savepoints_and_lost_sessions_keep_the_data_whole(check: Check, mode: str | None) -> None:
+    check("savepoints", "lost_transaction", "foreign_keys", transaction_mode=mode)
+
+
+def test_linearizable_level_applies_to_atomic(check: Check) -> None:
+    check("linearizable_block")
