@@ -11,12 +11,29 @@ from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from django.db import NotSupportedError
-from django.db.models import DecimalField, aggregates, lookups
+from django.db.models import DecimalField, Func, Window, aggregates, lookups
 from django.db.models.functions import comparison, math, text
 
 Compiled: TypeAlias = tuple[str, Any]
+_Compiler: TypeAlias = Callable[[Any, Any, Any], Compiled | None]
 
 RANDOM: Final = "((random() & 9007199254740991) / 9007199254740992.0)"
+
+_RANDOM_DIGITS: Final = "substr(lower(hex(randomblob(8))), 1, {})"
+_UUID_END: Final = (
+    f"{_RANDOM_DIGITS.format(3)} || substr('89ab', 1 + (random() & 3), 1) || "
+    f"{_RANDOM_DIGITS.format(15)}"
+)
+_UNIX_MILLISECONDS: Final = "CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)"
+_UUIDS: Final = {
+    "UUIDV4": f"({_RANDOM_DIGITS.format(12)} || '4' || {_UUID_END})",
+    "UUIDV7": f"(printf('%%012x7', {_UNIX_MILLISECONDS}) || {_UUID_END})",
+}
+"""The hexadecimal digits of RFC 9562. They need no subquery, so they can be a column's default."""
+
+_BIT_AGGREGATES: Final = {"BIT_AND": "min", "BIT_OR": "max", "BIT_XOR": "sum"}
+"""The aggregates that give the same result for a single bit, in the lowest bit of theirs."""
+_INTEGER_BITS: Final = 64
 
 _REPEATED: Final = "replace(hex(zeroblob(max({count}, 0))), '00', {text})"
 _FUNCTIONS: Final[dict[type, tuple[str, str]]] = {
@@ -69,9 +86,10 @@ def compiled(node: Any, compiler: Any, connection: Any) -> Compiled | None:
     """
     kind = type(node)
     if kind in _UNSUPPORTED:
+        connection.ops.check_expression_support(node)  # what SQLite refuses has Django's message
         message = f"{_UNSUPPORTED[kind]} needs a Python function, which dqlite cannot run"
         raise NotSupportedError(message)
-    compile_node = _COMPILERS.get(kind)
+    compile_node = _COMPILERS.get(kind) or _COMPILERS_BY_NAME.get(_function_name(node))
     return None if compile_node is None else compile_node(node, compiler, connection)
 
 
@@ -81,6 +99,19 @@ def named(names: str, body: str, *values: str) -> str:
         f"{value} AS {name}" for name, value in zip(names.split(), values, strict=True)
     )
     return f"(SELECT {body} FROM (SELECT {columns}))"
+
+
+def _function_name(node: Any) -> str:
+    """Return the name of the SQL function that an expression calls, or an empty text."""
+    call = node.source_expression if isinstance(node, Window) else node
+    return call.extra.get("function", call.function) or "" if isinstance(call, Func) else ""
+
+
+def _renamed(call: Any, function: str) -> Any:
+    """Return a copy of a call with another SQL function."""
+    copy = call.copy()
+    copy.extra["function"] = function
+    return copy
 
 
 def _function(node: Any, compiler: Any, _connection: Any) -> Compiled:
@@ -113,13 +144,48 @@ def _random(_node: Any, _compiler: Any, _connection: Any) -> Compiled:
     return RANDOM, ()
 
 
+def _uuid(node: Any, _compiler: Any, _connection: Any) -> Compiled | None:
+    if node.get_source_expressions():
+        return None  # Django refuses the argument `shift`
+    return _UUIDS[_function_name(node)], ()
+
+
+def _any_value(node: Any, compiler: Any, _connection: Any) -> Compiled:
+    return compiler.compile(_renamed(node, "min"))
+
+
+def _bit_aggregate(node: Any, compiler: Any, _connection: Any) -> Compiled:
+    """Aggregate each bit on its own. A subquery could not aggregate the rows of a group."""
+    bits = [compiler.compile(_of_bit(node, bit)) for bit in range(_INTEGER_BITS)]
+    sql = " | ".join(f"(({sql} & 1) << {bit})" for bit, (sql, _values) in enumerate(bits))
+    return f"({sql})", tuple(value for _sql, values in bits for value in values)
+
+
+def _of_bit(node: Any, bit: int) -> Any:
+    """Return the aggregate, or the window around it, for one bit of its argument."""
+    first, *others = node.get_source_expressions()
+    if isinstance(node, Window):
+        copy, first = node.copy(), _of_bit(first, bit)
+    else:
+        copy = _renamed(node, _BIT_AGGREGATES[_function_name(node)])
+        first = Func(first, template=f"(((%(expressions)s) >> {bit}) & 1)")
+    copy.set_source_expressions([first, *others])
+    return copy
+
+
 _CASTS: Final = {
     "DateField": "date({})",
     "DateTimeField": "strftime('%%Y-%%m-%%d %%H:%%M:%%f', {})",
 }
-_COMPILERS: Final[dict[type, Callable[[Any, Any, Any], Compiled | None]]] = {
+_COMPILERS: Final[dict[type, _Compiler]] = {
     comparison.Cast: _cast,
     **dict.fromkeys(_FUNCTIONS, _function),
     text.Reverse: _reverse,
     math.Random: _random,
 }
+_COMPILERS_BY_NAME: Final[dict[str, _Compiler]] = {
+    "ANY_VALUE": _any_value,
+    **dict.fromkeys(_BIT_AGGREGATES, _bit_aggregate),
+    **dict.fromkeys(_UUIDS, _uuid),
+}
+"""By the name of the SQL function, as not every supported version of Django has their classes."""

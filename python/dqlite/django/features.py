@@ -26,6 +26,14 @@ class DatabaseFeatures(sqlite.DatabaseFeatures):
     has_select_for_update = False
     closed_cursor_error_class = InterfaceError
     supports_regex_backreferencing = False
+    supports_uuid7_function: Any = True
+    max_query_params: Any = 999
+    """The size of Django's batches. Servers accept more, but a request has at most 64 MiB."""
+
+    @cached_property
+    def supports_aggregate_order_by_clause(self) -> bool:
+        """Return whether aggregates accept ORDER BY."""
+        return self.connection.get_database_version() >= (3, 44)
 
     @cached_property
     def django_test_skips(self) -> dict[str, set[str]]:  # type: ignore[override]

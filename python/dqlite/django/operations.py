@@ -5,14 +5,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from django.conf import settings
 from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
 
 from dqlite.django import temporal
-from dqlite.django.expressions import named
+from dqlite.django.expressions import Compiled, named
+
+_ARGUMENTS: Final = ("\0a", "\0b")
+"""Stand for arguments in an expression. SQL cannot contain NUL."""
 
 
 class DatabaseOperations(sqlite.DatabaseOperations):
@@ -22,19 +25,19 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def date_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a date."""
-        return _part(temporal.extract, lookup_type, sql), params
+        return _part(temporal.extract, lookup_type, sql, params)
 
     def date_trunc_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None = None
     ) -> Any:
         """Return the first day of a period."""
-        return _part(temporal.truncate_date, lookup_type, self._local(sql, tzname)), params
+        return _part(temporal.truncate_date, lookup_type, self._local(sql, tzname), params)
 
     def time_trunc_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None = None
     ) -> Any:
         """Return the beginning of an hour, minute or second."""
-        return _part(temporal.truncate_time, lookup_type, self._local(sql, tzname)), params
+        return _part(temporal.truncate_time, lookup_type, self._local(sql, tzname), params)
 
     def datetime_cast_date_sql(self, sql: str, params: Any, tzname: str | None) -> Any:
         """Return the date."""
@@ -42,23 +45,23 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def datetime_cast_time_sql(self, sql: str, params: Any, tzname: str | None) -> Any:
         """Return the time of day with its fraction."""
-        return self._in_zone(temporal.time_of, sql, tzname), params
+        return _filled(self._in_zone(temporal.time_of, _ARGUMENTS[0], tzname), (sql, params))
 
     def datetime_extract_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None
     ) -> Any:
         """Return a part of a date and time."""
-        return _part(temporal.extract, lookup_type, self._local(sql, tzname)), params
+        return _part(temporal.extract, lookup_type, self._local(sql, tzname), params)
 
     def datetime_trunc_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None
     ) -> Any:
         """Return the beginning of a period."""
-        return _part(temporal.truncate, lookup_type, self._local(sql, tzname)), params
+        return _part(temporal.truncate, lookup_type, self._local(sql, tzname), params)
 
     def time_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a time."""
-        return _part(temporal.extract, lookup_type, sql), params
+        return _part(temporal.extract, lookup_type, sql, params)
 
     def combine_expression(self, connector: str, sub_expressions: list[str]) -> str:
         """Return the SQL of an arithmetic or bit operation."""
@@ -81,9 +84,8 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def subtract_temporals(self, internal_type: str, lhs: Any, rhs: Any) -> Any:
         """Return the microseconds between two dates or times."""
-        (left, left_params), (right, right_params) = lhs, rhs
-        sql = temporal.difference(left, right, of_day=internal_type == "TimeField")
-        return sql, (*left_params, *right_params)
+        form = temporal.difference(*_ARGUMENTS, of_day=internal_type == "TimeField")
+        return _filled(form, lhs, rhs)
 
     def force_group_by(self) -> list[str]:
         """Return an empty list: supported servers accept GROUP BY without a column."""
@@ -116,12 +118,19 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         return form(sql, tzname if settings.USE_TZ else None, stored)
 
 
-def _part(form: Callable[[str, str], str], lookup: str, sql: str) -> str:
+def _part(form: Callable[[str, str], str], lookup: str, sql: str, params: Any) -> Compiled:
     try:
-        return form(lookup.lower(), sql)
+        return _filled(form(lookup.lower(), _ARGUMENTS[0]), (sql, params))
     except KeyError:
         text = f"Unsupported lookup type: {lookup!r}"
         raise OperationalError(text) from None
+
+
+def _filled(form: str, *arguments: Compiled) -> Compiled:
+    """Replace `_ARGUMENTS` in an expression; each use of an argument gets its parameters."""
+    by_name = dict(zip(_ARGUMENTS, arguments, strict=False))
+    parts = [by_name.get(part, (part, ())) for part in re.split("(\0.)", form)]
+    return "".join(sql for sql, _ in parts), tuple(value for _, values in parts for value in values)
 
 
 def _quoted(value: Any) -> str:

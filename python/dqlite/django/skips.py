@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from typing import Final
 
+import django
+
 _FUNCTIONS: Final = "Hash functions are Python code in SQLite, which dqlite cannot run."
 _REGEXP: Final = "REGEXP is a Python function in SQLite, which dqlite cannot run."
 _DEVIATION: Final = (
     "Standard deviation and variance are Python aggregates in SQLite, which dqlite cannot run."
 )
+_LIMITS: Final = "The test uses getlimit() or setlimit(); limits are set on the node."
+_FILES: Final = "The test checks file names."
 _HASHES: Final = ("md5.MD5", "sha1.SHA1", "sha224.SHA224", "sha256.SHA256", "sha384.SHA384")
 _FILTERED: Final = "aggregation.test_filter_argument.FilteredAggregateTests"
+_SQLITE: Final = "backends.sqlite"
 _EXTRACT: Final = "db_functions.datetime.test_extract_trunc"
 _YEARS: Final = ("exact", "greaterthan", "lessthan")
 
@@ -47,11 +52,11 @@ SKIPS: Final[dict[str, set[str]]] = {
         "timezones.tests.LegacyDatabaseTests.test_cursor_execute_returns_naive_datetime",
         "timezones.tests.NewDatabaseTests.test_cursor_execute_returns_naive_datetime",
     },
-    "A transaction begins with its first write, unless OPTIONS say otherwise.": {
+    "The test expects BEGIN; the default here is BEGIN IMMEDIATE.": {
         "backends.base.test_base.DatabaseWrapperLoggingTests.test_commit_debug_log",
         "backends.sqlite.tests.TestTransactionMode.test_default_transaction_mode",
     },
-    "The test checks file names.": {
+    _FILES: {
         "backends.sqlite.test_creation.TestDbSignatureTests.test_custom_test_name",
         "backends.sqlite.test_creation.TestDbSignatureTests.test_get_test_db_clone_settings_name",
     },
@@ -71,3 +76,23 @@ SKIPS: Final[dict[str, set[str]]] = {
         "backends.sqlite.tests.Tests.test_check_database_version_supported",
     },
 }
+
+if django.VERSION >= (6, 0):
+    SKIPS[_REGEXP].add("expressions.tests.BasicExpressionsTests.test_lookups_subquery")
+    SKIPS[_LIMITS] = {
+        f"{_SQLITE}.test_features.FeaturesTests.test_max_query_params_respects_variable_limit",
+        (
+            f"{_SQLITE}.test_operations.SQLiteOperationsTests."
+            "test_bulk_batch_size_respects_variable_limit"
+        ),
+    }
+
+if django.VERSION >= (6, 1):
+    SKIPS[_LIMITS].add(
+        f"{_SQLITE}.tests.LastExecutedQueryTest."
+        "test_parameter_count_exceeds_variable_or_column_limit"
+    )
+    SKIPS[_FILES].add(
+        f"{_SQLITE}.test_creation.TestDbSignatureTests."
+        "test_setup_worker_connection_respects_test_database_name"
+    )

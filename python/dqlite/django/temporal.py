@@ -4,6 +4,9 @@
 Dates and times are stored as text: ``YYYY-MM-DD``, ``HH:MM:SS[.ffffff]``, or both separated by a
 space. SQLite's functions support milliseconds only, so these expressions cut the fraction off and
 append it again. Percent signs are doubled because Django uses them for placeholders.
+
+Defaults, generated columns, indexes and constraints cannot contain a subquery. So these expressions
+repeat their argument where that is short enough, and the caller repeats its parameters.
 """
 
 from __future__ import annotations
@@ -11,37 +14,36 @@ from __future__ import annotations
 from typing import Final
 
 from dqlite.django import time_zones
-from dqlite.django.expressions import named
 
-_THURSDAY: Final = "date({0}, '-3 days', 'weekday 4')"
+_THURSDAY: Final = "date({v}, '-3 days', 'weekday 4')"
 
 _EXTRACT: Final = {
-    "year": "CAST(strftime('%%Y', v) AS INTEGER)",
-    "month": "CAST(strftime('%%m', v) AS INTEGER)",
-    "day": "CAST(strftime('%%d', v) AS INTEGER)",
-    "hour": "CAST(strftime('%%H', v) AS INTEGER)",
-    "minute": "CAST(strftime('%%M', v) AS INTEGER)",
-    "second": "CAST(strftime('%%S', v) AS INTEGER)",
-    "week_day": "CAST(strftime('%%w', v) AS INTEGER) + 1",
-    "iso_week_day": "(CAST(strftime('%%w', v) AS INTEGER) + 6) %% 7 + 1",
-    "week": f"(CAST(strftime('%%j', {_THURSDAY.format('v')}) AS INTEGER) - 1) / 7 + 1",
-    "quarter": "(CAST(strftime('%%m', v) AS INTEGER) + 2) / 3",
-    "iso_year": f"CAST(strftime('%%Y', {_THURSDAY.format('v')}) AS INTEGER)",
+    "year": "CAST(strftime('%%Y', {v}) AS INTEGER)",
+    "month": "CAST(strftime('%%m', {v}) AS INTEGER)",
+    "day": "CAST(strftime('%%d', {v}) AS INTEGER)",
+    "hour": "CAST(strftime('%%H', {v}) AS INTEGER)",
+    "minute": "CAST(strftime('%%M', {v}) AS INTEGER)",
+    "second": "CAST(strftime('%%S', {v}) AS INTEGER)",
+    "week_day": "CAST(strftime('%%w', {v}) AS INTEGER) + 1",
+    "iso_week_day": "(CAST(strftime('%%w', {v}) AS INTEGER) + 6) %% 7 + 1",
+    "week": f"(CAST(strftime('%%j', {_THURSDAY}) AS INTEGER) - 1) / 7 + 1",
+    "quarter": "(CAST(strftime('%%m', {v}) AS INTEGER) + 2) / 3",
+    "iso_year": f"CAST(strftime('%%Y', {_THURSDAY}) AS INTEGER)",
 }
 _DATE: Final = {
-    "year": "strftime('%%Y-01-01', v)",
+    "year": "strftime('%%Y-01-01', {v})",
     "quarter": (
-        "strftime('%%Y-', v) || "
-        "printf('%%02d-01', (CAST(strftime('%%m', v) AS INTEGER) - 1) / 3 * 3 + 1)"
+        "strftime('%%Y-', {v}) || "
+        "printf('%%02d-01', (CAST(strftime('%%m', {v}) AS INTEGER) - 1) / 3 * 3 + 1)"
     ),
-    "month": "strftime('%%Y-%%m-01', v)",
-    "week": "date(v, 'weekday 0', '-6 days')",
-    "day": "date(v)",
+    "month": "strftime('%%Y-%%m-01', {v})",
+    "week": "date({v}, 'weekday 0', '-6 days')",
+    "day": "date({v})",
 }
 _TIME: Final = {
-    "hour": "strftime('%%H:00:00', v)",
-    "minute": "strftime('%%H:%%M:00', v)",
-    "second": "strftime('%%H:%%M:%%S', v)",
+    "hour": "strftime('%%H:00:00', {v})",
+    "minute": "strftime('%%H:%%M:00', {v})",
+    "second": "strftime('%%H:%%M:%%S', {v})",
 }
 
 # Microseconds since 1970 for a date and time; since midnight for a time.
@@ -69,37 +71,35 @@ def shifted(sql: str, zone: str | None, stored: str) -> str:
 
 def extract(lookup: str, sql: str) -> str:
     """Return a part of a date or time as an integer; KeyError for an unknown part."""
-    return named("v", _EXTRACT[lookup], sql)
+    return f"({_EXTRACT[lookup].format(v=sql)})"
 
 
 def truncate_date(lookup: str, sql: str) -> str:
     """Return the first day of the period, as a date."""
-    return named("v", _DATE[lookup], sql)
+    return f"({_DATE[lookup].format(v=sql)})"
 
 
 def truncate_time(lookup: str, sql: str) -> str:
     """Return the beginning of the period, as a time."""
-    return named("v", _TIME[lookup], sql)
+    return _TIME[lookup].format(v=sql)
 
 
 def truncate(lookup: str, sql: str) -> str:
     """Return the beginning of the period, as a date and time."""
     if lookup in _DATE:
-        return named("v", f"{_DATE[lookup]} || ' 00:00:00'", sql)
-    return named("v", f"date(v) || ' ' || {_TIME[lookup]}", sql)
+        return f"({truncate_date(lookup, sql)} || ' 00:00:00')"
+    return f"(date({sql}) || ' ' || {truncate_time(lookup, sql)})"
 
 
 def time_of(sql: str, zone: str | None, stored: str) -> str:
     """Return the time of a stored date and time, with its fraction."""
-    return named(
-        "v", f"strftime('%%H:%%M:%%S', {shifted('v', zone, stored)}) || substr(v, 20)", sql
-    )
+    return f"(strftime('%%H:%%M:%%S', {shifted(sql, zone, stored)}) || substr({sql}, 20))"
 
 
 def difference(left: str, right: str, *, of_day: bool) -> str:
     """Return `left` minus `right` in microseconds."""
     form = _OF_DAY if of_day else _MICROSECONDS
-    return named("a b", f"{form.format(v='a')} - {form.format(v='b')}", left, right)
+    return f"({form.format(v=left)} - {form.format(v=right)})"
 
 
 def moved(connector: str, left: str, right: str) -> str:

@@ -18,10 +18,13 @@ import dqlite
 HERE = Path(__file__).parent
 os.environ.setdefault("DQLITE_ENGINE", str(HERE.parents[2] / ".engine"))
 
+IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None  # noqa: S108 - a parent only
+"""Where the node keeps its data. The tests commit often, and none of them needs a disk."""
+
 LABELS = """
-    aggregation aggregation_regress annotations backends basic bulk_create constraints
+    aggregation aggregation_regress annotations backends basic bulk_create composite_pk constraints
     custom_columns custom_lookups custom_pk dates datetimes db_functions db_utils defer delete
-    delete_regress empty expressions expressions_case expressions_window fixtures
+    delete_regress empty expressions expressions_case expressions_window field_defaults fixtures
     force_insert_update foreign_object from_db_value get_or_create indexes inspectdb
     introspection lookup m2m_through many_to_many many_to_one max_lengths migrations
     model_fields model_inheritance multiple_database null_queries one_to_one or_lookups ordering
@@ -37,7 +40,7 @@ def main() -> int:
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"
     with (
-        tempfile.TemporaryDirectory(prefix="dqlite-suite-") as directory,
+        tempfile.TemporaryDirectory(prefix="dqlite-suite-", dir=IN_MEMORY) as directory,
         dqlite.Node(address, directory) as node,
     ):
         node.wait_ready(30)

@@ -2,6 +2,8 @@
 
 import os
 
+import django
+
 _HOST = os.environ["DQLITE_SUITE_HOST"]
 
 DATABASES = {
@@ -10,5 +12,6 @@ DATABASES = {
 }
 SECRET_KEY = "django_tests_secret_key"  # noqa: S105 - of tests
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 USE_TZ = False
+if django.VERSION < (6, 0):  # later tests expect Django's default
+    DEFAULT_AUTO_FIELD = "django.db.models.AutoField"

@@ -24,7 +24,9 @@ connection.ensure_connection()
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize(("script", "says"), [("drive", "driven"), ("bad_input", "refused")])
+@pytest.mark.parametrize(
+    ("script", "says"), [("drive", "driven"), ("bad_input", "refused"), ("functions", "computed")]
+)
 def test_project_runs_end_to_end(
     server: dqlite.Node, database: str, script: str, says: str
 ) -> None:

@@ -1,0 +1,136 @@
+"""Functions that are Python code in Django's SQLite backend. Usage: functions.py HOST NAME.
+
+Those of Django 6 are called by name, so that every supported version can run this.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import functools
+import operator
+import sys
+import time
+import uuid
+
+import django
+from django.conf import settings
+from django.db import connection, models
+from django.db.models import functions
+
+HOST, NAME = sys.argv[1:]
+
+settings.configure(
+    DATABASES={"default": {"ENGINE": "dqlite.django", "NAME": NAME, "HOST": HOST}}, TIME_ZONE="UTC"
+)
+django.setup()
+
+GROUPS = {
+    "empty": [None],
+    "limits": [-(2**63), 2**63 - 1, None, -1],
+    "negative": [-6, -3, -(2**40)],
+    "repeated": [12, 12, 10],
+}
+OPERATORS = {"BIT_AND": operator.and_, "BIT_OR": operator.or_, "BIT_XOR": operator.xor}
+
+
+def new_uuid(version: int) -> models.Func:
+    """Return what Django's UUID4 and UUID7 are."""
+    return models.Func(function=f"UUIDV{version}", output_field=models.UUIDField())
+
+
+class Row(models.Model):  # noqa: DJ008 - never shown
+    """A number in a group."""
+
+    group = models.TextField()
+    n = models.BigIntegerField(null=True)
+    random = models.UUIDField(db_default=new_uuid(4))
+    ordered = models.UUIDField(db_default=new_uuid(7))
+
+    class Meta:
+        app_label = "shop"
+
+
+class Stay(models.Model):  # noqa: DJ008 - never shown
+    """Functions of dates in each place of a schema."""
+
+    start = models.DateTimeField()
+    end = models.DateTimeField()
+    booked = models.IntegerField(
+        db_default=functions.ExtractYear(models.Value(dt.date(2020, 5, 6)))
+    )
+    length = models.GeneratedField(
+        expression=models.F("end") - models.F("start"),
+        output_field=models.DurationField(),
+        db_persist=True,
+    )
+
+    class Meta:
+        app_label = "shop"
+        indexes = (models.Index(functions.TruncQuarter("start"), name="quarter"),)
+        constraints = (models.CheckConstraint(condition=models.Q(start__hour__gt=8), name="late"),)
+
+
+def main() -> None:
+    """Fill the table and run all checks."""
+    with connection.schema_editor() as editor:
+        editor.create_model(Row)
+    began = time.time()
+    Row.objects.bulk_create(Row(group=group, n=n) for group in GROUPS for n in GROUPS[group])
+    uuids(began, time.time())
+    for function in OPERATORS:
+        bit_aggregate(function)
+    any_value()
+    dates_in_schema()
+    connection.close()
+
+
+def uuids(began: float, ended: float) -> None:
+    """Each row has its own values, and those of version 7 have the time of the INSERT."""
+    for version, column in ((4, "random"), (7, "ordered")):
+        values = list(Row.objects.values_list(column, flat=True))
+        assert len(set(values)) == len(values)
+        assert {(value.version, value.variant) for value in values} == {(version, uuid.RFC_4122)}
+    for value in Row.objects.values_list("ordered", flat=True):
+        assert int(began * 1000) <= value.int >> 80 <= ended * 1000
+
+
+def bit_aggregate(function: str) -> None:
+    """Compare an aggregate of groups, of filtered rows and of a window with Python's operator."""
+
+    def expected(numbers: list[int | None]) -> int | None:
+        known = [n for n in numbers if n is not None]
+        return functools.reduce(OPERATORS[function], known) if known else None
+
+    groups = Row.objects.values_list("group").annotate(v=models.Aggregate("n", function=function))
+    assert dict(groups) == {group: expected(numbers) for group, numbers in GROUPS.items()}
+
+    some = models.Aggregate(models.F("n") + 1, function=function, filter=models.Q(group="repeated"))
+    assert Row.objects.aggregate(v=some) == {"v": expected([n + 1 for n in GROUPS["repeated"]])}
+
+    so_far = models.Window(models.Aggregate("n", function=function), "group", order_by="id")
+    assert list(Row.objects.order_by("id").values_list(so_far, flat=True)) == [
+        expected(numbers[: end + 1]) for numbers in GROUPS.values() for end in range(len(numbers))
+    ]
+
+
+def any_value() -> None:
+    """The value is one of its group."""
+    groups = Row.objects.values_list("group").annotate(
+        v=models.Aggregate("n", function="ANY_VALUE")
+    )
+    assert {group for group, value in groups if value in GROUPS[group]} == GROUPS.keys()
+
+
+def dates_in_schema() -> None:
+    """Defaults, generated columns, indexes and constraints accept functions of dates."""
+    with connection.schema_editor() as editor:
+        editor.create_model(Stay)
+    start = dt.datetime(2024, 2, 28, 15, tzinfo=dt.timezone.utc)
+    length = dt.timedelta(days=2, microseconds=7)
+    Stay.objects.create(start=start, end=start + length)
+    assert Stay.objects.values_list("booked", "length").get() == (2020, length)
+
+
+if __name__ == "__main__":
+    main()
+    sys.stdout.write("computed\n")
