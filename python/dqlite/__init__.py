@@ -56,6 +56,7 @@ if TYPE_CHECKING:
         AlreadyAppliedError,
         AmbiguousCommitError,
         BusyError,
+        ClosedError,
         ClusterError,
         ClusterPolicyError,
         ConnectionFailedError,
@@ -75,6 +76,7 @@ if TYPE_CHECKING:
         NodeStartError,
         NodeStopError,
         NoLeaderError,
+        NotConnectedError,
         NotLeaderError,
         NotSupportedError,
         OperationalError,
@@ -112,6 +114,7 @@ __all__ = [
     "Binary",
     "BusyError",
     "Client",
+    "ClosedError",
     "ClusterError",
     "ClusterPolicyError",
     "Connection",
@@ -140,6 +143,7 @@ __all__ = [
     "NodeNotRunningError",
     "NodeStartError",
     "NodeStopError",
+    "NotConnectedError",
     "NotLeaderError",
     "NotSupportedError",
     "OperationalError",
@@ -201,7 +205,7 @@ _NAMES = {
         "NodeNotRunningError NodeStartError NodeStopError NoLeaderError NotLeaderError "
         "NotSupportedError OperationalError Outcome OutcomeUnknownError PoisonStatementError "
         "PoolTimeoutError ProgrammingError ProtocolError ReadOnlyError StatementTimeoutError "
-        "Warning"
+        "ClosedError NotConnectedError Warning"
     ),
     "node": "Node",
     "pool": "ConnectionPool",

@@ -74,7 +74,7 @@ class CursorBase:
         The type code is that of the first row. It is None if the value is NULL or there is no row.
         """
         result = self._result
-        if result is None or result.columns is None:
+        if result is None or not result.columns:  # a PRAGMA that sets a value has no columns
             return None
         first = result.tags[0] if result.tags else [None] * len(result.columns)
         pairs = zip(result.columns, first, strict=True)
@@ -138,7 +138,7 @@ class CursorBase:
     def _check(self) -> None:
         if self._closed:
             text = "cursor is closed"
-            raise exceptions.InterfaceError(text)
+            raise exceptions.ClosedError(text)
 
     def _one(self) -> Any:
         self._check()

@@ -40,13 +40,8 @@ def reclassify(error: Error, base: type[E]) -> E:
 
 
 def _reduce(error: Error, base: type[Error], canonical: type[Error]) -> tuple[Any, ...]:
-    return _restore_both, (base, canonical, error.args, error.__dict__)
-
-
-def _restore_both(
-    base: type[Error], canonical: type[Error], args: tuple[Any, ...], state: dict[str, Any]
-) -> Error:
-    return _restore(bridge_exception(base, canonical), args, state)
+    """Pickle without the combined class, which has no name to import; `canonical` may be one."""
+    return reclassify, (_restore(canonical, error.args, error.__dict__), base)
 
 
 def _restore(cls: type[E], args: tuple[Any, ...], state: dict[str, Any]) -> E:

@@ -135,7 +135,7 @@ class SessionState:
         """Raise if no statement may be sent."""
         if self.closed:
             text = "connection is closed"
-            raise exceptions.InterfaceError(text)
+            raise exceptions.ClosedError(text)
         lost = self.session is not None and self.session.closed
         if self.broken:
             reason = "its session was lost" if lost else "a statement in it failed or was cancelled"

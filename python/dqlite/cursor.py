@@ -11,7 +11,7 @@ from dqlite._connect_options import Timeout
 from dqlite._cursor_base import BatchResult, CursorBase, UnreadRows
 from dqlite._parameters import Params, arguments
 from dqlite._sql_text import classify
-from dqlite.rows import RowFactory, Shape, shape_of, tuple_row
+from dqlite.rows import RowFactory, Shape, shape_of, tuple_row, usable
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
@@ -199,7 +199,7 @@ class Cursor(CursorBase):
 
     def _made(self, rows: Iterator[Any]) -> Iterator[Any]:
         """Call the row factory for each row that is fetched."""
-        factory = self.row_factory or tuple_row
+        factory = usable(self.row_factory) or tuple_row
         return (factory(self, row) for row in rows)
 
     def _empty(self) -> None:

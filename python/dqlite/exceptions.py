@@ -4,7 +4,9 @@
 
     Warning                                     PEP 249; never raised
     Error
-    ├── InterfaceError                          misuse: closed, other loop, thread, after fork
+    ├── InterfaceError                          misuse: other loop, thread, after fork
+    │   └── ClosedError                         also a sqlite3.ProgrammingError
+    │       └── NotConnectedError               also a ValueError, as in aiosqlite
     └── DatabaseError
         ├── DataError                           a value cannot be bound or converted
         ├── IntegrityError                      .constraint
@@ -40,13 +42,32 @@
 Every :class:`Error` says what happened (``message``), which code the server gave (``code``), who
 answered (``address``), whether it may have happened (``outcome``) and whether trying again is safe
 (``retry``, ``retryable``). All of them can be pickled; making one has no side effect.
+
+Each class of PEP 249 also derives from the class of that name in ``sqlite3``, so that a library for
+``sqlite3`` catches the errors of a connection that it is given.
 """
 
 from __future__ import annotations
 
 import enum
 import sys
-from typing import Any, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+
+
+class _NoSqlite3:
+    """Stands for ``sqlite3`` in a Python that was built without it."""
+
+    def __getattr__(self, name: str) -> type[Exception]:
+        return type(name, (Exception,), {})
+
+
+if TYPE_CHECKING:
+    import sqlite3
+else:
+    try:
+        import sqlite3
+    except ImportError:
+        sqlite3 = _NoSqlite3()
 
 if sys.version_info >= (3, 11):
     _TimeoutError = TimeoutError
@@ -62,6 +83,7 @@ __all__ = [
     "AlreadyAppliedError",
     "AmbiguousCommitError",
     "BusyError",
+    "ClosedError",
     "ClusterError",
     "ClusterPolicyError",
     "ConnectionFailedError",
@@ -82,6 +104,7 @@ __all__ = [
     "NodeNotRunningError",
     "NodeStartError",
     "NodeStopError",
+    "NotConnectedError",
     "NotLeaderError",
     "NotSupportedError",
     "OperationalError",
@@ -118,11 +141,11 @@ class Outcome(str, enum.Enum):
         return self.value
 
 
-class Warning(Exception):  # noqa: A001, N818 - PEP 249 demands the name
+class Warning(sqlite3.Warning):  # noqa: A001 - PEP 249 demands the name
     """Required by PEP 249; never raised."""
 
 
-class Error(Exception):
+class Error(sqlite3.Error):
     """The base class of all errors of this package.
 
     Subclasses define further attributes with their defaults in the class body; the constructor
@@ -212,19 +235,27 @@ def _restore(cls: type[Error], args: tuple[Any, ...], state: dict[str, Any]) -> 
     return error
 
 
-class InterfaceError(Error):
+class InterfaceError(Error, sqlite3.InterfaceError):
     """Wrong use: closed, another event loop or thread, after a fork, returned to the pool."""
 
 
-class DatabaseError(Error):
+class ClosedError(InterfaceError, sqlite3.ProgrammingError):
+    """The connection or cursor is closed; ``sqlite3`` raises a ProgrammingError."""
+
+
+class NotConnectedError(ClosedError, ValueError):
+    """A connection of `dqlite.aio.dbapi` is closed; aiosqlite raises a ValueError."""
+
+
+class DatabaseError(Error, sqlite3.DatabaseError):
     """An error of the database or of the connection to it."""
 
 
-class DataError(DatabaseError):
+class DataError(DatabaseError, sqlite3.DataError):
     """A value cannot be sent or converted, or a limit of rows was exceeded."""
 
 
-class IntegrityError(DatabaseError):
+class IntegrityError(DatabaseError, sqlite3.IntegrityError):
     """A constraint was violated; the statement had no effect."""
 
     outcome = Outcome.REFUSED
@@ -263,7 +294,7 @@ class AlreadyAppliedError(IntegrityError):
     token: bytes | str | None = None
 
 
-class InternalError(DatabaseError):
+class InternalError(DatabaseError, sqlite3.InternalError):
     """The database itself is damaged or inconsistent."""
 
 
@@ -271,7 +302,7 @@ class ProtocolError(InternalError):
     """A message that violates the protocol; the session was closed."""
 
 
-class ProgrammingError(DatabaseError):
+class ProgrammingError(DatabaseError, sqlite3.ProgrammingError):
     """Wrong number of parameters, two statements in one, unknown option, unsupported type."""
 
 
@@ -283,11 +314,11 @@ class AdapterLookupError(ProgrammingError, LookupError):
     """No adapter for this type is registered."""
 
 
-class NotSupportedError(DatabaseError):
+class NotSupportedError(DatabaseError, sqlite3.NotSupportedError):
     """The operation is not supported; the message names it."""
 
 
-class OperationalError(DatabaseError):
+class OperationalError(DatabaseError, sqlite3.OperationalError):
     """A statement or its environment failed: no such table, syntax, connection, cluster, node."""
 
 

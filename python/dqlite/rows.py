@@ -13,6 +13,7 @@ from __future__ import annotations
 import collections
 import functools
 import re
+import sys
 from collections.abc import Callable
 from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
@@ -110,13 +111,19 @@ _SHAPES: Final[dict[Any, Shape]] = {
 }
 
 
+def usable(factory: RowFactory | None) -> RowFactory | None:
+    """Return `factory`, but `Record` for ``sqlite3.Row``, which accepts only its own cursors."""
+    is_sqlite3_row = factory is getattr(sys.modules.get("sqlite3"), "Row", Record)
+    return Record if is_sqlite3_row else factory
+
+
 def shape_of(factory: RowFactory | None) -> Shape | None:
     """Return the row type that the decoder creates for `factory`; None if it must be called."""
     if factory is not None and not callable(factory):
         text = f"row_factory must be callable or None, got {type(factory).__name__}"
         raise ProgrammingError(text)
     try:
-        return _SHAPES.get(factory)
+        return _SHAPES.get(usable(factory))
     except TypeError:  # a callable that cannot be hashed
         return None
 

@@ -11,6 +11,7 @@ from dqlite import _native
 from dqlite._connect_options import Options, Target, options
 from dqlite._dial_bridge import reject_all
 from dqlite.exceptions import (
+    ClosedError,
     DataError,
     InterfaceError,
     NotSupportedError,
@@ -223,7 +224,7 @@ class ConnectionBase(ErrorAttributes):
         self._check_process()
         if self._closed:
             text = f"Connection is closed (id={id(self)})"
-            raise InterfaceError(text)
+            raise ClosedError(text)
         if self._invalidated:
             text = (
                 f"Connection invalidated (id={id(self)}): the session was lost; "

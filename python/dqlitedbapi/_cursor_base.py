@@ -7,7 +7,13 @@ from collections.abc import Generator, Sequence
 from typing import Any, Final, NoReturn, TypeAlias
 
 from dqlite import _native
-from dqlite.exceptions import DataError, InterfaceError, NotSupportedError, ProgrammingError
+from dqlite.exceptions import (
+    ClosedError,
+    DataError,
+    InterfaceError,
+    NotSupportedError,
+    ProgrammingError,
+)
 from dqlitedbapi._adapt import converted
 from dqlitedbapi._connection_base import checked_factory
 from dqlitedbapi._sql import CHANGING
@@ -163,7 +169,7 @@ class CursorBase:
         self._check_caller()
         if self._closed:
             text = f"Cursor is closed (id={id(self)})"
-            raise InterfaceError(text)
+            raise ClosedError(text)
 
     @contextlib.contextmanager
     def _exclusive(self) -> Generator[None, None, None]:

@@ -9,6 +9,8 @@ import importlib.util
 import logging
 import pickle
 import re
+import sqlite3
+import subprocess
 import sys
 from pathlib import Path
 
@@ -77,6 +79,33 @@ def test_attributes_have_defaults(cls: type[ex.Error]) -> None:
     assert error.code is error.sqlite_errorcode is error.sqlite_errorname is error.address is None
     assert error.index is error.line is None
     assert error.retryable == (error.retry != "no")
+
+
+PEP_249 = [name for name in ex.__all__ if hasattr(sqlite3, name)]
+
+
+@pytest.mark.parametrize("cls", [*CLASSES, ex.Warning], ids=lambda cls: cls.__name__)
+def test_exceptions_are_those_of_sqlite3_class_by_class(cls: type[Exception]) -> None:
+    ours = {name for name in PEP_249 if issubclass(cls, getattr(ex, name))}
+    theirs = {name for name in PEP_249 if issubclass(cls, getattr(sqlite3, name))}
+    assert ours
+    if cls.__name__ in {"ClosedError", "NotConnectedError"}:
+        ours |= {"ProgrammingError", "DatabaseError"}
+    assert theirs == ours
+
+
+def test_python_without_sqlite3_runs_statements_and_pickles_errors(url: str) -> None:
+    code = (
+        "import pickle, sys; sys.modules['_sqlite3'] = None\n"
+        "import dqlite.dbapi, dqlite.aio.dbapi, dqliteclient, dqlitedbapi, dqlitepy\n"
+        "with dqlite.connect(sys.argv[1]) as conn:\n"
+        "    try: conn.execute('SELECT * FROM nowhere')\n"
+        "    except dqlite.OperationalError as error: copy = pickle.loads(pickle.dumps(error))\n"
+        "print(copy.sqlite_errorname, 'sqlite3' in sys.modules)"
+    )
+    command = [sys.executable, "-c", code, url]
+    run = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert run.stdout == "SQLITE_ERROR False\n"
 
 
 def test_code_and_message_are_positional() -> None:

@@ -6,10 +6,13 @@ import datetime as dt
 from collections.abc import Callable
 from typing import Any, Final, cast
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
+from dqlite._exception_bridge import reclassify
 
 PARSE_DECLTYPES: Final = 1
 PARSE_COLNAMES: Final = 2
+MAX_VARIABLES: Final = 32_766
+"""The number of parameters that a statement can have."""
 
 _AS_THEY_ARE: Final = frozenset(
     {type(None), bool, int, float, str, bytes, bytearray, memoryview}
@@ -94,8 +97,18 @@ def adapted(params: Any) -> Any:
         return named
     if isinstance(params, (tuple, list)):
         values = cast("tuple[Any, ...]", params)
+        if len(values) > MAX_VARIABLES:
+            raise _too_many(len(values))
         return tuple(map(_bindable, values)) if any(map(_adapts, values)) else values
     return params
+
+
+def _too_many(count: int) -> exceptions.Error:
+    """Return the error of ``sqlite3``: libraries compare ``args`` with it, and split their rows."""
+    code = _native.code_names()["SQLITE_ERROR"]
+    error = exceptions.ProgrammingError("too many SQL variables", code, outcome="not_sent")
+    error.message += f": {count} parameters, more than {MAX_VARIABLES}"
+    return reclassify(error, exceptions.OperationalError)
 
 
 def _type(value: Any) -> type[Any]:

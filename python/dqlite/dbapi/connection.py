@@ -117,7 +117,7 @@ class Connection(connection.Connection):
     def _check_open(self) -> None:
         if self.closed:
             text = "connection is closed"
-            raise exceptions.InterfaceError(text)
+            raise exceptions.ClosedError(text)
 
     def _leave(self) -> None:
         try:

@@ -18,7 +18,7 @@ from dqlite.dbapi._adapters import (
     has_converters,
     named_converter,
 )
-from dqlite.rows import Shape, tuple_row
+from dqlite.rows import Shape, tuple_row, usable
 
 
 class Cursor(cursor.Cursor):
@@ -66,7 +66,7 @@ class Cursor(cursor.Cursor):
         result, text = self._result, self._text
         if result is None or (text is str and not self._parses):
             return super()._made(rows)
-        factory = self.row_factory or tuple_row
+        factory = usable(self.row_factory) or tuple_row
         return (factory(self, row) for row in converted_rows(result, rows, self._parses, text))
 
 

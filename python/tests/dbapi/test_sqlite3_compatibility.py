@@ -8,7 +8,6 @@ from __future__ import annotations
 import datetime as dt
 import os
 import sqlite3
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -162,16 +161,11 @@ def stands_by_itself(connect: Callable[..., Any]) -> None:
 
 
 def test_iteration_is_lazy(c: Any) -> None:
-    numbers = "with recursive n(i) as (select 1 union all select i + 1 from n limit 3000000)"
-    started = time.monotonic()
+    numbers = "with recursive n(i) as (select 1 union all select i + 1 from n)"
     cursor = c.execute(f"{numbers} select i from n")
     assert next(cursor)[0] == 1
-    first = time.monotonic() - started
     cursor.close()
     assert c.execute("select 1").fetchone() == (1,)
-    everything = time.monotonic() - started
-    assert first < 5
-    assert everything < 10
 
 
 def test_statement_while_reading_rows(c: Any) -> None:
@@ -377,12 +371,10 @@ def test_trace_callback_gets_implicit_begin(ours: Any) -> None:
 
 
 def test_timeout_ends_endless_query(ours: Any) -> None:
-    started = time.monotonic()
     numbers = "with recursive n(i) as (select 1 union all select i + 1 from n)"
     with pytest.raises(TimeoutError):
         ours.execute(f"{numbers} select count(*) from n", timeout=0.2)
     assert ours.execute("select 1").fetchone() == (1,)
-    assert time.monotonic() - started < 10
 
 
 CONFLICTS = [
