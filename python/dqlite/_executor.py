@@ -79,6 +79,7 @@ class Executor:
         deadline = None if seconds is None else monotonic() + seconds
         begun = monotonic() if self._loggers else 0.0
         taken = self._connection_lock.take(seconds)
+        begin = None
         try:
             self._start_statement()
             self.statements += 1
@@ -97,9 +98,18 @@ class Executor:
         except exceptions.StatementTimeoutError:
             self._mark_interrupted()
             raise
+        except exceptions.OperationalError as error:
+            if begin is not None and self._control.withdraws_begin(error):
+                self._withdraw_begin(deadline)
+            raise
         finally:
             if taken:
                 self._connection_lock.give()
+
+    def _withdraw_begin(self, deadline: float | None) -> None:
+        if self._state.in_transaction:
+            self._trace_statement("ROLLBACK")
+            self._attempt(RUN, "ROLLBACK", (), deadline)
 
     def perform_many(
         self, projection: _native.Projection, sql: str, sets: Iterable[Any], timeout: Timeout
@@ -270,13 +280,7 @@ class Executor:
 
     def _implicit_begin(self, sql: str) -> str | None:
         """Return the implicit BEGIN that must precede `sql`, or None."""
-        verb, writes = classify(sql)
-        if self._state.in_transaction:
-            self._control.check(verb, writes=writes)
-            return None
-        if not self._control.begins_before(sql):
-            return None
-        return self._control.begin_before(verb, writes=writes)
+        return self._control.implicit_begin(sql, in_transaction=self._state.in_transaction)
 
     def _end(self, sql: str) -> None:
         """Run a statement that begins or ends a transaction."""

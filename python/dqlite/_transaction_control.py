@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, TypeAlias, get_args
 
 from dqlite import _native, exceptions
+from dqlite._sql_text import classify
 
 LEGACY_TRANSACTION_CONTROL: Final = -1
 """The value of ``autocommit`` with which only writes begin a transaction."""
@@ -87,7 +88,10 @@ class TransactionControl:
         if value not in get_args(SessionMode):
             text = f"session_mode must be one of {list(get_args(SessionMode))}, got {value!r}"
             raise exceptions.ProgrammingError(text)
-        self._session_mode = value
+        self._choose(value)
+
+    def _choose(self, mode: SessionMode) -> None:
+        self._session_mode = mode
 
     @property
     def is_autocommit(self) -> bool:
@@ -98,6 +102,14 @@ class TransactionControl:
     def is_legacy(self) -> bool:
         """Whether transactions begin as in ``sqlite3`` before Python 3.12."""
         return self.manual and self._autocommit is not False
+
+    def implicit_begin(self, sql: str, *, in_transaction: bool) -> str | None:
+        """Return the BEGIN that must precede `sql`, or None; see also `check`."""
+        verb, writes = classify(sql)
+        if in_transaction:
+            self.check(verb, writes=writes)
+            return None
+        return self.begin_before(verb, writes=writes) if self.begins_before(sql) else None
 
     def begins_before(self, sql: str) -> bool:
         """Return False for a statement that does not begin a transaction, as in ``sqlite3``."""
@@ -123,6 +135,14 @@ class TransactionControl:
             return f"BEGIN {self._session_mode.upper()}"
         return f"BEGIN {level}" if writes or verb not in _READING else "BEGIN DEFERRED"
 
+    def withdraws_begin(self, error: BaseException) -> bool:
+        """Return whether an implicit BEGIN is rolled back after this error of its statement.
+
+        ``sqlite3`` compiles a statement first, so wrong SQL begins no transaction. Otherwise the
+        write lock would stay taken, and later changes of the schema would wait for a commit.
+        """
+        return self.is_legacy and getattr(error, "sqlite_errorname", None) == "SQLITE_ERROR"
+
     def check(self, verb: str, *, writes: bool) -> None:
         """Raise ReadOnlyError for a write in a read-only transaction."""
         if writes and self._session_mode == "read_only" and verb not in _OUTSIDE:
@@ -144,3 +164,21 @@ class WriteTransactionControl(TransactionControl):
         if self.session_mode == "auto" and not writes:
             return None
         return super().begin_before(verb, writes=writes)
+
+
+class AiosqliteControl(WriteTransactionControl):
+    """For a program that does not set ``autocommit``: the rules of aiosqlite.
+
+    Session modes exist only with ``autocommit=False``, so choosing one also chooses that.
+    """
+
+    __slots__ = ()
+
+    def __init__(self, isolation_level: str | None) -> None:
+        """Start with `LEGACY_TRANSACTION_CONTROL`."""
+        super().__init__(LEGACY_TRANSACTION_CONTROL, isolation_level)
+
+    def _choose(self, mode: SessionMode) -> None:
+        super()._choose(mode)
+        if self.is_legacy:
+            self.autocommit = False

@@ -456,7 +456,8 @@ class Connection(ConnectionBase):
         self, projection: _native.Projection, sql: str, sets: Iterable[Params], timeout: Timeout
     ) -> BatchResult:
         result = BatchResult()
-        if self._control.manual and (begin_first := self._implicit_begin(sql)) is not None:
+        begin_first = self._implicit_begin(sql) if self._control.manual else None
+        if begin_first is not None:
             self._end(begin_first)
         block = self.transaction(timeout=timeout)
         block.start()
@@ -464,6 +465,8 @@ class Connection(ConnectionBase):
             result.add(self.perform_many(projection, sql, sets, timeout))
         except BaseException as error:
             block.undo(error)
+            if begin_first is not None and self._control.withdraws_begin(error):
+                self.rollback()
             raise
         block.commit()
         self._total_changes += result.rowcount

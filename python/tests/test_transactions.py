@@ -113,7 +113,8 @@ async def test_asyncio_begin_commit_rollback(aconn):
 
 async def test_asyncio_dbapi_begins_with_first_write(url):
     """A connection that reads first neither fails nor holds a lock when another one writes."""
-    async with dqlite.aio.dbapi.connect(url) as one, dqlite.aio.dbapi.connect(url) as two:
+    one, two = (dqlite.aio.dbapi.connect(url, autocommit=False) for _ in range(2))
+    async with one, two:
         await one.execute("create table t(a)")
         assert one.in_transaction
         await one.execute("insert into t values (1), (2)")

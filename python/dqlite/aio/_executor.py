@@ -33,6 +33,15 @@ if TYPE_CHECKING:
 _ROLLBACK: Final = _native.Projection("result")
 
 
+class _Block:
+    """Code that has the connection to itself: a transaction, or the statements of one call."""
+
+    __slots__ = ("is_transaction",)
+
+    def __init__(self, is_transaction: bool) -> None:
+        self.is_transaction = is_transaction
+
+
 class Executor(SessionState):
     """Runs statements on one session; `Connection` objects use it, and pools keep it.
 
@@ -48,7 +57,7 @@ class Executor(SessionState):
         """The number of read-only blocks around the running task."""
         self.loggers: list[Logger] = []
         self.trace: Callable[[str], object] | None = None
-        self._block: object | None = None
+        self._block: _Block | None = None
         self._loop: _event_loop.Loop | None = None
         self._deadline: float | None = None
         """The latest end of statements inside a block; see `limited`."""
@@ -291,7 +300,7 @@ class Executor(SessionState):
             self.abandoned(TRANSACTION_TEST[0])
         except exceptions.Error:
             return  # the transaction is open, or the session is lost
-        if self.lane.is_inside():
+        if self._is_in_transaction_block() and self.lane.is_inside():
             self.mark(broken=True)
 
     async def answer(self, session: _native.Connection, future: Pending, sql: str) -> Any:
@@ -352,13 +361,13 @@ class Executor(SessionState):
             else:
                 loop.call_soon_threadsafe(call)
 
-    async def enter_block(self, timeout: Timeout) -> object | None:
+    async def enter_block(self, timeout: Timeout, *, is_transaction: bool = True) -> object | None:
         """Lock out tasks outside this block; returns None inside a block of this connection."""
         if self.lane.is_inside():
             return None
         if not self.lane.take(False):
             await self._queue(self.options.timeout if timeout is ... else timeout, inside=False)
-        self._block = block = object()
+        self._block = block = _Block(is_transaction)
         self.lane.set_block(block)
         _BLOCKS.set((*_BLOCKS.get(), block))
         return block
@@ -378,6 +387,9 @@ class Executor(SessionState):
             self.close()
             self._unlock()
 
+    def _is_in_transaction_block(self) -> bool:
+        return self._block is not None and self._block.is_transaction
+
     def _unlock(self) -> None:
         self._block = None
         self.lane.set_block(None)
@@ -392,7 +404,7 @@ class Executor(SessionState):
         try:
             await place
         except TimeoutError as error:
-            holder = "a transaction" if self._block is not None else "another call"
+            holder = "a transaction" if self._is_in_transaction_block() else "another call"
             text = f"waited {seconds} s for {holder} on connection {self.options.name!r}"
             raise exceptions.StatementTimeoutError(
                 text, outcome="not_sent", retry="here"

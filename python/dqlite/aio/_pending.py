@@ -15,11 +15,12 @@ class Closeable(Protocol):
         ...
 
 
-T = TypeVar("T", bound=Closeable)
+T = TypeVar("T")
+C = TypeVar("C", bound=Closeable)
 
 
-class PendingResult(Coroutine[Any, Any, T]):
-    """A coroutine; ``async with`` also closes its result at the end of the block."""
+class PendingValue(Coroutine[Any, Any, T]):
+    """A coroutine whose result ``async with`` returns, too."""
 
     __slots__ = ("_result", "_work")
 
@@ -43,9 +44,7 @@ class PendingResult(Coroutine[Any, Any, T]):
         exc: BaseException | None,
         tb: TracebackType | None,
     ) -> None:
-        """Close the result."""
-        if self._result is not None:
-            await self._result.close()
+        """Do nothing: a value is not closed."""
 
     def send(self, value: Any, /) -> Any:
         """Resume the coroutine, as event loops do."""
@@ -58,3 +57,19 @@ class PendingResult(Coroutine[Any, Any, T]):
     def close(self) -> None:
         """End the coroutine."""
         self._work.close()
+
+
+class PendingResult(PendingValue[C]):
+    """A coroutine; ``async with`` also closes its result at the end of the block."""
+
+    __slots__ = ()
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Close the result."""
+        if self._result is not None:
+            await self._result.close()

@@ -397,8 +397,9 @@ class Connection(ConnectionBase):
             return
         if core.session is not None and core.session.foreign:  # a copy made by fork
             core.close()
-        else:
-            core.discard(self._on_lost)
+            return
+        core.discard(self._on_lost)
+        if core.session is not None:
             warnings.warn(
                 f"{core.options.name!r} was garbage-collected open; use close() or 'async with'",
                 ResourceWarning,

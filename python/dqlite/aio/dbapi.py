@@ -1,37 +1,40 @@
-"""PEP 249 for asyncio. The first write begins a transaction, as with `dqlite.dbapi`::
+"""PEP 249 for asyncio, with the behaviour of aiosqlite::
 
-    conn = await dqlite.aio.dbapi.connect("dqlite://h1:9001/app")
-    cursor = conn.cursor()
-    await cursor.execute("INSERT INTO users(name) VALUES (?)", ("ann",))
-    await conn.commit()
+    import dqlite.aio.dbapi as aiosqlite
 
-Here, ``CREATE TABLE`` and other changes of the schema begin one as well. Programs for aiosqlite
-work with ``import dqlite.aio.dbapi as aiosqlite``.
+    async with aiosqlite.connect("dqlite://h1:9001/app") as conn:
+        await conn.execute("INSERT INTO users(name) VALUES (?)", ("ann",))
+        await conn.commit()
+
+INSERT, UPDATE, DELETE and REPLACE begin a transaction, as with `dqlite.dbapi`.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Generator, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
 from copy import copy
+from functools import cached_property
 from types import EllipsisType, TracebackType
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from dqlite import _executescript, _native, exceptions
 from dqlite._connect_options import BYTES_MAX, TLS, Secret, Target, Types, options
 from dqlite._consistency import Consistency, ReadLevel
 from dqlite._cursor_base import BatchResult, CursorBase, Description
 from dqlite._parameters import Params, one_set
-from dqlite._sql_text import classify
 from dqlite._transaction_control import (
+    AiosqliteControl,
     SessionMode,
     TransactionControl,
     WriteTransactionControl,
 )
+from dqlite._unsupported import Unsupported
 from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
-from dqlite.aio._pending import PendingResult
+from dqlite.aio._pending import PendingResult, PendingValue
 from dqlite.aio.connection import Connection as Native
 from dqlite.dbapi import (
+    LEGACY_TRANSACTION_CONTROL,
     PARSE_COLNAMES,
     PARSE_DECLTYPES,
     DatabaseError,
@@ -54,9 +57,10 @@ from dqlite.dbapi import (
 )
 from dqlite.dbapi._adapters import adapted
 from dqlite.dbapi.cursor import converted_rows, plain_names
-from dqlite.rows import RowFactory
+from dqlite.rows import RowFactory, usable
 
 __all__ = [
+    "LEGACY_TRANSACTION_CONTROL",
     "PARSE_COLNAMES",
     "PARSE_DECLTYPES",
     "Connection",
@@ -82,14 +86,17 @@ __all__ = [
     "threadsafety",
 ]
 
+T = TypeVar("T")
+
 threadsafety: Final = 1
 _RUN: Final = _native.Projection("result")
 
 
-class Connection:
+class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
     """A connection with implicit transactions; rows are tuples.
 
-    All tasks that use it share the event loop and the transaction; their statements run in turn.
+    ``await`` or ``async with`` opens it. All tasks that use it share the event loop and the
+    transaction; their calls run one after the other.
     """
 
     Warning = exceptions.Warning
@@ -108,6 +115,8 @@ class Connection:
         self._core = core
         self._native = Native(core)
         self._control = control
+        self._owes_commit = False
+        """A property has ended the transaction. It cannot wait, so the next call sends COMMIT."""
         self._others: dict[ReadLevel, Connection] = {}
         self.row_factory: RowFactory | None = None
         """The type of rows of new cursors; None for tuples. See `dqlite.rows`."""
@@ -134,28 +143,34 @@ class Connection:
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction is open, according to the last answer of the server."""
-        return self._core.in_transaction
+        return self._core.in_transaction and not self._owes_commit
 
     @property
     def autocommit(self) -> bool | int:
-        """See `dqlite.dbapi.connect`. It cannot change during a transaction."""
+        """See `dqlite.dbapi.connect`. A transaction must end before it changes to or from True."""
         return self._control.autocommit
 
     @autocommit.setter
     def autocommit(self, value: bool | int) -> None:
-        if self._core.in_transaction and value != self._control.autocommit:
+        if self.in_transaction and (value is True) != self._control.is_autocommit:
             text = "commit or roll back before autocommit is changed"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
         self._control.autocommit = value
 
     @property
     def isolation_level(self) -> str | None:
-        """The mode of implicit transactions; see `dqlite.dbapi.connect`."""
+        """The mode of implicit transactions; see `dqlite.dbapi.connect`.
+
+        Setting None commits an open transaction, as in ``sqlite3``. The next call sends the COMMIT,
+        also if it is `rollback` or `close`.
+        """
         return self._control.isolation_level
 
     @isolation_level.setter
     def isolation_level(self, value: str | None) -> None:
         self._control.isolation_level = value
+        if value is None and self._control.is_legacy:
+            self._owes_commit = self._core.in_transaction
 
     @property
     def total_changes(self) -> int:
@@ -164,7 +179,7 @@ class Connection:
 
     @property
     def session_mode(self) -> SessionMode:
-        """How transactions begin under ``autocommit=False``."""
+        """How transactions begin under ``autocommit=False``; setting it makes that the default."""
         return self._control.session_mode
 
     @session_mode.setter
@@ -198,9 +213,11 @@ class Connection:
         self._check_open()
         return Cursor(self)
 
-    def execute(self, sql: str, params: Params = (), /) -> PendingResult[Cursor]:
+    def execute(
+        self, sql: str, params: Params | None = (), *, parameters: Params | None = None
+    ) -> PendingResult[Cursor]:
         """Run one statement on a new cursor, and return the cursor."""
-        return self.cursor().execute(sql, params)
+        return self.cursor().execute(sql, params, parameters=parameters)
 
     def executemany(self, sql: str, sets: Iterable[Params], /) -> PendingResult[Cursor]:
         """Run a statement once for each set of parameters, and return a new cursor."""
@@ -210,13 +227,25 @@ class Connection:
         """Run the statements of a script one after the other, and return a new cursor."""
         return self.cursor().executescript(script)
 
-    async def execute_fetchall(self, sql: str, params: Params = (), /) -> list[Any]:
+    def execute_fetchall(
+        self, sql: str, params: Params | None = (), *, parameters: Params | None = None
+    ) -> PendingValue[list[Any]]:
         """Run one statement and return all rows."""
-        return await (await self.execute(sql, params)).fetchall()
 
-    async def execute_insert(self, sql: str, params: Params = (), /) -> tuple[int | None]:
+        async def rows() -> list[Any]:
+            return await (await self.execute(sql, params, parameters=parameters)).fetchall()
+
+        return PendingValue(rows())
+
+    def execute_insert(
+        self, sql: str, params: Params | None = (), *, parameters: Params | None = None
+    ) -> PendingValue[tuple[int | None]]:
         """Run an INSERT and return a row with the id of the inserted row, as aiosqlite does."""
-        return ((await self.execute(sql, params)).lastrowid,)
+
+        async def row() -> tuple[int | None]:
+            return ((await self.execute(sql, params, parameters=parameters)).lastrowid,)
+
+        return PendingValue(row())
 
     def iterdump(self, *, filter: str | None = None) -> AsyncIterator[str]:
         """Yield the database as SQL text, line by line, as `dqlite.Connection.iterdump` does."""
@@ -236,15 +265,11 @@ class Connection:
 
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one."""
-        self._check_open()
-        if self._control.manual and self._core.in_transaction:
-            await self._core.perform(_RUN, "COMMIT", ())
+        await self._in_turn(self._end, "COMMIT")
 
     async def rollback(self) -> None:
         """Roll back the open transaction; nothing happens without one."""
-        self._check_open()
-        if self._control.manual and self._core.in_transaction:
-            await self._core.perform(_RUN, "ROLLBACK", ())
+        await self._in_turn(self._end, "ROLLBACK")
 
     async def ping(self) -> bool:
         """Return whether the node of this connection answers and leads."""
@@ -253,9 +278,14 @@ class Connection:
         except (exceptions.OperationalError, exceptions.ProtocolError):
             return False
 
-    async def close(self) -> None:
-        """Close the session, which rolls back an open transaction. Idempotent."""
-        self.terminate()
+    async def close(self) -> None:  # pyright: ignore[reportIncompatibleMethodOverride] - aiosqlite
+        """Close the session after earlier calls; an open transaction is rolled back. Idempotent."""
+        try:
+            await self._in_turn(self._native.close)
+        except exceptions.ClosedError:
+            pass
+        finally:
+            self.terminate()
 
     def terminate(self) -> None:
         """Close the session without an event loop."""
@@ -263,9 +293,25 @@ class Connection:
             self._others.popitem()[1].terminate()
         self._native.terminate()
 
+    def stop(self) -> None:
+        """Call `terminate`; aiosqlite has this name."""
+        self.terminate()
+
+    def __await__(self) -> Generator[Any, Any, Connection]:
+        """Find the leader and open the database, unless that was done; return the connection."""
+        return self._open().__await__()
+
+    def send(self, value: Any, /) -> Any:
+        """Resume the opening, for ``asyncio.create_task(connect(...))``."""
+        return self._opening.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        """Raise an exception in the opening."""
+        return self._opening.throw(*error)
+
     async def __aenter__(self) -> Connection:
-        """Return the connection itself; no transaction begins."""
-        return self
+        """Open the connection and return it; no transaction begins."""
+        return await self
 
     async def __aexit__(
         self,
@@ -280,7 +326,64 @@ class Connection:
 
     async def run(self, sql: str, params: Params) -> _native.Result | None:
         """Run one statement. For cursors."""
-        await self._imply(sql)
+        return await self._in_turn(self._implying, self._run, sql, params)
+
+    async def run_each(self, sql: str, sets: Iterable[Params]) -> BatchResult:
+        """Run one statement with each set of parameters; all take effect or none. For cursors."""
+        return await self._in_turn(self._implying, self._run_each, sql, sets)
+
+    async def run_script(self, script: str) -> None:
+        """Run the statements of a script. For cursors."""
+        await self._in_turn(self._run_script, script)
+
+    async def _in_turn(self, work: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
+        """Run `work` after earlier calls, and before later ones.
+
+        Whether a call sends BEGIN or COMMIT depends on what the calls before it have done.
+        """
+        self._check_open()
+        block = await self._core.enter_block(..., is_transaction=False)
+        try:
+            self._check_open()
+            if self._owes_commit:
+                await self._send_owed_commit()
+            return await work(*args)
+        finally:
+            if block is not None:
+                self._core.leave_block(block)
+
+    async def _send_owed_commit(self) -> None:
+        self._owes_commit = False
+        if self._core.in_transaction:
+            await self._core.perform(_RUN, "COMMIT", ())
+
+    @cached_property
+    def _opening(self) -> Coroutine[Any, Any, Connection]:
+        return self._open()
+
+    async def _open(self) -> Connection:
+        self._check_open()
+        if self._core.session is None:
+            await self._in_turn(self._core.open)
+        return self
+
+    async def _end(self, sql: str) -> None:
+        if self._control.manual and self._core.in_transaction:
+            await self._core.perform(_RUN, sql, ())
+
+    async def _implying(
+        self, run: Callable[[str, Any], Coroutine[Any, Any, T]], sql: str, params: Any
+    ) -> T:
+        """Run a statement after the BEGIN that it implies."""
+        has_begun = await self._imply(sql)
+        try:
+            return await run(sql, params)
+        except exceptions.OperationalError as error:
+            if has_begun and self._control.withdraws_begin(error):
+                await self._end("ROLLBACK")
+            raise
+
+    async def _run(self, sql: str, params: Params) -> _native.Result | None:
         projection = self._core.projections.shaped("tuple")
         done: _native.Result | None = await self._core.perform(
             projection, sql, one_set(adapted(params))
@@ -288,23 +391,17 @@ class Connection:
         self._native.count_changes(done)
         return done
 
-    async def run_each(self, sql: str, sets: Iterable[Params]) -> BatchResult:
-        """Run one statement with each set of parameters; all take effect or none. For cursors."""
-        await self._imply(sql)
+    async def _run_each(self, sql: str, sets: Iterable[Params]) -> BatchResult:
         result, projection = BatchResult(), self._core.projections.shaped("tuple")
         done = await perform_many(self._core, projection, sql, map(adapted, sets), ...)
         self._native.count_changes(done)
         result.add(done)
         return result
 
-    async def run_script(self, script: str) -> None:
-        """Run the statements of a script. For cursors."""
-        split, legacy = (
-            _executescript.statements(script),
-            _executescript.is_legacy(self._control.autocommit),
-        )
+    async def _run_script(self, script: str) -> None:
+        split, legacy = _executescript.statements(script), self._control.is_legacy
         if legacy:
-            await self.commit()
+            await self._end("COMMIT")
         for index, (line, sql) in enumerate(split):
             with _executescript.placed(index, line, sql):
                 if not legacy:
@@ -314,18 +411,16 @@ class Connection:
     def _check_open(self) -> None:
         if self._core.closed:
             text = "connection is closed"
-            raise exceptions.InterfaceError(text)
+            raise exceptions.NotConnectedError(text)
 
-    async def _imply(self, sql: str) -> None:
+    async def _imply(self, sql: str) -> bool:
+        """Send the BEGIN that must precede `sql`; return whether there is one."""
         if not self._control.manual:
-            return
-        verb, writes = classify(sql)
-        if self._core.in_transaction:
-            self._control.check(verb, writes=writes)
-        elif self._control.begins_before(sql) and (
-            begin := self._control.begin_before(verb, writes=writes)
-        ):
+            return False
+        begin = self._control.implicit_begin(sql, in_transaction=self._core.in_transaction)
+        if begin is not None:
             await self._core.perform(_RUN, begin, ())
+        return begin is not None
 
 
 class Cursor(CursorBase):
@@ -355,13 +450,19 @@ class Cursor(CursorBase):
         parses, text = self._connection.detect_types, self._connection.text_factory
         if result is not None and (parses or text is not str):
             self._rows = converted_rows(result, self._rows, parses, text)
-        factory, rows = self.row_factory, self._rows
+        factory, rows = usable(self.row_factory), self._rows
         if factory is not None:
             self._rows = (factory(self, row) for row in rows)
 
-    def execute(self, sql: str, params: Params = (), /) -> PendingResult[Cursor]:
-        """Run one statement, drop the previous result, and return this cursor."""
-        return PendingResult(self._execute(sql, params))
+    def execute(
+        self, sql: str, params: Params | None = (), *, parameters: Params | None = None
+    ) -> PendingResult[Cursor]:
+        """Run one statement, drop the previous result, and return this cursor.
+
+        `parameters` is the name of `params` in aiosqlite.
+        """
+        given = params if parameters is None else parameters
+        return PendingResult(self._execute(sql, () if given is None else given))
 
     async def _execute(self, sql: str, params: Params) -> Cursor:
         self._check()
@@ -444,7 +545,7 @@ class Cursor(CursorBase):
 def connect(
     database: Target | None = None,
     *,
-    autocommit: bool | int = False,
+    autocommit: bool | int | EllipsisType = ...,
     isolation_level: str | None = "IMMEDIATE",
     statement_timeout: float | None = 60.0,
     tls: TLS | bool | None = None,
@@ -467,16 +568,17 @@ def connect(
     check_same_thread: bool = True,  # noqa: ARG001 - sqlite3's signature
     uri: bool = False,  # noqa: ARG001 - sqlite3's signature
     iter_chunk_size: int = 64,  # noqa: ARG001 - aiosqlite's signature
-) -> PendingResult[Connection]:
-    """Find the leader, open the database, and return a `Connection`::
+) -> Connection:
+    """Return a `Connection`; ``await`` or ``async with`` finds the leader and opens the database::
 
         async with dqlite.aio.dbapi.connect("dqlite://h1:9001/app") as conn: ...
 
-    The arguments are those of `dqlite.dbapi.connect`. With ``autocommit=False``, the default, the
-    first statement that may write begins a transaction; set `Connection.session_mode` to
-    ``"deferred"`` if reads before it must belong to the transaction. `busy_timeout` limits the wait
-    for the write lock, in seconds; `timeout` is its name in ``sqlite3``. `check_same_thread`, `uri`
-    and `iter_chunk_size` have no effect. The end of the block closes the connection.
+    The arguments are those of `dqlite.dbapi.connect`, and so is the default of `autocommit`. With
+    ``autocommit=False``, the first statement that may write begins a transaction, also one that
+    changes the schema; set `Connection.session_mode` to ``"deferred"`` if reads before it must
+    belong to the transaction. `busy_timeout` limits the wait for the write lock, in seconds;
+    `timeout` is its name in ``sqlite3``. `check_same_thread`, `uri` and `iter_chunk_size` have no
+    effect. The end of the block closes the connection.
     """
     if detect_types is not False and detect_types == 0 and types == "auto":
         types = "raw"
@@ -500,12 +602,11 @@ def connect(
         max_staleness=max_staleness,
         leader_fallback=leader_fallback,
     )
-    control = WriteTransactionControl(autocommit, isolation_level)
-    return PendingResult(_connect(Executor(checked), control, int(detect_types)))
-
-
-async def _connect(core: Executor, control: TransactionControl, detect_types: int) -> Connection:
-    await core.open()
-    made = Connection(core, control)
-    made.detect_types = detect_types
+    control = (
+        AiosqliteControl(isolation_level)
+        if autocommit is ...
+        else WriteTransactionControl(autocommit, isolation_level)
+    )
+    made = Connection(Executor(checked), control)
+    made.detect_types = int(detect_types)
     return made

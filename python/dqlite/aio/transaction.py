@@ -64,7 +64,7 @@ class Transaction:
             text = "this transaction was started before"
             raise exceptions.InterfaceError(text)
         self._block = await self._core.enter_block(self._begin_timeout)
-        inside = self._block is None or self._core.in_transaction
+        inside = self._core.in_transaction
         self._savepoint = (self._name or savepoint()) if inside else None
         try:
             first = f"SAVEPOINT {self._savepoint}" if inside else self._begin
