@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Generator
-from typing import Final
+from typing import Final, NoReturn
 
 from dqlite import exceptions as canonical
 from dqlite._exception_bridge import reclassify
@@ -20,10 +20,16 @@ def package_errors(address: str | None) -> Generator[None, None, None]:
     try:
         yield
     except canonical.Error as error:
-        converted = translate(error, address or "the leader")
-        if converted is error:
-            raise
-        raise converted.with_traceback(error.__traceback__) from error.__cause__
+        _raise_as(translate(error, address or "the leader"), error)
+
+
+@contextlib.contextmanager
+def package_classes() -> Generator[None, None, None]:
+    """Give exceptions of the block the classes of this package; their messages stay."""
+    try:
+        yield
+    except canonical.Error as error:
+        _raise_as(error, error)
 
 
 @contextlib.contextmanager
@@ -35,16 +41,32 @@ def connect_errors(address: str, seconds: float) -> Generator[None, None, None]:
         converted = _policy_error(error) or _convert(
             error, exceptions.DqliteConnectionError, _connect_text(error, address, seconds)
         )
-        raise converted.with_traceback(error.__traceback__) from error.__cause__
+        _raise_as(converted, error)
     except canonical.ConnectionFailedError as error:
-        converted = _convert(
-            error, exceptions.DqliteConnectionError, f"Failed to connect to {address}: {error}"
-        )
-        raise converted.with_traceback(error.__traceback__) from error.__cause__
+        text = f"Failed to connect to {address}: {error}"
+        _raise_as(_convert(error, exceptions.DqliteConnectionError, text), error)
     except canonical.StatementTimeoutError as error:
         text = f"Handshake with {address} timed out (attempt_timeout={seconds}s)"
-        converted = _convert(error, exceptions.DqliteConnectionError, text)
-        raise converted.with_traceback(error.__traceback__) from error.__cause__
+        _raise_as(_convert(error, exceptions.DqliteConnectionError, text), error)
+    except canonical.Error as error:
+        _raise_as(error, error)
+
+
+def with_package_classes(error: canonical.Error) -> canonical.Error:
+    """Return the same error as an instance of each class of this package that stands for it."""
+    for cls, own in _COUNTERPARTS:
+        if isinstance(error, cls):
+            error = reclassify(error, own)
+    return error
+
+
+def _raise_as(converted: canonical.Error, error: canonical.Error) -> NoReturn:
+    converted = with_package_classes(converted)
+    if converted is error:
+        raise error
+    if converted.code is None and not isinstance(converted, exceptions.OperationalError):
+        exceptions.drop_raw_message(converted)
+    raise converted.with_traceback(error.__traceback__) from error.__cause__
 
 
 def is_no_transaction_error(exc: BaseException) -> bool:
@@ -106,6 +128,16 @@ def _convert_cluster_error(error: canonical.ClusterError) -> canonical.Error:
     return _convert(error, exceptions.OperationalError, str(error))
 
 
+_COUNTERPARTS: Final[list[tuple[type[canonical.Error], type[canonical.Error]]]] = [
+    (canonical.ClusterPolicyError, exceptions.ClusterPolicyError),
+    (canonical.ClusterError, exceptions.ClusterError),
+    (canonical.ConnectionFailedError, exceptions.DqliteConnectionError),
+    (canonical.DataError, exceptions.DataError),
+    (canonical.InterfaceError, exceptions.InterfaceError),
+    (canonical.ProtocolError, exceptions.ProtocolError),
+    (canonical.Error, exceptions.DqliteError),
+]
+
 _CONVERSIONS: Final[list[tuple[type[canonical.Error], type[canonical.Error], str]]] = [
     (canonical.PoolTimeoutError, exceptions.DqliteConnectionError, "Timed out"),
     (canonical.StatementTimeoutError, exceptions.DqliteConnectionError, "timed out"),
@@ -123,5 +155,6 @@ _CONVERSIONS: Final[list[tuple[type[canonical.Error], type[canonical.Error], str
 def _convert(error: canonical.Error, base: type[canonical.Error], message: str) -> canonical.Error:
     converted = reclassify(error, base)
     converted.message = message
-    converted.args = (message,)
+    has_code = isinstance(converted, exceptions.OperationalError)
+    converted.args = (message, converted.code) if has_code else (message,)
     return converted

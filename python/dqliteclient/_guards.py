@@ -100,4 +100,4 @@ class ResultLimits(NamedTuple):
 def _limit_error(reason: str) -> canonical.Error:
     """Return the exception for a result above a limit: a DataError and a ProtocolError."""
     text = f"wire decode failed: {reason}"
-    return reclassify(canonical.DataError(text), ProtocolError)
+    return reclassify(DataError(text), ProtocolError)

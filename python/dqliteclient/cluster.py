@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import NoReturn, TypeVar, final
 
 from dqlite import Role
-from dqlite._leader_request import DialFunc
+from dqlite._leader_request import DialFunc, Streams, open_stream
+from dqliteclient._errors import package_classes
 from dqliteclient._guards import after_fork
 from dqliteclient._redirect_policy import (
     RedirectPolicy,
@@ -23,6 +25,7 @@ from dqliteclient._validate import (
     check_address,
     get_current_pid,
     is_int,
+    is_str,
     parse_address,
     validate_limits,
     validate_max_attempts,
@@ -140,9 +143,17 @@ class ClusterClient:
         )
 
     async def nodes(self) -> Sequence[NodeInfo]:
-        """Return the nodes of the store; ClusterError if it is empty."""
+        """Return the nodes of the store; ClusterError if it is empty.
+
+        TimeoutError if the store does not answer within `dial_timeout`.
+        """
         self._check_pid()
-        nodes = await self._store.get_nodes()
+        seconds = self._dial_timeout or self._timeout
+        try:
+            nodes = await asyncio.wait_for(self._store.get_nodes(), seconds)
+        except asyncio.TimeoutError as error:
+            text = f"the node store did not answer in time (dial_timeout={seconds}s)"
+            raise TimeoutError(text) from error
         if not nodes:
             text = "No nodes configured"
             raise ClusterError(text)
@@ -242,8 +253,8 @@ class ClusterClient:
     async def describe(self, *, address: str | None = None) -> NodeMetadata:
         """Return failure domain and weight of a node, by default of the leader."""
         check_address("describe", address)
-        failure_domain, weight = await (await self._cluster()).describe(address)
-        return NodeMetadata(failure_domain, weight)
+        node = self._node(address or await self.find_leader())
+        return NodeMetadata(*await node.describe())
 
     async def set_weight(self, weight: int, *, address: str | None = None) -> None:
         """Set the weight of a node, by default of the leader."""
@@ -254,23 +265,24 @@ class ClusterClient:
             text = f"weight must be >= 0, got {weight}"
             raise ValueError(text)
         check_address("set_weight", address)
-        await (await self._cluster()).weight(weight, address)
+        await self._node(address or await self.find_leader()).weight(weight)
 
     async def dump(self, database: str) -> dict[str, bytes]:
         """Return the files of a database by name."""
-        if not database:
+        if not is_str(database) or not database:
             text = "database must be a non-empty str"
             raise TypeError(text)
         return await (await self._cluster()).dump(database)
 
     @contextlib.asynccontextmanager
     async def open_admin_connection(self, address: str) -> AsyncGenerator[AdminConnection, None]:
-        """Yield an `AdminConnection` that starts at the node at `address`."""
+        """Yield an `AdminConnection` to a node; DqliteConnectionError if it cannot be reached."""
         self._check_pid()
         parse_address(address)
-        yield AdminConnection(
-            [address], self._timeout, self.attempt_timeout, self.dial_func, self.redirect_policy
-        )
+        with package_classes():
+            _, writer = await open_stream(self.dial_func or _dial, address, self.attempt_timeout)
+        writer.close()
+        yield self._node(address)
 
     def __reduce__(self) -> NoReturn:
         """Raise TypeError: a client belongs to one process."""
@@ -286,9 +298,19 @@ class ClusterClient:
             policy or self.redirect_policy,
         )
 
+    def _node(self, address: str) -> AdminConnection:
+        self._check_pid()
+        return AdminConnection(
+            [address], self._timeout, self.attempt_timeout, self.dial_func, self.redirect_policy
+        )
+
     def _check_pid(self) -> None:
         if get_current_pid() != self._pid:
             raise InterfaceError(after_fork("ClusterClient", self._pid))
+
+
+async def _dial(address: str) -> Streams:
+    return await asyncio.open_connection(*parse_address(address))
 
 
 def _check_node_id(node_id: int, name: str = "node_id") -> None:

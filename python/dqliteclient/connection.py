@@ -14,7 +14,7 @@ from dqlite._connect_options import options
 from dqlite._dial_bridge import DialBridge, reject_all
 from dqlite._leader_request import DialFunc
 from dqlite.aio._executor import Executor
-from dqliteclient._errors import connect_errors, is_no_transaction_error
+from dqliteclient._errors import connect_errors, is_no_transaction_error, package_classes
 from dqliteclient._guards import LoopAffinity, ResultLimits
 from dqliteclient._redirect_policy import RedirectPolicy
 from dqliteclient._statements import DICTS, LISTS, Statements
@@ -28,6 +28,7 @@ from dqliteclient._validate import (
     validate_timeouts,
 )
 from dqliteclient.exceptions import DqliteConnectionError, InterfaceError
+from dqlitewire import ValueType
 
 __all__ = ["DialFunc", "DqliteConnection", "is_no_transaction_error"]
 
@@ -135,6 +136,10 @@ class DqliteConnection:
         self._check_usable()
         if self.is_connected:
             return
+        with package_classes():
+            await self._open()
+
+    async def _open(self) -> None:
         self._close_bridge()
         if self._dial_func is not None:
             self._bridge = await DialBridge.open(
@@ -200,8 +205,8 @@ class DqliteConnection:
             self._busy = False
         if result is None:
             return [], [], [], []
-        tags = result.tags
-        return result.columns or [], tags[0] if tags else [], tags, result.rows
+        tags: list[list[int]] = [[ValueType(tag) for tag in row] for row in result.tags]
+        return result.columns or [], result.tags[0] if tags else [], tags, result.rows
 
     async def fetch(self, sql: str, params: Sequence[Any] | None = None) -> list[dict[str, Any]]:
         """Return all rows as dicts; for duplicate column names the last value is kept."""
@@ -241,7 +246,8 @@ class DqliteConnection:
     async def transaction(self) -> AsyncGenerator[None, None]:
         """Run the block in a transaction; roll back if it raises. Other tasks wait for its end."""
         executor = self._session()
-        block = await executor.enter_block(...)
+        with package_classes():
+            block = await executor.enter_block(...)
         try:
             if block is None or executor.in_transaction:
                 text = "Nested transactions are not supported; use SAVEPOINT"

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NoReturn, Protocol, final, runtime_checkable
 
 from dqlite import Role, _cluster_yaml
+from dqliteclient._errors import package_classes
 from dqliteclient._guards import after_fork
 from dqliteclient._validate import get_current_pid, is_int, is_str, parse_address
 from dqliteclient.exceptions import InterfaceError
@@ -104,7 +105,9 @@ class YamlNodeStore:
         """Read the file; a missing file has no nodes, an invalid one raises ClusterError."""
         self._pid = get_current_pid()
         self._path = Path(path)
-        self._nodes = _read(self._path)
+        self._writing = asyncio.Lock()
+        with package_classes():
+            self._nodes = _read(self._path)
 
     @classmethod
     async def create(cls, path: str | os.PathLike[str]) -> YamlNodeStore:
@@ -125,9 +128,14 @@ class YamlNodeStore:
         """Replace the nodes and, atomically, the file."""
         self._check_pid()
         unique = _unique(nodes)
-        entries = [(node.node_id, node.address, int(node.role)) for node in unique]
-        await asyncio.to_thread(_cluster_yaml.write, self._path, entries)
-        self._nodes = unique
+        # A thread cannot be cancelled, and the nodes in memory must follow the file.
+        await asyncio.shield(self._write(unique))
+
+    async def _write(self, nodes: tuple[NodeInfo, ...]) -> None:
+        entries = [(node.node_id, node.address, int(node.role)) for node in nodes]
+        async with self._writing:
+            await asyncio.to_thread(_cluster_yaml.write, self._path, entries)
+            self._nodes = nodes
 
     def __reduce__(self) -> tuple[type[YamlNodeStore], tuple[str]]:
         """Pickle as the path."""

@@ -13,10 +13,11 @@ from typing import Any, Final, NoReturn
 from dqlite import exceptions as canonical
 from dqlite._connect_options import options
 from dqlite._dial_bridge import DialBridge, reject_all
+from dqlite._exception_bridge import reclassify
 from dqlite._leader_request import DialFunc
 from dqlite._pool_state import PoolLimits
 from dqlite.aio._executor_pool import ExecutorPool
-from dqliteclient._errors import connect_errors, package_errors
+from dqliteclient._errors import connect_errors, package_classes, package_errors
 from dqliteclient._guards import LoopAffinity, ResultLimits
 from dqliteclient._statements import DICTS, LISTS, Statements
 from dqliteclient._validate import (
@@ -30,7 +31,7 @@ from dqliteclient._validate import (
 )
 from dqliteclient.cluster import ClusterClient, RedirectPolicy
 from dqliteclient.connection import DqliteConnection
-from dqliteclient.exceptions import DqliteConnectionError, InterfaceError
+from dqliteclient.exceptions import DqliteConnectionError, drop_raw_message
 from dqliteclient.node_store import MemoryNodeStore, NodeStore
 
 __all__ = ["ConnectionPool"]
@@ -74,11 +75,15 @@ class ConnectionPool:
         if sum(given is not None for given in (addresses, node_store, cluster)) > 1:
             text = "pass at most one of addresses, node_store, or cluster"
             raise ValueError(text)
-        if cluster is not None and (concurrent_leader_conns or redirect_policy) is not None:
-            text = "concurrent_leader_conns and redirect_policy cannot be combined with cluster="
+        of_cluster = (concurrent_leader_conns, redirect_policy, dial_func)
+        if cluster is not None and any(given is not None for given in of_cluster):
+            text = (
+                "dial_func, concurrent_leader_conns and redirect_policy cannot be combined with "
+                "cluster=; pass them to the ClusterClient"
+            )
             raise ValueError(text)
         self._cluster = cluster or ClusterClient(
-            node_store or MemoryNodeStore(addresses),
+            MemoryNodeStore(addresses) if node_store is None else node_store,
             timeout=timeout,
             dial_timeout=dial_timeout,
             attempt_timeout=attempt_timeout,
@@ -212,7 +217,7 @@ class ConnectionPool:
         """Return a connection, and the pool that takes it back."""
         executors = self._executors
         if executors is None:
-            executors = await self._opened()
+            executors = await self._opened_in_time()
         else:
             self._check_usable()
         try:
@@ -223,8 +228,8 @@ class ConnectionPool:
                 f"(max_size={self._sizes[1]}, checked_out={executors.sizes()['in_use']}, "
                 f"timeout={self._timeout}s)"
             )
-            raise canonical.PoolTimeoutError(text) from error
-        except InterfaceError as error:
+            raise _timed_out(text) from error
+        except canonical.InterfaceError as error:
             raise self._is_closed() from error
         except canonical.Error as error:
             with package_errors(None):
@@ -232,13 +237,23 @@ class ConnectionPool:
         self._limits.apply(executor)
         return executors, Statements(executor, self._limits, self._timeout)
 
+    async def _opened_in_time(self) -> ExecutorPool:
+        try:
+            return await asyncio.wait_for(self._opened(), self._timeout)
+        except (TimeoutError, asyncio.TimeoutError) as error:
+            if isinstance(error, canonical.Error):
+                raise
+            text = f"Timed out creating a fresh connection from the pool (timeout={self._timeout}s)"
+            raise _timed_out(text) from error
+
     async def _opened(self) -> ExecutorPool:
         self._check_usable()
         async with self._opening:
             if self._executors is None:
-                self._executors = await self._cluster.retried(
-                    self._open, self._max_attempts, self._max_elapsed_seconds
-                )
+                with package_classes():
+                    self._executors = await self._cluster.retried(
+                        self._open, self._max_attempts, self._max_elapsed_seconds
+                    )
         return self._executors
 
     async def _open(self) -> ExecutorPool:
@@ -282,6 +297,12 @@ class ConnectionPool:
 
     def _is_closed(self) -> DqliteConnectionError:
         return DqliteConnectionError(f"Pool is closed (id={id(self)})")
+
+
+def _timed_out(text: str) -> DqliteConnectionError:
+    error = reclassify(canonical.PoolTimeoutError(text), DqliteConnectionError)
+    drop_raw_message(error)
+    return error
 
 
 def _check_sizes(min_size: int, max_size: int) -> None:

@@ -5,20 +5,27 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from dqlite import Role, _native
 from dqlite import exceptions as canonical
 from dqlite._connect_options import Host
 from dqlite._dial_bridge import DialBridge, reject_all
 from dqlite._leader_request import DialFunc
-from dqliteclient._errors import package_errors
+from dqliteclient._errors import package_errors, with_package_classes
 from dqliteclient._redirect_policy import RedirectPolicy
 from dqliteclient.node_store import NodeInfo
 
 __all__ = ["AdminConnection"]
 
 T = TypeVar("T")
+
+
+class Description(NamedTuple):
+    """Failure domain and weight of a node."""
+
+    failure_domain: int
+    weight: int
 
 
 class AdminConnection:
@@ -64,15 +71,17 @@ class AdminConnection:
         """Make another voter the leader."""
         await self._call(lambda admin: admin.transfer(target_node_id))
 
-    async def describe(self, address: str | None = None) -> tuple[int, int]:
-        """Return failure domain and weight of a node."""
+    async def describe(self, address: str | None = None) -> Description:
+        """Return failure domain and weight of a node, by default of the first one."""
         self._check_direct()
-        return await self._call(lambda admin: admin.describe(address))
+        node = address or self._addresses[0]
+        return Description(*await self._call(lambda admin: admin.describe(node)))
 
     async def weight(self, weight: int, address: str | None = None) -> None:
-        """Set the weight of a node."""
+        """Set the weight of a node, by default of the first one."""
         self._check_direct()
-        await self._call(lambda admin: admin.set_weight(weight, address))
+        node = address or self._addresses[0]
+        await self._call(lambda admin: admin.set_weight(weight, node))
 
     async def dump(self, database: str) -> dict[str, bytes]:
         """Return the files of a database by name."""
@@ -111,4 +120,4 @@ class AdminConnection:
         """Raise NotSupportedError with a `dial_func`, which these requests would bypass."""
         if self._dial_func is not None:
             text = "describe and weight dial the node itself: they do not work with dial_func"
-            raise canonical.NotSupportedError(text)
+            raise with_package_classes(canonical.NotSupportedError(text))

@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 from typing import Any, Final
 
-from dqlite._native import Record as Row
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc
 from dqliteclient._validate import DEFAULT_MAX_CONTINUATION_FRAMES, DEFAULT_MAX_TOTAL_ROWS
 from dqlitedbapi._module import (
@@ -46,6 +45,7 @@ from dqlitedbapi.exceptions import (
     ProgrammingError,
     Warning,  # noqa: A004 - PEP 249 demands the name
 )
+from dqlitedbapi.row import Row
 from dqlitedbapi.types import (
     BINARY,
     DATETIME,

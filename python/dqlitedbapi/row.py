@@ -1,5 +1,84 @@
 """The row class of dqlite-dbapi."""
 
-from dqlite._native import Record as Row
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, final
+
+from dqlite.exceptions import MissingColumnError
 
 __all__ = ["Row"]
+
+
+@final
+class Row:
+    """A row whose values can be read by position and by column name.
+
+    A name means the first column that has it, regardless of ASCII case, as in ``sqlite3``.
+    """
+
+    __slots__ = ("_names", "_values")
+
+    def __init__(self, cursor: object, row: Sequence[Any]) -> None:
+        """Take the names from the `description` of the cursor."""
+        columns: Sequence[Sequence[Any]] = getattr(cursor, "description", None) or ()
+        self._names: tuple[str, ...] = tuple(column[0] for column in columns)
+        self._values = tuple(row)
+
+    def keys(self) -> list[str]:
+        """Return the column names in order."""
+        return list(self._names)
+
+    def values(self) -> list[Any]:
+        """Return the values in order."""
+        return list(self._values)
+
+    def items(self) -> list[tuple[str, Any]]:
+        """Return pairs of name and value in order."""
+        return list(zip(self._names, self._values, strict=False))
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return the value of the column, or `default` if there is no such column."""
+        try:
+            return self[key]
+        except MissingColumnError:
+            return default
+
+    def _asdict(self) -> dict[str, Any]:
+        """Return the row as a dict; of several columns with one name the last counts."""
+        return dict(self.items())
+
+    def __getitem__(self, key: object) -> Any:
+        """Return a value by position or name, or a tuple for a slice."""
+        if isinstance(key, (int, slice)):
+            return self._values[key]
+        if not isinstance(key, str):
+            text = f"Row indices must be int or str, not {type(key).__name__}"
+            raise TypeError(text)
+        folded = key.lower() if key.isascii() else None
+        for name, value in zip(self._names, self._values, strict=False):
+            if name == key or (name.isascii() and name.lower() == folded):
+                return value
+        raise MissingColumnError(key)
+
+    def __iter__(self) -> Iterator[Any]:
+        """Iterate over the values."""
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        """Return the number of columns."""
+        return len(self._values)
+
+    def __eq__(self, other: object) -> bool:
+        """Compare with the names and values of a row, or with a tuple of values."""
+        if isinstance(other, Row):
+            return (self._names, self._values) == (other._names, other._values)
+        return self._values == other
+
+    def __hash__(self) -> int:
+        """Return the hash of the values."""
+        return hash(self._values)
+
+    def __repr__(self) -> str:
+        """Show names and values."""
+        return f"Row({', '.join(f'{name}={value!r}' for name, value in self.items())})"
