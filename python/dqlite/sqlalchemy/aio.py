@@ -25,7 +25,7 @@ from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._session_settings import SessionSettings
-from dqlite.sqlalchemy._transactions import EngineControl
+from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
 
 # Renamed in SQLAlchemy 2.1.
@@ -57,6 +57,7 @@ class _AiosqliteAdapter(AsyncAdapt_aiosqlite_connection):
     """
 
     __slots__ = ("_execute_mutex", "chosen_level")
+    chosen_level: ChosenLevel | None
 
     def __init__(self, dbapi: Any, connection: Any) -> None:
         """Adapt an open connection."""
