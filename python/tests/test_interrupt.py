@@ -134,7 +134,26 @@ def test_interrupt_races(conn):
     print(f"{ended} of 100 calls were interrupted")
 
 
-def test_interrupt_while_fetching(conn, soon):
+@contextlib.contextmanager
+def interrupting(conn):
+    """Interrupt until the block ends: an interrupt before its call has begun has no effect."""
+    done = threading.Event()
+
+    def work():
+        pause = 0.05
+        while not done.wait(pause):
+            conn.interrupt()
+            pause = 1
+
+    with ThreadPoolExecutor(1) as other:
+        other.submit(work)
+        try:
+            yield
+        finally:
+            done.set()
+
+
+def test_interrupt_while_fetching(conn):
     for inside in (False, True):
         with contextlib.ExitStack() as stack:
             if inside:
@@ -142,8 +161,7 @@ def test_interrupt_while_fetching(conn, soon):
                 stack.enter_context(conn.transaction())
             cursor = conn.execute(SPARSE)
             assert cursor.fetchone()[0] == 1
-            soon(conn.interrupt)
-            with interrupted(outcome="refused"):
+            with interrupted(outcome="refused"), interrupting(conn):
                 cursor.fetchall()
             if inside:
                 conn.execute("select 1")

@@ -227,6 +227,7 @@ async def test_cancelled_executemany(conn, busy, eventually):
     async def forever():
         await conn.executemany("insert into t values (?)", ((i,) for i in range(10**9)))
 
+    busy.mark()
     task = asyncio.create_task(forever())
     await eventually(busy.computes)
     task.cancel()

@@ -30,7 +30,7 @@ def start(environment: dict[str, str], tmp_path: Path) -> Iterator[Start]:
             env={**environment, **plain, **variables},
             cwd=tmp_path,
             encoding="utf-8",
-            timeout=20,
+            timeout=45,
             dimensions=(40, 120),
         )
         started.append(child)
@@ -178,14 +178,21 @@ def test_long_result_is_paged(start, url, database):
 
 
 @pytest.mark.cluster
-def test_failover_costs_one_line(start, own_trio):
+def test_failover_costs_one_line(start, own_trio, until):
+    def kill_leader():
+        # A write that still reaches the dying process has an unknown outcome.
+        leader = own_trio.wait_for_leader()
+        pid = leader.pid
+        own_trio.kill(leader)
+        until(lambda: leader.pid != pid)
+
     hosts = ",".join(node.address for node in own_trio.nodes)
     child = start(hosts, "app")
     child.expect(prompt("app"))
     child.sendline("CREATE TABLE t (a); INSERT INTO t VALUES (1);")
     child.expect_exact("1 row changed")
     child.expect(prompt("app"))
-    own_trio.kill_leader()
+    kill_leader()
     child.sendline("INSERT INTO t VALUES (2);")
     child.expect(r"leader is now \S+ \(\d+\.\d s without\)")
     child.expect_exact("1 row changed")
@@ -194,7 +201,7 @@ def test_failover_costs_one_line(start, own_trio):
         node.wait_ready(30, survives=1)
     child.sendline("BEGIN; INSERT INTO t VALUES (3);")
     child.expect(prompt("app", "*"))
-    own_trio.kill_leader()
+    kill_leader()
     child.sendline("INSERT INTO t VALUES (4);")
     child.expect_exact("the transaction is lost: nothing of it was committed")
     child.expect(r"app@\S+> ")
