@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import itertools
 import os
 import signal
@@ -27,6 +28,11 @@ WAIT_TIMEOUT_S = 45
 """Only a test that fails waits so long."""
 
 _names = itertools.count(1)
+
+
+def pytest_collection_finish() -> None:
+    """Keep garbage collections short: the imported packages and the tests stay anyway."""
+    gc.freeze()
 
 
 def wait_until(holds: Callable[[], Any], seconds: float = WAIT_TIMEOUT_S) -> Any:
@@ -220,9 +226,12 @@ def until() -> Callable[..., Any]:
     return wait_until
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dqlite.Node]:
-    """One node for all tests of this process; each test uses its own database."""
+    """One node for all tests of a module; each test uses its own database.
+
+    A node for all modules would write the data of all earlier tests with each snapshot.
+    """
     node = dqlite.Node(free_addresses(1)[0], tmp_path_factory.mktemp("server"))
     node.start()
     node.wait_ready(30)

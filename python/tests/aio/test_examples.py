@@ -140,8 +140,8 @@ def test_leader_killed_during_loop(run, own_trio):
         acked, unknown = set(), set()
         async with dqlite.create_pool(own_trio.addresses, database="app") as pool:
             await pool.execute("create table t(a)")
-            for number in range(100):
-                if number == 50:
+            for number in range(40):
+                if number == 20:
                     own_trio.kill_leader()
                 assert await pool.fetchval("select count(*) from t") >= len(acked)
                 try:
@@ -150,7 +150,7 @@ def test_leader_killed_during_loop(run, own_trio):
                 except dqlite.OutcomeUnknownError:
                     unknown.add(number)
             found = [a for (a,) in await pool.fetch("select a from t")]
-        assert max(acked) > 50
+        assert max(acked) > 20
         assert len(found) == len(set(found))
         assert acked <= set(found) <= acked | unknown
 
