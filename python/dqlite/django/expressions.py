@@ -104,7 +104,9 @@ def named(names: str, body: str, *values: str) -> str:
 def _function_name(node: Any) -> str:
     """Return the name of the SQL function that an expression calls, or an empty text."""
     call = node.source_expression if isinstance(node, Window) else node
-    return call.extra.get("function", call.function) or "" if isinstance(call, Func) else ""
+    if not isinstance(call, Func):
+        return ""
+    return call.extra.get("function", call.function) or ""
 
 
 def _renamed(call: Any, function: str) -> Any:

@@ -128,7 +128,7 @@ def _part(form: Callable[[str, str], str], lookup: str, sql: str, params: Any) -
 
 def _filled(form: str, *arguments: Compiled) -> Compiled:
     """Replace `_ARGUMENTS` in an expression; each use of an argument gets its parameters."""
-    by_name = dict(zip(_ARGUMENTS, arguments, strict=False))
+    by_name: dict[str, Compiled] = dict(zip(_ARGUMENTS, arguments, strict=False))
     parts = [by_name.get(part, (part, ())) for part in re.split("(\0.)", form)]
     return "".join(sql for sql, _ in parts), tuple(value for _, values in parts for value in values)
 

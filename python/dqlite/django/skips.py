@@ -1,3 +1,4 @@
+# pyright: basic
 """Tests of Django's own suite that do not apply to this backend, by reason."""
 
 from __future__ import annotations
@@ -5,6 +6,8 @@ from __future__ import annotations
 from typing import Final
 
 import django
+
+_VERSION: Final = tuple(map(int, django.VERSION[:2]))
 
 _FUNCTIONS: Final = "Hash functions are Python code in SQLite, which dqlite cannot run."
 _REGEXP: Final = "REGEXP is a Python function in SQLite, which dqlite cannot run."
@@ -77,7 +80,7 @@ SKIPS: Final[dict[str, set[str]]] = {
     },
 }
 
-if django.VERSION >= (6, 0):
+if _VERSION >= (6, 0):
     SKIPS[_REGEXP].add("expressions.tests.BasicExpressionsTests.test_lookups_subquery")
     SKIPS[_LIMITS] = {
         f"{_SQLITE}.test_features.FeaturesTests.test_max_query_params_respects_variable_limit",
@@ -87,7 +90,7 @@ if django.VERSION >= (6, 0):
         ),
     }
 
-if django.VERSION >= (6, 1):
+if _VERSION >= (6, 1):
     SKIPS[_LIMITS].add(
         f"{_SQLITE}.tests.LastExecutedQueryTest."
         "test_parameter_count_exceeds_variable_or_column_limit"
