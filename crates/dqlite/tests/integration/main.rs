@@ -1,0 +1,5 @@
+//! Tests of the public crate and its supervisor.
+
+mod options;
+mod released_api;
+mod supervisor;
