@@ -14,7 +14,7 @@ use std::ptr;
 use std::sync::OnceLock;
 
 use libdqlite_sys::file_system::{BUSY, EXCLUSIVE_LOCK, EXCLUSIVE_UNLOCK, FileFunctions};
-use libdqlite_sys::sqlite::{Db, FILE_POINTER, File, MISUSE, OK};
+use libdqlite_sys::sqlite::{Db, FILE_POINTER, File, INTERRUPT, MISUSE, OK};
 use libdqlite_sys::{Library, Sqlite};
 
 use super::is_active;
@@ -24,6 +24,8 @@ use crate::engine::{follower_progress, raft_memory};
 pub(super) const TEXT: &CStr = c"PRAGMA synchronous=OFF";
 /// The lock that a snapshot holds: that of SQLite's readers of the main file.
 const MAIN_FILE_READERS: c_int = 3;
+/// Far more than one request causes: by its client, its timeout and the end of its connection.
+const MAX_INTERRUPTS: usize = 100;
 
 type Checkpoint =
     unsafe extern "C" fn(*mut Db, *const c_char, c_int, *mut c_int, *mut c_int) -> c_int;
@@ -36,6 +38,10 @@ thread_local! {
 }
 
 /// Makes a checkpoint, unless the connection has not read its database.
+///
+/// *Engine*: it aborts if a checkpoint fails. The checkpoint after a commit runs on the writer's
+/// connection, where an interrupt may have come too late for its statement. SQLite clears the
+/// interrupt when it reports it, so the checkpoint is repeated.
 ///
 /// # Safety
 /// The same as for SQLite.
@@ -52,7 +58,8 @@ pub unsafe fn wal_checkpoint_v2(
     // SAFETY: all arguments are passed on unchanged. Each result is null or a place for a number.
     unsafe {
         if db.is_null() || db != UNREAD.get() {
-            return real(db, schema, mode, frames, copied);
+            let mut codes = (0..MAX_INTERRUPTS).map(|_| real(db, schema, mode, frames, copied));
+            return codes.find(|code| *code != INTERRUPT).unwrap_or(INTERRUPT);
         }
         for result in [frames, copied].into_iter().filter_map(|it| it.as_mut()) {
             *result = 0;
