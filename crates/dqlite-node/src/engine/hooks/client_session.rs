@@ -3,15 +3,17 @@
 //!
 //! With group commit, a statement may run on another connection, if the result is the same there.
 //! The client's own connection then gets the same `last_insert_rowid()`. SQLite has no function to
-//! set `changes()` and `total_changes()`, so these follow when a statement needs them, which hardly
-//! any does: the authorizer sees it while the statement is prepared.
+//! set `changes()` and `total_changes()`, so the connection gets functions of these names that
+//! include such statements.
 
 use std::cell::Cell;
-use std::ffi::{CStr, CString, c_int, c_void};
-use std::ptr::{self, null_mut};
+use std::ffi::{CStr, c_int, c_void};
+use std::ptr::null_mut;
 
 use dqlite_proto::sql;
-use libdqlite_sys::sqlite::{ACTION_ATTACH, ACTION_FUNCTION, ACTION_PRAGMA, Call, Db, UTF8};
+use libdqlite_sys::sqlite::{
+    ACTION_ATTACH, ACTION_FUNCTION, ACTION_PRAGMA, Call, Db, Function, UTF8,
+};
 use libdqlite_sys::{Sqlite, Stmt};
 
 use super::group_commit::queue::RowChanges;
@@ -41,6 +43,8 @@ const HARMLESS: [&str; 15] = [
 const FOREIGN_KEYS: &str = "foreign_keys";
 const ON: [&str; 4] = ["on", "yes", "true", "1"];
 const COUNTS: [&str; 2] = ["changes", "total_changes"];
+/// `SQLITE_INNOCUOUS`: triggers and views may call the function, as they may SQLite's own.
+const INNOCUOUS: c_int = 0x0020_0000;
 
 thread_local! {
     /// A statement that this thread has prepared reads `changes()` or `total_changes()`.
@@ -52,10 +56,19 @@ thread_local! {
 pub(super) struct ClientSession {
     /// It has settings or temporary objects.
     is_special: bool,
-    /// Rows changed by the client's last statement, if that ran on another connection.
-    last_rows: Option<i32>,
+    /// The client's last statement, if that ran on another connection.
+    last_elsewhere: Option<LastStatement>,
     /// Rows changed on other connections since this one was opened.
     rows_elsewhere: i64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastStatement {
+    /// The rows that it changed.
+    rows: i32,
+    /// SQLite's total of the client's own connection at that time. It differs as soon as a trigger
+    /// has changed rows there, which `changes()` then reports.
+    total_here: i32,
 }
 
 impl Handle {
@@ -71,14 +84,16 @@ impl Handle {
     /// statement runs.
     pub(crate) fn adopt(&self, changes: RowChanges) {
         self.change(|entry| {
-            entry.session.last_rows = Some(changes.rows);
             entry.session.rows_elsewhere += i64::from(changes.total_rows);
             if let (Some(connection), Some(real)) = (entry.connection, sqlite()) {
                 // SAFETY: a connection is removed from its entry, under the lock that this thread
                 // holds, before it is closed.
-                unsafe {
+                let total_here = unsafe {
                     (real.set_last_insert_rowid)(connection as *mut Db, changes.last_insert_id);
-                }
+                    (real.total_changes)(connection as *mut Db)
+                };
+                let rows = changes.rows;
+                entry.session.last_elsewhere = Some(LastStatement { rows, total_here });
             }
         });
     }
@@ -157,103 +172,52 @@ pub(super) unsafe fn after_write(real: &Sqlite, statement: *mut Stmt) {
     let Some(entry) = registry.entry_of(connection.addr()) else {
         return;
     };
-    if entry.session.last_rows.is_none() || text.is_null() {
+    if entry.session.last_elsewhere.is_none() || text.is_null() {
         return;
     }
     // SAFETY: as above.
     let text = unsafe { CStr::from_ptr(text) };
     let mut statements = sql::statements(text.to_bytes());
     if statements.any(|one| one.kind.counts_rows()) {
-        entry.session.last_rows = None;
+        entry.session.last_elsewhere = None;
     }
 }
 
-/// Call this after a statement was prepared. If it reads `changes()` or `total_changes()`, they get
-/// the values that they would have if all statements of the client had run on this connection. Its
-/// later statements do run there.
+/// Replaces `changes()` and `total_changes()` of a client's connection.
 ///
 /// # Safety
 /// The connection is open, and only this thread uses it.
-pub(super) unsafe fn after_prepare(db: *mut Db) {
-    if step::is_nested() || !COUNTS_READ.take() {
-        return;
-    }
-    let (rows, elsewhere) = {
-        let mut registry = registry();
-        let Some(entry) = registry.entry_of(db.addr()) else {
-            return;
+pub(super) unsafe fn define_counts(real: &Sqlite, db: *mut Db) {
+    let functions: [(&CStr, Function); 2] =
+        [(c"changes", changes), (c"total_changes", total_changes)];
+    for (name, function) in functions {
+        let (name, flags) = (name.as_ptr(), UTF8 | INNOCUOUS);
+        // SAFETY: the caller's connection. The functions need no argument.
+        unsafe {
+            (real.create_function)(db, name, 0, flags, null_mut(), Some(function), None, None)
         };
-        let session = &mut entry.session;
-        session.is_special = true;
-        (
-            session.last_rows.take(),
-            std::mem::take(&mut session.rows_elsewhere),
-        )
-    };
+    }
+}
+
+unsafe extern "C" fn changes(call: *mut Call, _: c_int, _: *mut *mut c_void) {
     let Some(real) = sqlite() else { return };
-    // SAFETY: the caller's connection.
+    // SAFETY: the call that SQLite makes, and its connection.
     unsafe {
-        if let Some(rows) = rows {
-            set_changes(real, db, rows);
-        }
-        let missing = elsewhere - i64::from(rows.unwrap_or_default());
-        if missing != 0 {
-            add_to_total_changes(real, db, missing);
-        }
-    }
-}
-
-/// Changes so many rows of a temporary table, because SQLite counts these, too.
-///
-/// # Safety
-/// The connection is open, and only this thread uses it.
-unsafe fn set_changes(real: &Sqlite, db: *mut Db, rows: i32) {
-    let change = if rows == 0 {
-        "DELETE FROM temp.dqlite_changes".to_owned()
-    } else {
-        format!(
-            "INSERT INTO temp.dqlite_changes WITH RECURSIVE n(i) AS \
-             (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {rows}) SELECT i FROM n"
-        )
-    };
-    let sql =
-        format!("CREATE TEMP TABLE dqlite_changes(i); {change}; DROP TABLE temp.dqlite_changes");
-    let Ok(sql) = CString::new(sql) else { return };
-    // SAFETY: the caller's connection.
-    unsafe {
-        let last_insert_id = (real.last_insert_rowid)(db);
-        super::exec(db, sql.as_ptr(), None, null_mut(), null_mut());
-        (real.set_last_insert_rowid)(db, last_insert_id);
-    }
-}
-
-/// Replaces `total_changes()` of this connection by a function that adds `missing`.
-///
-/// # Safety
-/// The connection is open, and only this thread uses it.
-unsafe fn add_to_total_changes(real: &Sqlite, db: *mut Db, missing: i64) {
-    // The function gets the number itself as its argument.
-    let Ok(arg) = isize::try_from(missing) else {
-        return;
-    };
-    let arg = ptr::without_provenance_mut(arg.cast_unsigned());
-    let name = c"total_changes".as_ptr();
-    // SAFETY: the caller's connection.
-    unsafe {
-        (real.create_function)(db, name, 0, UTF8, arg, Some(total_changes), None, None);
+        let db = (real.context_db_handle)(call);
+        let last = (registry().entry_of(db.addr())).and_then(|entry| entry.session.last_elsewhere);
+        let last = last.filter(|last| last.total_here == (real.total_changes)(db));
+        let rows = last.map_or_else(|| (real.changes)(db), |last| last.rows);
+        (real.result_int64)(call, rows.into());
     }
 }
 
 unsafe extern "C" fn total_changes(call: *mut Call, _: c_int, _: *mut *mut c_void) {
     let Some(real) = sqlite() else { return };
-    // SAFETY: the call that SQLite makes, of the function that is defined above.
+    // SAFETY: the call that SQLite makes, and its connection.
     unsafe {
-        let missing = (real.user_data)(call).addr().cast_signed();
-        let here = (real.total_changes)((real.context_db_handle)(call));
-        (real.result_int64)(
-            call,
-            i64::from(here) + i64::try_from(missing).unwrap_or_default(),
-        );
+        let db = (real.context_db_handle)(call);
+        let elsewhere = (registry().entry_of(db.addr())).map_or(0, |it| it.session.rows_elsewhere);
+        (real.result_int64)(call, i64::from((real.total_changes)(db)) + elsewhere);
     }
 }
 

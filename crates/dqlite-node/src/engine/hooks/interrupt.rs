@@ -398,6 +398,7 @@ pub unsafe fn prepare_v2(
             forbid_checkpoints(connection);
             if let Some(real) = sqlite() {
                 partial_commit::forbid(real, connection.cast());
+                client_session::define_counts(real, connection.cast());
             }
         }
     }
@@ -412,13 +413,8 @@ pub unsafe fn prepare_v2(
     let Some(real) = REAL.get() else {
         return SQLITE_MISUSE;
     };
-    client_session::forget_counts_read();
-    // SAFETY: all arguments are passed on unchanged. The connection is used by this thread.
-    unsafe {
-        let code = (real.prepare_v2)(connection, sql, bytes, statement, tail);
-        client_session::after_prepare(connection.cast());
-        code
-    }
+    // SAFETY: all arguments are passed on unchanged.
+    unsafe { (real.prepare_v2)(connection, sql, bytes, statement, tail) }
 }
 
 /// Turns off SQLite's automatic checkpoints.
