@@ -4,6 +4,7 @@
 //!   But the first read of a connection maps the region where the log ends. This is the second
 //!   region once the log has more than about 8000 frames, and then the process aborts. So all
 //!   regions before the requested one are mapped first.
+//! * A reader fails with "database is locked" while the WAL index is rebuilt, see [`shm_lock`].
 //! * libdqlite 1.18.7 loses the page with which a database grows past 5 GiB, see [`is_dropped`].
 //! * Followers make checkpoints earlier, see [`checkpoint_threshold`].
 //! * The size of transactions is limited, see [`transaction_limit`].
@@ -13,8 +14,10 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
 use std::sync::OnceLock;
+use std::thread;
+use std::time::{Duration, Instant};
 
-use libdqlite_sys::file_system::FileFunctions;
+use libdqlite_sys::file_system::{BUSY, EXCLUSIVE_LOCK, FileFunctions, SHARED_LOCK};
 use libdqlite_sys::sqlite::{File, MISUSE, OK, OPEN_MAIN_DB, OPEN_WAL, Vfs, VfsOpen};
 
 use super::original::sqlite;
@@ -27,6 +30,11 @@ const PREFIX: &[u8] = b"dqlite-";
 /// The version of the interface that has shared memory, and nothing newer.
 const VERSION: c_int = 2;
 const GIB: i64 = 1 << 30;
+/// The two locks of the WAL index that its recovery holds.
+const CHECKPOINT_LOCK: c_int = 1;
+const RECOVERY_LOCK: c_int = 2;
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+const RECOVERY_POLL: Duration = Duration::from_micros(100);
 
 static OPEN: OnceLock<VfsOpen> = OnceLock::new();
 static METHOD_PAIR: OnceLock<MethodPair> = OnceLock::new();
@@ -97,6 +105,7 @@ unsafe extern "C" fn open(
                     write,
                     truncate,
                     shm_map,
+                    shm_lock,
                     ..*methods
                 },
                 theirs: methods,
@@ -239,6 +248,34 @@ unsafe extern "C" fn shm_map(
     }
     // SAFETY: SQLite's arguments.
     unsafe { (methods.theirs.shm_map)(file, region, bytes, extend, address) }
+}
+
+/// Lets a reader wait for the end of a recovery of the WAL index.
+///
+/// SQLite asks for the shared recovery lock only after it has found the header of the index
+/// invalid. If it does not get the lock, it reports `SQLITE_BUSY_RECOVERY` to the busy handler.
+/// *Engine*: it sets none, and it fails a statement itself if the checkpoint lock is taken. The
+/// holder of these locks is another thread that waits for nothing.
+unsafe extern "C" fn shm_lock(file: *mut File, first: c_int, count: c_int, flags: c_int) -> c_int {
+    let Some(methods) = METHOD_PAIR.get() else {
+        return MISUSE;
+    };
+    // SAFETY: SQLite's arguments.
+    let lock = || unsafe { (methods.theirs.shm_lock)(file, first, count, flags) };
+    let probes = [
+        (RECOVERY_LOCK, 1, SHARED_LOCK),
+        (CHECKPOINT_LOCK, 1, EXCLUSIVE_LOCK),
+    ];
+    if !probes.contains(&(first, count, flags)) {
+        return lock();
+    }
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    loop {
+        match lock() {
+            BUSY if Instant::now() < deadline => thread::sleep(RECOVERY_POLL),
+            code => return code,
+        }
+    }
 }
 
 #[cfg(test)]
