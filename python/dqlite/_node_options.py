@@ -19,7 +19,8 @@ class NodeOptions(TypedDict, total=False):
     data_dir: path; required
         The directory that stores all data of the node.
     node_id: 64-bit integer from 1
-        The id of the node, used at its first start only. By default the node chooses one.
+        The id of the node, used at its first start only. By default the node chooses one. A
+        member that has lost its data joins again with a new id.
     bind_address: HOST:PORT
         The address that the node listens on, if it differs from `address`. The host may be a
         wildcard.

@@ -68,7 +68,8 @@ options! {
         address: String = String::new(), Address;
         /// The directory that stores all data of the node.
         data_dir: PathBuf = PathBuf::new(), Path;
-        /// The id of the node, used at its first start only. By default the node chooses one.
+        /// The id of the node, used at its first start only. By default the node chooses one. A
+        /// member that has lost its data joins again with a new id.
         node_id: Option<Id> = None, UnsignedId { min: 1 };
         /// The address that the node listens on, if it differs from `address`. The host may be a
         /// wildcard.

@@ -15,6 +15,7 @@ use crate::config::{Id, NodeConfig};
 use crate::error::HostError;
 use crate::gateway::{Backend, BootstrapResponder};
 use crate::membership::bootstrap::{BootstrapDecision, BootstrapStep, ProbeResult, classify};
+use crate::membership::join::{self, IdUse};
 use crate::node_state::NodeState;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::storage::data_dir::{BOOTSTRAP_IDS, is_bootstrap};
@@ -33,7 +34,7 @@ pub(crate) struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// The identity of a node that has started before.
+    /// The identity of a node that joins, or has started before.
     pub(crate) const fn known(id: u64, members: Vec<NodeInfo>) -> Self {
         Self {
             id,
@@ -98,7 +99,12 @@ pub(crate) async fn identify(
             BootstrapStep::Claim => {}
             BootstrapStep::Wait | BootstrapStep::Withdraw => pause.wait().await,
             BootstrapStep::Bootstrap => return Ok(founding),
-            BootstrapStep::Join => return joiner(asked, round),
+            BootstrapStep::Join => {
+                let members = members_of(&round);
+                let asked = asked.filter(|_| bootstrap.is_none());
+                let id = joining_id(asked, &members, (config, state, security)).await?;
+                return Ok(NodeIdentity::known(id, members));
+            }
             BootstrapStep::Conflict(one, other) => {
                 let text = format!("{one} and {other} lead different clusters");
                 return Err(HostError::Identity(text));
@@ -116,23 +122,72 @@ pub(crate) fn others(config: &NodeConfig) -> Vec<String> {
         .collect()
 }
 
-/// The identity of a node that joins the members found.
-fn joiner(asked: Option<u64>, round: Vec<(String, ProbedNode)>) -> Result<NodeIdentity, HostError> {
+/// The members that any of the probed nodes knows.
+fn members_of(round: &[(String, ProbedNode)]) -> Vec<NodeInfo> {
     let mut members: Vec<NodeInfo> = Vec::new();
-    for member in round.into_iter().flat_map(|(_, probed)| probed.members) {
+    for member in round.iter().flat_map(|(_, probed)| &probed.members) {
         if !known(&members, member.id) {
-            members.push(member);
+            members.push(member.clone());
         }
     }
-    let mut id = asked.unwrap_or_default();
-    while id == 0 || is_bootstrap(id) || asked.is_none() && known(&members, id) {
-        id = random_id().map_err(|reason| HostError::Identity(format!("draw an id: {reason}")))?;
+    members
+}
+
+/// The id of a node that joins `members`: the configured one if that is safe, else a new one.
+async fn joining_id(
+    asked: Option<u64>,
+    members: &[NodeInfo],
+    node: (&NodeConfig, &NodeState, &Security),
+) -> Result<u64, HostError> {
+    if let Some(id) = asked
+        && may_take(id, members, node).await
+    {
+        return Ok(id);
     }
-    Ok(NodeIdentity {
-        id,
-        bootstraps: false,
-        members,
-    })
+    loop {
+        let drawn = random_id();
+        let id = drawn.map_err(|reason| HostError::Identity(format!("draw an id: {reason}")))?;
+        if id != 0 && !is_bootstrap(id) && !known(members, id) {
+            return Ok(id);
+        }
+    }
+}
+
+/// Returns true if this node, which has no data, may take its configured id. Waits for a leader,
+/// without which the node could not join anyway, and while another node has the id.
+async fn may_take(
+    id: u64,
+    members: &[NodeInfo],
+    (config, state, security): (&NodeConfig, &NodeState, &Security),
+) -> bool {
+    let mut members = members.to_vec();
+    let mut pause = RetryDelay::default();
+    loop {
+        let listed = members.iter().map(|member| member.address.clone());
+        let mut addresses: Vec<String> = listed.chain(others(config)).collect();
+        addresses.sort();
+        addresses.dedup();
+        let round = probe(security, &addresses).await;
+        let leads = |seen: &ProbeResult| matches!(seen, ProbeResult::Member { leads: true, .. });
+        if round.iter().any(|(_, probed)| leads(&probed.seen)) {
+            let listed = round.iter().flat_map(|(_, probed)| &probed.members);
+            match join::id_use(listed, (id, &config.address)) {
+                IdUse::Free => return true,
+                IdUse::Lost => {
+                    let text = format!("the data of node {id} is gone: joining with a new id");
+                    state.warn("data_lost", text);
+                    return false;
+                }
+                IdUse::Taken(other) => {
+                    state.enter(State::Joining, &join::id_taken(id, &other), Vec::new());
+                }
+            }
+        } else {
+            state.enter(State::Joining, "no leader found", missing(&round));
+        }
+        members = members_of(&round);
+        pause.wait().await;
+    }
 }
 
 fn known(members: &[NodeInfo], id: u64) -> bool {
@@ -211,8 +266,9 @@ async fn ask(
     Ok((leader, peer.members().await?))
 }
 
-fn report_progress(state: &NodeState, founds: bool, round: &[(String, ProbedNode)]) {
-    let missing: Vec<Missing> = round
+/// The nodes that did not answer.
+fn missing(round: &[(String, ProbedNode)]) -> Vec<Missing> {
+    round
         .iter()
         .filter_map(|(address, probed)| match &probed.seen {
             ProbeResult::Down(reason) | ProbeResult::NotDqlite(reason) => {
@@ -220,7 +276,11 @@ fn report_progress(state: &NodeState, founds: bool, round: &[(String, ProbedNode
             }
             _ => None,
         })
-        .collect();
+        .collect()
+}
+
+fn report_progress(state: &NodeState, founds: bool, round: &[(String, ProbedNode)]) {
+    let missing = missing(round);
     if founds {
         state.enter(
             State::Forming,

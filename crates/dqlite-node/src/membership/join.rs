@@ -3,7 +3,7 @@
 //! Each step depends only on the current list, and each change is read back. So lost replies,
 //! repetitions and crashes between steps do no harm.
 
-use dqlite_proto::NodeInfo;
+use dqlite_proto::{NodeInfo, Role};
 
 use crate::config::address::canonical;
 
@@ -39,11 +39,67 @@ pub fn step(members: &[NodeInfo], (id, own): (u64, &str), invited: bool) -> Join
     }
 }
 
+/// Whether a node without data may take its configured id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum IdUse {
+    /// No member has data under this id.
+    Free,
+    /// The node had data under this id. Raft counts on that data, so the node needs another id.
+    Lost,
+    /// Another node, at this address, has the id.
+    Taken(String),
+}
+
+/// Decides for the node `id` at `own`. `listed` has the entries of all member lists that were seen.
+/// The leader's must be among them, because the others may be old.
+pub(crate) fn id_use<'a>(
+    listed: impl Iterator<Item = &'a NodeInfo>,
+    (id, own): (u64, &str),
+) -> IdUse {
+    let mut found = IdUse::Free;
+    for member in listed.filter(|member| member.id == id) {
+        if canonical(&member.address) != canonical(own) {
+            return IdUse::Taken(member.address.clone());
+        }
+        if member.role != Role::Spare {
+            found = IdUse::Lost;
+        }
+    }
+    found
+}
+
+/// The reason why a node does not join with an id that another node has.
+pub(crate) fn id_taken(id: u64, other: &str) -> String {
+    format!("the id {id} belongs to {other}: choose another node_id, or none")
+}
+
 #[cfg(test)]
 mod tests {
-    use dqlite_proto::Role;
-
     use super::*;
+
+    #[test]
+    fn id_is_free_unless_any_list_has_it_with_data() {
+        let member = |id, address: &str, role| NodeInfo {
+            id,
+            address: address.to_owned(),
+            role,
+        };
+        let listed = [
+            member(1, "a:1", Role::Voter),
+            member(2, "b:1", Role::Spare),
+            member(3, "c:1", Role::Spare),
+            member(3, "c:1", Role::StandBy),
+        ];
+        for (node, wanted) in [
+            ((1, "a:1"), IdUse::Lost),
+            ((2, "b:1"), IdUse::Free),
+            ((3, "c:1"), IdUse::Lost),
+            ((4, "a:1"), IdUse::Free),
+            ((2, "d:1"), IdUse::Taken("b:1".to_owned())),
+        ] {
+            assert_eq!(id_use(listed.iter(), node), wanted, "{node:?}");
+        }
+    }
 
     #[test]
     fn join_steps() {

@@ -207,11 +207,7 @@ impl MembershipLoop {
         let invited = !self.node.config.cluster.is_empty() || !self.known.is_empty();
         match join::step(&members, (id, own), invited) {
             JoinStep::Joined => Ok(Some(members)),
-            JoinStep::Taken(other) => {
-                let why =
-                    format!("the id {id} belongs to {other}: choose another node_id, or none");
-                Err((why, Vec::new()))
-            }
+            JoinStep::Taken(other) => Err((join::id_taken(id, &other), Vec::new())),
             JoinStep::Replace(stale) => {
                 let replaced = replace_self::replace(&self.node, &mut leader, stale).await;
                 replaced.map(|()| None).map_err(|why| (why, Vec::new()))

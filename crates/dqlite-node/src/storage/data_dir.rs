@@ -116,7 +116,9 @@ pub fn plan(
             Ok(StartPlan::First)
         };
     };
-    if let Some(id) = wanted.id.filter(|id| *id != info.id) {
+    // Other nodes may have had to take another id than the configured one.
+    let has_kept_id = is_bootstrap(info.id) && !wanted.listed;
+    if let Some(id) = wanted.id.filter(|id| has_kept_id && *id != info.id) {
         return Err(StartRefusal::OtherId {
             found: info.id,
             wanted: id,
