@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -104,3 +106,70 @@ def test_frozen_node_is_replaced(own_trio, until):
                 assert local.address != node.address
             finally:
                 os.kill(node.pid, signal.SIGCONT)
+
+
+INSERT = "insert into t(a) values (?)"
+# Each stores the number, and returns when that is acknowledged.
+WRITES = {
+    "execute": lambda conn, n: conn.execute(INSERT, n),
+    "fetch": lambda conn, n: conn.fetch(INSERT, n),
+    "returning": lambda conn, n: conn.fetch(f"{INSERT} returning id", n),
+    "with": lambda conn, n: conn.fetch("with n as (select ?) insert into t(a) select * from n", n),
+    "many": lambda conn, n: conn.executemany(INSERT, [(-1,)] * 3000 + [(n,)]),
+    "batch": lambda conn, n: conn.execute_batch([(INSERT, (n,))]),
+    "script": lambda conn, n: conn.executescript(f"select 1; insert into t(a) values ({n})"),
+    "large": lambda conn, n: conn.execute(f"{INSERT}, (length(?) * -1)", n, bytes(5 << 20)),
+    "pragma": lambda conn, n: conn.fetch(f"pragma user_version = {n}"),
+}
+STORED = "select max(coalesce(max(a), 0), (select * from pragma_user_version)) from t"
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+def test_local_read_sees_every_kind_of_write(trio, target, database, write):
+    with dqlite.connect(follower(trio), database=database) as conn:
+        local = conn.with_consistency("local")
+        for number in range(1, 6):
+            write(conn, number)
+            assert local.fetchval(STORED) == number
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+async def test_local_read_sees_write_that_began_before_it(trio, target, database, write, until):
+    with follower(trio).connect(database, consistency="local") as reader:
+        until(lambda: reader.fetch("select a from t") == [])
+    async with dqlite.aio.connect(target) as blocker:
+        for number in range(1, 4):
+            async with dqlite.aio.connect(follower(trio), database=database) as conn:
+                await blocker.execute("begin immediate")
+                writing = asyncio.ensure_future(write(conn, number))
+                await asyncio.sleep(0.02)  # it is sent, and waits for the write lock
+                local = conn.with_consistency("local")
+                assert await local.fetchval(STORED) == number - 1
+                await blocker.execute("rollback")
+                await writing
+                assert await local.fetchval(STORED) == number
+
+
+def test_local_read_sees_earlier_write_of_another_thread(trio, target, database, until):
+    with follower(trio).connect(database, consistency="local") as reader:
+        until(lambda: reader.fetch("select a from t") == [])
+    with dqlite.connect(target) as blocker, ThreadPoolExecutor() as threads:
+        for number in range(1, 4):
+            with dqlite.ConnectionPool(follower(trio), database=database) as pool:
+                blocker.execute("begin immediate")
+                writing = threads.submit(pool.execute, INSERT, number)
+                wait([writing], timeout=0.1)  # it is sent, and waits for the write lock
+                local = pool.with_consistency("local")
+                assert local.fetchval(STORED) == number - 1
+                blocker.execute("rollback")
+                writing.result()
+                assert local.fetchval(STORED) == number
+
+
+async def test_local_reads_work_without_foreign_keys(target):
+    with dqlite.connect(target, foreign_keys=False) as conn:
+        conn.execute(INSERT, 1)
+        assert conn.with_consistency("local").fetchval(STORED) == 1
+    async with dqlite.aio.connect(target, foreign_keys=False) as conn:
+        await conn.execute(INSERT, 2)
+        assert await conn.with_consistency("local").fetchval(STORED) == 2

@@ -114,6 +114,10 @@ impl Config {
     /// How old the first answer of a local session may be, if earlier writes of this client have
     /// unknown positions: it must include them.
     pub(crate) fn first_max_age_ms(&self, now: Instant) -> Option<u64> {
+        if !self.is_local() {
+            return None;
+        }
+        self.positions.follow(now);
         let since = self.positions.unknown_since()?;
         let age = now.saturating_duration_since(since);
         let age = self.reads.max_staleness.map_or(age, |max| max.min(age));

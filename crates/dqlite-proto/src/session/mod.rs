@@ -25,7 +25,7 @@ mod positions;
 mod receive;
 mod send;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -134,8 +134,10 @@ pub struct Session {
     drained: u64,
     columns: Option<Arc<Columns>>,
     state: SessionState,
-    /// True if a prepared statement may be a write that returns rows.
-    has_returning: bool,
+    /// The prepared statements that may write, also when they run as a query.
+    writing_statements: BTreeSet<u32>,
+    /// True if a write is under way without a request for its position.
+    lacks_position: bool,
     positions: Arc<Positions>,
     /// `None` if this is not a local session.
     local: Option<LocalReads>,
@@ -172,6 +174,7 @@ struct Pending {
     end: u64,
     size: usize,
     roles: bool,
+    prepares_write: bool,
     columns: Option<Arc<Columns>>,
 }
 
@@ -208,7 +211,8 @@ impl Session {
             drained: 0,
             columns: None,
             state: SessionState::Live,
-            has_returning: false,
+            writing_statements: BTreeSet::new(),
+            lacks_position: false,
             positions: Arc::default(),
             local: None,
             held: None,

@@ -4,15 +4,19 @@
 //! write on only when it knows that position. A local session tells its server the last position
 //! before a read, and requests the position behind each query in the same way, so that later reads
 //! on other nodes do not go back in time. All this happens only while the client reads locally.
+//!
+//! The position of a write is unknown if it ended before that, or if the leader reports none. Then
+//! a local session must prove that its node has everything up to a later time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use super::{Event, Purpose, Session, Ticket};
+use super::{Event, Pending, Purpose, Session, Ticket};
 use crate::error::Violation;
 use crate::log_position::LogPosition;
 use crate::message::{AnyRequest, RequestEffect};
+use crate::sql;
 
 /// The longest age that a server is asked about. Without a limit it does not find out how old its
 /// answers are.
@@ -26,16 +30,20 @@ pub struct Positions {
     last_write: AtomicU64,
     /// The last position that a local session has reported.
     last_seen: AtomicU64,
-    /// The time since which positions are requested.
-    followed_since: OnceLock<Instant>,
-    /// True if there were writes before, whose positions are unknown.
-    has_earlier_writes: AtomicBool,
+    /// True if positions are requested.
+    is_followed: AtomicBool,
+    /// True if there were writes whose positions are unknown.
+    has_unknown_writes: AtomicBool,
+    /// A time after the last of them. Sessions have no clock, so `follow` sets it.
+    unknown_until: Mutex<Option<Instant>>,
 }
 
 impl Positions {
-    /// Requests the positions of all writes from now on.
+    /// Requests the positions of all writes from now on. Call this before
+    /// [`unknown_since`](Self::unknown_since).
     pub fn follow(&self, now: Instant) {
-        self.followed_since.get_or_init(|| now);
+        self.is_followed.store(true, Ordering::SeqCst);
+        self.unknown_until().get_or_insert(now);
     }
 
     /// The position of the last write.
@@ -52,27 +60,43 @@ impl Positions {
 
     /// The time of the last write whose position is unknown, at the latest.
     pub fn unknown_since(&self) -> Option<Instant> {
-        let is_unknown = self.has_earlier_writes.load(Ordering::Acquire);
-        self.followed_since.get().copied().filter(|_| is_unknown)
+        self.unknown_until().filter(|_| self.has_unknown_writes())
     }
 
     /// Records a position that includes all earlier writes.
     pub fn include_earlier_writes(&self, index: u64) {
         self.record(index);
-        self.has_earlier_writes.store(false, Ordering::Release);
+        // Without a time, another write has ended since the position was requested.
+        let until = self.unknown_until();
+        if until.is_some() {
+            self.has_unknown_writes.store(false, Ordering::SeqCst);
+        }
     }
 
     fn record(&self, index: u64) {
         self.last_write.fetch_max(index, Ordering::AcqRel);
     }
 
-    /// Records a write. Returns true if its position must be requested.
-    fn begin_write(&self) -> bool {
-        let is_followed = self.followed_since.get().is_some();
-        if !is_followed && !self.has_earlier_writes.load(Ordering::Relaxed) {
-            self.has_earlier_writes.store(true, Ordering::Release);
+    fn record_unknown(&self) {
+        if !self.is_followed() && self.has_unknown_writes() {
+            return;
         }
-        is_followed
+        let mut until = self.unknown_until();
+        *until = None;
+        self.has_unknown_writes.store(true, Ordering::SeqCst);
+    }
+
+    fn is_followed(&self) -> bool {
+        self.is_followed.load(Ordering::SeqCst)
+    }
+
+    fn has_unknown_writes(&self) -> bool {
+        self.has_unknown_writes.load(Ordering::SeqCst)
+    }
+
+    fn unknown_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        let locked = self.unknown_until.lock();
+        locked.unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -157,10 +181,14 @@ impl Session {
     pub(super) fn tell_needs(&mut self, request: &AnyRequest<'_>) {
         let Some(local) = &self.local else { return };
         let (index, max_age_ms) = local.told;
-        let needed = (
-            self.positions.last_seen().max(index),
-            local.needs.max_age_ms,
-        );
+        // A session that is already open has proved nothing about a write with an unknown
+        // position. If its node is not current, it ends, and the next session proves it.
+        let needed_age_ms = if self.positions.has_unknown_writes() {
+            1
+        } else {
+            local.needs.max_age_ms
+        };
+        let needed = (self.positions.last_seen().max(index), needed_age_ms);
         let reads = matches!(request, AnyRequest::Prepare { .. })
             || request.kind().effect() == Some(RequestEffect::Statement);
         if reads && (index, max_age_ms) != needed {
@@ -172,50 +200,62 @@ impl Session {
 
     /// Requests the position of a write or of a local query, behind it.
     pub(super) fn follow_statement(&mut self, request: &AnyRequest<'_>) {
-        let is_followed = if self.is_local() {
-            matches!(
-                request,
-                AnyRequest::Query { .. } | AnyRequest::QuerySql { .. }
-            )
-        } else {
-            self.may_write(request) && self.positions.begin_write()
-        };
-        if is_followed && self.capabilities.reads_locally() {
-            let request = AnyRequest::Position {
-                index: 0,
-                max_age_ms: 0,
-                timeout_ms: 0,
-            };
-            // Without room for it, many writes are in flight, and the COMMIT is yet to come.
-            let _ = self.enqueue(&request, 0, Purpose::PositionOfStatement);
+        if self.is_local() {
+            if let AnyRequest::Query { .. } | AnyRequest::QuerySql { .. } = request {
+                self.request_statement_position();
+            }
+        } else if self.may_write(request) {
+            self.lacks_position |=
+                !(self.positions.is_followed() && self.request_statement_position());
         }
     }
 
-    fn may_write(&mut self, request: &AnyRequest<'_>) -> bool {
+    /// Returns false if the server reports no positions.
+    fn request_statement_position(&mut self) -> bool {
+        let request = AnyRequest::Position {
+            index: 0,
+            max_age_ms: 0,
+            timeout_ms: 0,
+        };
+        self.capabilities.reads_locally()
+            && (self.enqueue(&request, 0, Purpose::PositionOfStatement)).is_ok()
+    }
+
+    fn may_write(&self, request: &AnyRequest<'_>) -> bool {
         match request {
-            AnyRequest::Prepare { sql } => {
-                self.has_returning |= mentions_returning(sql);
-                false
-            }
-            AnyRequest::QuerySql { sql, .. } => mentions_returning(sql),
-            AnyRequest::Query { .. } => self.has_returning,
+            AnyRequest::QuerySql { sql, .. } => may_write(sql),
+            AnyRequest::Query { statement, .. } => self.writing_statements.contains(statement),
             _ => request.kind().effect() == Some(RequestEffect::Statement),
         }
     }
 
-    /// Returns true if the next reply is the position of a statement.
+    /// Returns true if the position of a statement comes before the next reply that is wanted.
     pub(super) fn is_position_next(&self) -> bool {
-        let next = self.queue.front();
-        next.is_some_and(|next| next.purpose == Purpose::PositionOfStatement)
+        let mut purposes = self.queue.iter().map(|pending| pending.purpose);
+        purposes.find(|purpose| *purpose != Purpose::Unwanted) == Some(Purpose::PositionOfStatement)
     }
 
     /// Holds the last reply to a statement back until its position is known.
     pub(super) fn hold_back(&mut self, event: Event) -> Option<Event> {
+        if self.lacks_position {
+            self.request_late_position();
+        }
         if self.is_position_next() {
             self.held = Some(event);
             return None;
         }
         Some(event)
+    }
+
+    /// Requests the position of a write that was sent before the client began to read locally. If
+    /// its reply cannot wait for that, the position is unknown.
+    fn request_late_position(&mut self) {
+        let is_wanted = |pending: &Pending| pending.purpose == Purpose::Wanted;
+        self.lacks_position = self.queue.iter().any(is_wanted);
+        let may_wait = !self.lacks_position && self.positions.is_followed();
+        if !(may_wait && self.request_statement_position()) {
+            self.positions.record_unknown();
+        }
     }
 
     /// Records the position of a write, or of the node of a local session.
@@ -230,14 +270,11 @@ impl Session {
     }
 }
 
-fn mentions_returning(sql: &str) -> bool {
+/// Returns true if a text may change something, also when it is sent as a query.
+pub(super) fn may_write(text: &str) -> bool {
     const SELECT: &[u8] = b"select";
-    const WORD: &[u8] = b"returning";
-    let sql = sql.as_bytes();
-    let verb = sql.get(..SELECT.len());
-    // The search costs more than the rest of a short query, and a SELECT writes nothing.
+    let verb = text.as_bytes().get(..SELECT.len());
+    // The lexer costs more than the rest of a short query.
     !verb.is_some_and(|verb| verb.eq_ignore_ascii_case(SELECT))
-        && sql
-            .windows(WORD.len())
-            .any(|word| word.eq_ignore_ascii_case(WORD))
+        && sql::statements(text).any(|statement| statement.may_write())
 }

@@ -182,6 +182,11 @@ impl Session {
             } => self.capabilities = Capabilities::from_welcome(heartbeat_timeout_ms),
             Response::Stmt { id, params, .. } => {
                 self.statements.insert(id, params);
+                if head.prepares_write {
+                    self.writing_statements.insert(id);
+                } else {
+                    self.writing_statements.remove(&id);
+                }
                 if head.purpose == Purpose::Unwanted && self.state == SessionState::Live {
                     self.statements.remove(&id);
                     let finalize = AnyRequest::Finalize { statement: id };

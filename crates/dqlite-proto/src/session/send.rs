@@ -1,5 +1,6 @@
 //! Checks and queues requests.
 
+use super::positions::may_write;
 use super::{Database, Pending, Purpose, Session, SessionState, Ticket};
 use crate::database_name;
 use crate::encoding::WORD;
@@ -87,8 +88,9 @@ impl Session {
         let in_flight = self.bytes_in_flight.saturating_add(size);
         let full = self.queue.len() >= self.limits.requests_in_flight_max
             || (in_flight > self.limits.bytes_in_flight_max && !self.queue.is_empty());
-        // INTERRUPT and FINALIZE must not wait for the requests that they end.
-        let waits = purpose != Purpose::Unwanted && !matches!(request, AnyRequest::Interrupt);
+        // INTERRUPT, FINALIZE and POSITION must not wait for the requests that they belong to.
+        let waits = !matches!(purpose, Purpose::Unwanted | Purpose::PositionOfStatement)
+            && !matches!(request, AnyRequest::Interrupt);
         if full && waits {
             return Err(Violation::WindowFull);
         }
@@ -103,6 +105,7 @@ impl Session {
             end: self.send_buffer.end(),
             size,
             roles: !matches!(request, AnyRequest::Cluster { format: 0 }),
+            prepares_write: matches!(request, AnyRequest::Prepare { sql } if may_write(sql)),
             columns: None,
         });
         Ok(ticket)
