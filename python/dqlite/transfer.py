@@ -59,7 +59,7 @@ class BackedUp(NamedTuple):
     source: str
     """The address of the node that was copied."""
     leader: bool
-    """Whether it was the leader. A follower may lag behind."""
+    """Whether it was the leader. A follower lags only if it was named as the source."""
     bytes: int
     """The size of the database."""
     sha256: str

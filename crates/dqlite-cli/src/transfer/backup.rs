@@ -26,10 +26,11 @@ const FOLLOWING_PAUSE: Duration = Duration::from_millis(100);
 /// The node to copy from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum From {
-    /// A follower if one answers, else the leader.
+    /// A follower that has every acknowledged write, else the leader.
     Any,
     /// The leader, which has every acknowledged write.
     Leader,
+    /// This node, however far behind it is.
     Node(Address),
 }
 
@@ -54,6 +55,8 @@ pub(super) struct Backup {
     pub(super) path: PathBuf,
     pub(super) address: String,
     pub(super) is_leader: bool,
+    /// True if it is known to have every write that was acknowledged before its start.
+    pub(super) is_current: bool,
     /// The size of the database.
     pub(super) bytes: u64,
     pub(super) file_bytes: u64,
@@ -83,10 +86,12 @@ pub(super) fn run(
         fs::write(digest_path(path), format!("{sha256}  {name}\n"))?;
     }
     let stamp = copy.stamp();
+    let is_leader = stamp.lag == Lag::Led;
     Ok(Backup {
         path: path.to_owned(),
         address: stamp.address.clone(),
-        is_leader: stamp.lag == Lag::Led,
+        is_leader,
+        is_current: is_leader || options.is_fresh || options.from == From::Any,
         bytes: stamp.bytes,
         file_bytes: file.metadata()?.len(),
         sha256,
@@ -150,6 +155,11 @@ fn fetch_fresh(
     let begun = Instant::now();
     loop {
         let copy = fetch(config, folder.path(), options, progress)
+            .inspect_err(|error| {
+                if error.kind() == ErrorKind::NoLeader {
+                    progress.note("without a leader, --from HOST:PORT copies what that node has");
+                }
+            })
             .map_err(|error| Failure::of_copy(path, error))?;
         let Some(mark) = mark else { return Ok(copy) };
         if mark.is_in(copy.path())? {
@@ -194,7 +204,7 @@ fn fetch(
     let (mut failed, mut told): (Option<Instant>, String) = (None, String::new());
     loop {
         let source = match &options.from {
-            From::Any => Ok(copies.clone()),
+            From::Any => Ok(copies.clone().with_acknowledged_writes()),
             From::Node(address) => Ok(copies.clone().from_node(address.clone())),
             From::Leader => leader(config).map(|leader| copies.clone().from_node(leader)),
         };
@@ -268,8 +278,10 @@ impl Backup {
     pub(super) fn summary(&self, seconds: f64) -> String {
         let role = if self.is_leader {
             "the leader"
-        } else {
+        } else if self.is_current {
             "a follower"
+        } else {
+            "a follower that may lack acknowledged writes"
         };
         let compressed = if self.file_bytes == self.bytes {
             String::new()

@@ -23,7 +23,7 @@ use crate::cli::target::duration;
 const BACKUP_EXAMPLES: &str = "\
 Examples:
   dqlite backup localhost:9001 app -o app.db                   an ordinary SQLite file
-  dqlite backup localhost:9001 app -o latest.db --from leader  with every acknowledged write
+  dqlite backup localhost:9001 app -o latest.db --from leader  not from a follower
   dqlite backup localhost:9001 app -o backups --compress --keep daily=7
 
 With --every 1h, the last form repeats the backup until the command is stopped.";
@@ -46,10 +46,11 @@ pub(crate) struct BackupCommand {
     /// The new file, or a folder, where the file gets a name with the time.
     #[arg(short, long, value_name = "PATH")]
     output: PathBuf,
-    /// The node to copy from: any (a follower if possible), leader, or an address.
+    /// The node to copy from: any (a follower with every acknowledged write, else the leader),
+    /// leader, or an address (that node, even if it lags).
     #[arg(long, value_name = "NODE", default_value = "any")]
     from: String,
-    /// Copy a follower only when it has every write that was acknowledged before.
+    /// With --from ADDRESS: wait until that node has every acknowledged write.
     #[arg(long)]
     fresh: bool,
     /// Compress the file with LZ4. `dqlite restore` and `lz4 -d` read it.

@@ -69,15 +69,28 @@ impl SingleRequest {
             | Request::Weight { .. } => Effect::Write,
             _ => Effect::Read,
         };
-        Ok(Self {
-            ticket: session.queue(request)?,
+        Ok(Self::queued(session.queue(request)?, effect, address))
+    }
+
+    /// Queues a POSITION. The session keeps its reply.
+    pub(crate) fn position(session: &mut Session, address: &str) -> Result<Self> {
+        Ok(Self::queued(
+            session.request_position(None)?,
+            Effect::Read,
+            address,
+        ))
+    }
+
+    fn queued(ticket: Ticket, effect: Effect, address: &str) -> Self {
+        Self {
+            ticket,
             call: Call {
                 effect,
                 in_transaction: false,
                 one_query: false,
             },
             address: address.to_owned(),
-        })
+        }
     }
 }
 

@@ -42,6 +42,15 @@ impl LocalCopies {
         self
     }
 
+    /// Copies only from a node that has every write that was acknowledged before the call. This
+    /// needs a leader. The leader itself is copied if no follower has caught up.
+    #[must_use]
+    pub fn with_acknowledged_writes(mut self) -> Self {
+        self.request.is_current = true;
+        self.latest = Arc::default();
+        self
+    }
+
     /// Calls `progress` with the bytes that have arrived and their total, for each copy anew.
     #[must_use]
     pub fn with_progress(mut self, progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {

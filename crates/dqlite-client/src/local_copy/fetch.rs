@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use dqlite_proto::{NodeInfo, Outcome, Request, Retry, Role};
 
+use super::acknowledged::Acknowledged;
 use super::{Lag, LocalCopy, Stamp, TemporaryFile, pages};
 use crate::address::Address;
 use crate::admin::{self, Dump, NodeView, Piece, SingleRequest};
@@ -32,6 +33,8 @@ pub(super) struct CopyRequest {
     pub(super) directory: Arc<Path>,
     /// The only permitted source.
     pub(super) node: Option<Address>,
+    /// True if the source must have every write that was acknowledged before.
+    pub(super) is_current: bool,
     /// The source of the last copy. It is tried first.
     last_node: Arc<Mutex<Option<Address>>>,
     pub(super) progress: Option<Progress>,
@@ -53,6 +56,7 @@ impl CopyRequest {
             config: config.clone(),
             directory: directory.into(),
             node: None,
+            is_current: false,
             last_node: Arc::default(),
             progress: None,
         }
@@ -71,14 +75,16 @@ impl CopyRequest {
             let text = "local copies cannot be made through a dialer";
             return Err(Error::config(text));
         }
+        let ask = || Acknowledged::ask(&self.config, &mut *interrupt);
+        let needed = self.is_current.then(ask).transpose()?;
         let deadline = clock::later(Instant::now(), self.config.connect_timeout);
-        let mut order = Order::new(self)?;
+        let mut order = Order::new(self, needed.as_ref().map(Acknowledged::leader))?;
         let mut misses = Vec::new();
         while let Some(address) = order.next() {
             let until = deadline.min(Instant::now() + GREETING_TIMEOUT);
             let copied = match self.greet(&address, until, &mut *interrupt) {
                 Ok((_, view)) if order.puts_off(&address, &view) => continue,
-                Ok((link, view)) => self.copy(link, view, &mut *interrupt),
+                Ok((link, view)) => self.copy(link, view, needed.as_ref(), &mut *interrupt),
                 Err(error) => Err(error),
             };
             match copied {
@@ -116,13 +122,22 @@ impl CopyRequest {
         Ok((link, view))
     }
 
-    fn copy(&self, mut link: Link, view: NodeView, interrupt: Interrupt<'_>) -> Result<LocalCopy> {
+    fn copy(
+        &self,
+        mut link: Link,
+        view: NodeView,
+        needed: Option<&Acknowledged>,
+        interrupt: Interrupt<'_>,
+    ) -> Result<LocalCopy> {
         let address = link.address().clone();
         let role = role(&address, &view.members);
         if role == Some(Role::Spare) {
             let text = format!("{address} is a spare, which holds no data");
             let error = Error::new(ErrorKind::Connect, text).with_address(address.as_str());
             return Err(error.with_outcome(Outcome::Refused, Retry::Elsewhere));
+        }
+        if let Some(needed) = needed {
+            needed.wait_for(&self.config, &address, &mut *interrupt)?;
         }
         let (taken, asked) = (SystemTime::now(), clock::now());
         let (file, bytes) = self.receive(&mut link, interrupt)?;
@@ -252,7 +267,7 @@ struct Order {
 impl Order {
     /// The source of the last copy, then members that hold data and are not known to lead, then the
     /// configured addresses, then the leader.
-    fn new(request: &CopyRequest) -> Result<Self> {
+    fn new(request: &CopyRequest, leader: Option<&Address>) -> Result<Self> {
         let mut order = Self {
             next: VecDeque::new(),
             known: Vec::new(),
@@ -262,7 +277,7 @@ impl Order {
             order.add(node.clone());
             return Ok(order);
         }
-        let leader = request.config.leader();
+        let leader = leader.cloned().or_else(|| request.config.leader());
         let is_leader = |address: &Address| leader.as_ref() == Some(address);
         let members = request.config.store.get()?;
         let last_node = request.last_node().clone();

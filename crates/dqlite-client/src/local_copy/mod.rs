@@ -37,6 +37,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use dqlite_proto::Role;
 
+mod acknowledged;
 pub mod blocking;
 mod database_file;
 mod fetch;

@@ -1,0 +1,60 @@
+"""A backup has every write that was acknowledged before it, or says that it may not."""
+
+from __future__ import annotations
+
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+import dqlite
+from dqlite import transfer
+from dqlite.testing import Cluster
+
+pytestmark = pytest.mark.cluster
+
+
+def rows_in(file):
+    with closing(sqlite3.connect(file)) as copy:
+        return copy.execute("select count(*) from t").fetchone()[0]
+
+
+def backup(*arguments):
+    command = [sys.executable, "-m", "dqlite", "backup", *map(str, arguments)]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def test_default_backup_waits_for_a_lagging_follower(tmp_path):
+    # Followers learn of a commit with the next heartbeat, which is rare here.
+    with (
+        Cluster(tmp_path / "cluster", network_latency_ms=500) as cluster,
+        dqlite.connect(cluster.url("app")) as conn,
+    ):
+        conn.execute("create table t(x)")
+        version = conn.fetchval("pragma schema_version")
+        for rows in 1, 2, 3:
+            conn.execute("insert into t values (1)")
+            saved = transfer.backup(cluster.url("app"), tmp_path / f"{rows}.db")
+            assert rows_in(saved.file) == rows
+        assert conn.fetchval("pragma schema_version") == version
+
+
+def test_backup_without_a_leader_needs_a_named_node(own_trio, tmp_path, until):
+    leader = own_trio.wait_for_leader()
+    survivor, other = (node for node in own_trio.nodes if node is not leader)
+    with dqlite.connect(own_trio.url("app")) as conn:
+        conn.execute("create table t as select 1 as x")
+    with survivor.connect("app", consistency="local") as local:
+        until(lambda: local.fetchval("select count(*) from t") == 1)
+    own_trio.pause(other)
+    own_trio.pause(leader)
+    target, file = f"{survivor.address}/app", tmp_path / "app.db"
+    refused = backup(f"{target}?connect_timeout=1s", "-o", file, "--patience", "1ms")
+    assert refused.returncode != 0
+    assert "--from HOST:PORT" in refused.stderr
+    assert not file.exists()
+    named = backup(target, "-o", file, "--from", survivor.address)
+    assert "may lack acknowledged writes" in named.stdout + named.stderr
+    assert rows_in(file) == 1
