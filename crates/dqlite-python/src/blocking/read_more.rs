@@ -30,10 +30,13 @@ pub(crate) fn wait_more(
     match borrowed.next_event(py, until, Some(stream)) {
         Ok(_) => Ok(()),
         Err(WaitError::Raised(error)) => Err(error),
-        Err(WaitError::TimedOut) => Err(errors::drained_too_long(py, &connection.address, seconds)),
+        Err(WaitError::TimedOut) => {
+            drop(borrowed);
+            Err(end(connection, py, stream, &Loss::Deadline(seconds)))
+        }
         Err(WaitError::Interrupted) => {
             drop(borrowed);
-            Err(end(connection, py, stream))
+            Err(end(connection, py, stream, &Loss::Interrupted))
         }
         Err(WaitError::Lost(why)) => {
             let link = borrowed.link.take();
@@ -47,10 +50,9 @@ pub(crate) fn wait_more(
     }
 }
 
-/// Ends a stream whose reader was interrupted. Returns the error, which later reads of the stream
-/// raise as well.
-fn end(connection: &Connection, py: Python<'_>, stream: &Stream) -> PyErr {
-    let why = &Loss::Interrupted;
+/// Ends a stream whose reader was interrupted or has timed out. Returns the error, which later
+/// reads of the stream raise as well.
+fn end(connection: &Connection, py: Python<'_>, stream: &Stream, why: &Loss) -> PyErr {
     let mut state = connection.state();
     let streams = &state.streams;
     let at = streams
