@@ -190,7 +190,9 @@ class Error(sqlite3.Error):
         message = str(message)[:MESSAGE_CHARS_MAX]
         super().__init__(message)
         self.message = message
-        self.raw_message = (message if raw_message is None else raw_message)[:MESSAGE_CHARS_MAX]
+        # Only programs raise the base class itself, as `DqliteError` of dqlite-client.
+        default: Any = None if type(self) is Error else message
+        self.raw_message = default if raw_message is None else raw_message[:MESSAGE_CHARS_MAX]
         self.code = code
         if code is not None and "sqlite_errorname" not in attributes:
             from dqlite import _native  # noqa: PLC0415 - this module imports nothing by itself

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Generator
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from dqlite import exceptions as canonical
 from dqlite._exception_bridge import reclassify
@@ -24,12 +24,13 @@ def package_errors(address: str | None) -> Generator[None, None, None]:
 
 
 @contextlib.contextmanager
-def package_classes() -> Generator[None, None, None]:
-    """Give exceptions of the block the classes of this package; their messages stay."""
+def no_raw_message() -> Generator[None, None, None]:
+    """Apply `drop_raw_message` to the exceptions of the block."""
     try:
         yield
     except canonical.Error as error:
-        _raise_as(error, error)
+        drop_raw_message(error)
+        raise
 
 
 @contextlib.contextmanager
@@ -52,20 +53,16 @@ def connect_errors(address: str, seconds: float) -> Generator[None, None, None]:
         _raise_as(error, error)
 
 
-def with_package_classes(error: canonical.Error) -> canonical.Error:
-    """Return the same error as an instance of each class of this package that stands for it."""
-    for cls, own in _COUNTERPARTS:
-        if isinstance(error, cls):
-            error = reclassify(error, own)
-    return error
+def drop_raw_message(error: Any) -> None:
+    """Set `raw_message` to None if no server has sent a text. `dqlite` uses the message."""
+    if error.code is None and not isinstance(error, exceptions.OperationalError):
+        error.raw_message = None
 
 
 def _raise_as(converted: canonical.Error, error: canonical.Error) -> NoReturn:
-    converted = with_package_classes(converted)
+    drop_raw_message(converted)
     if converted is error:
         raise error
-    if converted.code is None and not isinstance(converted, exceptions.OperationalError):
-        exceptions.drop_raw_message(converted)
     raise converted.with_traceback(error.__traceback__) from error.__cause__
 
 
@@ -127,16 +124,6 @@ def _convert_cluster_error(error: canonical.ClusterError) -> canonical.Error:
         return error
     return _convert(error, exceptions.OperationalError, str(error))
 
-
-_COUNTERPARTS: Final[list[tuple[type[canonical.Error], type[canonical.Error]]]] = [
-    (canonical.ClusterPolicyError, exceptions.ClusterPolicyError),
-    (canonical.ClusterError, exceptions.ClusterError),
-    (canonical.ConnectionFailedError, exceptions.DqliteConnectionError),
-    (canonical.DataError, exceptions.DataError),
-    (canonical.InterfaceError, exceptions.InterfaceError),
-    (canonical.ProtocolError, exceptions.ProtocolError),
-    (canonical.Error, exceptions.DqliteError),
-]
 
 _CONVERSIONS: Final[list[tuple[type[canonical.Error], type[canonical.Error], str]]] = [
     (canonical.PoolTimeoutError, exceptions.DqliteConnectionError, "Timed out"),

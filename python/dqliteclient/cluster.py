@@ -10,7 +10,7 @@ from typing import NoReturn, TypeVar, final
 
 from dqlite import Role
 from dqlite._leader_request import DialFunc, Streams, open_stream
-from dqliteclient._errors import package_classes
+from dqliteclient._errors import no_raw_message
 from dqliteclient._guards import after_fork
 from dqliteclient._redirect_policy import (
     RedirectPolicy,
@@ -279,7 +279,7 @@ class ClusterClient:
         """Yield an `AdminConnection` to a node; DqliteConnectionError if it cannot be reached."""
         self._check_pid()
         parse_address(address)
-        with package_classes():
+        with no_raw_message():
             _, writer = await open_stream(self.dial_func or _dial, address, self.attempt_timeout)
         writer.close()
         yield self._node(address)

@@ -14,7 +14,7 @@ from dqlite._connect_options import options
 from dqlite._dial_bridge import DialBridge, reject_all
 from dqlite._leader_request import DialFunc
 from dqlite.aio._executor import Executor
-from dqliteclient._errors import connect_errors, is_no_transaction_error, package_classes
+from dqliteclient._errors import connect_errors, is_no_transaction_error, no_raw_message
 from dqliteclient._guards import LoopAffinity, ResultLimits
 from dqliteclient._redirect_policy import RedirectPolicy
 from dqliteclient._statements import DICTS, LISTS, Statements
@@ -136,7 +136,7 @@ class DqliteConnection:
         self._check_usable()
         if self.is_connected:
             return
-        with package_classes():
+        with no_raw_message():
             await self._open()
 
     async def _open(self) -> None:
@@ -246,7 +246,7 @@ class DqliteConnection:
     async def transaction(self) -> AsyncGenerator[None, None]:
         """Run the block in a transaction; roll back if it raises. Other tasks wait for its end."""
         executor = self._session()
-        with package_classes():
+        with no_raw_message():
             block = await executor.enter_block(...)
         try:
             if block is None or executor.in_transaction:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NoReturn, Protocol, final, runtime_checkable
 
 from dqlite import Role, _cluster_yaml
-from dqliteclient._errors import package_classes
+from dqliteclient._errors import no_raw_message
 from dqliteclient._guards import after_fork
 from dqliteclient._validate import get_current_pid, is_int, is_str, parse_address
 from dqliteclient.exceptions import InterfaceError
@@ -106,7 +106,7 @@ class YamlNodeStore:
         self._pid = get_current_pid()
         self._path = Path(path)
         self._writing = asyncio.Lock()
-        with package_classes():
+        with no_raw_message():
             self._nodes = _read(self._path)
 
     @classmethod

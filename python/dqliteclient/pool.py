@@ -17,7 +17,7 @@ from dqlite._exception_bridge import reclassify
 from dqlite._leader_request import DialFunc
 from dqlite._pool_state import PoolLimits
 from dqlite.aio._executor_pool import ExecutorPool
-from dqliteclient._errors import connect_errors, package_classes, package_errors
+from dqliteclient._errors import connect_errors, drop_raw_message, no_raw_message, package_errors
 from dqliteclient._guards import LoopAffinity, ResultLimits
 from dqliteclient._statements import DICTS, LISTS, Statements
 from dqliteclient._validate import (
@@ -31,7 +31,7 @@ from dqliteclient._validate import (
 )
 from dqliteclient.cluster import ClusterClient, RedirectPolicy
 from dqliteclient.connection import DqliteConnection
-from dqliteclient.exceptions import DqliteConnectionError, drop_raw_message
+from dqliteclient.exceptions import DqliteConnectionError
 from dqliteclient.node_store import MemoryNodeStore, NodeStore
 
 __all__ = ["ConnectionPool"]
@@ -250,7 +250,7 @@ class ConnectionPool:
         self._check_usable()
         async with self._opening:
             if self._executors is None:
-                with package_classes():
+                with no_raw_message():
                     self._executors = await self._cluster.retried(
                         self._open, self._max_attempts, self._max_elapsed_seconds
                     )

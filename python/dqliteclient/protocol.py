@@ -12,7 +12,7 @@ from dqlite import exceptions as canonical
 from dqlite._connect_options import Host
 from dqlite._dial_bridge import DialBridge, reject_all
 from dqlite._leader_request import DialFunc
-from dqliteclient._errors import package_errors, with_package_classes
+from dqliteclient._errors import package_errors
 from dqliteclient._redirect_policy import RedirectPolicy
 from dqliteclient.node_store import NodeInfo
 
@@ -120,4 +120,4 @@ class AdminConnection:
         """Raise NotSupportedError with a `dial_func`, which these requests would bypass."""
         if self._dial_func is not None:
             text = "describe and weight dial the node itself: they do not work with dial_func"
-            raise with_package_classes(canonical.NotSupportedError(text))
+            raise canonical.NotSupportedError(text)

@@ -8,8 +8,6 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import Final, NoReturn, TypeVar
 
-from dqlite import exceptions as canonical
-from dqliteclient._errors import with_package_classes
 from dqliteclient._validate import validate_max_attempts, validate_seconds
 from dqliteclient.exceptions import (
     ClusterError,
@@ -95,6 +93,4 @@ def _retryable(
     leaves: tuple[BaseException, ...] | None = getattr(error, "exceptions", None)
     if leaves is not None and hasattr(error, "split") and not isinstance(error, excluded):
         return all(_retryable(leaf, retryable, excluded) for leaf in leaves)
-    if isinstance(error, canonical.Error):  # `func` may use `dqlite` itself
-        error = with_package_classes(error)
     return isinstance(error, retryable) and not isinstance(error, excluded)

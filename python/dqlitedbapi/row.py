@@ -11,7 +11,7 @@ __all__ = ["Row"]
 
 
 @final
-class Row:
+class Row(Sequence[Any]):
     """A row whose values can be read by position and by column name.
 
     A name means the first column that has it, regardless of ASCII case, as in ``sqlite3``.

@@ -75,7 +75,8 @@ def test_pickle_and_copy(cls: type[ex.Error]) -> None:
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
 def test_attributes_have_defaults(cls: type[ex.Error]) -> None:
     error = cls()
-    assert (error.message, error.raw_message, str(error)) == ("", "", "")
+    assert (error.message, str(error)) == ("", "")
+    assert error.raw_message == (None if cls is ex.Error else "")
     assert error.code is error.sqlite_errorcode is error.sqlite_errorname is error.address is None
     assert error.index is error.line is None
     assert error.retryable == (error.retry != "no")

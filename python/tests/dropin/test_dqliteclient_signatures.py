@@ -145,7 +145,7 @@ def test_constants_and_version() -> None:
             (
                 "(func, max_attempts=5, base_delay=0.1, max_delay=10.0, jitter=0.1, "
                 "max_elapsed_seconds=None, "
-                "retryable_exceptions=(OSError, DqliteConnectionError, ClusterError), "
+                "retryable_exceptions=(OSError, ConnectionFailedError, ClusterError), "
                 "excluded_exceptions=(ClusterPolicyError,))"
             ),
         ),
@@ -181,12 +181,8 @@ def bare(parameter: inspect.Parameter) -> inspect.Parameter:
         ("ProtocolError", "ProtocolError"),
     ],
 )
-def test_exceptions_derive_from_ours_and_have_no_raw_message(name, ours) -> None:
-    cls = getattr(dqliteclient, name)
-    assert issubclass(cls, getattr(dqlite.exceptions, ours))
-    assert issubclass(cls, dqliteclient.DqliteError)
-    assert cls("text").raw_message is None
-    assert cls("text", raw_message="raw").raw_message == "raw"
+def test_aliases(name, ours) -> None:
+    assert getattr(dqliteclient, name) is getattr(dqlite.exceptions, ours)
 
 
 def test_operational_error_is_separate_class() -> None:

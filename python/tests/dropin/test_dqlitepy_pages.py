@@ -143,7 +143,6 @@ def test_guide_errors_reaches_each_branch(page, addresses, tmp_path, capsys) -> 
     assert capsys.readouterr().out.startswith("Failed to start node: ")
 
 
-@pytest.mark.slow
 def test_guide_errors_without_a_leader(page, addresses, tmp_path, capsys) -> None:
     """A cluster in which only one of the nodes runs has no leader."""
     one, other = addresses(2)

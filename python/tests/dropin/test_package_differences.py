@@ -44,7 +44,6 @@ def test_statement_errors_have_all_documented_classes(node) -> None:
             node.exec("nonsense")
 
 
-@pytest.mark.slow
 def test_no_leader_error_has_all_documented_classes(own_trio, until) -> None:
     survivor = own_trio.follower()
     survivor.open_db()
@@ -98,7 +97,6 @@ def test_nodes_start_in_any_order(addresses, tmp_path, until) -> None:
             node.close()
 
 
-@pytest.mark.slow
 def test_node_without_cluster_waits_to_be_added(addresses, tmp_path) -> None:
     with Node(addresses(1)[0], tmp_path, node_id=2) as node:
         assert node.is_running

@@ -143,10 +143,9 @@ async def test_errors_of_statements_are_those_of_sqlite3(node) -> None:
     assert caught.value.args == (str(caught.value), 1)
 
 
-def test_error_keeps_any_arguments() -> None:
-    for args in ((), (5,), ("a", "b"), ("a", 1, 2)):
-        assert dqliteclient.DqliteError(*args).args == args
-    assert dqliteclient.DqliteError("a", 5).code == 5
+def test_base_error_has_only_the_raw_message_that_it_is_given() -> None:
+    assert dqliteclient.DqliteError("text").raw_message is None
+    assert dqliteclient.DqliteError("text", raw_message="raw").raw_message == "raw"
 
 
 async def test_types_of_rows_are_members_of_value_type(node) -> None:
