@@ -112,6 +112,11 @@ class Options(NamedTuple):
         config = level.applied(self.config)
         return self._replace(config=config, consistency=config.consistency, reconnect=True)
 
+    @property
+    def disables_foreign_keys(self) -> bool:
+        """Whether new sessions switch foreign keys off. Local sessions refuse all settings."""
+        return not self.foreign_keys and self.consistency != "local"
+
 
 def options(
     target: Target | None,

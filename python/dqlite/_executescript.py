@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
 from dqlite._sql_text import encodable
+from dqlite._transaction_control import LEGACY_TRANSACTION_CONTROL
 
 if TYPE_CHECKING:
     from dqlite._connect_options import Timeout
@@ -33,7 +34,7 @@ def run(connection: Connection, script: str, timeout: Timeout) -> None:
 
 def is_legacy(autocommit: bool | int) -> bool:
     """Return whether scripts run without implicit transactions."""
-    return autocommit is not True and autocommit is not False
+    return autocommit == LEGACY_TRANSACTION_CONTROL
 
 
 def statements(script: str) -> list[tuple[int, str]]:

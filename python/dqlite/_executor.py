@@ -17,8 +17,10 @@ from dqlite._database_files import fetch, fetch_to
 from dqlite._query_log import Logger, QueryTimer, shown_text
 from dqlite._session_state import (
     NO_FOREIGN_KEYS,
+    SET_UP_TRIES,
     TRANSACTION_TEST,
     SessionState,
+    applying_settings,
     may_have_rolled_back,
 )
 from dqlite._sql_text import classify
@@ -389,14 +391,25 @@ class Executor:
         state.check()
         session = state.session
         if session is None or session.closed:
-            seconds = state.options.config.connect_timeout
-            if deadline is not None:
-                seconds = min(seconds, max(deadline - monotonic(), 0.0))
-            session = _native.dial(state.options.config, seconds, self._is_interrupted)
-            set_up(session, state.options, seconds)
+            session = self._new_session(deadline)
+            state.adopt(session)
+        return session
+
+    def _new_session(self, deadline: float | None, tries: int = SET_UP_TRIES) -> _native.Connection:
+        """Open a session with the leader, and set it up."""
+        options = self._state.options
+        seconds = options.config.connect_timeout
+        if deadline is not None:
+            seconds = min(seconds, max(deadline - monotonic(), 0.0))
+        session = _native.dial(options.config, seconds, self._is_interrupted)
+        try:
+            set_up(session, options, seconds)
             if self.on_connect is not None:
                 self._call_on_connect(session, self.on_connect)
-            state.adopt(session)
+        except exceptions.ConnectionFailedError as error:
+            if tries == 1 or not error.retryable:
+                raise
+            return self._new_session(deadline, tries - 1)
         return session
 
     def _call_on_connect(self, session: _native.Connection, greet: Callable[[Any], object]) -> None:
@@ -429,8 +442,9 @@ class Executor:
 
 def set_up(session: _native.Connection, options: Options, seconds: float) -> None:
     """Apply the options that concern a new session."""
-    if not options.foreign_keys:
-        session.run(RUN, NO_FOREIGN_KEYS, (), seconds)
+    if options.disables_foreign_keys:
+        with applying_settings():
+            session.run(RUN, NO_FOREIGN_KEYS, (), seconds)
 
 
 def interrupted(error: exceptions.Error) -> exceptions.StatementTimeoutError:

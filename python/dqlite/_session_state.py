@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -10,7 +11,7 @@ from dqlite._sql_text import classify
 from dqlite._statement_retry import StatementAttempts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator
 
     from dqlite._connect_options import Options, Types
     from dqlite.rows import Shape
@@ -21,6 +22,20 @@ TRANSACTION_TEST: Final = ("BEGIN", "ROLLBACK")
 
 NO_FOREIGN_KEYS: Final = "PRAGMA foreign_keys = OFF"
 """Sent in each new session of a connection with ``foreign_keys=False``."""
+
+SET_UP_TRIES: Final = 3
+"""A session that is lost while it is set up is replaced, because the next leader can serve."""
+
+
+@contextlib.contextmanager
+def applying_settings() -> Generator[None]:
+    """Report the loss of a new session as a failed connect. Its settings store nothing."""
+    try:
+        yield
+    except (exceptions.ConnectionLostError, exceptions.LeadershipLostError) as error:
+        text = f"the connection to {error.address} was lost before its settings were applied"
+        raise exceptions.ConnectionFailedError(text, address=error.address, stage="lost") from error
+
 
 VERSION: Final = "SELECT sqlite_version()"
 """Asks a server for its SQLite version."""

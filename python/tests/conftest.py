@@ -129,6 +129,8 @@ class Relay:
         """The bytes that clients have sent."""
         self.poison: bytes | None = None
         """A client that sends these bytes is disconnected."""
+        self.poison_once: bytes | None = None
+        """The first client that sends these bytes is disconnected."""
         self.left = 1 << 40
         """After so many bytes from the node, its client is disconnected."""
         self.swallows = False
@@ -196,6 +198,9 @@ class Relay:
     def _said(self, data: bytes) -> tuple[bytes, bool]:
         self.flows.wait(60)
         self.heard += data
+        if self.poison_once is not None and self.poison_once in data:
+            self.poison_once = None
+            return b"", False
         return (b"", False) if self.poison is not None and self.poison in data else (data, True)
 
     def _answered(self, data: bytes) -> tuple[bytes, bool]:

@@ -71,3 +71,12 @@ async def test_busy_timeout_sets_that_of_the_connection(url):
     async with dqlite.create_pool(url, max_size=1) as pool:
         assert await pool.fetchval("PRAGMA busy_timeout = 250") == 250
         assert await pool.fetchval("PRAGMA busy_timeout") == 5000
+
+
+async def test_session_that_is_lost_during_its_settings_is_replaced(relay, database):
+    relay.poison_once = b"PRAGMA foreign_keys"
+    with dqlite.connect(relay, database=database, foreign_keys=False) as conn:
+        assert (conn.fetchval("pragma foreign_keys"), relay.poison_once) == (0, None)
+    relay.poison_once = b"PRAGMA foreign_keys"
+    async with dqlite.aio.connect(relay, database=database, foreign_keys=False) as conn:
+        assert (await conn.fetchval("pragma foreign_keys"), relay.poison_once) == (0, None)

@@ -25,7 +25,7 @@ LOOPBACK_ONLY = Path(__file__).parents[2] / "tools/loopback-only"
 PEOPLE = [
     (1, "Ada", -(2**63), 5e-324, b""),
     (2, "", 2**63 - 1, -sys.float_info.max, b"\0"),
-    (3, "𝔘𝔫𝔦𝔠𝔬𝔡𝔢 \n\t'quoted' \"twice\"", 0, 0.1, bytes(range(256))),  # noqa: RUF001 - beyond 16 bits
+    (3, "𝔘𝔫𝔦𝔠𝔬𝔡𝔢 \n\t'quoted' \"twice\"", 0, 0.1, bytes(range(256))),  # noqa: RUF001
     (4, None, None, None, None),
     (5, "x" * 20_000, -1, math.inf, struct.pack("<q", -2) * 3000),
 ]

@@ -14,8 +14,10 @@ from dqlite._connect_options import Options, Timeout, seconds_left
 from dqlite._query_log import Logger, QueryTimer, shown_text
 from dqlite._session_state import (
     NO_FOREIGN_KEYS,
+    SET_UP_TRIES,
     TRANSACTION_TEST,
     SessionState,
+    applying_settings,
     may_have_rolled_back,
 )
 from dqlite._sql_text import classify
@@ -424,15 +426,28 @@ class Executor(SessionState):
         if session is not None and session.draining:
             await self._drain(session, deadline)
         if session is None or session.closed:
-            session = await self._dial(deadline)
-            if not self.options.foreign_keys:
+            session = await self._new_session(deadline)
+            self.adopt(session)
+        return session
+
+    async def _new_session(
+        self, deadline: float | None, tries: int = SET_UP_TRIES
+    ) -> _native.Connection:
+        """Open a session with the leader, and set it up."""
+        session = await self._dial(deadline)
+        try:
+            if self.options.disables_foreign_keys:
                 left = seconds_left(deadline, monotonic())
-                future = session.submit(_ROLLBACK, NO_FOREIGN_KEYS, (), left)
-                if future is not None:
-                    await self.answer(session, future, NO_FOREIGN_KEYS)
+                with applying_settings():
+                    future = session.submit(_ROLLBACK, NO_FOREIGN_KEYS, (), left)
+                    if future is not None:
+                        await self.answer(session, future, NO_FOREIGN_KEYS)
             if self.on_connect is not None:
                 await self._call_on_connect(session, self.on_connect)
-            self.adopt(session)
+        except exceptions.ConnectionFailedError as error:
+            if tries == 1 or not error.retryable:
+                raise
+            return await self._new_session(deadline, tries - 1)
         return session
 
     async def _call_on_connect(

@@ -8,6 +8,7 @@ from typing import Any
 from dqlite import dbapi
 from dqlite._connect_options import Options
 from dqlite._dial_bridge import DialBridgeThread
+from dqlite._session_state import applying_settings
 from dqlite._transaction_control import TransactionControl
 from dqlite.sqlalchemy._session_settings import SessionSettings
 
@@ -24,7 +25,9 @@ class EngineConnection(dbapi.Connection):
         self._settings = SessionSettings(self._state)
         self.on_connect = partial(_restore, self._settings)
 
-    def perform(self, projection: Any, sql: str, *args: Any, **options: Any) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+    def perform(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, projection: Any, sql: str, *args: Any, **options: Any
+    ) -> Any:
         """Run one statement, and note what it sets."""
         answer = super().perform(projection, sql, *args, **options)
         self._settings.note(sql, self._state)
@@ -47,5 +50,6 @@ class EngineConnection(dbapi.Connection):
 
 
 def _restore(settings: SessionSettings, new: dbapi.Connection) -> None:
-    for sql in settings.statements():
-        new.execute(sql).fetchall()
+    with applying_settings():
+        for sql in settings.statements():
+            new.execute(sql).fetchall()

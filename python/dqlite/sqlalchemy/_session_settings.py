@@ -37,7 +37,7 @@ class SessionSettings:
     """The PRAGMAs that a connection has set."""
 
     def __init__(self, state: SessionState) -> None:
-        """Take over the option `foreign_keys`, which local sessions for reads must not inherit."""
+        """Take over the option `foreign_keys`, which a later PRAGMA may change."""
         self._pragmas = {} if state.options.foreign_keys else {"foreign_keys": NO_FOREIGN_KEYS}
         state.options = state.options._replace(foreign_keys=True)
 

@@ -21,6 +21,7 @@ from dqlite import dbapi
 from dqlite._connect_options import Options
 from dqlite._dial_bridge import DialBridge, reject_all
 from dqlite._leader_request import DialFunc
+from dqlite._session_state import applying_settings
 from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
@@ -222,15 +223,18 @@ class _EngineExecutor(Executor):
         self._settings = SessionSettings(self)
         self.on_connect = partial(_restore, self._settings)
 
-    async def perform(self, projection: Any, sql: str, *args: Any, **options: Any) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+    async def perform(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, projection: Any, sql: str, *args: Any, **options: Any
+    ) -> Any:
         answer = await super().perform(projection, sql, *args, **options)
         self._settings.note(sql, self)
         return answer
 
 
 async def _restore(settings: SessionSettings, new: Executor) -> None:
-    for sql in settings.statements():
-        await new.perform(new.projections.result, sql, ())
+    with applying_settings():
+        for sql in settings.statements():
+            await new.perform(new.projections.result, sql, ())
 
 
 class _BridgedConnection(Connection):

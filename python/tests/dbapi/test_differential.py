@@ -167,7 +167,7 @@ class Differential(RuleBasedStateMachine):
         super().__init__()
         url = f"dqlite://{self.address}/differential{next(self.numbers)}"
         self.ours = Side(dqlite.dbapi, dqlite.dbapi.connect(url, isolation_level=""))
-        self.stdlib = Side(sqlite3, sqlite3.connect(":memory:"))
+        self.stdlib = Side(sqlite3, sqlite3.connect(":memory:", cached_statements=0))
         for table in "ab":
             self.same(lambda side, t=table: side.execute(DEFINITIONS[0].format(t=t)))
 

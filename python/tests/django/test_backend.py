@@ -151,7 +151,6 @@ def test_foreign_tables_are_not_emptied_without_consent(
 
 
 @pytest.mark.cluster
-@pytest.mark.slow
 @pytest.mark.timeout(120)
 def test_run_atomic_loses_and_repeats_nothing_in_a_failover(own_trio: Any, until: Any) -> None:
     command = [sys.executable, str(PROJECT / "failover.py"), ",".join(own_trio.addresses)]

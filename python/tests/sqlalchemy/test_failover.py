@@ -147,3 +147,10 @@ def test_dial_func_opens_the_new_session(engines: Any, server: Any, conn: Any) -
                 stream.shutdown(socket.SHUT_RDWR)
         assert connection.scalar(COUNT) == 0
         assert len(streams) > before
+
+
+def test_session_that_is_lost_during_its_settings_is_replaced(relayed: Any, relay: Any) -> None:
+    relay.poison_once = b"PRAGMA foreign_keys"
+    with relayed("foreign_keys=0").connect() as connection:
+        assert connection.scalar(COUNT) == 0
+        assert (relay.poison_once, pragma(connection, "foreign_keys")) == (None, 0)

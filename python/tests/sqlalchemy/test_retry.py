@@ -197,7 +197,6 @@ def test_locked_database_repeats_transaction(sessions: Any, relay: Any, server: 
 
 
 @pytest.mark.cluster
-@pytest.mark.slow
 @pytest.mark.timeout(120)
 async def test_failover_loses_and_repeats_nothing(own_trio: Any, until: Any) -> None:
     """Threads and tasks add orders while two leaders are killed."""
