@@ -2,139 +2,167 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-MAKEFLAGS += --no-print-directory
+MAKEFLAGS += --no-print-directory --silent
 
 PYTHON ?= python3
+# Django 6 needs Python 3.12 or newer.
+NEW_PYTHON ?= $(shell tools/find-python 3.12)
+# Tests run on a debug build, which compiles fast and checks more. Benchmarks ask for `release`.
+PROFILE ?= dev
 AS_ROOT := $(if $(filter-out 0,$(shell id -u)),sudo)
+APT_INSTALL := $(AS_ROOT) apt-get install -qq -y --no-install-recommends
 VENV := .venv
 BIN := $(VENV)/bin
 ENGINE := .engine
 SUITES := $(CURDIR)/.suites
-EXECUTABLE := python/dqlite/_bin/dqlite
 # With the texts that sources include, and with the directories, which change when a file is removed.
 SOURCES := $(shell find crates -name tests -prune -o -print) Cargo.toml Cargo.lock
-NATIVE := $(VENV)/.native
+BUILT := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
+EXECUTABLE := python/dqlite/_bin/dqlite
+INSTALLED := $(VENV)/.installed-$(PROFILE)
 # The same packages and features in every command, so that cargo compiles the crates once.
 TESTED := --locked --features dqlite-client/deadpool,dqlite-client/refinery,dqlite-client/stream
+# With an example, cargo chooses the features of the tests, and so compiles nothing twice.
+BUILD_EXECUTABLE := cargo build $(TESTED) --profile $(PROFILE) --bin dqlite --example quickstart
+# Prints one line with the time of a command. Its output goes to target/logs, and is shown if it fails.
+STAGE := tools/stage
+# The last commit that counts as released.
+RELEASED := c9ceebe
 
-# For steps that leave a CPU idle. `test` and `chaos` run alone.
-TWO_AT_A_TIME = $(MAKE) --jobs=2 --output-sync=line
 # Cargo would look for the job server of this make.
 unexport MAKEFLAGS MFLAGS
 
 # Tests and the demo take the engine of this checkout and nothing that happens to be installed.
 export DQLITE_ENGINE := $(CURDIR)/$(ENGINE)
-export CARGO_TERM_COLOR ?= always
 
 .PHONY: help
 help: ## list the verbs
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
-
-.PHONY: setup
-setup: $(BIN)/.tools $(ENGINE)/BUNDLE.json ## Python tools, Rust test runner, engine bundle, sqlite3 for comparisons
-	@command -v cargo-nextest >/dev/null || cargo install --locked cargo-nextest
-	@apt-cache show libdqlite0 >/dev/null 2>&1 || $(AS_ROOT) apt-get update
-	@command -v sqlite3 >/dev/null || $(AS_ROOT) apt-get install -y sqlite3
+	grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
 
 .PHONY: build
-build: setup $(NATIVE) ## the executable and the Python package, in $(VENV)
-
-.PHONY: build-tests
-build-tests: setup
-	cargo nextest run $(TESTED) --no-run
+build: $(INSTALLED) ## the executable and the Python package, in .venv; PROFILE=release optimizes them
 
 .PHONY: demo
 demo: build ## three nodes, a killed leader, nothing lost: a scripted failover with a verdict
-	@$(BIN)/python examples/python/demo.py
+	$(BIN)/python examples/python/demo.py
 
 .PHONY: quick
-quick: setup ## what needs no node: protocol, client, Rust units; the loop while editing
-	cargo nextest run --locked -p dqlite-proto -p dqlite-client -p libdqlite-sys -p dqlite-node -p dqlite --lib
+quick: build-tests ## the unit tests, which need no node: the loop while editing
+	cargo nextest run $(TESTED) --lib
 
 .PHONY: test
-test: build browser ## every test: Rust, documentation examples, Python
-	cargo nextest run $(TESTED) --no-fail-fast
-	cargo test $(TESTED) --doc
-	$(BIN)/pytest
+test: test-tools build-tests build ## the tests of Rust, Python and the manual, except the slow ones
+	tools/run-tests $(TESTED)
 
-# For the tests of the console page.
-.PHONY: browser
-browser: setup
-	@command -v chromedriver >/dev/null || $(AS_ROOT) apt-get install -qq -y --no-install-recommends chromium chromium-driver
+.PHONY: test-one
+test-one: | $(ENGINE)/BUNDLE.json ## the Rust tests whose names contain NAME, with their output
+	cargo nextest run $(TESTED) --cargo-profile $(PROFILE) --run-ignored all --no-capture $(NAME)
+
+.PHONY: test-all
+test-all: test-tools build-tests build ## every check: those of `make ci`, and the slow ones
+	tools/run-tests --all $(TESTED)
+	$(MAKE) verify test-wheel test-install chaos simulate bench-counts
+	$(MAKE) test-sqlalchemy ALL=1
+	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
+
+.PHONY: ci
+ci: ## what a submission must pass, from a fresh clone
+	$(MAKE) --jobs=2 test-tools lint-tools build-tests
+	$(MAKE) test
+	$(MAKE) --jobs=2 verify-rust verify-python verify-api
+	$(MAKE) --jobs=2 test-wheel test-django test-sqlalchemy
+	$(MAKE) chaos
 
 .PHONY: test-sqlalchemy
-test-sqlalchemy: build $(SUITES)/sqlalchemy-2.0 $(SUITES)/sqlalchemy-2.1 ## SQLAlchemy's dialect suite, 2.0 and 2.1, sync and asyncio
-	PYTHONPATH=$(SUITES)/sqlalchemy-2.0:python tools/loopback-only $(BIN)/python python/suites/sqlalchemy/run.py
-	PYTHONPATH=$(SUITES)/sqlalchemy-2.1:python tools/loopback-only $(BIN)/python python/suites/sqlalchemy/run.py
+test-sqlalchemy: build $(SUITES)/sqlalchemy-2.0 $(SUITES)/sqlalchemy-2.1 ## SQLAlchemy's dialect suite, 2.0 and 2.1, each with two of the four drivers; ALL=1 with all
+	$(call sqlalchemy_suite,2.0,sqlite-aio$(comma)dqlite)
+	$(call sqlalchemy_suite,2.1,sqlite$(comma)dqlite-aio)
+
+comma := ,
+sqlalchemy_suite = PYTHONPATH=$(SUITES)/sqlalchemy-$1:python $(STAGE) "SQLAlchemy $1" \
+  tools/loopback-only $(BIN)/python python/suites/sqlalchemy/run.py $(if $(ALL),,--variants $2)
 
 .PHONY: test-django
-test-django: build $(SUITES)/django ## Django's own tests on the backend dqlite.django
-	PYTHONPATH=$(SUITES)/django/lib:$(CURDIR)/python tools/loopback-only $(BIN)/python python/suites/django/run.py $(SUITES)/django/source
+DJANGO ?= 6.1
+test-django: build $(SUITES)/django-$(DJANGO) ## Django's own tests on the backend dqlite.django; DJANGO=5.2 or 6.0 for older versions
+	PYTHONPATH=$(CURDIR)/python $(STAGE) "Django $(DJANGO)" tools/loopback-only \
+	  $(SUITES)/django-$(DJANGO)/bin/python python/suites/django/run.py $(SUITES)/django-$(DJANGO)/source
 
 .PHONY: wheel
-wheel: $(BIN)/.tools ## the wheel for every Linux with glibc 2.17 or newer, in dist
-	$(BIN)/pip install --quiet --group wheel
+wheel: $(BIN)/.tools $(ENGINE)/BUNDLE.json ## the wheel for every Linux with glibc 2.17 or newer, in dist
+	$(STAGE) "wheel tools" $(BIN)/pip install --group wheel
 	rm -f dist/dqlite-*.whl
-	PATH=$(CURDIR)/$(BIN):$$PATH $(BIN)/pip wheel --no-build-isolation --no-deps --wheel-dir dist --config-settings portable=true .
+	PATH=$(CURDIR)/$(BIN):$$PATH $(STAGE) "wheel" \
+	  $(BIN)/pip wheel --no-build-isolation --no-deps --wheel-dir dist --config-settings portable=true .
 
 .PHONY: test-wheel
 test-wheel: build wheel ## installs the wheel in new environments
-	$(BIN)/pytest tests/install/test_wheel.py tests/install/test_bad_input.py
+	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_wheel.py tests/install/test_bad_input.py
 
 .PHONY: test-install
-test-install: build wheel ## installs in new environments: wheel, git URL, source distribution, Rust crate
-	$(BIN)/pytest tests/install
+test-install: build ## installs in new environments from a git URL, the source distribution and the Rust crate
+	$(STAGE) "installation tests" $(BIN)/pytest tests/install/test_python_source.py tests/install/test_rust.py
 
 .PHONY: test-systems
 test-systems: wheel ## the wheel in minimal systems of Debian 11, 13 and the next one (as root)
-	@command -v debootstrap >/dev/null || $(AS_ROOT) apt-get install -y debootstrap
+	command -v debootstrap >/dev/null || $(APT_INSTALL) debootstrap
 	$(BIN)/pytest tests/systems
 
-.PHONY: verify
-verify: verify-rust verify-python ## the read-only checks: formats, lints, types, documentation, licences
+.PHONY: chaos
+DURATION ?= 100
+chaos: build-tests build ## kills, freezes, cuts off and stops nodes of real clusters while clients work, for DURATION seconds; the verdict is the last line
+	$(STAGE) --show chaos target/debug/chaos $(EXECUTABLE) --python $(BIN)/python --duration $(DURATION) $(if $(SEED),--seed $(SEED))
 
-.PHONY: verify-rust
-verify-rust: $(BIN)/.gates
-	cargo fmt --all --check
-	cargo clippy --locked --profile lint --workspace --all-targets -- -D warnings
-	cargo clippy --locked --profile lint -p dqlite-client -p dqlite --no-default-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --profile lint --no-deps --document-private-items
-	cargo deny --locked check licenses bans sources
-
-.PHONY: verify-python
-verify-python: build $(BIN)/.gates
-	$(BIN)/ruff check
-	$(BIN)/ruff format --check
-	$(BIN)/pyright
-	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
-	$(BIN)/mypy --strict python/tests/typing
-	$(BIN)/typos
-
-.PHONY: fix
-fix: setup ## rewrite files: formats and what the linters can repair
-	cargo fmt --all
-	$(BIN)/ruff check --fix
-	$(BIN)/ruff format
+.PHONY: simulate
+simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes under the Rust client
+	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} $(STAGE) simulation cargo nextest run $(TESTED) -E 'test(/^sim::/)'
 
 .PHONY: poison
-poison: $(ENGINE)/BUNDLE.json ## inputs that kill a stock engine: what they do to one, and to a node of ours (slow, 10 GB of memory)
-	cargo build --locked -p dqlite-cli -p dqlite-testkit
+poison: build-tests $(ENGINE)/BUNDLE.json ## inputs that kill a stock engine: what they do to one, and to a node of ours (slow, 10 GB of memory)
 	target/debug/poison --stock
 	DQLITE_POISON=slow target/debug/poison --executable target/debug/dqlite
 
 .PHONY: drill-exact
 SECONDS_PER_DRILL ?= 60
-drill-exact: $(ENGINE)/BUNDLE.json ## count through killed leaders, with and without tokens; the verdict is the last line
-	cargo build --locked -p dqlite-cli -p dqlite-testkit
+drill-exact: build-tests $(ENGINE)/BUNDLE.json ## count through killed leaders, with and without tokens; the verdict is the last line
 	target/debug/exactly-once-drill $(SECONDS_PER_DRILL) target/debug/dqlite
 
-.PHONY: chaos
-DURATION ?= 100
-chaos: build build-tests ## kills, freezes, cuts off and stops nodes of real clusters while clients work, for DURATION seconds; the verdict is the last line
-	target/debug/chaos $(EXECUTABLE) --python $(BIN)/python --duration $(DURATION) $(if $(SEED),--seed $(SEED))
+.PHONY: verify
+verify: verify-rust verify-python verify-api ## the read-only checks: formats, lints, types, documentation, licences, compatibility
+
+.PHONY: verify-rust
+verify-rust: lint-tools
+	$(STAGE) rustfmt cargo fmt --all --check
+	$(STAGE) clippy cargo clippy --locked --profile lint --workspace --all-targets -- -D warnings
+	$(STAGE) "clippy without features" cargo clippy --locked --profile lint -p dqlite-client -p dqlite --no-default-features -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(STAGE) rustdoc cargo doc --locked --profile lint --no-deps --document-private-items
+	$(STAGE) "cargo deny" cargo deny --locked check licenses bans sources
+
+.PHONY: verify-python
+verify-python: build lint-tools
+	$(STAGE) ruff bash -c '$(BIN)/ruff check && $(BIN)/ruff format --check'
+	$(STAGE) pyright $(BIN)/pyright
+	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(STAGE) stubtest $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
+	$(STAGE) mypy $(BIN)/mypy --strict python/tests/typing
+	$(STAGE) typos $(BIN)/typos
+
+.PHONY: verify-api
+verify-api: lint-tools
+	$(STAGE) "Python API" $(BIN)/python tools/check-python-api $(RELEASED)
+	$(STAGE) "Rust API" tools/check-rust-api $(RELEASED)
+
+.PHONY: fix
+fix: lint-tools ## rewrite files: formats and what the linters can repair
+	cargo fmt --all
+	$(BIN)/ruff check --fix
+	$(BIN)/ruff format
+
+.PHONY: build-release
+build-release:
+	$(MAKE) build PROFILE=release
 
 .PHONY: bench
-bench: build ## this project beside others, in turns, as docs/performance.md has it (10 minutes); PARTS= for some
+bench: build-release ## this project beside others, in turns, as docs/performance.md has it (10 minutes); PARTS= for some
 	cargo build --locked --release -p dqlite-testkit --bin workload
 	$(BIN)/python bench/run.py $(PARTS)
 
@@ -143,12 +171,12 @@ bench-hiqlite: ## builds hiqlite, so that `make bench` compares with it
 	cargo build --locked --release --manifest-path bench/hiqlite/Cargo.toml --target-dir target/bench/hiqlite
 
 .PHONY: scale
-scale: build ## 100 to 8000 MiB: memory, start, a lost machine, backup (23 GB of memory, 42 GB of disk)
+scale: build-release ## 100 to 8000 MiB: memory, start, a lost machine, backup (23 GB of memory, 42 GB of disk)
 	$(BIN)/python bench/scale.py --mebibytes 100 700 2000
 	$(BIN)/python bench/scale.py --mebibytes 8000 --nodes 1 --many
 
 .PHONY: bench-arrow
-bench-arrow: build ## bulk loads against single inserts, Arrow against rows
+bench-arrow: build-release ## bulk loads against single inserts, Arrow against rows
 	$(BIN)/python bench/arrow.py
 
 .PHONY: bench-client
@@ -165,57 +193,60 @@ bench-codec: ## speed of the codec: rows, parameters, requests
 
 .PHONY: bench-counts
 bench-counts: ## instructions of the codec against the committed table: the gate that noise cannot move
-	@command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(AS_ROOT) apt-get install -y valgrind; }
-	tools/count-instructions
-
-.PHONY: simulate
-simulate: setup ## 10,000 seeds of leader changes, partitions and crashes under the Rust client
-	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} cargo nextest run $(TESTED) -E 'binary(=sim)'
-
-.PHONY: ci
-ci: setup browser $(BIN)/.gates ## what a submission must pass, from a fresh clone
-	$(TWO_AT_A_TIME) verify-rust verify-python bench-counts build-tests
-	$(MAKE) test chaos
-	$(TWO_AT_A_TIME) wheel test-django test-sqlalchemy simulate test-wheel
+	command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) valgrind; }
+	$(STAGE) "instruction counts" tools/count-instructions
 
 .PHONY: clean
 clean: ## remove everything that was built or fetched
 	rm -rf target $(VENV) $(ENGINE) $(SUITES) .systems python/dqlite/_bin dist
 
+.PHONY: build-tests
+build-tests:
+	command -v cargo-nextest >/dev/null || $(STAGE) nextest cargo install --locked cargo-nextest
+	$(STAGE) "build of the tests" cargo build $(TESTED) --bins --tests
+
+# The shell is compared with sqlite3, and a browser opens the console.
+.PHONY: test-tools
+test-tools: $(BIN)/.test-tools
+	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
+	{ command -v sqlite3 && command -v chromedriver && command -v ip; } >/dev/null || \
+	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2
+
+.PHONY: lint-tools
+lint-tools: $(BIN)/.lint-tools
+	command -v cargo-deny >/dev/null || $(STAGE) cargo-deny cargo install --locked cargo-deny
+
 $(ENGINE)/BUNDLE.json:
-	tools/engine-bundle $(ENGINE)
+	$(STAGE) "build of the executable" $(BUILD_EXECUTABLE)
+	$(STAGE) engine $(BUILT)/dqlite engine install $(ENGINE)
 
 # Debian splits venv from python3; a machine without it gets the package.
-$(BIN)/python:
-	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || $(AS_ROOT) apt-get install -y python3-venv
-	$(PYTHON) -m venv $(VENV)
+$(BIN)/.tools: pyproject.toml
+	$(PYTHON) -c 'import ensurepip' 2>/dev/null || $(APT_INSTALL) python3-venv
+	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	$(STAGE) maturin bash -c '$(BIN)/pip install --upgrade pip && $(BIN)/pip install --group build'
+	touch $@
 
-$(BIN)/.tools: $(BIN)/python pyproject.toml
-	$(BIN)/pip install --quiet --upgrade pip
-	$(BIN)/pip install --quiet --group test
-	@touch $@
+$(BIN)/.test-tools: $(BIN)/.tools
+	$(STAGE) "Python test tools" $(BIN)/pip install --group test
+	touch $@
 
-$(BIN)/.gates: $(BIN)/.tools
-	$(BIN)/pip install --quiet --group lint
-	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
-	@touch $@
+# The type checkers read the packages that the tests use.
+$(BIN)/.lint-tools: $(BIN)/.test-tools
+	$(STAGE) "Python linters" $(BIN)/pip install --group lint
+	touch $@
 
-$(SUITES)/sqlalchemy-%: | $(BIN)/.tools
-	$(BIN)/pip install --quiet --target $@ "sqlalchemy[asyncio]~=$*.0"
+$(SUITES)/sqlalchemy-%: | $(BIN)/.test-tools
+	$(STAGE) "download of SQLAlchemy $*" $(BIN)/pip install --target $@ "sqlalchemy[asyncio]~=$*.0"
 
-$(SUITES)/django: | $(BIN)/.tools
-	$(BIN)/pip install --quiet --target $@/lib "Django~=5.2.0" jinja2 pyyaml tblib tzdata
-	$(BIN)/pip download --quiet --no-deps --no-binary :all: --dest $@ "Django~=5.2.0"
-	mkdir -p $@/source && tar -xzf $@/*.tar.gz -C $@/source --strip-components 1
+$(SUITES)/django-%:
+	$(STAGE) "download of Django $*" python/suites/django/install "$(NEW_PYTHON)" $* $@
 
-# Both products get the time at which their build began: what changes meanwhile is built next time.
-$(EXECUTABLE): $(SOURCES)
+# The stamp gets the time at which the build began: what changes meanwhile is built next time.
+$(INSTALLED): $(SOURCES) $(BIN)/.tools | $(ENGINE)/BUNDLE.json
 	began=$$(date +@%s.%N); \
-	cargo build --locked --release -p dqlite-cli; \
-	install -D -m 755 target/release/dqlite $@; \
-	touch --date=$$began $@
-
-$(NATIVE): $(EXECUTABLE) pyproject.toml $(BIN)/.tools
-	began=$$(date +@%s.%N); \
-	VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --locked --quiet; \
+	$(BUILD_EXECUTABLE) --quiet; \
+	install -D -m 755 $(BUILT)/dqlite $(EXECUTABLE); \
+	VIRTUAL_ENV=$(CURDIR)/$(VENV) $(STAGE) "build of the Python module" $(BIN)/maturin develop --profile $(PROFILE) --locked; \
+	rm -f $(VENV)/.installed-*; \
 	touch --date=$$began $@

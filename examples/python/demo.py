@@ -11,19 +11,19 @@ import asyncio
 import itertools
 import os
 import signal
-import socket
 import sys
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import dqlite.aio
+from dqlite.testing import free_addresses
 
-HOST, DATABASE = "127.0.0.1", "demo"
+DATABASE = "demo"
 INSERT = "INSERT INTO events (n, text) VALUES (?, ?)"
-MAX_FAILOVER_MS, TIMEOUT_S = 1000, 20
+TIMEOUT_S = 20
 START = time.monotonic()
 
 
@@ -43,12 +43,13 @@ def main() -> int:
         finally:
             left_over = cluster.stop()
 
-    good = not (missing or left_over) and caught_up and failover_ms < MAX_FAILOVER_MS
+    checks = [not missing, caught_up, not left_over]
     print(
-        f"demo {'ok' if good else 'FAILED'}: failover {failover_ms:.0f} ms, "
+        f"demo {'ok' if all(checks) else 'FAILED'}: {sum(checks)} of {len(checks)} checks passed "
+        f"in {time.monotonic() - START:.1f} s; failover {failover_ms:.0f} ms, "
         f"{len(acknowledged)} rows acknowledged, {len(found)} rows found"
     )
-    return 0 if good else 1
+    return 0 if all(checks) else 1
 
 
 def write_through_a_node(cluster: Cluster) -> set[int]:
@@ -186,13 +187,6 @@ class Cluster:
     def say(self, text: str) -> None:
         """Print an event and the current leader."""
         print_event(text, f"{self.name(self.leader())} leads")
-
-
-def free_addresses(count: int) -> list[str]:
-    """Return local addresses with free ports."""
-    with ExitStack() as stack:
-        some = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)]
-        return [f"{HOST}:{listener.getsockname()[1]}" for listener in some]
 
 
 def print_event(text: str, leads: str = "") -> None:

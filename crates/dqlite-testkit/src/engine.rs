@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The engine for tests: `DQLITE_ENGINE`, or else the bundle that `tools/engine-bundle` puts into
+/// The engine for tests: `DQLITE_ENGINE`, or else the bundle that `make build` puts into
 /// the checkout. If it is missing, the first start fails and names the remedy.
 pub fn engine() -> PathBuf {
     let named = env::var_os("DQLITE_ENGINE").filter(|path| !path.is_empty());
