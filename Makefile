@@ -2,7 +2,8 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-MAKEFLAGS += --no-print-directory --silent
+MAKEFLAGS += --silent
+MAKE += --no-print-directory
 
 PYTHON ?= python3
 # Django 6 needs Python 3.12 or newer.
