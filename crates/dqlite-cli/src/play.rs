@@ -2,12 +2,12 @@
 
 use std::env;
 use std::io::{IsTerminal as _, Write as _, stdin, stdout};
-use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use dqlite::Node;
+use dqlite::testing::free_address;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::exit_status::ExitStatus;
@@ -33,7 +33,8 @@ pub(crate) struct Play {
 /// Runs the command.
 pub(crate) fn run(play: Play) -> Result<ExitStatus> {
     let directory = tempfile::tempdir().context("create a temporary directory")?;
-    let addresses = free_addresses(2 * NODES).context("find free ports")?;
+    let addresses: Result<Vec<_>, _> = (0..2 * NODES).map(|_| free_address()).collect();
+    let addresses = addresses.context("find free ports")?;
     let (cluster, admins) = addresses.split_at(NODES);
     let node = |(index, address): (usize, &String)| {
         Node::builder(address, directory.path().join(format!("n{}", index + 1)))
@@ -100,12 +101,4 @@ fn shell(cluster: &str) -> Result<ExitStatus> {
     } else {
         ExitStatus::Failed
     })
-}
-
-/// Returns free addresses on this machine.
-fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
-    let bind = |_| TcpListener::bind("127.0.0.1:0");
-    let listeners: Vec<TcpListener> = (0..count).map(bind).collect::<Result<_, _>>()?;
-    let address = |listener: &TcpListener| Ok(listener.local_addr()?.to_string());
-    listeners.iter().map(address).collect()
 }

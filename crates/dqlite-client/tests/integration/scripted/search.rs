@@ -1,6 +1,5 @@
 //! Leader search over real sockets.
 
-use std::net::TcpListener;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -34,8 +33,7 @@ fn names(leader: &str) -> Arc<Mutex<String>> {
 
 /// An address without a listener.
 fn unused_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    listener.local_addr().expect("its address").to_string()
+    dqlite_testkit::ports::free_address().expect("a port")
 }
 
 /// The error of each API, and the time until it was returned.
