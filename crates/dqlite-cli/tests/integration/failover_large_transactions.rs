@@ -69,7 +69,7 @@ fn large_transactions_leave_other_databases_usable() {
 
 #[test]
 #[ignore = "slow"]
-fn slow_transactions_of_all_sizes_leave_other_databases_usable() {
+fn very_slow_transactions_of_all_sizes_leave_other_databases_usable() {
     let wanted = std::env::var("DQLITE_TRIALS").ok();
     commit_beside_small_writes(wanted.map_or(SIZES.len(), |wanted| wanted.parse().unwrap()));
 }
