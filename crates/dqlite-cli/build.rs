@@ -1,10 +1,5 @@
-//! Exports the names of `src/exports.rs` from the executable.
+//! Gives the linker the arguments that executables with `dqlite-raft` need.
 
 fn main() {
-    // The one way that GNU ld, lld and zig's linker all understand.
-    println!("cargo::rustc-link-arg-bins=-rdynamic");
-    // One example and one test host a node of their own.
-    println!("cargo::rustc-link-arg-examples=-rdynamic");
-    println!("cargo::rustc-link-arg-tests=-rdynamic");
-    println!("cargo::rerun-if-changed=build.rs");
+    dqlite_build::wrap_replaced_functions();
 }

@@ -1,0 +1,119 @@
+//! Finds the static libraries that dqlite links, for build scripts.
+//!
+//! The libraries come from Debian's `-dev` packages. The file `packages.lock` names each package
+//! with its version and SHA-256. The first of these places that has a library is used:
+//!
+//! 1. The directory `DQLITE_LIB_DIR`. It holds the locked packages, or static libraries with their
+//!    `pkgconfig` directory.
+//! 2. The directory `packages` of this crate. Packaged crates and source distributions have it.
+//! 3. The cache, `dqlite/packages` in `XDG_CACHE_HOME` or `~/.cache`.
+//! 4. The mirror `DQLITE_DEBIAN_MIRROR`, or else the mirrors in apt's configuration.
+//!
+//! If the mirrors have dropped a locked version, the build takes the current one of the same series
+//! and prints a warning. apt then checks Debian's signature in place of the lock file.
+
+mod deb;
+mod lock;
+mod mirror;
+mod search;
+
+use std::path::{Path, PathBuf};
+use std::{env, fs, process};
+
+pub use lock::{Library, Package};
+pub use search::Search;
+
+/// A message that says what was tried, why it failed and what to do.
+pub type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The result of a step of the build.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// The functions of libdqlite that the crate `dqlite-raft` replaces. It says why.
+const REPLACED: [&str; 4] = [
+    "byteCrc32",
+    "UvOsIoDestroy",
+    "UvFsMakeCompressedFile",
+    "UvFsReadCompressedFile",
+];
+
+/// Makes the linker send libdqlite's calls of four functions to the crate `dqlite-raft`.
+///
+/// Cargo does not pass link arguments on to dependents. So each package whose executables or tests
+/// contain `dqlite-raft` calls this in its build script.
+pub fn wrap_replaced_functions() {
+    instruct("rerun-if-changed=build.rs");
+    for function in REPLACED {
+        instruct(&format!("rustc-link-arg=-Wl,--wrap={function}"));
+    }
+}
+
+/// Links `library` statically and returns its upstream version, such as `1.18.7`.
+///
+/// Ends the build script with a message if the library cannot be had.
+pub fn link(library: Library) -> String {
+    let unpacked = unpack(library);
+    let directory = unpacked.directory.display();
+    instruct(&format!("rustc-link-search=native={directory}"));
+    // GNU ld reads each archive once. SQLite must follow rusqlite, so it stays out of the rlib.
+    let kind = match library {
+        Library::Sqlite => "static:-bundle",
+        _ => "static",
+    };
+    instruct(&format!("rustc-link-lib={kind}={}", library.name()));
+    unpacked.version
+}
+
+/// A static library in the output directory of a build script.
+#[derive(Debug)]
+pub struct Unpacked {
+    /// The directory with the archive, and with the package's C headers.
+    pub directory: PathBuf,
+    /// The upstream version.
+    pub version: String,
+}
+
+/// Puts `library` into the output directory of the build script, and does not link it.
+///
+/// Ends the build script with a message if the library cannot be had.
+pub fn unpack(library: Library) -> Unpacked {
+    instruct("rerun-if-changed=build.rs");
+    instruct("rerun-if-env-changed=DQLITE_LIB_DIR");
+    try_unpack(library).unwrap_or_else(|error| {
+        for line in error.to_string().lines() {
+            instruct(&format!("error={line}"));
+        }
+        process::exit(1)
+    })
+}
+
+fn try_unpack(library: Library) -> Result<Unpacked> {
+    let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
+    let directory = out.join("debian");
+    fs::create_dir_all(&directory)?;
+    let package = Package::locked(library, architecture(&env::var("TARGET")?)?)?;
+    let version = Search::from_environment(&out).unpack(&package, &directory)?;
+    Ok(Unpacked { directory, version })
+}
+
+/// Debian's name for the processor of a Rust target.
+fn architecture(target: &str) -> Result<&'static str> {
+    match target {
+        "x86_64-unknown-linux-gnu" => Ok("amd64"),
+        "aarch64-unknown-linux-gnu" => Ok("arm64"),
+        _ => Err(format!(
+            "a node needs Linux with glibc on x86-64 or AArch64, and the target is {target}; \
+             the crate dqlite-client builds for other targets"
+        )
+        .into()),
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>> {
+    fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()).into())
+}
+
+#[expect(clippy::print_stdout, reason = "cargo reads a build script's output")]
+fn instruct(instruction: &str) {
+    println!("cargo::{instruction}");
+}

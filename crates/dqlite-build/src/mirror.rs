@@ -1,0 +1,173 @@
+//! Fetches from mirrors of Debian, by apt's own downloader or by curl. Nothing needs root.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::lock::Package;
+use crate::{Result, read};
+
+/// Knows the machine's proxy and credentials for mirrors, which curl does not.
+const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
+const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+/// Seconds for one program. The longest run fetches 11 MB.
+const TIMEOUT: &str = "300";
+/// Given by `-c`, which apt reads last: the machine's proxy stays in force, its hooks do not.
+const PRIVATE_APT: &str = r#"
+Dir::State::Lists "{home}";
+Dir::State::status "/dev/null";
+Dir::Cache "{home}";
+Dir::Etc::SourceList "{home}/sources/sid.list";
+Dir::Etc::SourceParts "-";
+APT::Architecture "{architecture}";
+#clear APT::Architectures;
+APT::Sandbox::User "root";
+Acquire::Languages "none";
+Acquire::Retries "3";
+Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
+#clear APT::Update::Pre-Invoke;
+#clear APT::Update::Post-Invoke;
+#clear APT::Update::Post-Invoke-Success;
+"#;
+
+/// The mirrors of Debian in apt's configuration. A machine without apt has none.
+pub(crate) fn of_this_machine() -> Vec<String> {
+    let listing = run("apt-get", &["update", "--print-uris"]).unwrap_or_default();
+    let mut mirrors = Vec::new();
+    for mirror in listing.lines().filter_map(mirror_of_index) {
+        if !mirrors.iter().any(|known| known == mirror) {
+            mirrors.push(mirror.to_owned());
+        }
+    }
+    mirrors
+}
+
+/// The mirror in a line such as `'MIRROR/dists/SUITE/InRelease' FILE 0`, if the suite is Debian's.
+fn mirror_of_index(line: &str) -> Option<&str> {
+    const SUITES: &str = "oldstable stable testing unstable bullseye bookworm trixie forky sid";
+    let (uri, _) = line.strip_prefix('\'')?.split_once('\'')?;
+    let (mirror, index) = uri.rsplit_once("/dists/")?;
+    let suite = index.strip_suffix("/InRelease")?;
+    SUITES
+        .split(' ')
+        .any(|known| known == suite)
+        .then_some(mirror)
+}
+
+/// Returns the content of `package`, not yet checked. `scratch` is a directory of this process.
+pub(crate) fn fetch(mirror: &str, package: &Package, scratch: &Path) -> Result<Vec<u8>> {
+    let name = package.file_name();
+    let url = format!("{mirror}/{}/{name}", package.directory);
+    let path = scratch.join(name);
+    let file = &*path.to_string_lossy();
+    // apt would continue the file of an earlier attempt.
+    let _ = fs::remove_file(&path);
+    if Path::new(APT_HELPER).exists() {
+        let options = ["-oAcquire::Retries=3", "-oAPT::Sandbox::User=root"];
+        run(
+            APT_HELPER,
+            &[&options[..], &["download-file", &url, file]].concat(),
+        )?;
+    } else {
+        run(
+            "curl",
+            &["-fsSL", "--retry", "3", "--output", file, "--url", &url],
+        )?;
+    }
+    read(&path)
+}
+
+/// The version of `locked` that sid has today. apt checks Debian's signature on the checksum.
+pub(crate) fn current(mirror: &str, locked: &Package, scratch: &Path) -> Result<Package> {
+    let home = scratch.join("apt").join(&locked.architecture);
+    fs::create_dir_all(home.join("partial"))?;
+    fs::create_dir_all(home.join("sources"))?;
+    let source = format!("deb [signed-by={KEYRING}] {mirror} sid main\n");
+    fs::write(home.join("sources/sid.list"), source)?;
+    let settings = PRIVATE_APT
+        .replace("{home}", &home.to_string_lossy())
+        .replace("{architecture}", &locked.architecture);
+    let file = home.join("sources/apt.conf");
+    fs::write(&file, settings)?;
+    let file = &*file.to_string_lossy();
+    run("apt-get", &["-c", file, "update", "--error-on=any"])?;
+    let name = locked.library.package();
+    let record = run(
+        "apt-cache",
+        &["-c", file, "show", "--no-all-versions", &name],
+    )?;
+    successor(locked, &record)
+}
+
+/// Reads apt's `record` of a package, and accepts it if it can stand in for `locked`.
+fn successor(locked: &Package, record: &str) -> Result<Package> {
+    let field = |name: &str| {
+        let value = record.lines().find_map(|line| line.strip_prefix(name));
+        value.ok_or_else(|| format!("the index of sid has no field {name}"))
+    };
+    let version = field("Version: ")?;
+    let series = locked.library.series();
+    if !version.starts_with(series) || numbers(version) < numbers(&locked.version) {
+        return Err(format!("sid has version {version}, which is no newer {series}x").into());
+    }
+    Ok(Package {
+        version: version.to_owned(),
+        sha256: field("SHA256: ")?.to_owned(),
+        ..locked.clone()
+    })
+}
+
+fn numbers(version: &str) -> Vec<u64> {
+    let parts = version.split(|letter: char| !letter.is_ascii_digit());
+    parts.filter_map(|part| part.parse().ok()).collect()
+}
+
+/// Returns what `program` printed.
+fn run(program: &str, arguments: &[&str]) -> Result<String> {
+    let output = Command::new("timeout")
+        .args(["--foreground", TIMEOUT, program])
+        .args(arguments)
+        .env("LC_ALL", "C")
+        .output()
+        .map_err(|error| format!("cannot start {program}: {error}"))?;
+    match output.status.code() {
+        Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        Some(124) => Err(format!("{program} did not finish within {TIMEOUT} s").into()),
+        _ => {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            Err(errors
+                .split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" ")
+                .into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Library;
+
+    #[test]
+    fn only_suites_of_debian_name_a_mirror() {
+        let line = |suite| format!("'http://mirror.example/debian/dists/{suite}/InRelease' file 0");
+        let mirror = Some("http://mirror.example/debian");
+        assert_eq!(mirror_of_index(&line("trixie")), mirror);
+        assert_eq!(mirror_of_index(&line("trixie-security")), None);
+        assert_eq!(mirror_of_index("Reading package lists..."), None);
+    }
+
+    #[test]
+    fn only_a_newer_version_of_the_series_stands_in() {
+        let mut locked = Package::locked(Library::Dqlite, "amd64").unwrap();
+        locked.version = "1.18.7-1".to_owned();
+        let offer = |version| successor(&locked, &format!("Version: {version}\nSHA256: 00\n"));
+        for version in ["1.18.7-1+b1", "1.18.7-2", "1.18.10-1"] {
+            assert_eq!(offer(version).unwrap().version, version);
+        }
+        for version in ["1.18.6-3", "1.19.0-1", "2.0.0-1"] {
+            assert!(offer(version).unwrap_err().to_string().contains(version));
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! The order of the places where a library is looked for.
+
+use std::path::{Path, PathBuf};
+use std::{env, fs, process};
+
+use crate::lock::{Library, Package};
+use crate::{Result, deb, instruct, mirror, read};
+
+/// The places where a library is looked for, in this order.
+#[derive(Debug)]
+pub struct Search {
+    /// The user's directory, `DQLITE_LIB_DIR`.
+    pub given: Option<PathBuf>,
+    /// The packages that came with this crate.
+    pub packaged: PathBuf,
+    /// The packages that earlier builds have fetched.
+    pub cache: PathBuf,
+    /// The user's mirror, `DQLITE_DEBIAN_MIRROR`. Without one, apt's mirrors are used.
+    pub mirror: Option<String>,
+    /// A directory for downloads, which no other process uses.
+    pub scratch: PathBuf,
+}
+
+impl Search {
+    /// The places that the environment names.
+    pub fn from_environment(scratch: &Path) -> Self {
+        let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+        let caches = variable("XDG_CACHE_HOME")
+            .map(PathBuf::from)
+            .or_else(|| Some(Path::new(&variable("HOME")?).join(".cache")));
+        Self {
+            given: variable("DQLITE_LIB_DIR").map(PathBuf::from),
+            packaged: Path::new(env!("CARGO_MANIFEST_DIR")).join("packages"),
+            cache: caches.as_deref().unwrap_or(scratch).join("dqlite/packages"),
+            mirror: variable("DQLITE_DEBIAN_MIRROR"),
+            scratch: scratch.to_owned(),
+        }
+    }
+
+    /// Writes the library of `locked` into `directory`, and returns its upstream version.
+    pub fn unpack(&self, locked: &Package, directory: &Path) -> Result<String> {
+        let archive = locked.library.archive();
+        if let Some(given) = &self.given
+            && given.join(&archive).exists()
+        {
+            let version = installed_version(locked.library, given)?;
+            instruct(&format!(
+                "rerun-if-changed={}",
+                given.join(&archive).display()
+            ));
+            fs::write(directory.join(&archive), read(&given.join(&archive))?)?;
+            return Ok(version);
+        }
+        let (package, content) = match self.locked_content(locked) {
+            Ok(content) => (locked.clone(), content),
+            Err(Failure::Refused(error)) => return Err(error),
+            Err(Failure::NotFound(reasons)) => self.successor(locked, reasons)?,
+        };
+        deb::unpack(&content, &archive, directory)
+            .map_err(|error| format!("cannot unpack {}: {error}", package.file_name()))?;
+        Ok(package.upstream_version().to_owned())
+    }
+
+    /// Returns the content of exactly this package, with its checksum checked.
+    pub fn content(&self, package: &Package) -> Result<Vec<u8>> {
+        self.locked_content(package)
+            .map_err(|failure| match failure {
+                Failure::Refused(error) => error,
+                Failure::NotFound(reasons) => not_found(package, &reasons),
+            })
+    }
+
+    fn locked_content(&self, package: &Package) -> std::result::Result<Vec<u8>, Failure> {
+        let name = package.file_name();
+        if let Some(given) = self.given.as_ref().filter(|given| !given.is_dir()) {
+            let given = given.display();
+            let message = format!("DQLITE_LIB_DIR is {given}, which is no directory");
+            return Err(Failure::Refused(message.into()));
+        }
+        for directory in self.given.iter().chain([&self.packaged]) {
+            let path = directory.join(&name);
+            if path.exists() {
+                let content = read(&path).map_err(Failure::Refused)?;
+                return verified(package, content, &path.to_string_lossy());
+            }
+        }
+        // A damaged file in the cache is fetched again.
+        if let Ok(content) = fs::read(self.cache.join(&name))
+            && package.check(&content).is_ok()
+        {
+            return Ok(content);
+        }
+        let mut reasons = Vec::new();
+        for mirror in self.mirrors() {
+            match mirror::fetch(&mirror, package, &self.scratch) {
+                Ok(content) => {
+                    let content = verified(package, content, &format!("{name} from {mirror}"))?;
+                    // The build needs no cache, and the home directory may be read-only.
+                    let _ = self.keep(&name, &content);
+                    return Ok(content);
+                }
+                Err(error) => reasons.push(error.to_string()),
+            }
+        }
+        Err(Failure::NotFound(reasons))
+    }
+
+    /// Takes a newer version, because no mirror gave the locked one.
+    fn successor(&self, locked: &Package, mut reasons: Vec<String>) -> Result<(Package, Vec<u8>)> {
+        for mirror in self.mirrors() {
+            match mirror::current(&mirror, locked, &self.scratch) {
+                Ok(package) => {
+                    let content = self.content(&package)?;
+                    if package.version != locked.version {
+                        let (old, new) = (locked.file_name(), package.file_name());
+                        instruct(&format!(
+                            "warning=the mirror has dropped {old}; using {new}"
+                        ));
+                    }
+                    return Ok((package, content));
+                }
+                Err(error) => reasons.push(format!("no newer version: {error}")),
+            }
+        }
+        Err(not_found(locked, &reasons))
+    }
+
+    fn mirrors(&self) -> Vec<String> {
+        match &self.mirror {
+            Some(mirror) => vec![mirror.trim_end_matches('/').to_owned()],
+            None => mirror::of_this_machine(),
+        }
+    }
+
+    /// Puts a file into the cache at once, because other builds read it.
+    fn keep(&self, name: &str, content: &[u8]) -> std::io::Result<()> {
+        fs::create_dir_all(&self.cache)?;
+        let partial = self.cache.join(format!("{name}.{}", process::id()));
+        fs::write(&partial, content)?;
+        fs::rename(partial, self.cache.join(name))
+    }
+}
+
+enum Failure {
+    /// A place has something wrong. The search ends, so that the user hears of it.
+    Refused(crate::Error),
+    /// No place has the package. Each mirror has given a reason.
+    NotFound(Vec<String>),
+}
+
+fn verified(
+    package: &Package,
+    content: Vec<u8>,
+    origin: &str,
+) -> std::result::Result<Vec<u8>, Failure> {
+    match package.check(&content) {
+        Ok(()) => Ok(content),
+        Err(error) => Err(Failure::Refused(
+            format!("{origin}: {error}\n{}", advice(package)).into(),
+        )),
+    }
+}
+
+fn not_found(package: &Package, reasons: &[String]) -> crate::Error {
+    let reasons = match reasons {
+        [] => "apt's configuration names no mirror of Debian".to_owned(),
+        _ => reasons.join("\n"),
+    };
+    let name = package.file_name();
+    format!(
+        "cannot get Debian's package {name}:\n{reasons}\n{}",
+        advice(package)
+    )
+    .into()
+}
+
+fn advice(package: &Package) -> String {
+    format!(
+        "Set DQLITE_DEBIAN_MIRROR to the URL of a mirror or snapshot of Debian that has {}/{}, \
+         or set DQLITE_LIB_DIR to a directory with that file.",
+        package.directory,
+        package.file_name()
+    )
+}
+
+/// The version of a library that the user has built or installed, by its file for pkg-config.
+fn installed_version(library: Library, directory: &Path) -> Result<String> {
+    let name = library.name();
+    let files = [
+        format!("pkgconfig/{name}.pc"),
+        format!("pkgconfig/lib{name}.pc"),
+    ];
+    let text = files
+        .iter()
+        .find_map(|file| fs::read_to_string(directory.join(file)).ok())
+        .unwrap_or_default();
+    let version = text.lines().find_map(|line| line.strip_prefix("Version:"));
+    let (archive, series) = (library.archive(), library.series());
+    let problem = match version.map(str::trim) {
+        Some(version) if version.starts_with(series) => return Ok(version.to_owned()),
+        Some(version) => format!("has version {version}"),
+        None => format!("has no {} that gives its version", files.join(" or ")),
+    };
+    Err(format!(
+        "{archive} in {} {problem}. Set DQLITE_LIB_DIR to a directory with version {series}x, \
+         or unset it.",
+        directory.display()
+    )
+    .into())
+}

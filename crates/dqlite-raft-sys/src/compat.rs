@@ -1,0 +1,69 @@
+//! Stand-ins for the names that Debian's static libraries use and glibc 2.17 lacks.
+//!
+//! | name | since | stand-in |
+//! | --- | --- | --- |
+//! | `__isoc23_strtol`, `_strtoull`, `_sscanf`, `_fscanf` | 2.38 | the same without `0b` numbers |
+//! | `fcntl64` | 2.28 | `fcntl`, which is the same on 64-bit processors |
+//! | `getrandom` | 2.25 | the system call |
+//! | `backtrace_create_state`, `backtrace_print` | libbacktrace | no trace of a failed assertion |
+//!
+//! They are written in assembly for two reasons. A jump passes variadic arguments on. And a hidden
+//! symbol is never exported, not even where the C library has one of the same name.
+
+#![expect(unsafe_code, reason = "defines C symbols")]
+
+use std::ffi::{c_long, c_uint, c_void};
+
+#[cfg(target_arch = "x86_64")]
+macro_rules! jump {
+    () => {
+        "jmp "
+    };
+}
+
+#[cfg(target_arch = "aarch64")]
+macro_rules! jump {
+    () => {
+        "b "
+    };
+}
+
+/// Defines the hidden function `$name` as a jump to `$target`.
+///
+/// SAFETY: each target below takes the arguments of its name, or ignores them, and returns the same
+/// type. The jump changes no register that a call keeps.
+macro_rules! stand_in {
+    ($name:literal, $target:literal $(, $function:path)?) => {
+        std::arch::global_asm!(
+            concat!(".pushsection .text.", $name, ",\"ax\",%progbits"),
+            ".balign 4",
+            concat!(".globl ", $name),
+            concat!(".hidden ", $name),
+            concat!(".type ", $name, ",%function"),
+            concat!($name, ": ", jump!(), $target),
+            ".popsection",
+            $(sym $function)?
+        );
+    };
+}
+
+stand_in!("__isoc23_strtol", "strtol");
+stand_in!("__isoc23_strtoull", "strtoull");
+stand_in!("__isoc23_sscanf", "__isoc99_sscanf");
+stand_in!("__isoc23_fscanf", "__isoc99_fscanf");
+stand_in!("fcntl64", "fcntl");
+stand_in!("getrandom", "{}", getrandom);
+stand_in!("backtrace_create_state", "{}", nothing);
+stand_in!("backtrace_print", "{}", nothing);
+
+/// # Safety
+///
+/// `buffer` has room for `length` bytes.
+unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> c_long {
+    // SAFETY: the kernel writes at most `length` bytes, for which the caller has room.
+    unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) }
+}
+
+extern "C" fn nothing() -> *mut c_void {
+    std::ptr::null_mut()
+}

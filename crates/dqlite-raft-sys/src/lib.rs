@@ -1,0 +1,3 @@
+//! Links the raft of Canonical's libdqlite, and declares its interface.
+
+mod compat;
