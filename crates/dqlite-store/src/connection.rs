@@ -1,0 +1,131 @@
+//! A SQLite connection to a database of the store.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rusqlite::config::DbConfig;
+use rusqlite::limits::Limit;
+
+use crate::error::Error;
+use crate::host::Interrupt;
+use crate::readers::Access;
+use crate::store::Store;
+use crate::sync::lock;
+use crate::vfs;
+use crate::view::View;
+use crate::write_lock::WriteLock;
+
+/// The largest value or row. A message between nodes is limited to 500 MiB.
+const MAX_LENGTH_BYTES: i32 = 480 << 20;
+/// Instructions of SQLite's machine between two looks at the interrupt.
+const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 1000;
+/// The page cache is small, because a miss only copies a page from memory.
+const SETTINGS: &str = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; \
+    PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -512";
+
+/// The connection of one client.
+///
+/// Run one statement on [`Self::sqlite`], reset it, and call [`Self::finish_statement`]. Only that
+/// call makes changes visible, and only its result tells whether they are committed.
+pub struct Connection {
+    sqlite: rusqlite::Connection,
+    view: Arc<Mutex<View>>,
+    access: Access,
+    write_lock: Option<Arc<WriteLock>>,
+}
+
+impl Connection {
+    /// Opens a database, which need not exist. It reads no page, not even the schema.
+    ///
+    /// A statement waits up to `busy_timeout` for the write lock, and then fails with
+    /// `SQLITE_BUSY`. It does the same if it is interrupted while it waits.
+    pub fn open(
+        store: &Store,
+        name: &str,
+        access: Access,
+        busy_timeout: Duration,
+        interrupt: Arc<dyn Interrupt>,
+    ) -> Result<Self, Error> {
+        // These pragmas load the schema. They run while the file is still empty.
+        let mut sqlite = vfs::open(name)?;
+        sqlite.execute_batch(SETTINGS)?;
+        sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
+        sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        sqlite.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_LENGTH_BYTES)?;
+
+        let view = View::open(
+            &store.shared,
+            name,
+            access,
+            busy_timeout,
+            Arc::clone(&interrupt),
+        )?;
+        let write_lock = view.write_lock();
+        let view = Arc::new(Mutex::new(view));
+        vfs::attach(&sqlite, Arc::clone(&view))?;
+
+        let busy_view = Arc::clone(&view);
+        sqlite.busy_handler(Some(move |_| lock(&busy_view).should_retry()))?;
+        let leadership = write_lock.clone();
+        let must_end = move || is_closed(leadership.as_deref()) || interrupt.is_requested();
+        sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
+
+        let connection = Self {
+            sqlite,
+            view,
+            access,
+            write_lock,
+        };
+        connection.reset_schema()?;
+        Ok(connection)
+    }
+
+    /// SQLite's connection. Its authorizer, busy handler and progress handler must stay.
+    ///
+    /// SQLite names the column of `PRAGMA journal_mode` after its value, `wal`.
+    pub fn sqlite(&self) -> &rusqlite::Connection {
+        &self.sqlite
+    }
+
+    /// Returns true if the connection may write, and the leadership of its opening has ended.
+    /// Its running statement is then interrupted, and it never writes again.
+    pub fn is_over(&self) -> bool {
+        is_closed(self.write_lock.as_deref())
+    }
+
+    /// Returns true while the connection holds the write lock.
+    pub fn is_writing(&self) -> bool {
+        lock(&self.view).is_writing()
+    }
+
+    /// Call this after each statement once it is reset, and after a failed prepare.
+    ///
+    /// What SQLite has committed is published if the statement `succeeded`, and else discarded.
+    /// Unless a write transaction is still open, the write lock passes on, and the call waits until
+    /// all that the connection has seen is committed. An error replaces the statement's own result.
+    pub fn finish_statement(&self, succeeded: bool) -> Result<(), Error> {
+        let mut view = lock(&self.view);
+        let result = view.finish_statement(succeeded);
+        let has_stale_schema = view.take_stale_schema();
+        drop(view);
+        // The outcome of a commit matters more than a failure to clean up after it.
+        let reset = if has_stale_schema {
+            self.reset_schema()
+        } else {
+            Ok(())
+        };
+        result.and(reset)
+    }
+
+    /// Makes SQLite load the schema anew and prepare its statements again. Leaves the authorizer on.
+    fn reset_schema(&self) -> Result<(), Error> {
+        vfs::authorize(&self.sqlite, None)?;
+        let reset = self.sqlite.execute_batch("PRAGMA writable_schema = RESET");
+        vfs::authorize(&self.sqlite, Some(self.access))?;
+        Ok(reset?)
+    }
+}
+
+fn is_closed(write_lock: Option<&WriteLock>) -> bool {
+    write_lock.is_some_and(WriteLock::is_closed)
+}

@@ -1,0 +1,321 @@
+//! One database, and the way of its transactions to raft and back.
+//!
+//! ```text
+//! committed ◄── proposed ◄── queued ◄── queued ◄── the writer
+//!  readers      in raft's      batches that wait; the last one is the tip
+//!               hands
+//! ```
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use crate::error::Error;
+use crate::format::FormatError;
+use crate::format::entry::{Entry, Frames};
+use crate::host::Host;
+use crate::readers::Readers;
+use crate::state::{PAGE_BYTES, State};
+use crate::sync::lock;
+use crate::transaction::Changes;
+use crate::write_lock::WriteLock;
+
+/// Transactions share an entry only up to this size.
+const MAX_BATCH_PAGES: usize = (4 << 20) / PAGE_BYTES;
+/// With more uncommitted pages, the next writer waits.
+const MAX_BACKLOG_PAGES: usize = (16 << 20) / PAGE_BYTES;
+
+pub(crate) struct Database {
+    pub(crate) name: Vec<u8>,
+    pub(crate) readers: Readers,
+    blank: State,
+    history: Mutex<History>,
+}
+
+/// Whether a database exists.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Presence {
+    /// Only readers have asked for it, or it was deleted.
+    Absent,
+    /// It was opened for writing on this node, and is still blank.
+    Opened,
+    /// An entry or a snapshot has brought pages.
+    Stored,
+}
+
+/// A state with its identity.
+pub(crate) struct Version {
+    pub(crate) state: State,
+    /// Never used for two states of a database.
+    pub(crate) number: u64,
+    /// How often the database was deleted. Its schema versions then begin anew.
+    pub(crate) deletions: u64,
+    /// `None` if the state is committed.
+    pub(crate) commit: Option<Commit>,
+}
+
+/// The result of [`Database::publish`].
+pub(crate) struct Published {
+    pub(crate) number: u64,
+    pub(crate) commit: Commit,
+    /// The database had no entry to propose before, and has one now.
+    pub(crate) became_ready: bool,
+    pub(crate) has_backlog: bool,
+}
+
+/// The future outcome of a batch. Only its own waiters wake.
+#[derive(Clone, Default)]
+pub(crate) struct Commit(Arc<OnceLock<Outcome>>);
+
+#[derive(Clone, Copy)]
+enum Outcome {
+    Committed,
+    Unknown,
+    Refused,
+}
+
+impl Commit {
+    /// The wait ends at the latest with the leadership.
+    pub(crate) fn wait(&self) -> Result<(), Error> {
+        match self.0.wait() {
+            Outcome::Committed => Ok(()),
+            Outcome::Unknown => Err(Error::LeadershipLost),
+            Outcome::Refused => Err(Error::NotLeader),
+        }
+    }
+
+    fn end(&self, outcome: Outcome) {
+        let is_first = self.0.set(outcome).is_ok();
+        debug_assert!(is_first, "a batch has one outcome");
+    }
+}
+
+/// The transactions of one entry.
+struct Batch {
+    changes: Changes,
+    number: u64,
+    transactions: u64,
+    commit: Commit,
+}
+
+struct History {
+    presence: Presence,
+    committed: State,
+    committed_number: u64,
+    last_number: u64,
+    deletions: u64,
+    proposed: Option<Arc<Batch>>,
+    queued: VecDeque<Batch>,
+    /// That of the present leadership, once a connection has asked for it.
+    write_lock: Option<Arc<WriteLock>>,
+}
+
+impl History {
+    fn batches(&self) -> impl DoubleEndedIterator<Item = &Batch> {
+        self.proposed.as_deref().into_iter().chain(&self.queued)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.proposed.is_none() && !self.queued.is_empty()
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn version(&self, batch: Option<&Batch>) -> Version {
+        Version {
+            state: batch
+                .map_or(&self.committed, |batch| &batch.changes.state)
+                .clone(),
+            number: batch.map_or(self.committed_number, |batch| batch.number),
+            deletions: self.deletions,
+            commit: batch.map(|batch| batch.commit.clone()),
+        }
+    }
+
+    /// Ends the writers and their batches. The caller frees the result after the lock.
+    #[must_use]
+    fn abandon(&mut self) -> impl Sized + use<> {
+        if let Some(write_lock) = self.write_lock.take() {
+            write_lock.close();
+        }
+        let (proposed, queued) = (self.proposed.take(), mem::take(&mut self.queued));
+        if let Some(batch) = &proposed {
+            batch.commit.end(Outcome::Unknown);
+        }
+        for batch in &queued {
+            batch.commit.end(Outcome::Refused);
+        }
+        (proposed, queued)
+    }
+}
+
+impl Database {
+    pub(crate) fn new(name: &[u8], blank: &State) -> Self {
+        let history = History {
+            presence: Presence::Absent,
+            committed: blank.clone(),
+            committed_number: 0,
+            last_number: 0,
+            deletions: 0,
+            proposed: None,
+            queued: VecDeque::new(),
+            write_lock: None,
+        };
+        Self {
+            name: name.to_owned(),
+            readers: Readers::default(),
+            blank: blank.clone(),
+            history: Mutex::new(history),
+        }
+    }
+
+    /// The committed state, if the database is at least that present.
+    pub(crate) fn state(&self, presence: Presence) -> Option<State> {
+        let history = lock(&self.history);
+        (history.presence >= presence).then(|| history.committed.clone())
+    }
+
+    /// What readers see.
+    pub(crate) fn committed(&self) -> Version {
+        lock(&self.history).version(None)
+    }
+
+    /// What the writer sees.
+    pub(crate) fn tip(&self) -> Version {
+        let history = lock(&self.history);
+        history.version(history.batches().next_back())
+    }
+
+    /// Returns the write lock of the present leadership.
+    pub(crate) fn open_for_writing(&self) -> Arc<WriteLock> {
+        let mut history = lock(&self.history);
+        history.presence = history.presence.max(Presence::Opened);
+        Arc::clone(history.write_lock.get_or_insert_default())
+    }
+
+    /// Moves the tip. The caller holds `write_lock`, and has made its changes to the tip.
+    pub(crate) fn publish(
+        &self,
+        changes: Changes,
+        write_lock: &WriteLock,
+    ) -> Result<Published, Error> {
+        let mut history = lock(&self.history);
+        if write_lock.is_closed() {
+            return Err(Error::NotLeader);
+        }
+        let was_ready = history.is_ready();
+        let number = history.next_number();
+        let fits = |last: &&mut Batch| {
+            last.changes.numbers.len() + changes.numbers.len() <= MAX_BATCH_PAGES
+        };
+        let commit = if let Some(last) = history.queued.back_mut().filter(fits) {
+            last.changes.merge(changes);
+            last.number = number;
+            last.transactions += 1;
+            last.commit.clone()
+        } else {
+            let commit = Commit::default();
+            let batch = Batch {
+                changes,
+                number,
+                transactions: 1,
+                commit: commit.clone(),
+            };
+            history.queued.push_back(batch);
+            commit
+        };
+        let backlog: usize = history
+            .batches()
+            .map(|batch| batch.changes.numbers.len())
+            .sum();
+        Ok(Published {
+            number,
+            commit,
+            became_ready: history.is_ready() && !was_ready,
+            has_backlog: backlog > MAX_BACKLOG_PAGES,
+        })
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        lock(&self.history).is_ready()
+    }
+
+    /// Closes the oldest batch, unless an entry is on its way.
+    pub(crate) fn propose(&self) -> Option<Entry> {
+        let mut history = lock(&self.history);
+        if history.proposed.is_some() {
+            return None;
+        }
+        let batch = Arc::new(history.queued.pop_front()?);
+        history.proposed = Some(Arc::clone(&batch));
+        drop(history);
+        Some(Entry::new(&self.name, batch.changes.pages()))
+    }
+
+    /// Commits the proposed batch if this is its entry, and returns its number of transactions.
+    pub(crate) fn apply_own(&self, frames: &Frames<'_>, host: &dyn Host) -> Option<u64> {
+        // Only this thread replaces the proposal, so the comparison needs no lock.
+        let batch = lock(&self.history).proposed.clone()?;
+        let pages = batch
+            .changes
+            .pages()
+            .map(|(number, page)| (number, &**page));
+        if !pages.eq(frames.pages()) {
+            return None;
+        }
+        let state = &batch.changes.state;
+        let mut history = lock(&self.history);
+        history.proposed = None;
+        history.presence = Presence::Stored;
+        history.committed_number = batch.number;
+        let before = mem::replace(&mut history.committed, state.clone());
+        drop(history);
+        batch.commit.end(Outcome::Committed);
+        self.limit_readers(&before, state, batch.changes.numbers.len(), host);
+        Some(batch.transactions)
+    }
+
+    /// Applies the entry of another leader, or of an earlier leadership.
+    pub(crate) fn apply_foreign(
+        &self,
+        frames: &Frames<'_>,
+        host: &dyn Host,
+    ) -> Result<(), FormatError> {
+        let state = frames.apply_to(&self.committed().state)?;
+        self.replace(state, frames.pages().count(), host);
+        Ok(())
+    }
+
+    /// Commits a state that no writer here has made; `None` deletes the database.
+    pub(crate) fn replace(&self, state: Option<State>, new_pages: usize, host: &dyn Host) {
+        let presence = if state.is_some() {
+            Presence::Stored
+        } else {
+            Presence::Absent
+        };
+        let state = state.unwrap_or_else(|| self.blank.clone());
+        let mut history = lock(&self.history);
+        let _abandoned = history.abandon();
+        if history.presence == Presence::Stored && presence == Presence::Absent {
+            history.deletions += 1;
+        }
+        history.presence = presence;
+        history.committed_number = history.next_number();
+        let before = mem::replace(&mut history.committed, state.clone());
+        drop(history);
+        self.limit_readers(&before, &state, new_pages, host);
+    }
+
+    /// Forgets what is not committed. If raft commits it after all, it arrives as a foreign entry.
+    pub(crate) fn abandon(&self) {
+        let _abandoned = lock(&self.history).abandon();
+    }
+
+    fn limit_readers(&self, before: &State, after: &State, new_pages: usize, host: &dyn Host) {
+        let removed_pages = before.page_count().saturating_sub(after.page_count()) as usize;
+        self.readers.limit(new_pages + removed_pages, after, host);
+    }
+}

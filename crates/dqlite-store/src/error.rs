@@ -1,0 +1,30 @@
+//! Why a connection could not be opened, or why a statement did not take effect.
+
+/// A failure that SQLite's own result code does not tell.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Nothing of the transaction was proposed.
+    #[error("this node is not the leader; nothing was changed")]
+    NotLeader,
+    /// The transaction was in a proposed entry, or has seen one. Its outcome is unknown.
+    #[error("leadership ended during the commit; its outcome is unknown")]
+    LeadershipLost,
+    /// Explains `SQLITE_FULL`: see [`MAX_TRANSACTION_BYTES`](crate::MAX_TRANSACTION_BYTES).
+    #[error("the transaction is too large to replicate and was rolled back; split it")]
+    TransactionTooLarge,
+    /// Explains `SQLITE_FULL`: see [`Host::has_room`](crate::Host::has_room).
+    #[error("the node lacks the memory for the transaction, which was rolled back; split it")]
+    LacksMemory,
+    /// Explains `SQLITE_FULL`: see [`Host::may_grow`](crate::Host::may_grow).
+    #[error("databases may not grow now, and the transaction was rolled back; delete data")]
+    GrowthForbidden,
+    /// The reader kept too many old pages in memory, or its database was deleted.
+    #[error("the state that the statement was reading is gone; run it again")]
+    StateExpired,
+    /// The transaction has read a state that is no longer the newest, and cannot write.
+    #[error("database is locked")]
+    BusySnapshot,
+    /// SQLite has failed.
+    #[error(transparent)]
+    Sqlite(#[from] rusqlite::Error),
+}

@@ -1,0 +1,141 @@
+//! Entries of raft's log: the pages that transactions have changed in one database.
+//!
+//! ```text
+//! u8 format, u8 type, 6 unused bytes
+//! name of the database
+//! u64 unused
+//! u32 unused, u8 is commit, 3 unused bytes
+//! u32 number of pages, u16 page size, 2 unused bytes
+//! u64 for each page: its number
+//! the pages
+//! ```
+//!
+//! The first page tells the new size of the database. Without it, the size stays.
+
+use super::{
+    FormatError, Problem, WORD_BYTES, check_page_count, check_page_number, put_name, read_array,
+    read_name, read_word,
+};
+use crate::header;
+use crate::state::{PAGE_BYTES, Page, State, new_page};
+
+const SUBJECT: &str = "an entry";
+const FORMAT: u8 = 1;
+const TYPE_FRAMES: u8 = 2;
+/// Old versions of upstream wrote these. They have no effect.
+const TYPE_OPEN: u8 = 1;
+const TYPE_UNDO: u8 = 3;
+const TYPE_CHECKPOINT: u8 = 4;
+
+/// An entry to propose. It shares its pages with the database.
+pub struct Entry {
+    head: Vec<u8>,
+    pages: Vec<Page>,
+}
+
+impl Entry {
+    pub(crate) fn new<'a>(name: &[u8], pages: impl Iterator<Item = (u32, &'a Page)>) -> Self {
+        let (numbers, pages): (Vec<u32>, Vec<Page>) = pages
+            .map(|(number, page)| (number, Page::clone(page)))
+            .unzip();
+        let mut head = vec![FORMAT, TYPE_FRAMES, 0, 0, 0, 0, 0, 0];
+        put_name(&mut head, name);
+        let words = [0, 1 << 32, pages.len() as u64 | (PAGE_BYTES as u64) << 32];
+        let words = words.into_iter().chain(numbers.into_iter().map(u64::from));
+        head.extend(words.flat_map(u64::to_le_bytes));
+        Self { head, pages }
+    }
+
+    /// The size in bytes.
+    pub fn size(&self) -> usize {
+        self.head.len() + self.pages.len() * PAGE_BYTES
+    }
+
+    /// The bytes, in pieces.
+    pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        std::iter::once(self.head.as_slice()).chain(self.pages.iter().map(|page| page.as_slice()))
+    }
+}
+
+impl std::fmt::Debug for Entry {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "Entry({} pages)", self.pages.len())
+    }
+}
+
+/// Checks the form of an entry. It copies no page.
+pub fn check_entry(entry: &[u8]) -> Result<(), FormatError> {
+    Frames::parse(entry).map(drop)
+}
+
+/// A received entry with at least one page.
+pub(crate) struct Frames<'a> {
+    pub(crate) database: Vec<u8>,
+    numbers: Vec<u32>,
+    pages: &'a [[u8; PAGE_BYTES]],
+}
+
+impl<'a> Frames<'a> {
+    /// Returns `None` for an entry that changes nothing.
+    pub(crate) fn parse(mut input: &'a [u8]) -> Result<Option<Self>, FormatError> {
+        let Some(database) = read_head(&mut input).map_err(|problem| problem.of(SUBJECT))? else {
+            return Ok(None);
+        };
+        let (numbers, pages) =
+            read_pages(input).map_err(|problem| problem.of_database(SUBJECT, &database))?;
+        Ok((!pages.is_empty()).then_some(Self {
+            database,
+            numbers,
+            pages,
+        }))
+    }
+
+    pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &'a [u8; PAGE_BYTES])> {
+        self.numbers.iter().copied().zip(self.pages)
+    }
+
+    /// The state after this entry; `None` if it deletes the database.
+    pub(crate) fn apply_to(&self, before: &State) -> Result<Option<State>, FormatError> {
+        let first = self.pages().filter(|(number, _)| *number == 1).last();
+        let page_count = first.map_or(before.page_count(), |(_, page)| header::page_count(page));
+        check_page_count(page_count, before.page_count(), self.pages.len())
+            .map_err(|problem| problem.of_database(SUBJECT, &self.database))?;
+        let pages = self.pages().map(|(number, page)| (number, new_page(page)));
+        Ok((page_count > 0).then(|| before.with(pages, page_count)))
+    }
+}
+
+/// Returns the name of the database, if pages follow.
+fn read_head(input: &mut &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+    let [format, kind, ..] = read_array::<WORD_BYTES>(input)?;
+    match (format, kind) {
+        (FORMAT, TYPE_FRAMES) => read_name(input).map(Some),
+        (FORMAT, TYPE_OPEN | TYPE_CHECKPOINT) => read_name(input).map(|_| None),
+        (FORMAT, TYPE_UNDO) => read_word(input).map(|_| None),
+        (FORMAT, _) => Err(Problem::Type(kind)),
+        _ => Err(Problem::Format(format.into())),
+    }
+}
+
+fn read_pages(mut input: &[u8]) -> Result<(Vec<u32>, &[[u8; PAGE_BYTES]]), Problem> {
+    let [.., is_commit, _, _, _] = read_array::<{ 2 * WORD_BYTES }>(&mut input)?;
+    let count = u32::from_le_bytes(read_array(&mut input)?) as usize;
+    let [low, high, _, _] = read_array(&mut input)?;
+    if is_commit == 0 {
+        return Err(Problem::NoCommit);
+    }
+    if count > 0 && usize::from(u16::from_le_bytes([low, high])) != PAGE_BYTES {
+        return Err(Problem::PageSize);
+    }
+    if count > input.len() / (WORD_BYTES + PAGE_BYTES) {
+        return Err(Problem::Truncated);
+    }
+    let numbers = (0..count).map(|_| check_page_number(read_word(&mut input)?));
+    let numbers: Vec<u32> = numbers.collect::<Result<_, _>>()?;
+    let pages = &input.as_chunks().0[..count];
+    let mut numbered = numbers.iter().zip(pages);
+    if numbered.any(|(number, page)| *number == 1 && !header::has_our_page_size(page)) {
+        return Err(Problem::PageSize);
+    }
+    Ok((numbers, pages))
+}

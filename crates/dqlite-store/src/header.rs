@@ -1,0 +1,92 @@
+//! The header in the first page of a database, as it is stored and as SQLite sees it.
+//!
+//! Upstream runs SQLite in WAL mode, so the stored header says WAL, and its change counter means
+//! nothing. Our connections see a file with a rollback journal. There SQLite keeps its page cache
+//! for as long as the change counter stays the same.
+//!
+//! The fields are described in <https://sqlite.org/fileformat2.html#the_database_header>.
+
+#![expect(clippy::big_endian_bytes, reason = "SQLite's file format")]
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::state::{PAGE_BYTES, Page, new_page};
+
+type Bytes = [u8; PAGE_BYTES];
+
+const MAGIC: &[u8; 16] = b"SQLite format 3\0";
+const PAGE_SIZE: Range<usize> = 16..18;
+const FILE_FORMAT: Range<usize> = 18..20;
+const PAYLOAD_FRACTIONS: Range<usize> = 21..24;
+const CHANGE_COUNTER: usize = 24;
+const PAGE_COUNT: usize = 28;
+/// SQLite believes the page count only if this field equals the change counter.
+const VERSION_VALID_FOR: usize = 92;
+const SQLITE_VERSION: usize = 96;
+const SCHEMA_TABLE: Range<usize> = 100..108;
+
+const FORMAT_JOURNAL: u8 = 1;
+const FORMAT_WAL: u8 = 2;
+const OUR_PAGE_SIZE: [u8; 2] = 4096_u16.to_be_bytes();
+/// The header of a table's leaf without cells.
+const EMPTY_TABLE: [u8; 8] = [0x0d, 0, 0, 0, 0, OUR_PAGE_SIZE[0], OUR_PAGE_SIZE[1], 0];
+
+/// The only page of a database that was never written. Each upstream node creates it by itself.
+pub(crate) fn blank() -> Page {
+    let mut page = [0; PAGE_BYTES];
+    page[..MAGIC.len()].copy_from_slice(MAGIC);
+    page[PAGE_SIZE].copy_from_slice(&OUR_PAGE_SIZE);
+    page[PAYLOAD_FRACTIONS].copy_from_slice(&[64, 32, 32]);
+    page[SCHEMA_TABLE].copy_from_slice(&EMPTY_TABLE);
+    set_field(&mut page, PAGE_COUNT, 1);
+    set_field(
+        &mut page,
+        SQLITE_VERSION,
+        rusqlite::version_number().cast_unsigned(),
+    );
+    stamp(&mut page, FORMAT_WAL, 1);
+    Arc::new(page)
+}
+
+/// The size of the database in pages. Upstream writes 0 to delete a database.
+pub(crate) fn page_count(first: &Bytes) -> u32 {
+    field(first, PAGE_COUNT)
+}
+
+pub(crate) fn change_counter(first: &Bytes) -> u32 {
+    field(first, CHANGE_COUNTER)
+}
+
+pub(crate) fn has_our_page_size(first: &Bytes) -> bool {
+    first[PAGE_SIZE] == OUR_PAGE_SIZE
+}
+
+/// The first page as SQLite sees it.
+pub(crate) fn shown(stored: &Bytes, change_counter: u32) -> Bytes {
+    let mut page = *stored;
+    stamp(&mut page, FORMAT_JOURNAL, change_counter);
+    page
+}
+
+/// The first page as it is stored. It equals `before` if SQLite has only counted a change.
+pub(crate) fn stored(written: &Bytes, before: &Bytes) -> Page {
+    let mut page = new_page(written);
+    stamp(Arc::make_mut(&mut page), FORMAT_WAL, change_counter(before));
+    page
+}
+
+/// Reads a number of SQLite's file format.
+pub(crate) fn field(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_be_bytes(std::array::from_fn(|index| bytes[offset + index]))
+}
+
+fn set_field(page: &mut Bytes, offset: usize, value: u32) {
+    page[offset..offset + 4].copy_from_slice(&value.to_be_bytes());
+}
+
+fn stamp(page: &mut Bytes, format: u8, change_counter: u32) {
+    page[FILE_FORMAT].fill(format);
+    set_field(page, CHANGE_COUNTER, change_counter);
+    set_field(page, VERSION_VALID_FOR, change_counter);
+}

@@ -1,0 +1,54 @@
+//! SQLite databases as immutable pages, in the formats of dqlite.
+//!
+//! The [`Store`] is the state machine of a node. It knows nothing of raft or the network: it hands
+//! out entries, and is told which ones are committed.
+//!
+//! ```text
+//! Connection ─► view of one state ─► Store ── next_entry ─► raft
+//!                                      ▲──── apply, restore ──┘
+//! ```
+//!
+//! A [`State`] is an immutable list of pages. Readers, snapshots and backups hold one, and hinder
+//! nobody. Each database has a *committed* state, which readers see, and a *tip*, which also has
+//! the transactions that raft has not committed yet. The one writer sees the tip.
+//!
+//! A commit moves the tip and passes the write lock on at once. All transactions that end while an
+//! entry is on its way form the next entry. No client hears the end of a transaction before all
+//! that it has seen is committed. If leadership ends, the tip is lost, and so are the connections
+//! that may have seen it.
+
+mod authorizer;
+mod connection;
+mod database;
+mod error;
+mod format;
+mod header;
+mod host;
+mod readers;
+mod state;
+mod store;
+mod sync;
+mod temp_directory;
+mod transaction;
+mod vfs;
+mod view;
+mod write_lock;
+
+pub use rusqlite;
+
+pub use crate::connection::Connection;
+pub use crate::error::Error;
+pub use crate::format::FormatError;
+pub use crate::format::entry::{Entry, check_entry};
+pub use crate::format::snapshot::Snapshot;
+pub use crate::host::{Host, Interrupt};
+pub use crate::readers::Access;
+pub use crate::state::{PAGE_BYTES, State};
+pub use crate::store::{Settings, Statistics, Store};
+pub use crate::temp_directory::set_fallback_temp_directory;
+pub use crate::transaction::MAX_TRANSACTION_BYTES;
+
+/// The version of the linked SQLite, such as `3.53.4`.
+pub fn sqlite_version() -> &'static str {
+    rusqlite::version()
+}

@@ -1,0 +1,142 @@
+//! One state of a database: an immutable list of pages that shares what has not changed.
+
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+/// The size of a page. Upstream supports no other.
+pub const PAGE_BYTES: usize = 4096;
+
+/// Pages in a leaf, and leaves in a branch. A change copies one of each, and the root.
+const FAN_OUT: usize = 64;
+
+pub(crate) type Page = Arc<[u8; PAGE_BYTES]>;
+type Leaf = Arc<Vec<Page>>;
+type Branch = Arc<Vec<Leaf>>;
+
+/// The contents of a database at one moment. A clone is cheap and shares all pages.
+#[derive(Clone, Default)]
+pub struct State {
+    root: Arc<Vec<Branch>>,
+    page_count: u32,
+}
+
+impl State {
+    /// The size of the database file.
+    pub fn bytes(&self) -> u64 {
+        u64::from(self.page_count) * PAGE_BYTES as u64
+    }
+
+    /// The pages in order. Together they are a SQLite file in WAL mode.
+    pub fn pages(&self) -> impl Iterator<Item = &[u8; PAGE_BYTES]> {
+        self.leaves()
+            .flat_map(|leaf| leaf.iter().map(|page| &**page))
+    }
+
+    pub(crate) fn page_count(&self) -> u32 {
+        self.page_count
+    }
+
+    /// Pages are counted from 1, as in SQLite.
+    pub(crate) fn page(&self, number: u32) -> Option<&Page> {
+        let (branch, leaf, page) = path(number.checked_sub(1)?);
+        self.root.get(branch)?.get(leaf)?.get(page)
+    }
+
+    /// The state after a transaction that wrote `pages` and left `page_count` of them.
+    ///
+    /// As in a WAL, the last copy of a page counts, and pages behind the end are ignored.
+    pub(crate) fn with(&self, pages: impl Iterator<Item = (u32, Page)>, page_count: u32) -> Self {
+        let mut state = self.clone();
+        for (number, page) in pages.filter(|(number, _)| (1..=page_count).contains(number)) {
+            if number > state.page_count {
+                state.grow(number - 1);
+                state.push(page);
+            } else {
+                let (branch, leaf, index) = path(number - 1);
+                state.leaf_mut(branch, leaf)[index] = page;
+            }
+        }
+        state.grow(page_count);
+        state.truncate(page_count);
+        state
+    }
+
+    pub(crate) fn push(&mut self, page: Page) {
+        let (branch, leaf, _) = path(self.page_count);
+        self.leaf_mut(branch, leaf).push(page);
+        self.page_count += 1;
+    }
+
+    /// Counts the pages that this state keeps in memory beside those of `other`.
+    pub(crate) fn pages_beside(&self, other: &Self) -> usize {
+        let mut other_leaves = other.leaves();
+        let count = |leaf: &Leaf| match other_leaves.next() {
+            Some(other) if Arc::ptr_eq(leaf, other) => 0,
+            Some(other) => {
+                let pairs = leaf.iter().zip(other.iter());
+                leaf.len()
+                    - pairs
+                        .filter(|(ours, theirs)| Arc::ptr_eq(ours, theirs))
+                        .count()
+            }
+            None => leaf.len(),
+        };
+        self.leaves().map(count).sum()
+    }
+
+    fn leaves(&self) -> impl Iterator<Item = &Leaf> {
+        self.root.iter().flat_map(|branch| branch.iter())
+    }
+
+    /// A leaf that no other state shares. The one behind the last is created.
+    fn leaf_mut(&mut self, branch: usize, leaf: usize) -> &mut Vec<Page> {
+        fn child<T: Clone>(parent: &mut Vec<Arc<Vec<T>>>, index: usize) -> &mut Vec<T> {
+            if index == parent.len() {
+                parent.push(Arc::default());
+            }
+            Arc::make_mut(&mut parent[index])
+        }
+        child(child(Arc::make_mut(&mut self.root), branch), leaf)
+    }
+
+    fn grow(&mut self, page_count: u32) {
+        while self.page_count < page_count {
+            self.push(zero_page());
+        }
+    }
+
+    fn truncate(&mut self, page_count: u32) {
+        if page_count < self.page_count {
+            let (branch, leaf, page) = path(page_count);
+            self.leaf_mut(branch, leaf).truncate(page);
+            let root = Arc::make_mut(&mut self.root);
+            root.truncate(branch + 1);
+            Arc::make_mut(&mut root[branch]).truncate(leaf + 1);
+            self.page_count = page_count;
+        }
+    }
+}
+
+impl fmt::Debug for State {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "State({} pages)", self.page_count)
+    }
+}
+
+/// Copies a page to the heap, without a detour over the stack.
+pub(crate) fn new_page(bytes: &[u8; PAGE_BYTES]) -> Page {
+    let page = Arc::<[u8]>::from(bytes.as_slice());
+    page.try_into().expect("the length is that of a page")
+}
+
+/// Stands for a page that SQLite has not written, such as the lock page at 1 GiB.
+pub(crate) fn zero_page() -> Page {
+    static ZEROS: LazyLock<Page> = LazyLock::new(|| new_page(&[0; PAGE_BYTES]));
+    Arc::clone(&ZEROS)
+}
+
+/// The positions in the root, the branch and the leaf.
+fn path(index: u32) -> (usize, usize, usize) {
+    let leaves = index as usize / FAN_OUT;
+    (leaves / FAN_OUT, leaves % FAN_OUT, index as usize % FAN_OUT)
+}

@@ -1,0 +1,238 @@
+//! All databases of a node: raft's state machine.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use crate::database::{Database, Presence};
+use crate::error::Error;
+use crate::format::FormatError;
+use crate::format::entry::{Entry, Frames};
+use crate::format::snapshot::Snapshot;
+use crate::header;
+use crate::host::Host;
+use crate::readers::Access;
+use crate::state::State;
+use crate::sync::lock;
+use crate::write_lock::WriteLock;
+
+/// How a store works.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// If false, a writer keeps the write lock until its transaction is committed. Each entry then
+    /// has one transaction.
+    pub group_commit: bool,
+}
+
+/// Counts of this node's committed entries with more than one transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Statistics {
+    /// The number of such entries.
+    pub groups: u64,
+    /// The transactions in all of them.
+    pub grouped_transactions: u64,
+    /// The transactions in the largest one.
+    pub largest_group: u64,
+}
+
+/// The databases of a node.
+///
+/// Any thread may open connections and look at sizes, states and statistics. Only raft's thread
+/// may call the other methods.
+pub struct Store {
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// The part of the store that connections keep.
+pub(crate) struct Shared {
+    pub(crate) settings: Settings,
+    pub(crate) host: Arc<dyn Host>,
+    /// Locked before the lock of any database.
+    catalog: Mutex<Catalog>,
+    /// Databases that may have an entry to propose.
+    ready: Mutex<VecDeque<Arc<Database>>>,
+    statistics: Mutex<Statistics>,
+}
+
+struct Catalog {
+    databases: BTreeMap<Vec<u8>, Arc<Database>>,
+    blank: State,
+    is_leader: bool,
+}
+
+impl Store {
+    /// An empty store that follows.
+    pub fn new(settings: Settings, host: Arc<dyn Host>) -> Self {
+        let mut blank = State::default();
+        blank.push(header::blank());
+        let catalog = Catalog {
+            databases: BTreeMap::new(),
+            blank,
+            is_leader: false,
+        };
+        let shared = Shared {
+            settings,
+            host,
+            catalog: Mutex::new(catalog),
+            ready: Mutex::default(),
+            statistics: Mutex::default(),
+        };
+        Self {
+            shared: Arc::new(shared),
+        }
+    }
+
+    /// The committed bytes of each database that has pages or was opened for writing, by name.
+    pub fn sizes(&self) -> Vec<(String, u64)> {
+        let size = |(name, state): (Vec<u8>, State)| {
+            (String::from_utf8_lossy(&name).into_owned(), state.bytes())
+        };
+        self.states(Presence::Opened).map(size).collect()
+    }
+
+    /// The committed state of a database. As on upstream, one that was only opened has one page.
+    pub fn state(&self, name: &str) -> Option<State> {
+        let catalog = lock(&self.shared.catalog);
+        catalog
+            .databases
+            .get(name.as_bytes())?
+            .state(Presence::Opened)
+    }
+
+    /// What group commit has achieved.
+    pub fn statistics(&self) -> Statistics {
+        *lock(&self.shared.statistics)
+    }
+
+    /// Accepts writers. All entries of earlier leaderships must have been applied.
+    pub fn lead(&self) {
+        lock(&self.shared.catalog).is_leader = true;
+    }
+
+    /// Forgets what is not committed, wakes all waiters, and ends all connections that may write.
+    /// Call it when leadership has ended or a proposal has failed.
+    pub fn follow(&self) {
+        lock(&self.shared.catalog).is_leader = false;
+        for database in self.databases() {
+            database.abandon();
+        }
+        lock(&self.shared.ready).clear();
+    }
+
+    /// The next entry to propose. Each database has at most one on its way.
+    pub fn next_entry(&self) -> Option<Entry> {
+        loop {
+            let database = lock(&self.shared.ready).pop_front()?;
+            if let Some(entry) = database.propose() {
+                return Some(entry);
+            }
+        }
+    }
+
+    /// Applies a committed entry, entirely or not at all.
+    ///
+    /// Afterwards [`Self::next_entry`] may have more, without a call of [`Host::entry_ready`].
+    pub fn apply(&self, entry: &[u8]) -> Result<(), FormatError> {
+        let Some(frames) = Frames::parse(entry)? else {
+            return Ok(());
+        };
+        let host = &*self.shared.host;
+        let database = lock(&self.shared.catalog).database(&frames.database);
+        let Some(transactions) = database.apply_own(&frames, host) else {
+            return database.apply_foreign(&frames, host);
+        };
+        if database.is_ready() {
+            lock(&self.shared.ready).push_back(database);
+        }
+        if transactions > 1 {
+            let mut statistics = lock(&self.shared.statistics);
+            statistics.groups += 1;
+            statistics.grouped_transactions += transactions;
+            statistics.largest_group = statistics.largest_group.max(transactions);
+        }
+        Ok(())
+    }
+
+    /// The committed states. It copies no page.
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot::new(self.states(Presence::Stored))
+    }
+
+    /// Replaces all databases. Readers keep their states, within the limits of [`Access`].
+    pub fn restore(&self, snapshot: &Snapshot) {
+        let mut catalog = lock(&self.shared.catalog);
+        let _created: Vec<_> = snapshot
+            .names()
+            .map(|name| catalog.database(name))
+            .collect();
+        drop(catalog);
+        for database in self.databases() {
+            let state = snapshot.state(&database.name);
+            let pages = state.map_or(0, State::page_count) as usize;
+            database.replace(state.cloned(), pages, &*self.shared.host);
+        }
+    }
+
+    fn databases(&self) -> Vec<Arc<Database>> {
+        lock(&self.shared.catalog)
+            .databases
+            .values()
+            .cloned()
+            .collect()
+    }
+
+    fn states(&self, presence: Presence) -> impl Iterator<Item = (Vec<u8>, State)> {
+        let databases = self.databases().into_iter();
+        databases.filter_map(move |one| one.state(presence).map(|state| (one.name.clone(), state)))
+    }
+}
+
+impl Drop for Store {
+    /// Nobody would end the waits of the remaining connections.
+    fn drop(&mut self) {
+        self.follow();
+    }
+}
+
+impl Shared {
+    /// Returns a database, and its write lock if the access needs one.
+    pub(crate) fn open(
+        &self,
+        name: &str,
+        access: Access,
+    ) -> Result<(Arc<Database>, Option<Arc<WriteLock>>), Error> {
+        let mut catalog = lock(&self.catalog);
+        let writes = access == Access::ReadWrite;
+        if writes && !catalog.is_leader {
+            return Err(Error::NotLeader);
+        }
+        let database = catalog.database(name.as_bytes());
+        let write_lock = writes.then(|| database.open_for_writing());
+        Ok((database, write_lock))
+    }
+
+    /// Forgets a database that does not exist, if the caller is its last user.
+    pub(crate) fn close(&self, database: &Arc<Database>) {
+        let mut catalog = lock(&self.catalog);
+        if Arc::strong_count(database) == 2 && database.state(Presence::Opened).is_none() {
+            catalog.databases.remove(&database.name);
+        }
+    }
+
+    /// Tells the host that a database has an entry to propose.
+    pub(crate) fn announce(&self, database: &Arc<Database>) {
+        lock(&self.ready).push_back(Arc::clone(database));
+        self.host.entry_ready();
+    }
+}
+
+impl Catalog {
+    fn database(&mut self, name: &[u8]) -> Arc<Database> {
+        if let Some(database) = self.databases.get(name) {
+            return Arc::clone(database);
+        }
+        let database = Arc::new(Database::new(name, &self.blank));
+        self.databases
+            .insert(name.to_owned(), Arc::clone(&database));
+        database
+    }
+}

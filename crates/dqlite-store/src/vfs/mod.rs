@@ -1,0 +1,200 @@
+//! The boundary to SQLite's C interface: the file system, and what `rusqlite` cannot do.
+//!
+//! The main file of a connection is a [`View`]. Its journal is in SQLite's memory. Temporary files
+//! have no name, and are those of the system.
+
+#![expect(unsafe_code, reason = "SQLite calls a file system through C")]
+
+mod file;
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr;
+use std::sync::{Arc, LazyLock, Mutex};
+
+use rusqlite::{Connection, OpenFlags, ffi};
+
+use self::file::File;
+use crate::authorizer::Action;
+use crate::readers::Access;
+use crate::view::View;
+
+const NAME: &CStr = c"dqlite-store";
+/// Stands before each name, so that SQLite takes none for a URI or for `:memory:`.
+const PREFIX: &str = "/";
+
+/// Configures SQLite and registers the file system, once in a process.
+pub(crate) fn initialize() -> rusqlite::Result<()> {
+    static REGISTERED: LazyLock<c_int> = LazyLock::new(register);
+    check(*REGISTERED)
+}
+
+/// Opens a connection to an empty file, which [`attach`] can replace.
+pub(crate) fn open(name: &str) -> rusqlite::Result<Connection> {
+    initialize()?;
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+        | OpenFlags::SQLITE_OPEN_CREATE
+        | OpenFlags::SQLITE_OPEN_NO_MUTEX
+        | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
+    Connection::open_with_flags_and_vfs(format!("{PREFIX}{name}"), flags, NAME)
+}
+
+/// Makes a view the main file of a connection from [`open`].
+pub(crate) fn attach(connection: &Connection, view: Arc<Mutex<View>>) -> rusqlite::Result<()> {
+    let mut file = ptr::null_mut::<ffi::sqlite3_file>();
+    // SAFETY: the connection is open, and this operation stores a pointer to its main file. No call
+    // of SQLite is running on it, because a connection is not `Sync`.
+    unsafe {
+        let (operation, place) = (ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast());
+        check(ffi::sqlite3_file_control(
+            connection.handle(),
+            ptr::null(),
+            operation,
+            place,
+        ))?;
+        check(File::attach(file, view))
+    }
+}
+
+/// Restricts a connection to what a client with this access may do; `None` allows everything.
+///
+/// The authorizer of `rusqlite` panics on names that are not UTF-8.
+pub(crate) fn authorize(connection: &Connection, access: Option<Access>) -> rusqlite::Result<()> {
+    let (callback, access): (_, &'static Access) = match access {
+        Some(Access::ReadWrite) => (Some(ask as _), &Access::ReadWrite),
+        Some(Access::ReadOnly) => (Some(ask as _), &Access::ReadOnly),
+        None => (None, &Access::ReadWrite),
+    };
+    let argument = ptr::from_ref(access).cast_mut().cast();
+    // SAFETY: the connection is open. The argument is static, and `ask` only reads it.
+    check(unsafe { ffi::sqlite3_set_authorizer(connection.handle(), callback, argument) })
+}
+
+fn check(code: c_int) -> rusqlite::Result<()> {
+    match code {
+        ffi::SQLITE_OK => Ok(()),
+        _ => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)),
+    }
+}
+
+fn register() -> c_int {
+    // SAFETY: both options get the arguments that they take. SQLite refuses them without an effect
+    // if it is in use already. The system's file system is static, and ours is never freed.
+    unsafe {
+        // Statistics would put one mutex around all allocations of the process.
+        ffi::sqlite3_config(ffi::SQLITE_CONFIG_MEMSTATUS, 0 as c_int);
+        // A page cache takes its memory page by page, so that an idle connection has little.
+        let none = ptr::null_mut::<c_void>();
+        ffi::sqlite3_config(ffi::SQLITE_CONFIG_PAGECACHE, none, 0 as c_int, 0 as c_int);
+
+        let system = ffi::sqlite3_vfs_find(c"unix".as_ptr());
+        if system.is_null() {
+            return ffi::SQLITE_ERROR;
+        }
+        // The other methods are about time, randomness and libraries, and ignore their receiver.
+        let ours = ffi::sqlite3_vfs {
+            szOsFile: (*system).szOsFile.max(File::BYTES),
+            pNext: ptr::null_mut(),
+            zName: NAME.as_ptr(),
+            pAppData: system.cast(),
+            xOpen: Some(open_file),
+            xDelete: Some(delete),
+            xAccess: Some(access),
+            xFullPathname: Some(full_pathname),
+            ..*system
+        };
+        ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0)
+    }
+}
+
+unsafe extern "C" fn open_file(
+    vfs: *mut ffi::sqlite3_vfs,
+    name: *const c_char,
+    file: *mut ffi::sqlite3_file,
+    flags: c_int,
+    flags_out: *mut c_int,
+) -> c_int {
+    // SAFETY: SQLite passes our file system, whose data is the system's, and memory that is large
+    // enough for a file of either. `flags_out` is null or a place for a number.
+    unsafe {
+        (*file).pMethods = ptr::null();
+        let system = (*vfs).pAppData.cast::<ffi::sqlite3_vfs>();
+        match (*system).xOpen {
+            Some(open) if name.is_null() => open(system, name, file, flags, flags_out),
+            _ if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 => {
+                File::create(file);
+                if !flags_out.is_null() {
+                    flags_out.write(flags);
+                }
+                ffi::SQLITE_OK
+            }
+            _ => ffi::SQLITE_CANTOPEN,
+        }
+    }
+}
+
+extern "C" fn delete(_: *mut ffi::sqlite3_vfs, _: *const c_char, _: c_int) -> c_int {
+    ffi::SQLITE_OK
+}
+
+/// There is never a journal or a WAL.
+unsafe extern "C" fn access(
+    _: *mut ffi::sqlite3_vfs,
+    _: *const c_char,
+    _: c_int,
+    exists: *mut c_int,
+) -> c_int {
+    // SAFETY: SQLite passes a place for the answer.
+    unsafe { exists.write(0) };
+    ffi::SQLITE_OK
+}
+
+/// The path is the name of the database, which `PRAGMA database_list` shows.
+unsafe extern "C" fn full_pathname(
+    _: *mut ffi::sqlite3_vfs,
+    name: *const c_char,
+    capacity: c_int,
+    output: *mut c_char,
+) -> c_int {
+    // SAFETY: SQLite passes a text.
+    let name = unsafe { CStr::from_ptr(name) }.to_bytes_with_nul();
+    match name.strip_prefix(PREFIX.as_bytes()) {
+        Some(name) if c_int::try_from(name.len()).is_ok_and(|bytes| bytes <= capacity) => {
+            // SAFETY: the output is another buffer, and has room for `capacity` bytes.
+            unsafe { ptr::copy_nonoverlapping(name.as_ptr(), output.cast(), name.len()) };
+            ffi::SQLITE_OK
+        }
+        _ => ffi::SQLITE_CANTOPEN,
+    }
+}
+
+unsafe extern "C" fn ask(
+    access: *mut c_void,
+    code: c_int,
+    first: *const c_char,
+    second: *const c_char,
+    _: *const c_char,
+    inside: *const c_char,
+) -> c_int {
+    // SAFETY: SQLite passes null or texts that outlive the call, and the argument of `authorize`.
+    let (action, access) = unsafe {
+        let action = Action {
+            code,
+            first: text(first),
+            second: text(second),
+            inside: text(inside),
+        };
+        (action, *access.cast::<Access>())
+    };
+    if action.is_allowed(access) {
+        ffi::SQLITE_OK
+    } else {
+        ffi::SQLITE_DENY
+    }
+}
+
+/// # Safety
+/// `text` is null, or ends with NUL and lives as long as the result.
+unsafe fn text<'a>(text: *const c_char) -> Option<&'a [u8]> {
+    // SAFETY: as the caller promises.
+    (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_bytes())
+}

@@ -1,0 +1,102 @@
+//! The write lock of a database during one leadership: a fair queue with a timeout.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use crate::host::Interrupt;
+use crate::sync::lock;
+
+const INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Default)]
+pub(crate) struct WriteLock {
+    queue: Mutex<Queue>,
+    is_closed: AtomicBool,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The first one holds the lock. So nobody can overtake a waiter that is about to wake.
+    tickets: VecDeque<(u64, Thread)>,
+    last_ticket: u64,
+}
+
+/// A place in the queue. Dropping the first one hands the lock to the next.
+pub(crate) struct Ticket {
+    write_lock: Arc<WriteLock>,
+    number: u64,
+}
+
+impl WriteLock {
+    /// Waits for the lock. Returns `None` after the timeout, an interrupt, or [`Self::close`].
+    pub(crate) fn acquire(
+        self: &Arc<Self>,
+        timeout: Duration,
+        interrupt: &dyn Interrupt,
+    ) -> Option<Ticket> {
+        let ticket = self.enqueue();
+        let start = Instant::now();
+        while !self.is_closed() {
+            if ticket.is_first() {
+                return Some(ticket);
+            }
+            let left = timeout.saturating_sub(start.elapsed());
+            if left.is_zero() || interrupt.is_requested() {
+                break;
+            }
+            thread::park_timeout(left.min(INTERRUPT_INTERVAL));
+        }
+        None
+    }
+
+    /// Ends the lock for good. The next leadership has a new one, which no old session can hold.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        for (_, thread) in lock(&self.queue).tickets.iter().skip(1) {
+            thread.unpark();
+        }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
+    }
+
+    fn enqueue(self: &Arc<Self>) -> Ticket {
+        let mut queue = lock(&self.queue);
+        queue.last_ticket += 1;
+        let number = queue.last_ticket;
+        queue.tickets.push_back((number, thread::current()));
+        Ticket {
+            write_lock: Arc::clone(self),
+            number,
+        }
+    }
+}
+
+impl Ticket {
+    fn is_first(&self) -> bool {
+        let queue = lock(&self.write_lock.queue);
+        queue
+            .tickets
+            .front()
+            .is_some_and(|(number, _)| *number == self.number)
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let mut queue = lock(&self.write_lock.queue);
+        let position = queue
+            .tickets
+            .partition_point(|(number, _)| *number < self.number);
+        queue.tickets.remove(position);
+        let next = queue.tickets.front().filter(|_| position == 0).cloned();
+        drop(queue);
+        if let Some((_, thread)) = next {
+            thread.unpark();
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Tests of the store through its public interface, with real SQLite and without raft.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests")]
+
+mod commits;
+mod node;
+mod statements;
