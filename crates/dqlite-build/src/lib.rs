@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, process};
 
 pub use lock::{Library, Package};
-pub use search::Search;
+pub use search::{Search, Unpacked};
 
 /// A message that says what was tried, why it failed and what to do.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -37,12 +37,19 @@ const REPLACED: [&str; 4] = [
     "UvFsReadCompressedFile",
 ];
 
+/// An argument for each linker that reads the libraries.
+///
+/// Debian's assembler marks `push symbol@GOTPCREL(%rip)` as an instruction that the linker may
+/// rewrite. GNU ld 2.40 takes it for a call, without a warning, and SQLite then crashes.
+pub const NO_RELAXATION: &str = "-Wl,--no-relax";
+
 /// Makes the linker send libdqlite's calls of four functions to the crate `dqlite-raft`.
 ///
 /// Cargo does not pass link arguments on to dependents. So each package whose executables or tests
-/// contain `dqlite-raft` calls this in its build script.
+/// contain `dqlite-raft` calls this in its build script. It also gets [`NO_RELAXATION`].
 pub fn wrap_replaced_functions() {
     instruct("rerun-if-changed=build.rs");
+    instruct(&format!("rustc-link-arg={NO_RELAXATION}"));
     for function in REPLACED {
         instruct(&format!("rustc-link-arg=-Wl,--wrap={function}"));
     }
@@ -55,22 +62,20 @@ pub fn link(library: Library) -> String {
     let unpacked = unpack(library);
     let directory = unpacked.directory.display();
     instruct(&format!("rustc-link-search=native={directory}"));
+    instruct(&format!("rustc-link-arg={NO_RELAXATION}"));
     // GNU ld reads each archive once. SQLite must follow rusqlite, so it stays out of the rlib.
     let kind = match library {
         Library::Sqlite => "static:-bundle",
         _ => "static",
     };
     instruct(&format!("rustc-link-lib={kind}={}", library.name()));
+    // The wheel's list of components is made from this.
+    if let Some(package) = &unpacked.package {
+        let (file, sha256) = (package.file_name(), &package.sha256);
+        let name = library.name().to_uppercase();
+        instruct(&format!("rustc-env=DQLITE_PACKAGE_{name}={file} {sha256}"));
+    }
     unpacked.version
-}
-
-/// A static library in the output directory of a build script.
-#[derive(Debug)]
-pub struct Unpacked {
-    /// The directory with the archive, and with the package's C headers.
-    pub directory: PathBuf,
-    /// The upstream version.
-    pub version: String,
 }
 
 /// Puts `library` into the output directory of the build script, and does not link it.
@@ -92,8 +97,7 @@ fn try_unpack(library: Library) -> Result<Unpacked> {
     let directory = out.join("debian");
     fs::create_dir_all(&directory)?;
     let package = Package::locked(library, architecture(&env::var("TARGET")?)?)?;
-    let version = Search::from_environment(&out).unpack(&package, &directory)?;
-    Ok(Unpacked { directory, version })
+    Search::from_environment(&out).unpack(&package, &directory)
 }
 
 /// Debian's name for the processor of a Rust target.

@@ -36,7 +36,8 @@ impl Library {
         }
     }
 
-    pub(crate) fn archive(self) -> String {
+    /// The name of the archive.
+    pub fn archive(self) -> String {
         format!("lib{}.a", self.name())
     }
 

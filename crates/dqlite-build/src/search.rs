@@ -6,6 +6,17 @@ use std::{env, fs, process};
 use crate::lock::{Library, Package};
 use crate::{Result, deb, instruct, mirror, read};
 
+/// A static library that is ready for the linker.
+#[derive(Debug)]
+pub struct Unpacked {
+    /// The directory with the archive, and with the package's C headers.
+    pub directory: PathBuf,
+    /// The upstream version.
+    pub version: String,
+    /// The package that it came from; `None` for a library of the user.
+    pub package: Option<Package>,
+}
+
 /// The places where a library is looked for, in this order.
 #[derive(Debug)]
 pub struct Search {
@@ -37,8 +48,13 @@ impl Search {
         }
     }
 
-    /// Writes the library of `locked` into `directory`, and returns its upstream version.
-    pub fn unpack(&self, locked: &Package, directory: &Path) -> Result<String> {
+    /// Writes the library of `locked` into `directory`.
+    pub fn unpack(&self, locked: &Package, directory: &Path) -> Result<Unpacked> {
+        let unpacked = |version, package| Unpacked {
+            directory: directory.to_owned(),
+            version,
+            package,
+        };
         let archive = locked.library.archive();
         if let Some(given) = &self.given
             && given.join(&archive).exists()
@@ -49,7 +65,7 @@ impl Search {
                 given.join(&archive).display()
             ));
             fs::write(directory.join(&archive), read(&given.join(&archive))?)?;
-            return Ok(version);
+            return Ok(unpacked(version, None));
         }
         let (package, content) = match self.locked_content(locked) {
             Ok(content) => (locked.clone(), content),
@@ -58,7 +74,10 @@ impl Search {
         };
         deb::unpack(&content, &archive, directory)
             .map_err(|error| format!("cannot unpack {}: {error}", package.file_name()))?;
-        Ok(package.upstream_version().to_owned())
+        Ok(unpacked(
+            package.upstream_version().to_owned(),
+            Some(package),
+        ))
     }
 
     /// Returns the content of exactly this package, with its checksum checked.
@@ -112,9 +131,10 @@ impl Search {
                 Ok(package) => {
                     let content = self.content(&package)?;
                     if package.version != locked.version {
-                        let (old, new) = (locked.file_name(), package.file_name());
+                        let (old, new, sha256) =
+                            (locked.file_name(), &package.version, &package.sha256);
                         instruct(&format!(
-                            "warning=the mirror has dropped {old}; using {new}"
+                            "warning=the mirror has dropped {old}; using {new}, SHA-256 {sha256}"
                         ));
                     }
                     return Ok((package, content));

@@ -12,7 +12,7 @@
 
 #![expect(unsafe_code, reason = "defines C symbols")]
 
-use std::ffi::{c_long, c_uint, c_void};
+use std::ffi::{c_char, c_long, c_uint, c_void};
 
 #[cfg(target_arch = "x86_64")]
 macro_rules! jump {
@@ -55,6 +55,20 @@ stand_in!("fcntl64", "fcntl");
 stand_in!("getrandom", "{}", getrandom);
 stand_in!("backtrace_create_state", "{}", nothing);
 stand_in!("backtrace_print", "{}", nothing);
+
+unsafe extern "C" {
+    fn dqlite_fail(text: *const c_char, file: *const c_char, line: c_uint, function: *const c_char);
+}
+
+/// Makes the linker take the function that reports a failed assertion. libdqlite refers to it only
+/// weakly, so a failed assertion would jump to address 0 and say nothing.
+#[used]
+static REPORTS_ASSERTIONS: unsafe extern "C" fn(
+    *const c_char,
+    *const c_char,
+    c_uint,
+    *const c_char,
+) = dqlite_fail;
 
 /// # Safety
 ///
