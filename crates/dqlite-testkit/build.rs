@@ -1,25 +1,40 @@
-//! Compiles the host of stock engines, a C program without any code of ours around it.
+//! Builds the unmodified node: a small C program and Debian's static libraries, nothing replaced.
 
 use std::env;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
-const SOURCE: &str = "src/stock_cluster/host.c";
+use dqlite_build::Library;
+
+const SOURCES: [&str; 2] = ["src/stock_cluster/host.c", "src/stock_cluster/stand_ins.c"];
+/// Each library stands before those that it needs.
+const LIBRARIES: [Library; 5] = [
+    Library::Dqlite,
+    Library::Uv,
+    Library::Sqlite,
+    Library::Lz4,
+    Library::Xxhash,
+];
 
 fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-changed={SOURCE}");
+    for source in SOURCES {
+        println!("cargo::rerun-if-changed={source}");
+    }
     let out = env::var_os("OUT_DIR").expect("cargo sets it");
     let program = Path::new(&out).join("stock-host");
-    let compiler = env::var("CC").unwrap_or_else(|_| "cc".into());
-    let status = Command::new(&compiler)
-        .args(["-O1", "-Wall", "-Werror", "-o"])
-        .args([program.as_path(), Path::new(SOURCE)])
-        .args(["-ldl", "-pthread"])
-        .status();
+    let mut compiler = Command::new(env::var("CC").unwrap_or_else(|_| "cc".into()));
+    compiler.args(["-std=gnu99", "-O1", "-Wall", "-Werror", "-o"]);
+    compiler.arg(&program).args(SOURCES);
+    // libdqlite refers weakly to the function that reports a failed assertion.
+    compiler.args([dqlite_build::NO_RELAXATION, "-Wl,--undefined=dqlite_fail"]);
+    for library in LIBRARIES {
+        let directory = dqlite_build::unpack(library).directory;
+        compiler.arg(directory.join(library.archive()));
+    }
+    let status = compiler.args(["-lm", "-ldl", "-pthread"]).status();
     assert!(
-        status.as_ref().is_ok_and(std::process::ExitStatus::success),
-        "{compiler} {SOURCE}: {status:?}"
+        status.as_ref().is_ok_and(ExitStatus::success),
+        "{compiler:?}: {status:?}"
     );
     println!("cargo::rustc-env=DQLITE_STOCK_HOST={}", program.display());
 }

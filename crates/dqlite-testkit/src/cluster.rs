@@ -15,7 +15,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::engine::engine;
 use crate::{ports, raw_client};
 
 /// The time in which a cluster must reach an expected state.
@@ -88,7 +87,6 @@ impl Cluster {
         let node = |(index, address): (usize, &String)| {
             let builder = Node::builder(address, directory.path().join(format!("n{index}")))
                 .executable(executable)
-                .engine(engine())
                 .restart(false)
                 .ready_grace(Duration::ZERO);
             let builder = if addresses.len() > 1 {

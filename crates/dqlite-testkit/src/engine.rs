@@ -1,16 +1,13 @@
-//! Engines for tests: the bundle of this checkout, and one that is too old.
+//! Programs that run an unmodified libdqlite: the locked version, and the old one of this machine.
 
-use std::env;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The engine for tests: `DQLITE_ENGINE`, or else the bundle that `make build` puts into
-/// the checkout. If it is missing, the first start fails and names the remedy.
+/// The program with the same static library that our nodes link.
 pub fn engine() -> PathBuf {
-    let named = env::var_os("DQLITE_ENGINE").filter(|path| !path.is_empty());
-    named.map_or_else(|| root().join(".engine"), PathBuf::from)
+    env!("DQLITE_STOCK_HOST").into()
 }
 
 /// The root of the checkout.
@@ -20,7 +17,7 @@ pub fn root() -> PathBuf {
 }
 
 /// Unpacks Debian packages into `directory`, with the machine's apt client and without installing
-/// them. Returns the directory of the libraries.
+/// them. Returns a program that runs the libdqlite among them.
 pub fn unpack(packages: &[&str], directory: &Path) -> io::Result<PathBuf> {
     run(Command::new("apt-get")
         .arg("download")
@@ -41,7 +38,19 @@ pub fn unpack(packages: &[&str], directory: &Path) -> io::Result<PathBuf> {
     for entry in fs::read_dir(directory.join("usr/lib"))? {
         libraries = Some(entry?.path());
     }
-    libraries.ok_or_else(|| io::Error::other("the packages hold no library"))
+    let libraries = libraries.ok_or_else(|| io::Error::other("the packages hold no library"))?;
+    let program = directory.join("stock-host");
+    run(Command::new("cc")
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/stock_cluster/host.c"))
+        .arg(libraries.join("libdqlite.so.0"))
+        // Unlike RUNPATH, RPATH also serves the libraries that libdqlite needs.
+        .arg(format!(
+            "-Wl,--disable-new-dtags,-rpath={}",
+            libraries.display()
+        ))
+        .args(["-pthread", "-o"])
+        .arg(&program))?;
+    Ok(program)
 }
 
 fn run(command: &mut Command) -> io::Result<()> {

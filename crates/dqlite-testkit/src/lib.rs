@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`fake_server`] | a server without an engine; a script determines each byte |
 //! | [`cluster`] | real node processes, and functions that kill, pause and replace the leader |
-//! | [`engine`](mod@engine) | the engine for tests |
+//! | [`engine`](mod@engine) | programs that run an unmodified libdqlite |
 //! | [`chaos`] | faults of nodes and networks while clients work, and checks of what these saw |
 //! | [`crash_inputs`] | inputs that crash or block an unmodified node |
 //! | [`sqlite_reader`] | an independent SQLite that reads database files |

@@ -462,7 +462,7 @@ mod tests {
 
     #[test]
     fn values_are_written_and_read() {
-        // Only on machines with a SQLite; tests of the executable use that of a bundle.
+        // Only on machines with a SQLite.
         let Some(sqlite) = sqlite() else { return };
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.db");

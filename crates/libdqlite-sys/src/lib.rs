@@ -1,5 +1,7 @@
 //! The C interface of libdqlite, found and filled in at run time.
 //!
+//! The other crates of dqlite do not use this one: a node links `dqlite-raft-sys`.
+//!
 //! Nothing is linked: [`Library::open`] loads `libdqlite.so.0`, looks up the functions of
 //! [`Symbols`], and refuses engines that a node must not run on. A function that only newer engines
 //! have is an `Option`, so callers test for the function and not for a version.

@@ -96,7 +96,7 @@ pub enum LoadError {
     },
 }
 
-const HOW_TO_GET: &str = "To install one, run: dqlite engine install";
+const HOW_TO_GET: &str = "Debian's package libdqlite0 has one";
 
 fn lacking(missing: &[&str]) -> String {
     if missing.is_empty() {

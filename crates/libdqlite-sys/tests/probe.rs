@@ -92,13 +92,7 @@ fn old_engine_error_names_missing_functions_and_remedy() {
         "dqlite_node_set_auto_recovery",
     ];
     let refusal = Made::engine(11_000, |name, _| !lacks.contains(&name)).refusal();
-    for word in [
-        lacks[0],
-        lacks[1],
-        "1.10.0",
-        "1.18.2",
-        "dqlite engine install",
-    ] {
+    for word in [lacks[0], lacks[1], "1.10.0", "1.18.2", "libdqlite0"] {
         assert!(refusal.contains(word), "no {word} in: {refusal}");
     }
 }

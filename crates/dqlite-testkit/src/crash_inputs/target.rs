@@ -10,7 +10,6 @@ use dqlite_proto::Role;
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, ClusterError};
-use crate::engine::engine;
 use crate::stock_cluster::{StockNode, StockOptions};
 use crate::{ports, raw_client};
 
@@ -241,7 +240,6 @@ impl Target {
                 let former = cluster.node(index);
                 let node = Node::builder(former.address(), former.data_dir())
                     .executable(executable)
-                    .engine(engine())
                     .node_id(id)
                     .start()
                     .map_err(|e| e.to_string())?;
@@ -264,9 +262,7 @@ impl Target {
         match self {
             Self::Ours { executable, .. } => {
                 let builder = Node::builder(address, directory).executable(executable);
-                let builder = builder
-                    .engine(engine())
-                    .option("snapshot_trailing", trailing);
+                let builder = builder.option("snapshot_trailing", trailing);
                 builder.start().map(drop).map_err(|e| e.to_string())
             }
             Self::Stock { .. } => {
@@ -322,7 +318,7 @@ impl Newcomer {
         match target {
             Target::Ours { executable, .. } => {
                 let builder = Node::builder(address, directory).executable(executable);
-                let builder = builder.engine(engine()).cluster([target.address(0)]);
+                let builder = builder.cluster([target.address(0)]);
                 let node = builder.restart(false).start();
                 Ok(Self::Ours(Box::new(node.map_err(|e| e.to_string())?)))
             }

@@ -1,11 +1,10 @@
-/* A node of the engine as packaged: no function in front of it, no gateway, its own listener.
+/* A node of libdqlite as packaged: its own server, with no function replaced.
  *
- * usage: stock-host LIBRARY ID ADDRESS DIRECTORY LATENCY_MS BUSY_TIMEOUT_MS THRESHOLD TRAILING
+ * usage: stock-host ID ADDRESS DIRECTORY LATENCY_MS BUSY_TIMEOUT_MS THRESHOLD TRAILING
  *
  * Settings of 0 are left to the engine. Says "ready" once it serves; "stop" on stdin stops and
  * frees the node, whose result is printed; the end of stdin ends the process at once.
  */
-#include <dlfcn.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
@@ -13,75 +12,61 @@
 #include <string.h>
 #include <unistd.h>
 
-typedef unsigned long long id_t64;
-typedef int (*create_fn)(id_t64, const char *, const char *, void **);
-typedef int (*text_fn)(void *, const char *);
-typedef int (*number_fn)(void *, unsigned);
-typedef int (*numbers_fn)(void *, unsigned, unsigned);
-typedef int (*plain_fn)(void *);
-typedef const char *(*words_fn)(void *);
-
-static void *engine;
-
-static void *find(const char *name) {
-    void *function = dlsym(engine, name);
-    if (function == NULL) {
-        fprintf(stderr, "stock-host: the engine has no %s\n", name);
-        _exit(2);
-    }
-    return function;
-}
+/* From dqlite.h, which an installed library may lack. */
+int dqlite_node_create(unsigned long long id, const char *address, const char *data, void **node);
+int dqlite_node_set_bind_address(void *node, const char *address);
+int dqlite_node_set_network_latency_ms(void *node, unsigned milliseconds);
+int dqlite_node_set_snapshot_params(void *node, unsigned threshold, unsigned trailing);
+int dqlite_node_start(void *node);
+int dqlite_node_stop(void *node);
+void dqlite_node_destroy(void *node);
+const char *dqlite_node_errmsg(void *node);
+/* Old versions lack this one. */
+__attribute__((weak)) int dqlite_node_set_busy_timeout(void *node, unsigned milliseconds);
 
 static void check(const char *step, int code, void *node) {
     if (code == 0) {
         return;
     }
-    const char *words = node == NULL ? "" : ((words_fn)find("dqlite_node_errmsg"))(node);
-    printf("failed %s %d %s\n", step, code, words);
+    printf("failed %s %d %s\n", step, code, node == NULL ? "" : dqlite_node_errmsg(node));
     fflush(stdout);
     _exit(1);
 }
 
 /* On a thread of its own, as a stop may never return: the end of stdin still ends the process. */
 static void *stop(void *node) {
-    int code = ((plain_fn)find("dqlite_node_stop"))(node);
-    ((void (*)(void *))find("dqlite_node_destroy"))(node);
+    int code = dqlite_node_stop(node);
+    dqlite_node_destroy(node);
     printf("stopped %d\n", code);
     fflush(stdout);
     _exit(code);
 }
 
 int main(int count, char **values) {
-    if (count != 9) {
-        fprintf(stderr, "stock-host: eight arguments wanted\n");
+    if (count != 8) {
+        fprintf(stderr, "stock-host: seven arguments wanted\n");
         return 2;
     }
     signal(SIGPIPE, SIG_IGN);
-    engine = dlopen(values[1], RTLD_NOW | RTLD_LOCAL);
-    if (engine == NULL) {
-        fprintf(stderr, "stock-host: %s\n", dlerror());
-        return 2;
-    }
-    unsigned latency = (unsigned)strtoul(values[5], NULL, 10);
-    unsigned busy = (unsigned)strtoul(values[6], NULL, 10);
-    unsigned threshold = (unsigned)strtoul(values[7], NULL, 10);
-    unsigned trailing = (unsigned)strtoul(values[8], NULL, 10);
+    unsigned latency = (unsigned)strtoul(values[4], NULL, 10);
+    unsigned busy = (unsigned)strtoul(values[5], NULL, 10);
+    unsigned threshold = (unsigned)strtoul(values[6], NULL, 10);
+    unsigned trailing = (unsigned)strtoul(values[7], NULL, 10);
     void *node = NULL;
-    create_fn create = (create_fn)find("dqlite_node_create");
-    check("create", create(strtoull(values[2], NULL, 10), values[3], values[4], &node), node);
-    check("bind", ((text_fn)find("dqlite_node_set_bind_address"))(node, values[3]), node);
+    int created = dqlite_node_create(strtoull(values[1], NULL, 10), values[2], values[3], &node);
+    check("create", created, node);
+    check("bind", dqlite_node_set_bind_address(node, values[2]), node);
     if (latency != 0) {
-        number_fn set = (number_fn)find("dqlite_node_set_network_latency_ms");
-        check("latency", set(node, latency), node);
+        check("latency", dqlite_node_set_network_latency_ms(node, latency), node);
     }
     if (busy != 0) {
-        check("busy timeout", ((number_fn)find("dqlite_node_set_busy_timeout"))(node, busy), node);
+        check("busy timeout, which this version lacks", dqlite_node_set_busy_timeout == NULL, NULL);
+        check("busy timeout", dqlite_node_set_busy_timeout(node, busy), node);
     }
     if (threshold != 0) {
-        numbers_fn set = (numbers_fn)find("dqlite_node_set_snapshot_params");
-        check("snapshots", set(node, threshold, trailing), node);
+        check("snapshots", dqlite_node_set_snapshot_params(node, threshold, trailing), node);
     }
-    check("start", ((plain_fn)find("dqlite_node_start"))(node), node);
+    check("start", dqlite_node_start(node), node);
     puts("ready");
     fflush(stdout);
     char line[16];

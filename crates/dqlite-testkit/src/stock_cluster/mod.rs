@@ -1,8 +1,8 @@
 //! Nodes of the unmodified engine: the packaged libdqlite in its own process, with its own
 //! listener.
 //!
-//! There are neither hooks nor a gateway, so these nodes behave like everybody else's. Tests
-//! compare ours with them.
+//! No function is replaced, so these nodes behave like everybody else's. Tests compare ours with
+//! them.
 //!
 //! ```no_run
 //! use dqlite_testkit::stock_cluster::{StockCluster, StockOptions};
@@ -34,12 +34,11 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(2);
 /// The id that creates a cluster in an empty directory.
 const FOUNDER: u64 = 1;
-const HOST: &str = env!("DQLITE_STOCK_HOST");
 
 /// The options of an unmodified node. The defaults are those of the engine.
 #[derive(Clone, Debug)]
 pub struct StockOptions {
-    /// The directory of a bundle, or any directory with libdqlite.so.0 and its dependencies.
+    /// The program that runs the node; see [`engine`](mod@crate::engine).
     pub engine: PathBuf,
     /// The latency in one direction; `None` for the engine's default.
     pub network_latency_ms: Option<u32>,
@@ -109,7 +108,7 @@ impl StockNode {
             None => ports::free_address()?,
         };
         let id = options.id.unwrap_or(FOUNDER);
-        let mut child = command(options, id, &address, &data_dir)?.spawn()?;
+        let mut child = command(options, id, &address, &data_dir).spawn()?;
         let words = collect(child.stderr.take());
         let lines = lines(child.stdout.take());
         let node = Self {
@@ -193,25 +192,8 @@ impl Drop for StockNode {
     }
 }
 
-/// Uses the loader of the bundle if the directory has one.
-fn command(options: &StockOptions, id: u64, address: &str, data_dir: &Path) -> io::Result<Command> {
-    let engine = options.engine.canonicalize()?;
-    let loader = fs::read_dir(&engine)?
-        .filter_map(Result::ok)
-        .map(|entry| entry.path())
-        .find(|path| {
-            let name = path.file_name().unwrap_or_default();
-            name.as_encoded_bytes().starts_with(b"ld-linux")
-        });
-    let mut command = Command::new(loader.as_deref().unwrap_or(Path::new(HOST)));
-    if loader.is_some() {
-        command
-            .args(["--inhibit-cache", "--library-path"])
-            .args([&engine, Path::new(HOST)])
-            .env_remove("LD_LIBRARY_PATH");
-    } else {
-        command.env("LD_LIBRARY_PATH", &engine);
-    }
+fn command(options: &StockOptions, id: u64, address: &str, data_dir: &Path) -> Command {
+    let mut command = Command::new(&options.engine);
     let (threshold, trailing) = options.snapshots.unwrap_or_default();
     let numbers = [
         options.network_latency_ms.unwrap_or_default(),
@@ -220,7 +202,6 @@ fn command(options: &StockOptions, id: u64, address: &str, data_dir: &Path) -> i
         trailing,
     ];
     command
-        .arg(engine.join("libdqlite.so.0"))
         .arg(id.to_string())
         .arg(address)
         .arg(data_dir)
@@ -233,7 +214,7 @@ fn command(options: &StockOptions, id: u64, address: &str, data_dir: &Path) -> i
     if let Some(threads) = options.worker_threads {
         command.env("UV_THREADPOOL_SIZE", threads.to_string());
     }
-    Ok(command)
+    command
 }
 
 /// Stores the last output of a process, which has the trace after a crash.
@@ -373,6 +354,7 @@ mod tests {
         let node = StockNode::start(&StockOptions::default()).unwrap();
         let leader = raw_client::leader(&node.address).unwrap();
         assert_eq!(leader.as_deref(), Some(node.address.as_str()));
+        raw_client::ask(&node.address, &Request::open("app")).unwrap();
         assert!(node.is_alive());
         let ended = node.stop(NODE_TIMEOUT).unwrap().unwrap();
         assert!(ended.success(), "{ended} {}", node.words());
