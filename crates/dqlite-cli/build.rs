@@ -1,5 +1,16 @@
-//! Gives the linker the arguments that executables with `dqlite-raft` need.
+//! Sets the link arguments of `dqlite-raft`, and finds the header for `engine install --header`.
 
-fn main() {
+use std::fs::File;
+use std::io;
+
+use dqlite_build::Library;
+
+fn main() -> io::Result<()> {
     dqlite_build::wrap_replaced_functions();
+    let libdqlite = dqlite_build::unpack(Library::Dqlite);
+    let header = libdqlite.directory.join("dqlite.h");
+    // A library from DQLITE_LIB_DIR comes without one.
+    File::options().create(true).append(true).open(&header)?;
+    println!("cargo::rustc-env=DQLITE_HEADER={}", header.display());
+    Ok(())
 }

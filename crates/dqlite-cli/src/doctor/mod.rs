@@ -5,8 +5,7 @@ mod surroundings;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use dqlite_node::engine::{self, LocateOptions};
-use dqlite_node::storage::inspection::{Finding, Inspection, Severity};
+use dqlite_node::storage::inspection::{Inspection, Severity};
 use dqlite_proto::NodeInfo;
 use serde_json::{Value, json};
 
@@ -33,26 +32,11 @@ pub(crate) struct Doctor {
 pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitStatus> {
     let mut found = Inspection::read(&options.directory)
         .with_context(|| format!("read {}", options.directory.display()))?;
-    let engine = engine::locate(&LocateOptions::default());
-    let engine = match engine {
-        Ok(found) => Some(found.library),
-        Err(error) => {
-            let (problem, advice) = ("no engine was found", "run: dqlite engine install");
-            tracing::debug!("{error}");
-            found.findings.push(Finding {
-                severity: Severity::Warning,
-                subject: "engine".to_owned(),
-                problem: problem.to_owned(),
-                advice: advice.to_owned(),
-            });
-            None
-        }
-    };
     let others = options.surroundings.check(&found);
     found.findings.extend(others);
     if options.json {
         let mut report = describe(&found);
-        report["engine"] = json!(engine);
+        report["engine"] = json!(std::env::current_exe().ok());
         print_json(&report)?;
     } else {
         print(&found)?;

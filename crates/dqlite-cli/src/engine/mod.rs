@@ -1,26 +1,30 @@
-//! `dqlite engine`: looking at the engine that a node would run on, and installing one.
+//! `dqlite engine`: the libraries that this executable links.
 
-mod apt;
-mod assemble;
 mod info;
 mod install;
-mod manifest;
 
 use std::process::ExitCode;
 
-/// Commands for engines.
+/// Commands for the engine.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Engine {
-    /// Find, load and check the engine that a node would run on.
+    /// Show the versions of libdqlite and SQLite in this executable.
     Info(info::Info),
-    /// Install an engine for all nodes of this user.
+    /// Does nothing, because the engine is part of this executable.
     Install(install::Install),
 }
 
-/// Runs the command. `info` may replace the process by one under the engine's loader.
+/// Runs the command.
 pub(crate) fn run(command: &Engine) -> ExitCode {
-    match command {
+    let done = match command {
         Engine::Info(options) => info::run(options),
         Engine::Install(options) => install::run(options),
+    };
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(reason) => {
+            eprintln!("dqlite: {reason:#}");
+            ExitCode::FAILURE
+        }
     }
 }

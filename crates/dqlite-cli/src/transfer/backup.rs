@@ -9,15 +9,14 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::blocking::{Admin, LocalCopies};
 use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy};
-use dqlite_node::engine::LocalSqlite;
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 
+use super::database::Database;
 use super::digest::{self, Hashed};
 use super::failure::{Failure, Result};
 use super::fresh::Mark;
 use super::partial::PartialFolder;
 use super::progress::{Progress, Unit, size};
-use super::schema::text;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// A follower usually has a write after this time.
@@ -66,7 +65,6 @@ pub(super) struct Backup {
 /// Writes a checked copy of the configured database to `path`.
 pub(super) fn run(
     config: &Config,
-    sqlite: &LocalSqlite,
     path: &Path,
     options: &BackupOptions,
     progress: &mut Progress,
@@ -74,7 +72,7 @@ pub(super) fn run(
     refuse_existing(path, options)?;
     let folder = PartialFolder::beside(path)?;
     let copy = fetch_fresh(config, &folder, path, options, progress)?;
-    check(sqlite, &copy, path, progress)?;
+    check(&copy, path, progress)?;
     let finished = folder.path().join("finished");
     let stored = store(copy.path(), &finished, options.compresses, progress);
     let (file, sha256) = stored.map_err(|error| Failure::unwritten(path, &error))?;
@@ -232,19 +230,9 @@ fn leader(config: &Config) -> dqlite_client::Result<Address> {
 }
 
 /// Runs SQLite's own check. A copy that fails it is kept under another name.
-fn check(
-    sqlite: &LocalSqlite,
-    copy: &LocalCopy,
-    path: &Path,
-    progress: &mut Progress,
-) -> Result<()> {
+fn check(copy: &LocalCopy, path: &Path, progress: &mut Progress) -> Result<()> {
     progress.begin("checking", Unit::Bytes, 0, 0);
-    let database = sqlite.open(copy.path())?;
-    let mut check = database.prepare("PRAGMA integrity_check(3)")?;
-    let mut findings = Vec::new();
-    while check.step()? {
-        findings.push(text(check.value(0)));
-    }
+    let findings = Database::open(copy.path())?.texts("PRAGMA integrity_check(3)")?;
     if findings == ["ok"] {
         return Ok(());
     }

@@ -2,9 +2,10 @@
 
 use dqlite_client::Error;
 use dqlite_client::blocking::Transaction;
-use dqlite_node::engine::{LocalValue, Statement};
 use dqlite_proto::sql::Parameters;
 use dqlite_proto::{Params, ValueRef, Violation};
+use rusqlite::types::ValueRef as LocalValue;
+use rusqlite::{Row, Rows};
 
 use super::failure::Result;
 use super::schema::{Table, quoted};
@@ -52,14 +53,16 @@ impl dqlite_client::Params for Encoded<'_> {
 
 impl Batch {
     /// Reads the next rows. The batch is empty at the end of the statement.
-    pub(super) fn read(rows: &mut Statement<'_>, width: usize) -> Result<Self> {
+    pub(super) fn read(rows: &mut Rows<'_>, width: usize) -> Result<Self> {
         let mut batch = Self::default();
         let mut set = Set::default();
         let mut bytes = 0;
         let full = (STATEMENT_PARAMETERS / width.max(1)).max(1);
-        while bytes < TRANSACTION_BYTES && rows.step()? {
+        while bytes < TRANSACTION_BYTES
+            && let Some(row) = rows.next()?
+        {
             batch.rows += 1;
-            let row = encode(rows, width)?;
+            let row = encode(row, width)?;
             bytes += row.params.values_size() + width;
             if !row.casts.is_empty() {
                 batch.sets.push(row);
@@ -89,13 +92,13 @@ impl Batch {
     }
 }
 
-fn encode(rows: &Statement<'_>, width: usize) -> Result<Set> {
+fn encode(source: &Row<'_>, width: usize) -> Result<Set> {
     let mut row = Set {
         rows: 1,
         ..Set::default()
     };
     for column in 0..width {
-        let value = match rows.value(column) {
+        let value = match source.get_ref(column)? {
             LocalValue::Null => ValueRef::Null,
             LocalValue::Integer(value) => ValueRef::Integer(value),
             LocalValue::Real(value) => ValueRef::Float(value),

@@ -2,9 +2,10 @@
 
 use dqlite_client::Row;
 use dqlite_client::blocking::Connection;
-use dqlite_node::engine::{Database, LocalValue, Statement};
 use dqlite_proto::ValueRef;
+use rusqlite::types::ValueRef as LocalValue;
 
+use super::database::Database;
 use super::failure::{Failure, Result};
 use super::progress::{Progress, Unit};
 use super::schema::{Content, Table};
@@ -15,7 +16,7 @@ const REPORTED_ROWS: u64 = 4096;
 /// Compares all rows. Calls `advanced` from time to time.
 pub(super) fn tables(
     connection: &mut Connection,
-    source: &Database<'_>,
+    source: &Database,
     tables: &[Table],
     progress: &mut Progress,
     mut advanced: impl FnMut(),
@@ -25,15 +26,16 @@ pub(super) fn tables(
     for table in tables.iter().filter(|table| table.content != Content::None) {
         progress.item(&table.name);
         let sql = table.select(0);
-        let mut ours = source.prepare(&sql)?;
+        let mut query = source.prepare(&sql)?;
+        let mut ours = query.raw_query();
         let mut rows = 0;
         for theirs in connection.query_stream(&sql, ())? {
             let theirs = theirs?;
             rows += 1;
-            if !ours.step()? {
+            let Some(ours) = ours.next()? else {
                 return Err(different(table, rows, "the file has no more rows"));
-            }
-            if let Some(column) = (0..table.columns.len()).find(|at| !is_equal(&ours, &theirs, *at))
+            };
+            if let Some(column) = (0..table.columns.len()).find(|at| !is_equal(ours, &theirs, *at))
             {
                 let column = table.columns.get(column).map_or("", String::as_str);
                 return Err(different(
@@ -49,18 +51,18 @@ pub(super) fn tables(
         }
         progress.add(rows % REPORTED_ROWS);
         advanced();
-        if ours.step()? {
+        if ours.next()?.is_some() {
             return Err(different(table, rows + 1, "the cluster has no more rows"));
         }
     }
     Ok(())
 }
 
-fn is_equal(ours: &Statement<'_>, theirs: &Row, column: usize) -> bool {
-    let Ok(theirs) = theirs.get_ref(column) else {
+fn is_equal(ours: &rusqlite::Row<'_>, theirs: &Row, column: usize) -> bool {
+    let (Ok(ours), Ok(theirs)) = (ours.get_ref(column), theirs.get_ref(column)) else {
         return false;
     };
-    match (ours.value(column), theirs) {
+    match (ours, theirs) {
         (LocalValue::Null, ValueRef::Null) => true,
         (LocalValue::Integer(ours), ValueRef::Integer(theirs)) => ours == theirs,
         (LocalValue::Real(ours), ValueRef::Float(theirs)) => ours.to_bits() == theirs.to_bits(),

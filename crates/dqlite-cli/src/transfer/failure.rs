@@ -6,8 +6,9 @@ use std::io;
 use std::path::Path;
 
 use dqlite_client::{Error, ErrorKind, FailureKind};
-use dqlite_node::engine::SqliteError;
+use rusqlite::ErrorCode;
 
+use super::database::message;
 use crate::cli::exit_status::{ExitStatus, describe};
 
 /// Why a command ended, for people and for the exit status.
@@ -128,15 +129,15 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-impl From<SqliteError> for Failure {
-    fn from(error: SqliteError) -> Self {
-        const CORRUPT: i32 = 11;
-        const FULL: i32 = 13;
-        const NOT_A_DATABASE: i32 = 26;
-        match error.primary() {
-            CORRUPT | NOT_A_DATABASE => Self::bad_data(error),
-            FULL => Self::refused("no space left for temporary files; TMPDIR names another folder"),
-            _ => Self::refused(error),
+impl From<rusqlite::Error> for Failure {
+    fn from(error: rusqlite::Error) -> Self {
+        let text = message(&error);
+        match error.sqlite_error_code() {
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => Self::bad_data(text),
+            Some(ErrorCode::DiskFull) => {
+                Self::refused("no space left for temporary files; TMPDIR names another folder")
+            }
+            _ => Self::refused(text),
         }
     }
 }

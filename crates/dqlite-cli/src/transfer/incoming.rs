@@ -5,7 +5,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dqlite_client::Config;
 use dqlite_client::blocking::Connection;
-use dqlite_node::engine::LocalSqlite;
 use serde_json::json;
 
 use super::backup::{self, BackupOptions, From};
@@ -86,7 +85,7 @@ pub(crate) struct Restore {
 
 impl Import {
     pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
-        self.common.run(|sqlite, progress| {
+        self.common.run(|progress| {
             let config = self.common.config()?;
             let options = CopyOptions {
                 existing: Existing::Keep,
@@ -94,14 +93,14 @@ impl Import {
                 compares: !self.no_compare,
                 patience: self.common.patience,
             };
-            copy_file(&config, sqlite, &self.file, &self.text, options, progress)
+            copy_file(&config, &self.file, &self.text, options, progress)
         })
     }
 }
 
 impl Restore {
     pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
-        self.common.run(|sqlite, progress| {
+        self.common.run(|progress| {
             let config = self.common.config()?;
             if let (Some(directory), Some(address)) = (&self.into, &self.address) {
                 self.common.refuse_target("--into creates a cluster")?;
@@ -110,7 +109,7 @@ impl Restore {
                     address,
                     database: &config.database,
                 };
-                return node.restore(sqlite, &self.file, progress);
+                return node.restore(&self.file, progress);
             }
             let options = CopyOptions {
                 existing: if self.force {
@@ -123,14 +122,13 @@ impl Restore {
                 patience: self.common.patience,
             };
             let text = TextOptions::default();
-            copy_file(&config, sqlite, &self.file, &text, options, progress)
+            copy_file(&config, &self.file, &text, options, progress)
         })
     }
 }
 
 fn copy_file(
     config: &Config,
-    sqlite: &LocalSqlite,
     file: &Path,
     text: &TextOptions,
     options: CopyOptions,
@@ -144,7 +142,7 @@ fn copy_file(
     }
     partial::remove_at_signals(". What was copied is kept; the same command continues")?;
     let begun = Instant::now();
-    let (source, loaded) = open(config, sqlite, file, text, progress)?;
+    let (source, loaded) = open(config, file, text, progress)?;
     let schema = Schema::read(&source.database)?;
     let copy = ClusterCopy {
         config,
@@ -155,7 +153,7 @@ fn copy_file(
         options,
     };
     if options.existing == Existing::Replace {
-        save_existing(&copy, sqlite, progress)?;
+        save_existing(&copy, progress)?;
     }
     let copied = copy.run(progress)?;
     for (line, reason) in copied.refused.iter().take(NAMED_ROWS) {
@@ -171,17 +169,16 @@ fn copy_file(
 }
 
 /// Opens a file of any kind as a database.
-fn open<'s>(
+fn open(
     config: &Config,
-    sqlite: &'s LocalSqlite,
     file: &Path,
     options: &TextOptions,
     progress: &mut Progress,
-) -> Result<(Source<'s>, Option<LoadedTable>)> {
+) -> Result<(Source, Option<LoadedTable>)> {
     let (content, start) = source::content(file)?;
     let is_text = content == Content::Other && !start.is_empty();
     if !is_text || options.format_of(file, &start)? == FileFormat::Sqlite {
-        return Ok((Source::open(sqlite, file, progress)?, None));
+        return Ok((Source::open(file, progress)?, None));
     }
     let format = options.format_of(file, &start)?;
     progress.begin("reading", Unit::Bytes, 0, file.metadata()?.len());
@@ -194,7 +191,7 @@ fn open<'s>(
         }
         table_columns(&mut connection, table)
     };
-    let (database, loaded) = text::load(sqlite, file, format, options, columns_of, progress)?;
+    let (database, loaded) = text::load(file, format, options, columns_of, progress)?;
     if loaded
         .as_ref()
         .is_some_and(|loaded| loaded.appended.is_some())
@@ -223,11 +220,7 @@ fn table_columns(connection: &mut Connection, table: &str) -> Result<Vec<TargetC
 }
 
 /// Saves the content of a database that will be replaced.
-fn save_existing(
-    copy: &ClusterCopy<'_>,
-    sqlite: &LocalSqlite,
-    progress: &mut Progress,
-) -> Result<()> {
+fn save_existing(copy: &ClusterCopy<'_>, progress: &mut Progress) -> Result<()> {
     if !copy.replaces_data()? {
         return Ok(());
     }
@@ -244,7 +237,7 @@ fn save_existing(
         has_digest: false,
         patience: copy.options.patience,
     };
-    let saved = backup::run(copy.config, sqlite, &path, &options, progress);
+    let saved = backup::run(copy.config, &path, &options, progress);
     let saved = saved.map_err(|error| error.during("the present content cannot be saved"))?;
     progress.note(&format!(
         "the present content is saved in {}",

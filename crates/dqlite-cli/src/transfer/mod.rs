@@ -4,6 +4,7 @@ mod backup;
 mod batch;
 mod compare;
 mod copy;
+mod database;
 mod digest;
 mod export;
 mod failure;
@@ -23,7 +24,6 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use dqlite_client::Config;
-use dqlite_node::engine::{LocalSqlite, LocateOptions, load_sqlite};
 use serde_json::Value;
 
 use self::failure::{Failure, Result};
@@ -72,13 +72,10 @@ impl Common {
     /// Runs a command and reports its result or its error.
     fn run(
         &self,
-        command: impl FnOnce(&LocalSqlite, &mut Progress) -> Result<Report>,
+        command: impl FnOnce(&mut Progress) -> Result<Report>,
     ) -> anyhow::Result<ExitStatus> {
-        // This may restart the process under another loader, so it comes first.
-        let result = load_sqlite(&LocateOptions::default()).map_err(Failure::refused);
         let mut progress = Progress::new(self.progress);
-        let result = result.and_then(|sqlite| command(&sqlite, &mut progress));
-        let report = match result {
+        let report = match command(&mut progress) {
             Ok(report) => report,
             Err(failure) => return progress.fail(&failure),
         };

@@ -7,15 +7,15 @@ use std::path::Path;
 use std::time::Instant;
 
 use dqlite_node::HostError;
-use dqlite_node::engine::LocalSqlite;
 use dqlite_node::host::offline_restore::{NewDirectory, PAGE_BYTES, snapshot_head};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use serde_json::json;
 
+use super::database::Database;
 use super::failure::{Failure, Result};
 use super::partial::{self, PartialFolder};
 use super::progress::{Progress, Unit, size};
-use super::schema::{OWN_TABLES, text};
+use super::schema::OWN_TABLES;
 use super::source::Source;
 use super::{Report, digest};
 
@@ -33,22 +33,17 @@ pub(super) struct NewNode<'a> {
 
 impl NewNode<'_> {
     /// Creates the data directory.
-    pub(super) fn restore(
-        &self,
-        sqlite: &LocalSqlite,
-        file: &Path,
-        progress: &mut Progress,
-    ) -> Result<Report> {
+    pub(super) fn restore(&self, file: &Path, progress: &mut Progress) -> Result<Report> {
         partial::remove_at_signals("")?;
         let begun = Instant::now();
-        let source = Source::open(sqlite, file, progress)?;
+        let source = Source::open(file, progress)?;
         let directory = self.open()?;
         // The finished snapshot is only renamed, so it is written on the same file system.
         let folder = PartialFolder::beside(&self.directory.join("snapshot"))?;
         let unwritten = |error: Failure| error.during(self.directory.display());
         let copy = folder.path().join("database");
         progress.begin("copying", Unit::Bytes, 0, 0);
-        copy_pages(sqlite, &source, &copy).map_err(unwritten)?;
+        copy_pages(&source, &copy).map_err(unwritten)?;
         let bytes = fs::metadata(&copy)?.len();
         let snapshot = folder.path().join("snapshot");
         progress.begin("compressing", Unit::Bytes, 0, bytes);
@@ -109,19 +104,17 @@ impl NewNode<'_> {
 }
 
 /// Copies the database with the engine's page size, and without the tables of its former cluster.
-fn copy_pages(sqlite: &LocalSqlite, source: &Source<'_>, copy: &Path) -> Result<()> {
+fn copy_pages(source: &Source, copy: &Path) -> Result<()> {
     let database = &source.database;
-    let mut encoding = database.prepare("PRAGMA encoding")?;
-    if encoding.step()? && text(encoding.value(0)) != "UTF-8" {
+    if database.texts("PRAGMA encoding")? != ["UTF-8"] {
         let text = "the database stores text as UTF-16, which nodes do not. Restore it into a \
                     running cluster, which converts it";
         return Err(Failure::refused(text));
     }
-    drop(encoding);
     // The transaction of the check ends, because a copy cannot be made in it.
     database.execute(&format!("COMMIT; PRAGMA page_size = {PAGE_BYTES}"))?;
     database.vacuum_into(copy)?;
-    let written = sqlite.create(copy)?;
+    let written = Database::create(copy)?;
     for table in OWN_TABLES {
         written.execute(&format!("DROP TABLE IF EXISTS {table}"))?;
     }

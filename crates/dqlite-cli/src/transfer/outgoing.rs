@@ -7,7 +7,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_client::{Address, Config};
-use dqlite_node::engine::LocalSqlite;
 use serde_json::json;
 use time::OffsetDateTime;
 
@@ -96,11 +95,11 @@ pub(crate) struct ExportCommand {
 
 impl BackupCommand {
     pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
-        self.common.run(|sqlite, progress| {
+        self.common.run(|progress| {
             partial::remove_at_signals("")?;
             let config = self.common.config()?;
             let Some(interval) = self.every else {
-                return self.once(&config, sqlite, progress);
+                return self.once(&config, progress);
             };
             if !self.output.is_dir() {
                 let text = format!(
@@ -111,7 +110,7 @@ impl BackupCommand {
             }
             loop {
                 let begun = Instant::now();
-                let pause = match self.once(&config, sqlite, progress) {
+                let pause = match self.once(&config, progress) {
                     Ok(report) => {
                         progress.clear();
                         self.common.print(&report)?;
@@ -128,12 +127,7 @@ impl BackupCommand {
         })
     }
 
-    fn once(
-        &self,
-        config: &Config,
-        sqlite: &LocalSqlite,
-        progress: &mut Progress,
-    ) -> Result<Report> {
+    fn once(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
         let options = BackupOptions {
             from: match self.from.as_str() {
                 "any" => From::Any,
@@ -159,7 +153,7 @@ impl BackupCommand {
         } else {
             self.output.clone()
         };
-        let backup = backup::run(config, sqlite, &path, &options, progress)?;
+        let backup = backup::run(config, &path, &options, progress)?;
         match &self.keep {
             Some(rules) if is_folder => remove_expired(&self.output, rules, &config.database)?,
             Some(_) => {
@@ -216,7 +210,7 @@ impl ExportCommand {
         if self.output.is_none() {
             return self.print_rows();
         }
-        self.common.run(|sqlite, progress| {
+        self.common.run(|progress| {
             partial::remove_at_signals("")?;
             let config = self.common.config()?;
             let path = self.output.as_deref().unwrap_or(Path::new(""));
@@ -231,7 +225,7 @@ impl ExportCommand {
                     has_digest: false,
                     patience: self.common.patience,
                 };
-                let backup = backup::run(&config, sqlite, path, &options, progress)?;
+                let backup = backup::run(&config, path, &options, progress)?;
                 return Ok(report_backup(&backup, begun.elapsed()));
             }
             let exported = export.to_file(path, progress)?;

@@ -1,8 +1,8 @@
 //! The schema of a database file, and the order in which it is copied.
 
-use dqlite_node::engine::{Database, LocalValue};
 use dqlite_proto::sql::{Token, TokenKind, Tokens};
 
+use super::database::Database;
 use super::failure::{Failure, Result};
 
 /// Tables of this client. They describe one cluster and are not copied.
@@ -83,7 +83,7 @@ pub(super) fn literal(text: &str) -> String {
 
 impl Schema {
     /// Reads the schema of a file.
-    pub(super) fn read(source: &Database<'_>) -> Result<Self> {
+    pub(super) fn read(source: &Database) -> Result<Self> {
         let mut schema = Self {
             tables: Vec::new(),
             indexes: Vec::new(),
@@ -91,15 +91,12 @@ impl Schema {
             user_version: source.integer("PRAGMA user_version")?,
             application_id: source.integer("PRAGMA application_id")?,
         };
-        let shadows = texts(
-            source,
+        let shadows = source.texts(
             "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow'",
         )?;
         let objects = "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL \
                        AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY type = 'trigger', rowid";
-        let mut rows = source.prepare(objects)?;
-        while rows.step()? {
-            let [kind, name, sql] = [0, 1, 2].map(|column| text(rows.value(column)));
+        for [kind, name, sql] in source.text_rows(objects)? {
             if OWN_TABLES.contains(&name.as_str()) || shadows.contains(&name) {
                 continue;
             }
@@ -122,7 +119,7 @@ impl Schema {
     }
 }
 
-fn table(source: &Database<'_>, name: String, sql: String) -> Result<Table> {
+fn table(source: &Database, name: String, sql: String) -> Result<Table> {
     let Some(module) = module(&sql) else {
         return ordinary_table(source, name, sql);
     };
@@ -159,7 +156,7 @@ fn table(source: &Database<'_>, name: String, sql: String) -> Result<Table> {
     })
 }
 
-fn ordinary_table(source: &Database<'_>, name: String, sql: String) -> Result<Table> {
+fn ordinary_table(source: &Database, name: String, sql: String) -> Result<Table> {
     let mut columns = column_names(source, &name)?;
     let table = literal(&name);
     let has_row_id = source.integer(&format!(
@@ -193,27 +190,11 @@ fn ordinary_table(source: &Database<'_>, name: String, sql: String) -> Result<Ta
 }
 
 /// The quoted names of the columns that store values.
-fn column_names(source: &Database<'_>, table: &str) -> Result<Vec<String>> {
+fn column_names(source: &Database, table: &str) -> Result<Vec<String>> {
     let table = literal(table);
     let sql = format!("SELECT name FROM pragma_table_xinfo({table}) WHERE hidden = 0 ORDER BY cid");
-    let names = texts(source, &sql)?;
+    let names = source.texts(&sql)?;
     Ok(names.iter().map(|name| quoted(name)).collect())
-}
-
-fn texts(source: &Database<'_>, sql: &str) -> Result<Vec<String>> {
-    let mut rows = source.prepare(sql)?;
-    let mut found = Vec::new();
-    while rows.step()? {
-        found.push(text(rows.value(0)));
-    }
-    Ok(found)
-}
-
-pub(super) fn text(value: LocalValue<'_>) -> String {
-    match value {
-        LocalValue::Text(text) => String::from_utf8_lossy(text).into_owned(),
-        _ => String::new(),
-    }
 }
 
 fn is_virtual(sql: &str) -> bool {

@@ -4,22 +4,22 @@ use std::fs::{self, File};
 use std::io::{BufReader, BufWriter, Read as _, Write as _};
 use std::path::Path;
 
-use dqlite_node::engine::{Database, LocalSqlite};
 use lz4_flex::frame::FrameDecoder;
+use rusqlite::ffi;
 
+use super::database::Database;
 use super::digest;
 use super::failure::{Failure, Result};
 use super::partial::PartialFolder;
 use super::progress::{Progress, Unit};
-use super::schema::text;
 
 const SQLITE: &[u8] = b"SQLite format 3\0";
 const START_BYTES: u64 = 4096;
 const LZ4: &[u8] = &[0x04, 0x22, 0x4d, 0x18];
 
 /// A database that stays unchanged while it is read.
-pub(super) struct Source<'s> {
-    pub(super) database: Database<'s>,
+pub(super) struct Source {
+    pub(super) database: Database,
     /// The SHA-256 of the file.
     pub(super) id: String,
 }
@@ -51,21 +51,17 @@ pub(super) fn content(path: &Path) -> Result<(Content, Vec<u8>)> {
     Ok((content, start))
 }
 
-impl<'s> Source<'s> {
+impl Source {
     /// Opens and checks a database file, or a compressed one.
-    pub(super) fn open(
-        sqlite: &'s LocalSqlite,
-        path: &Path,
-        progress: &mut Progress,
-    ) -> Result<Self> {
+    pub(super) fn open(path: &Path, progress: &mut Progress) -> Result<Self> {
         let named = |error: Failure| error.during(path.display());
         let (content, _) = content(path)?;
         match content {
             Content::Sqlite => {
-                let database = sqlite.open(path).map_err(Failure::from).map_err(named)?;
+                let database = Database::open(path).map_err(Failure::from).map_err(named)?;
                 Self::check(database, path, progress).map_err(named)
             }
-            Content::Lz4 => Self::decompressed(sqlite, path, progress).map_err(named),
+            Content::Lz4 => Self::decompressed(path, progress).map_err(named),
             Content::Other if path.metadata().is_ok_and(|file| file.len() == 0) => {
                 Err(named(Failure::bad_data("the file is empty")))
             }
@@ -76,7 +72,7 @@ impl<'s> Source<'s> {
         }
     }
 
-    fn decompressed(sqlite: &'s LocalSqlite, path: &Path, progress: &mut Progress) -> Result<Self> {
+    fn decompressed(path: &Path, progress: &mut Progress) -> Result<Self> {
         let folder = PartialFolder::temporary()?;
         let copy = folder.path().join("database");
         progress.begin("decompressing", Unit::Bytes, 0, 0);
@@ -88,17 +84,22 @@ impl<'s> Source<'s> {
         })?;
         to.flush()?;
         // The open file stays readable without its name.
-        let database = sqlite.open(&copy)?;
+        let database = Database::open(&copy)?;
         Self::check(database, path, progress)
     }
 
     /// Takes a snapshot, checks it, and computes the hash of the file.
-    fn check(database: Database<'s>, path: &Path, progress: &mut Progress) -> Result<Self> {
-        const UNFINISHED: [i32; 3] = [264, 776, 1032];
+    fn check(database: Database, path: &Path, progress: &mut Progress) -> Result<Self> {
+        const UNFINISHED: [i32; 3] = [
+            ffi::SQLITE_READONLY_RECOVERY,
+            ffi::SQLITE_READONLY_ROLLBACK,
+            ffi::SQLITE_READONLY_DBMOVED,
+        ];
         let begun =
             database.execute("PRAGMA cache_size = -8000; BEGIN; SELECT * FROM sqlite_schema");
         begun.map_err(|error| {
-            if UNFINISHED.contains(&error.code) || error.primary() == 14 {
+            let code = error.sqlite_extended_error_code().unwrap_or(0);
+            if UNFINISHED.contains(&code) || code & 0xff == ffi::SQLITE_CANTOPEN {
                 let text = "a program that was writing to it did not end properly. Open the file \
                             once with that program or with sqlite3, which repairs it";
                 return Failure::refused(format!("{error}: {text}"));
@@ -106,18 +107,13 @@ impl<'s> Source<'s> {
             error.into()
         })?;
         progress.begin("checking", Unit::Bytes, 0, 0);
-        let mut check = database.prepare("PRAGMA quick_check(3)")?;
-        let mut findings = Vec::new();
-        while check.step()? {
-            findings.push(text(check.value(0)));
-        }
+        let findings = database.texts("PRAGMA quick_check(3)")?;
         if findings != ["ok"] {
             let findings = findings.join("; ");
             return Err(Failure::bad_data(format!(
                 "the database is damaged: {findings}"
             )));
         }
-        drop(check);
         progress.begin("reading", Unit::Bytes, 0, fs::metadata(path)?.len());
         let mut id = digest::of_file(path, progress)?;
         // Recent changes are in the log until SQLite moves them to the file.

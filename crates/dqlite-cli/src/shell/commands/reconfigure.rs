@@ -1,5 +1,6 @@
 //! `.reconfigure`: go-dqlite's command after the loss of a majority, done by `dqlite recover`.
 
+use std::env::current_exe;
 use std::fs;
 use std::io;
 use std::os::fd::AsFd as _;
@@ -10,7 +11,6 @@ use anyhow::{Context as _, Result};
 use dqlite_client::NodeInfo;
 use dqlite_client::node_store::{NodeStore as _, YamlFile};
 use dqlite_control::address::canonical;
-use dqlite_node::engine::executable;
 use dqlite_node::storage::info_yaml::StoredIdentity;
 
 use super::super::{Shell, confirm};
@@ -37,7 +37,7 @@ pub(super) fn run(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
             return Err(ExitStatus::Unsafe.error("nothing was changed"));
         }
     }
-    let mut command = Command::new(executable().context("find the executable")?);
+    let mut command = Command::new(current_exe().context("find the executable")?);
     let recover = command.arg("recover").arg(directory).arg("--apply");
     // The report is a message, and stdout belongs to results.
     let messages = io::stderr().as_fd().try_clone_to_owned()?;

@@ -2,13 +2,13 @@
 //!
 //! They run in a process of their own. Those that copy data load an SQLite library.
 
+use std::env::current_exe;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::AsFd as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
-use dqlite_node::engine::executable;
 
 use super::super::Shell;
 use super::super::session::Transaction;
@@ -50,7 +50,7 @@ pub(super) fn status(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     if !call.words.is_empty() {
         return Err(call.usage());
     }
-    let mut command = Command::new(executable().context("find the executable")?);
+    let mut command = Command::new(current_exe().context("find the executable")?);
     command.args(["cluster", "status"]).args(&shell.target);
     let output = command
         .args(shell.cluster.to_arguments())
@@ -79,7 +79,7 @@ fn run(shell: &mut Shell, call: &Call<'_>, args: Vec<String>) -> Result<Flow> {
         return Err(ExitStatus::Failed.error(text));
     }
     let name = call.command.name;
-    let mut command = Command::new(executable().context("find the executable")?);
+    let mut command = Command::new(current_exe().context("find the executable")?);
     command.arg(name).args(args).args(cluster(shell));
     // The report is a message, and stdout belongs to results.
     let messages = io::stderr().as_fd().try_clone_to_owned()?;

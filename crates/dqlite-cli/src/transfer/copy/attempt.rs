@@ -185,7 +185,8 @@ impl Attempt<'_> {
         table: &Table,
     ) -> Result<()> {
         self.progress.item(&table.name);
-        let mut source = self.copy.source.prepare(&table.select(at.rows()))?;
+        let mut query = self.copy.source.prepare(&table.select(at.rows()))?;
+        let mut source = query.raw_query();
         loop {
             let batch = Batch::read(&mut source, table.columns.len())?;
             let next = match batch.rows {

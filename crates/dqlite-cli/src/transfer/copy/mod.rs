@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::{Behavior, Config};
-use dqlite_node::engine::Database;
 
 use self::attempt::{Attempt, STATEMENT_TIMEOUT};
 use self::steps::{Step, steps};
 use self::target::{drop_objects, objects, stored_position};
+use super::database::Database;
 use super::failure::{Failure, Result};
 use super::progress::{Progress, Unit};
 use super::schema::{Content, STATE_TABLE, Schema, Table, quoted};
@@ -69,7 +69,7 @@ pub(super) struct Copied {
 /// A copy in progress.
 pub(super) struct ClusterCopy<'a> {
     pub(super) config: &'a Config,
-    pub(super) source: &'a Database<'a>,
+    pub(super) source: &'a Database,
     /// Identifies the content of the file.
     pub(super) id: &'a str,
     pub(super) schema: &'a Schema,

@@ -1,9 +1,8 @@
 //! The steps of a copy, which depend only on the file.
 
-use dqlite_node::engine::Database;
-
+use crate::transfer::database::Database;
 use crate::transfer::failure::Result;
-use crate::transfer::schema::{Content, OWN_TABLES, Object, Schema, Table, literal, quoted, text};
+use crate::transfer::schema::{Content, OWN_TABLES, Object, Schema, Table, literal, quoted};
 use crate::transfer::text::Appended;
 
 /// A position: the number of finished steps, and of rows in the current one.
@@ -42,7 +41,7 @@ impl Position {
 }
 
 /// All steps, which depend only on the file.
-pub(super) fn steps<'s>(source: &Database<'_>, schema: &'s Schema) -> Result<Vec<Step<'s>>> {
+pub(super) fn steps<'s>(source: &Database, schema: &'s Schema) -> Result<Vec<Step<'s>>> {
     let tables = schema.tables.iter().map(|table| table.sql.clone());
     let mut steps = vec![Step::Script("schema", tables.collect())];
     let numbered = schema.tables.iter().enumerate();
@@ -58,12 +57,11 @@ pub(super) fn steps<'s>(source: &Database<'_>, schema: &'s Schema) -> Result<Vec
 }
 
 /// The settings of full-text tables, and the sequences of AUTOINCREMENT.
-fn settings(source: &Database<'_>, schema: &Schema) -> Result<Vec<String>> {
+fn settings(source: &Database, schema: &Schema) -> Result<Vec<String>> {
     let mut script = Vec::new();
     let mut pairs = |sql: &str, statement: &dyn Fn(String, String) -> Vec<String>| -> Result<()> {
-        let mut rows = source.prepare(sql)?;
-        while rows.step()? {
-            script.extend(statement(text(rows.value(0)), text(rows.value(1))));
+        for [key, value] in source.text_rows(sql)? {
+            script.extend(statement(key, value));
         }
         Ok(())
     };

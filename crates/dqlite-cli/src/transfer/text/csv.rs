@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use dqlite_node::engine::{Database, LocalValue};
 use encoding_rs::{Encoding, UTF_8};
+use rusqlite::params_from_iter;
+use rusqlite::types::ValueRef;
 
 use super::decode::{self, TextReader};
 use super::dialect::Dialect;
@@ -13,6 +14,7 @@ use super::records::{Field, Parser, Record};
 use super::rejected;
 use super::table::{self, Column, Rows};
 use super::{BadRows, TextOptions};
+use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::progress::{Progress, Unit};
 
@@ -23,7 +25,7 @@ const NAMED_ROWS: usize = 5;
 
 /// Loads the rows of a file into the table [`table::RAW`].
 pub(super) fn load(
-    database: &Database<'_>,
+    database: &Database,
     path: &Path,
     options: &TextOptions,
     progress: &mut Progress,
@@ -50,12 +52,11 @@ pub(super) fn load(
             if let Some(rejects) = &mut rejects {
                 let reason = format!("{} values instead of {width}", record.fields.len());
                 let row = rejected::row(&record.fields);
-                let texts = [&reason, &row].map(|text| LocalValue::Text(text.as_bytes()));
-                rejects.run(&[LocalValue::Integer(line), texts[0], texts[1]])?;
+                rejects.execute((line, &reason, &row))?;
             }
             return Ok(());
         }
-        let mut values = vec![LocalValue::Integer(line)];
+        let mut values = vec![ValueRef::Integer(line)];
         let fields: Vec<Field> = record.fields.into_iter().take(width).collect();
         let texts: Vec<&str> = fields
             .iter()
@@ -63,14 +64,14 @@ pub(super) fn load(
             .collect();
         for ((field, text), numbers) in fields.iter().zip(&texts).zip(&mut loaded.numbers) {
             if field.is_null() {
-                values.push(LocalValue::Null);
+                values.push(ValueRef::Null);
                 continue;
             }
             numbers.see(record.line, text);
-            values.push(LocalValue::Text(text.as_bytes()));
+            values.push(ValueRef::Text(text.as_bytes()));
         }
-        values.resize(width + 1, LocalValue::Null);
-        insert.run(&values)?;
+        values.resize(width + 1, ValueRef::Null);
+        insert.execute(params_from_iter(values))?;
         Ok(())
     };
     let in_file = |error: Failure| error.during(path.display());

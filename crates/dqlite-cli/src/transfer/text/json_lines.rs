@@ -5,11 +5,13 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
-use dqlite_node::engine::{Database, LocalValue};
+use rusqlite::params_from_iter;
+use rusqlite::types::ValueRef;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
 use super::table::{self, Column, Rows};
+use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::progress::{Progress, Unit};
 
@@ -39,7 +41,7 @@ impl<'de> Deserialize<'de> for Object {
 }
 
 /// Loads the objects of a file into the table [`table::RAW`].
-pub(super) fn load(database: &Database<'_>, path: &Path, progress: &mut Progress) -> Result<Rows> {
+pub(super) fn load(database: &Database, path: &Path, progress: &mut Progress) -> Result<Rows> {
     let mut columns: Vec<Column> = Vec::new();
     let bytes = fs::metadata(path)?.len();
     progress.begin("reading", Unit::Bytes, 0, bytes * 2);
@@ -73,13 +75,13 @@ pub(super) fn load(database: &Database<'_>, path: &Path, progress: &mut Progress
     }
     let mut insert = table::create_raw(database, columns.len())?;
     each_object(path, progress, |line, object| {
-        let line = LocalValue::Integer(i64::try_from(line).unwrap_or(i64::MAX));
+        let line = ValueRef::Integer(i64::try_from(line).unwrap_or(i64::MAX));
         let nested: Vec<String> = object
             .0
             .iter()
             .map(|(_, value)| nested_text(value))
             .collect();
-        let mut values = vec![LocalValue::Null; columns.len() + 1];
+        let mut values = vec![ValueRef::Null; columns.len() + 1];
         for ((name, value), nested) in object.0.iter().zip(&nested) {
             let at = columns.iter().position(|column| column.name == *name);
             if let Some(place) = at.and_then(|at| values.get_mut(at + 1)) {
@@ -89,7 +91,8 @@ pub(super) fn load(database: &Database<'_>, path: &Path, progress: &mut Progress
         if let Some(first) = values.first_mut() {
             *first = line;
         }
-        Ok(insert.run(&values)?)
+        insert.execute(params_from_iter(values))?;
+        Ok(())
     })?;
     Ok(Rows {
         columns,
@@ -141,16 +144,16 @@ fn nested_text(value: &Value) -> String {
     }
 }
 
-fn local<'v>(value: &'v Value, nested: &'v str) -> LocalValue<'v> {
+fn local<'v>(value: &'v Value, nested: &'v str) -> ValueRef<'v> {
     match value {
-        Value::Null => LocalValue::Null,
-        Value::Bool(value) => LocalValue::Integer(i64::from(*value)),
-        Value::String(text) => LocalValue::Text(text.as_bytes()),
+        Value::Null => ValueRef::Null,
+        Value::Bool(value) => ValueRef::Integer(i64::from(*value)),
+        Value::String(text) => ValueRef::Text(text.as_bytes()),
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
-            (Some(number), _) => LocalValue::Integer(number),
-            (None, Some(number)) if nested.is_empty() => LocalValue::Real(number),
-            _ => LocalValue::Text(nested.as_bytes()),
+            (Some(number), _) => ValueRef::Integer(number),
+            (None, Some(number)) if nested.is_empty() => ValueRef::Real(number),
+            _ => ValueRef::Text(nested.as_bytes()),
         },
-        _ => LocalValue::Text(nested.as_bytes()),
+        _ => ValueRef::Text(nested.as_bytes()),
     }
 }

@@ -14,8 +14,8 @@ mod table;
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use dqlite_node::engine::{Database, LocalSqlite};
 
+use super::database::Database;
 use super::failure::{Failure, Result};
 use super::partial::PartialFolder;
 use super::progress::Progress;
@@ -145,8 +145,8 @@ impl Scratch {
 
     /// Creates the database. A crash only costs the temporary file, so nothing is synced. The
     /// journal is a file, because it can become as large as the database.
-    fn create<'s>(&self, sqlite: &'s LocalSqlite) -> Result<Database<'s>> {
-        let database = sqlite.create(&self.path())?;
+    fn create(&self) -> Result<Database> {
+        let database = Database::create(&self.path())?;
         let fast = "PRAGMA journal_mode = DELETE; PRAGMA synchronous = OFF; \
                     PRAGMA cache_size = -8000; PRAGMA temp_store = FILE";
         database.execute(fast)?;
@@ -154,27 +154,26 @@ impl Scratch {
     }
 
     /// Opens the finished database. The open file stays readable without its name.
-    fn open<'s>(&self, sqlite: &'s LocalSqlite) -> Result<Database<'s>> {
-        let database = sqlite.open(&self.path())?;
+    fn open(&self) -> Result<Database> {
+        let database = Database::open(&self.path())?;
         database.execute("SELECT count(*) FROM sqlite_schema")?;
         Ok(database)
     }
 }
 
 /// Loads a file. A table file also returns what it was loaded as.
-pub(super) fn load<'s>(
-    sqlite: &'s LocalSqlite,
+pub(super) fn load(
     path: &Path,
     format: FileFormat,
     options: &TextOptions,
     columns_of: impl FnOnce(&str) -> Result<Vec<TargetColumn>>,
     progress: &mut Progress,
-) -> Result<(Database<'s>, Option<LoadedTable>)> {
+) -> Result<(Database, Option<LoadedTable>)> {
     let scratch = Scratch::new()?;
-    let database = scratch.create(sqlite)?;
+    let database = scratch.create()?;
     let loaded = match format {
         FileFormat::Sql => {
-            sql_dump::load(sqlite, &database, path, progress)?;
+            sql_dump::load(&database, path, progress)?;
             None
         }
         FileFormat::Csv | FileFormat::Jsonl => {
@@ -197,7 +196,7 @@ pub(super) fn load<'s>(
         }
     };
     drop(database);
-    Ok((scratch.open(sqlite)?, loaded))
+    Ok((scratch.open()?, loaded))
 }
 
 pub(super) use table::TargetColumn;

@@ -4,17 +4,19 @@ use std::fs::{self, File};
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
-use dqlite_node::engine::{Database, LocalValue, Statement};
+use rusqlite::Statement;
+use rusqlite::types::ValueRef;
 
 use super::records::Field;
 use super::table::LoadedTable;
+use crate::transfer::database::{Database, text};
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::partial::PartialFolder;
-use crate::transfer::schema::{REJECTED, quoted, text};
+use crate::transfer::schema::{REJECTED, quoted};
 
 /// Creates the table for rows of a wrong length, and the statement that inserts the line, the
 /// reason and the text of a row.
-pub(super) fn create<'d>(database: &'d Database<'_>) -> Result<Statement<'d>> {
+pub(super) fn create(database: &Database) -> Result<Statement<'_>> {
     database.execute(&format!(
         "CREATE TABLE {REJECTED} (line INTEGER PRIMARY KEY, reason, row)"
     ))?;
@@ -39,7 +41,7 @@ pub(in crate::transfer) fn check(path: &Path) -> Result<()> {
 /// Writes the rows of a wrong length, and those that the table refused with these reasons.
 pub(in crate::transfer) fn write(
     path: &Path,
-    source: &Database<'_>,
+    source: &Database,
     loaded: &LoadedTable,
     refused: &[(i64, String)],
 ) -> Result<()> {
@@ -50,15 +52,11 @@ pub(in crate::transfer) fn write(
     let names: Vec<String> = names.collect();
     write!(out, "line,reason,{}\r\n", names.join(","))?;
     if loaded.skipped > 0 {
-        let mut rows = source.prepare(&format!("SELECT line, reason, row FROM {REJECTED}"))?;
-        while rows.step()? {
-            let (reason, row) = (text(rows.value(1)), text(rows.value(2)));
-            write!(
-                out,
-                "{},{},{row}\r\n",
-                plain(rows.value(0)),
-                value(Some(&reason))
-            )?;
+        let mut query = source.prepare(&format!("SELECT line, reason, row FROM {REJECTED}"))?;
+        let mut rows = query.raw_query();
+        while let Some(row) = rows.next()? {
+            let (line, reason) = (plain(row.get_ref(0)?), plain(row.get_ref(1)?));
+            write!(out, "{line},{reason},{}\r\n", text(row.get_ref(2)?))?;
         }
     }
     for (line, reason) in refused {
@@ -66,9 +64,11 @@ pub(in crate::transfer) fn write(
             break;
         };
         let staging = quoted(&appended.staging);
-        let mut row = source.prepare(&format!("SELECT * FROM {staging} WHERE line = {line}"))?;
-        row.step()?;
-        let values: Vec<String> = (1..row.columns()).map(|at| plain(row.value(at))).collect();
+        let mut query = source.prepare(&format!("SELECT * FROM {staging} WHERE line = ?"))?;
+        let columns = 1..query.column_count();
+        let values: Vec<String> = query.query_row([line], |row| {
+            columns.map(|at| row.get_ref(at).map(plain)).collect()
+        })?;
         write!(
             out,
             "{line},{},{}\r\n",
@@ -81,12 +81,12 @@ pub(in crate::transfer) fn write(
     Ok(fs::rename(&unfinished, path)?)
 }
 
-fn plain(stored: LocalValue<'_>) -> String {
+fn plain(stored: ValueRef<'_>) -> String {
     match stored {
-        LocalValue::Null => value(None),
-        LocalValue::Integer(number) => number.to_string(),
-        LocalValue::Real(number) => number.to_string(),
-        LocalValue::Text(_) | LocalValue::Blob(_) => value(Some(&text(stored))),
+        ValueRef::Null => value(None),
+        ValueRef::Integer(number) => number.to_string(),
+        ValueRef::Real(number) => number.to_string(),
+        ValueRef::Text(_) | ValueRef::Blob(_) => value(Some(&text(stored))),
     }
 }
 

@@ -1,25 +1,20 @@
 //! SQL text, executed in a temporary database. There the dumps of every tool load, with their rows
 //! before the tables that they refer to, and with virtual tables.
 
-use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
-use dqlite_node::engine::{Database, LocalSqlite};
+use dqlite_proto::sql::{Tokens, statements};
 
+use crate::transfer::database::{Database, message};
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::progress::{Progress, Unit};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Runs the statements of a file.
-pub(super) fn load(
-    sqlite: &LocalSqlite,
-    database: &Database<'_>,
-    path: &Path,
-    progress: &mut Progress,
-) -> Result<()> {
+pub(super) fn load(database: &Database, path: &Path, progress: &mut Progress) -> Result<()> {
     progress.begin("loading", Unit::Bytes, 0, fs::metadata(path)?.len());
     let mut lines = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
     let mut text = Vec::new();
@@ -36,17 +31,18 @@ pub(super) fn load(
         let at = |reason: &dyn std::fmt::Display| {
             Failure::bad_data(format!("{}:{first}: {reason}", path.display()))
         };
-        let nul = |_| at(&"a NUL character");
-        let statement = CString::new(std::mem::take(&mut text)).map_err(nul)?;
-        if bytes > 0 && !sqlite.is_complete(&statement) {
-            text = statement.into_bytes();
+        if text.contains(&0) {
+            return Err(at(&"a NUL character"));
+        }
+        if bytes > 0 && !is_complete(&text) {
             continue;
         }
-        progress.add(statement.as_bytes().len() as u64);
-        let sql = statement
-            .into_string()
-            .map_err(|_| at(&"text that is not UTF-8"))?;
-        database.execute(&sql).map_err(|error| at(&error))?;
+        progress.add(text.len() as u64);
+        let sql = str::from_utf8(&text).map_err(|_| at(&"text that is not UTF-8"))?;
+        database
+            .execute(sql)
+            .map_err(|error| at(&message(&error)))?;
+        text.clear();
         if bytes == 0 {
             break;
         }
@@ -61,4 +57,35 @@ pub(super) fn load(
         return Err(Failure::bad_data(format!("{}: {text}", path.display())));
     }
     Ok(())
+}
+
+/// Returns true unless the text ends inside a statement or a comment.
+fn is_complete(text: &[u8]) -> bool {
+    statements(text).all(|statement| statement.terminated)
+        && Tokens::new(text).all(|token| !token.open)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_semicolon_ends_a_statement_only_outside_texts_comments_and_triggers() {
+        let trigger = "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT CASE WHEN 1 THEN 2 END;\n";
+        for open in [
+            "SELECT 'a;\n",
+            "SELECT 1; /* a;\n",
+            "SELECT 1 -- a;\n",
+            trigger,
+        ] {
+            assert!(!is_complete(open.as_bytes()), "{open}");
+        }
+        for whole in [
+            "SELECT 'a;\n';\n",
+            "SELECT 1; -- a;\n",
+            &format!("{trigger}END;\n"),
+        ] {
+            assert!(is_complete(whole.as_bytes()), "{whole}");
+        }
+    }
 }

@@ -1,8 +1,9 @@
 //! The table that the rows of a text file become.
 
-use dqlite_node::engine::{Database, Statement};
+use rusqlite::Statement;
 
 use super::{BadRows, TextOptions};
+use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::schema::quoted;
 
@@ -57,7 +58,7 @@ pub(in crate::transfer) struct Appended {
 }
 
 /// Creates the table [`RAW`], and the statement that inserts the line and the values of a row.
-pub(super) fn create_raw<'d>(database: &'d Database<'_>, width: usize) -> Result<Statement<'d>> {
+pub(super) fn create_raw(database: &Database, width: usize) -> Result<Statement<'_>> {
     let columns: Vec<String> = (0..width).map(|column| format!("c{column}")).collect();
     database.execute(&format!(
         "CREATE TABLE {RAW} (line INTEGER PRIMARY KEY, {})",
@@ -88,7 +89,7 @@ pub(super) fn unique_names(header: &[String]) -> Vec<String> {
 
 /// Turns the raw rows into the table that is copied.
 pub(super) fn finish(
-    database: &Database<'_>,
+    database: &Database,
     name: String,
     rows: &Rows,
     existing: &[TargetColumn],

@@ -1,0 +1,124 @@
+//! Database files of this machine, opened with the SQLite that the executable links.
+
+use std::path::Path;
+
+use rusqlite::limits::Limit;
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Error, OpenFlags, Result, Statement};
+
+/// A connection to one file. Its statements cannot attach other files.
+pub(super) struct Database(Connection);
+
+impl Database {
+    /// Opens an existing database for reading.
+    pub(super) fn open(path: &Path) -> Result<Self> {
+        Self::open_with(path, OpenFlags::SQLITE_OPEN_READ_ONLY)
+    }
+
+    /// Opens a database for writing, and creates it if necessary.
+    pub(super) fn create(path: &Path) -> Result<Self> {
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
+        Self::open_with(path, flags)
+    }
+
+    fn open_with(path: &Path, flags: OpenFlags) -> Result<Self> {
+        let connection =
+            Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+        connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
+        Ok(Self(connection))
+    }
+
+    /// Runs all statements of a script. Rows are discarded.
+    pub(super) fn execute(&self, script: &str) -> Result<()> {
+        self.0.execute_batch(script)
+    }
+
+    /// Compiles one statement.
+    pub(super) fn prepare(&self, sql: &str) -> Result<Statement<'_>> {
+        self.0.prepare(sql)
+    }
+
+    /// The first column of the first row as an integer; 0 without a row or for NULL.
+    pub(super) fn integer(&self, sql: &str) -> Result<i64> {
+        let mut query = self.prepare(sql)?;
+        let mut rows = query.raw_query();
+        let number = rows.next()?.map(|row| row.get(0)).transpose()?;
+        Ok(number.flatten().unwrap_or(0))
+    }
+
+    /// The first `N` columns of all rows, as by [`text`].
+    pub(super) fn text_rows<const N: usize>(&self, sql: &str) -> Result<Vec<[String; N]>> {
+        let mut query = self.prepare(sql)?;
+        let rows = query.query_map((), |row| {
+            Ok(std::array::from_fn(|at| text(row.get_ref_unwrap(at))))
+        })?;
+        rows.collect()
+    }
+
+    /// The first column of all rows, as by [`text`].
+    pub(super) fn texts(&self, sql: &str) -> Result<Vec<String>> {
+        Ok(self.text_rows::<1>(sql)?.into_flattened())
+    }
+
+    /// Writes the committed state to a new file, without free pages. Row ids stay as they are.
+    pub(super) fn vacuum_into(&self, path: &Path) -> Result<()> {
+        // SQLite attaches the new file for this statement.
+        self.0.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 1)?;
+        let name = ValueRef::Text(path.as_os_str().as_encoded_bytes());
+        let written = self.0.execute("VACUUM INTO ?", [name]);
+        self.0.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
+        written.map(drop)
+    }
+
+    /// Returns true if no transaction is open.
+    pub(super) fn is_autocommit(&self) -> bool {
+        self.0.is_autocommit()
+    }
+}
+
+/// A text with its invalid bytes replaced. Other values give an empty text.
+pub(super) fn text(value: ValueRef<'_>) -> String {
+    match value {
+        ValueRef::Text(text) => String::from_utf8_lossy(text).into_owned(),
+        _ => String::new(),
+    }
+}
+
+/// What SQLite says, without the script that rusqlite would quote.
+pub(super) fn message(error: &Error) -> String {
+    match error {
+        Error::SqlInputError { msg, .. } => msg.clone(),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_survive_byte_for_byte() {
+        let values = [
+            ValueRef::Null,
+            ValueRef::Real(0.1),
+            ValueRef::Text(b"a\0b"),
+            ValueRef::Text(b"caf\xe9"),
+            ValueRef::Text(b""),
+            ValueRef::Blob(&[]),
+        ];
+        let database = Database::create(":memory:".as_ref()).unwrap();
+        let mut echo = database.prepare("SELECT ?").unwrap();
+        for value in values {
+            let mut rows = echo.query([value]).unwrap();
+            assert_eq!(rows.next().unwrap().unwrap().get_ref_unwrap(0), value);
+        }
+    }
+
+    #[test]
+    fn scripts_reach_no_other_file_and_are_not_quoted() {
+        let database = Database::create(":memory:".as_ref()).unwrap();
+        let refusal = |sql| message(&database.execute(sql).unwrap_err());
+        assert!(refusal("ATTACH ':memory:' AS other").contains("too many attached"));
+        assert_eq!(refusal("SELECT missing"), "no such column: missing");
+    }
+}
