@@ -14,7 +14,6 @@ AS_ROOT := $(if $(filter-out 0,$(shell id -u)),sudo)
 APT_INSTALL := $(AS_ROOT) apt-get install -qq -y --no-install-recommends
 VENV := .venv
 BIN := $(VENV)/bin
-ENGINE := .engine
 SUITES := $(CURDIR)/.suites
 # With the texts that sources include, and with the directories, which change when a file is removed.
 SOURCES := $(shell find crates -name tests -prune -o -print) Cargo.toml Cargo.lock
@@ -32,9 +31,6 @@ RELEASED := c9ceebe
 
 # Cargo would look for the job server of this make.
 unexport MAKEFLAGS MFLAGS
-
-# Tests and the demo take the engine of this checkout and nothing that happens to be installed.
-export DQLITE_ENGINE := $(CURDIR)/$(ENGINE)
 
 .PHONY: help
 help: ## list the verbs
@@ -56,7 +52,7 @@ test: test-tools build-tests build ## the tests of Rust, Python and the manual, 
 	tools/run-tests $(TESTED)
 
 .PHONY: test-one
-test-one: | $(ENGINE)/BUNDLE.json ## the Rust tests whose names contain NAME, with their output
+test-one: ## the Rust tests whose names contain NAME, with their output
 	cargo nextest run $(TESTED) --cargo-profile $(PROFILE) --run-ignored all --no-capture $(NAME)
 
 .PHONY: test-all
@@ -90,11 +86,16 @@ test-django: build $(SUITES)/django-$(DJANGO) ## Django's own tests on the backe
 	  $(SUITES)/django-$(DJANGO)/bin/python python/suites/django/run.py $(SUITES)/django-$(DJANGO)/source
 
 .PHONY: wheel
-wheel: $(BIN)/.tools $(ENGINE)/BUNDLE.json ## the wheel for every Linux with glibc 2.17 or newer, in dist
+wheel: $(BIN)/.tools ## the wheel for every Linux with glibc 2.17 or newer, in dist
 	$(STAGE) "wheel tools" $(BIN)/pip install --group wheel
 	rm -f dist/dqlite-*.whl
 	PATH=$(CURDIR)/$(BIN):$$PATH $(STAGE) "wheel" \
 	  $(BIN)/pip wheel --no-build-isolation --no-deps --wheel-dir dist --config-settings portable=true .
+
+.PHONY: crates
+crates: ## the packaged crates with Debian's libraries inside, in target/package
+	$(STAGE) "Debian's libraries" cargo run --locked -p dqlite-build --bin pack-libraries
+	$(STAGE) crates cargo package --locked --allow-dirty --workspace --exclude dqlite-testkit --exclude dqlite-python
 
 .PHONY: test-wheel
 test-wheel: build wheel ## installs the wheel in new environments
@@ -119,13 +120,13 @@ simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes 
 	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} $(STAGE) simulation cargo nextest run $(TESTED) -E 'test(/^sim::/)'
 
 .PHONY: poison
-poison: build-tests $(ENGINE)/BUNDLE.json ## inputs that kill a stock engine: what they do to one, and to a node of ours (slow, 10 GB of memory)
+poison: build-tests ## inputs that kill a stock engine: what they do to one, and to a node of ours (slow, 10 GB of memory)
 	target/debug/poison --stock
 	DQLITE_POISON=slow target/debug/poison --executable target/debug/dqlite
 
 .PHONY: drill-exact
 SECONDS_PER_DRILL ?= 60
-drill-exact: build-tests $(ENGINE)/BUNDLE.json ## count through killed leaders, with and without tokens; the verdict is the last line
+drill-exact: build-tests ## count through killed leaders, with and without tokens; the verdict is the last line
 	target/debug/exactly-once-drill $(SECONDS_PER_DRILL) target/debug/dqlite
 
 .PHONY: verify
@@ -181,12 +182,8 @@ bench-arrow: build-release ## bulk loads against single inserts, Arrow against r
 	$(BIN)/python bench/arrow.py
 
 .PHONY: bench-client
-bench-client: $(ENGINE)/BUNDLE.json ## the Rust client against a bare socket and against the engine's own time
+bench-client: ## the Rust client against a bare socket and against the engine's own time
 	cargo run --locked --release -p dqlite-client --example floor
-
-.PHONY: bench-gateway
-bench-gateway: $(ENGINE)/BUNDLE.json ## what the gateway adds to a point query and to 60 rows, beside direct connections
-	cargo run --locked --release -p dqlite-cli --example latency
 
 .PHONY: bench-codec
 bench-codec: ## speed of the codec: rows, parameters, requests
@@ -199,7 +196,7 @@ bench-counts: ## instructions of the codec against the committed table: the gate
 
 .PHONY: clean
 clean: ## remove everything that was built or fetched
-	rm -rf target $(VENV) $(ENGINE) $(SUITES) .systems python/dqlite/_bin dist
+	rm -rf target $(VENV) $(SUITES) .systems python/dqlite/_bin crates/dqlite-build/packages dist
 
 .PHONY: build-tests
 build-tests:
@@ -216,10 +213,6 @@ test-tools: $(BIN)/.test-tools
 .PHONY: lint-tools
 lint-tools: $(BIN)/.lint-tools
 	command -v cargo-deny >/dev/null || $(STAGE) cargo-deny cargo install --locked cargo-deny
-
-$(ENGINE)/BUNDLE.json:
-	$(STAGE) "build of the executable" $(BUILD_EXECUTABLE)
-	$(STAGE) engine $(BUILT)/dqlite engine install $(ENGINE)
 
 # Debian splits venv from python3; a machine without it gets the package.
 $(BIN)/.tools: pyproject.toml
@@ -244,9 +237,9 @@ $(SUITES)/django-%:
 	$(STAGE) "download of Django $*" python/suites/django/install "$(NEW_PYTHON)" $* $@
 
 # The stamp gets the time at which the build began: what changes meanwhile is built next time.
-$(INSTALLED): $(SOURCES) $(BIN)/.tools | $(ENGINE)/BUNDLE.json
+$(INSTALLED): $(SOURCES) $(BIN)/.tools
 	began=$$(date +@%s.%N); \
-	$(BUILD_EXECUTABLE) --quiet; \
+	$(STAGE) "build of the executable" $(BUILD_EXECUTABLE); \
 	install -D -m 755 $(BUILT)/dqlite $(EXECUTABLE); \
 	VIRTUAL_ENV=$(CURDIR)/$(VENV) $(STAGE) "build of the Python module" $(BIN)/maturin develop --profile $(PROFILE) --locked; \
 	rm -f $(VENV)/.installed-*; \

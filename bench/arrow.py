@@ -1,7 +1,7 @@
 """Bulk loads against other inserts, and Arrow against rows, on one live node.
 
 Repetitions interleave; what counts are ratios of medians from one run. Needs a built package with
-an executable, an engine (DQLITE_ENGINE) and pyarrow.
+an executable, and pyarrow.
 
     python bench/arrow.py [--repetitions 5] [--rows 100000] [--json FILE] [--check]
 """

@@ -1,6 +1,6 @@
 """How soon a connection answers again after an endless statement was given up.
 
-Needs a built package with an executable, and an engine (DQLITE_ENGINE).
+Needs a built package with an executable.
 """
 
 from __future__ import annotations

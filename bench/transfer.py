@@ -174,8 +174,6 @@ def main() -> int:
     if shutil.which("sqlite3") is None:
         parser.error("the program sqlite3 is not installed")
     os.environ["DQLITE_EXECUTABLE"] = str(options.executable.resolve())
-    if (ROOT / ".engine").exists():
-        os.environ.setdefault("DQLITE_ENGINE", str(ROOT / ".engine"))
     bench = Bench(options.minutes * 60, options.only)
     with tempfile.TemporaryDirectory(prefix="dqlite-bench-", dir=options.directory) as folder:
         # Temporary databases of the commands belong to the same disk.

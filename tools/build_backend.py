@@ -1,11 +1,11 @@
-"""The PEP 517 back end: the executable, an engine beside it, then the wheel by maturin.
+"""The PEP 517 back end: the executable, then the wheel by maturin.
 
 ``pip install .`` builds for this machine. ``--config-settings portable=true`` builds a wheel for
 every Linux with glibc 2.17 or newer; zig, which links it, comes from PyPI. The crates are compiled
 in the same way for both.
 
-Where no engine can be had, the wheel is built without one: the client works, and starting a node
-says which command installs an engine.
+Where Debian's static libraries cannot be had, ``pip install .`` builds only the client. A source
+distribution contains them.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from urllib.parse import quote
 
 import maturin
 
@@ -31,6 +32,7 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 BIN: Final = ROOT / "python/dqlite/_bin"
 TARGET: Final = "x86_64-unknown-linux-gnu"
 LINKER: Final = ROOT / "tools/link-portable"
+NO_LIBRARY: Final = "cannot get Debian's package"
 LICENCE_FILES: Final = ("LICENSE*", "LICENCE*", "COPYING*", "NOTICE*", "COPYRIGHT*")
 
 
@@ -70,7 +72,7 @@ def build_wheel(
     # Optimizing the whole program takes minutes and makes the wheel smaller. These arguments apply
     # to the last crate only, so the other crates of a release build are reused.
     link = ["-C", "lto=fat", "-C", "codegen-units=1", "-C", f"linker={LINKER}"]
-    _add_executable("-C", "strip=symbols", *link)
+    _add_executable("-C", "strip=symbols", *link, required=True)
     arguments = ["--compatibility", "manylinux2014", "--compression-level", "9", "--", *link]
     config_settings = {"build-args": shlex.join(arguments)}
     return maturin.build_wheel(directory, config_settings, metadata_directory)
@@ -79,13 +81,17 @@ def build_wheel(
 def build_editable(
     directory: str, config_settings: Settings = None, metadata_directory: str | None = None
 ) -> str:
-    """Build in place; the executable and the engine go into the source tree."""
+    """Build in place; the executable goes into the source tree."""
     _add_executable()
     return maturin.build_editable(directory, config_settings, metadata_directory)
 
 
 def build_sdist(directory: str, config_settings: Settings = None) -> str:
-    """Pack the files that git knows."""
+    """Pack the files that git knows, and Debian's static libraries."""
+    _check_cargo()
+    pack = ["cargo", "run", "--locked", "-p", "dqlite-build", "--bin", "pack-libraries"]
+    if subprocess.run(pack, cwd=ROOT, check=False).returncode:
+        sys.exit("dqlite: a source distribution needs the locked packages; the error stands above")
     return maturin.build_sdist(directory, config_settings)
 
 
@@ -105,41 +111,45 @@ def _check_cargo() -> None:
         )
 
 
-def _add_executable(*rustc_arguments: str) -> None:
+def _add_executable(*rustc_arguments: str, required: bool = False) -> None:
     """Put the executable and what belongs to it where maturin's `include` finds them."""
     _check_cargo()
-    shutil.rmtree(BIN / "engine", ignore_errors=True)
     if sys.platform != "linux" or platform.libc_ver()[0] != "glibc":
         _say("a node needs Linux with glibc: only the client is built")
         return
     build = ["cargo", "rustc", "--locked", "--release", "-p", "dqlite-cli", "--bin", "dqlite"]
     report = ["--message-format", "json-render-diagnostics"]
     command = [*build, *report, "--", *rustc_arguments]
-    built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    built = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    sys.stderr.write(built.stderr)
     if built.returncode:
-        if platform.machine() == "x86_64":
+        cannot_link = platform.machine() != "x86_64" or NO_LIBRARY in built.stderr
+        if required or not cannot_link:
             sys.exit("dqlite: cargo could not build the executable; its errors stand above")
-        _say("the executable cannot be built for this processor: only the client is built")
+        _say("the executable cannot be built on this machine: only the client is built")
         return
-    messages = map(json.loads, built.stdout.splitlines())
+    messages = [json.loads(line) for line in built.stdout.splitlines()]
     executable = next(path for path in (one.get("executable") for one in messages) if path)
     BIN.mkdir(exist_ok=True)
     # A new file: the old one may be running.
     shutil.copy2(executable, BIN / "dqlite.new")
     (BIN / "dqlite.new").replace(BIN / "dqlite")
     (BIN / "THIRD-PARTY.txt").write_text(_third_party())
-    _add_engine()
+    (BIN / "libraries.cdx.json").write_text(json.dumps(_bill_of_materials(messages), indent=2))
 
 
-def _add_engine() -> None:
-    """Take the engine that the caller names or the checkout has, else make one."""
-    install = [str(BIN / "dqlite"), "engine", "install", str(BIN / "engine")]
-    present = [path for path in (os.environ.get("DQLITE_ENGINE"), ROOT / ".engine") if path]
-    bundles = [str(path) for path in present if Path(path, "BUNDLE.json").is_file()]
-    for source in [*(["--from", path] for path in bundles), []]:
-        if subprocess.run([*install, *source], check=False).returncode == 0:
-            return
-    _say("built without an engine. The client works; nodes need: dqlite engine install")
+def _bill_of_materials(messages: list[dict[str, Any]]) -> dict[str, Any]:
+    """List Debian's packages in the executable, as the build scripts have reported them."""
+    variables = dict(pair for message in messages for pair in message.get("env", []))
+    components: list[dict[str, Any]] = []
+    for variable, value in sorted(variables.items()):
+        if variable.startswith("DQLITE_PACKAGE_"):
+            file, sha256 = value.split()
+            name, version, architecture = file.removesuffix(".deb").split("_")
+            purl = f"pkg:deb/debian/{name}@{quote(version)}?arch={architecture}"
+            component = {"type": "library", "name": name, "version": version, "purl": purl}
+            components.append({**component, "hashes": [{"alg": "SHA-256", "content": sha256}]})
+    return {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1, "components": components}
 
 
 def _third_party() -> str:

@@ -26,21 +26,25 @@ _EXTRAS: Final = ("sqlalchemy", "django", "pyarrow", "trio", "uvloop")
 
 
 def engine_info(engine: str | os.PathLike[str] | None = None) -> Engine:
-    """Return the engine that a node would use: path, version and bundle::
+    """Return the version of libdqlite, and the path of the executable that contains it::
 
         >>> dqlite.engine_info().version
         '1.18.7'
 
-    `engine` is the directory of a bundle or a library. Without it, the search is that of a node.
-    The executable does the search, so no engine is loaded into this process. EngineNotFoundError
-    lists the places in `.tried`.
+    `engine` has no effect. EngineNotFoundError says that the executable does not answer.
     """
-    report = _asked(engine)
-    if "path" not in report:
-        tried = [(one["place"], one["reason"]) for one in report["tried"]]
-        raise exceptions.EngineNotFoundError(report["error"], tried=tried, stage="locate")
-    bundle = report["bundle"]
-    return Engine(report["path"], report["version"], bundle and bundle["directory"])
+    del engine
+    command = [str(executable()), "engine", "info", "--json"]
+    try:
+        asked = subprocess.run(  # noqa: S603 - the executable of this package
+            command, capture_output=True, check=True, text=True, timeout=_TIMEOUT_S
+        )
+        report = json.loads(asked.stdout)
+    except (OSError, subprocess.SubprocessError, ValueError) as error:
+        text = f"ask {command[0]} for the engine: {error}"
+        tried = [(command[0], str(error))]
+        raise exceptions.EngineNotFoundError(text, tried=tried, stage="launch") from error
+    return Engine(report["path"], report["version"], None)
 
 
 def diagnostics(connection: Connection | None = None) -> dict[str, Any]:
@@ -49,7 +53,7 @@ def diagnostics(connection: Connection | None = None) -> dict[str, Any]:
         print(json.dumps(dqlite.diagnostics(), indent=2))
 
     ``versions`` has those of this package, Python and related packages; ``engine`` is the engine
-    that a node would use, or None, and ``engine_tried`` the places searched without success;
+    that a node would use, or None, and ``engine_tried`` why the executable gave none;
     ``faces`` says for each drop-in module whether ours would be imported; ``environment`` has the
     variables that this package reads; ``loop`` is the type of the running event loop, or None. This
     part raises nothing and contains no secrets.
@@ -77,21 +81,6 @@ def diagnostics(connection: Connection | None = None) -> dict[str, Any]:
 def executable() -> Path:
     """Return the path of the executable ``dqlite``."""
     return Path(os.environ.get("DQLITE_EXECUTABLE") or EXECUTABLE)
-
-
-def _asked(engine: str | os.PathLike[str] | None) -> dict[str, Any]:
-    place = [] if engine is None else ["--engine", os.fspath(engine)]
-    command = [str(executable()), "engine", "info", "--json", *place]
-    try:
-        asked = subprocess.run(  # noqa: S603 - the executable of this package
-            command, capture_output=True, check=False, text=True, timeout=_TIMEOUT_S
-        )
-        report: dict[str, Any] = json.loads(asked.stdout)
-    except (OSError, subprocess.TimeoutExpired, ValueError) as error:
-        text = f"ask {command[0]} for the engine: {error}"
-        tried = [(command[0], str(error))]
-        raise exceptions.EngineNotFoundError(text, tried=tried, stage="launch") from error
-    return report
 
 
 def _engine() -> tuple[Engine | None, list[tuple[str, str]]]:

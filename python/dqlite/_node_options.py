@@ -140,8 +140,7 @@ class NodeOptions(TypedDict, total=False):
     statement_timeout: seconds, 0 to 604800; default 0
         A statement that runs longer is interrupted; 0 means never.
     local_reads: true or false; default true
-        While the node leads, it answers short queries outside transactions from its own memory,
-        without the engine. The results are the same.
+        Has no effect: every query reads the node's own memory.
     keepalive: three integers, 1 to 32767; default 3, 3, 3
         TCP keep-alive of client connections: idle seconds, seconds between probes, and the
         number of probes.
@@ -163,7 +162,7 @@ class NodeOptions(TypedDict, total=False):
     leader_probe_limit: integer, 1 to 256; default 10
         The maximum number of nodes that are asked for the leader at the same time.
     engine: path
-        The engine: a bundle directory or a library. By default it is searched for.
+        Has no effect, like `DQLITE_ENGINE`: the engine is part of the executable.
     executable: path
         The executable `dqlite`. By default it is searched for.
     start_timeout: seconds, 0.001 to 86400; default 30

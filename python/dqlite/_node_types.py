@@ -24,7 +24,7 @@ class Stopped(NamedTuple):
 
 
 class Engine(NamedTuple):
-    """The engine that a node uses."""
+    """The libdqlite of a node. `path` is the executable that contains it; `bundle` is None."""
 
     path: str
     version: str

@@ -427,7 +427,7 @@ class NodeStartError(NodeError):
 
 
 class EngineNotFoundError(NodeStartError):
-    """No usable engine library was found."""
+    """The executable, which contains the engine, does not answer."""
 
     tried: list[tuple[str, str]] = []  # noqa: RUF012 - a default that is never modified
     """One ``(path, reason)`` for each place that was searched."""

@@ -192,7 +192,7 @@ class Node:
 
     @property
     def engine(self) -> Engine | None:
-        """The engine, once it is loaded."""
+        """The engine, once the node process has reported it."""
         engine = self.native.engine
         return None if engine is None else Engine(*engine)
 
@@ -211,8 +211,8 @@ class Node:
 
         This waits for up to one more second until the node is ready; see `wait_ready`. `timeout` is
         in seconds (default: the option `start_timeout`, 30). Errors: NodeAlreadyRunningError;
-        NodeStartError with `.stage` and the message of the node; EngineNotFoundError with the
-        places searched. After an error no process is left.
+        NodeStartError with `.stage` and the message of the node. After an error no process is
+        left.
         """
         if self._closed:
             text = f"node {self._address} is closed"

@@ -10,7 +10,6 @@ from types import TracebackType
 from typing import Any
 
 import dqlite
-from dqlitepy import _ffi
 from dqlitepy._errors import node_errors
 
 __all__ = ["Node"]
@@ -58,7 +57,6 @@ class Node(dqlite.Node):
                 network_latency_ms=network_latency_ms,
                 # dqlitepy makes the second node a voter.
                 two_node="voters",
-                engine=_ffi.engine(),
             )
 
     def start(self) -> None:  # pyright: ignore[reportIncompatibleMethodOverride] - published

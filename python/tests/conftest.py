@@ -21,9 +21,6 @@ import dqlite
 from dqlite import wire
 from dqlite.testing import Cluster, free_addresses
 
-# `make` sets it; without `make`, the tests use the engine of this checkout.
-os.environ.setdefault("DQLITE_ENGINE", str(Path(__file__).parents[2] / ".engine"))
-
 WAIT_TIMEOUT_S = 45
 """Only a test that fails waits so long."""
 

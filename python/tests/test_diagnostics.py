@@ -47,14 +47,10 @@ def test_engine_info(server):
     engine = dqlite.engine_info()
     assert engine.version == server.engine.version
     assert engine.path == server.engine.path
-    assert dqlite.engine_info(engine.bundle) == engine
+    assert dqlite.engine_info("/nowhere") == engine
 
 
-def test_missing_engine(tmp_path, monkeypatch):
-    with pytest.raises(dqlite.EngineNotFoundError, match="nowhere") as caught:
-        dqlite.engine_info(tmp_path / "nowhere")
-    assert caught.value.stage == "locate"
-    assert "nowhere" in caught.value.tried[0][0]
+def test_missing_engine(monkeypatch):
     monkeypatch.setenv("DQLITE_EXECUTABLE", "/bin/true")
     with pytest.raises(dqlite.EngineNotFoundError, match="/bin/true"):
         dqlite.engine_info()
@@ -79,11 +75,11 @@ def test_diagnostics(conn, monkeypatch):
 
 
 def test_diagnostics_of_broken_installation(tmp_path, monkeypatch):
-    """Another package with the same import name, and no engine."""
+    """Another package with the same import name, and no executable."""
     foreign = tmp_path / "dqliteclient"
     foreign.mkdir()
     (foreign / "__init__.py").write_text("raise SystemExit('imported')")
-    monkeypatch.setenv("DQLITE_ENGINE", str(tmp_path / "nowhere"))
+    monkeypatch.setenv("DQLITE_EXECUTABLE", str(tmp_path / "nowhere"))
     code = (
         f"import sys; sys.path.insert(0, {str(tmp_path)!r})\n"
         "import json, dqlite; print(json.dumps(dqlite.diagnostics()))"

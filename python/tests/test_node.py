@@ -207,30 +207,10 @@ def test_data_dir_cannot_be_created(address):
     assert "/proc/nowhere" in str(caught.value)
 
 
-def test_no_engine(address, tmp_path):
-    node = dqlite.Node(address, tmp_path / "data", engine=tmp_path / "missing")
-    with pytest.raises(dqlite.EngineNotFoundError) as caught:
-        node.start()
-    assert isinstance(caught.value, dqlite.NodeStartError)
-    assert str(tmp_path / "missing") in str(caught.value)
-    assert str(tmp_path / "missing") in caught.value.tried[0][0]
-    assert str(caught.value).count(caught.value.tried[0][0]) == 1
-
-
-OLD_ENGINE = """
-const char dqlite_old[] = "an engine without the functions of 1.18";
-int dqlite_version_number(void) { return 11101; }
-int dqlite_node_create(unsigned long id, const char *a, const char *d, void **n) { return 1; }
-"""
-
-
-def test_engine_too_old(address, tmp_path):
-    source, library = tmp_path / "old.c", tmp_path / "libdqlite.so.0"
-    source.write_text(OLD_ENGINE)
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
-    with pytest.raises(dqlite.NodeStartError, match=r"1\.18") as caught:
-        dqlite.Node(address, tmp_path / "data", engine=library).start()
-    assert str(library) in str(caught.value)
+def test_named_engines_have_no_effect(address, tmp_path, monkeypatch):
+    monkeypatch.setenv("DQLITE_ENGINE", str(tmp_path / "nowhere"))
+    with dqlite.Node(address, tmp_path / "data", engine=tmp_path / "missing") as node:
+        assert node.engine == dqlite.engine_info()
 
 
 def test_no_executable(address, tmp_path):

@@ -49,3 +49,17 @@ def example(language, needle):
     text = (ROOT / "README.md").read_text()
     blocks = re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     return next(block for block in blocks if needle in block)
+
+
+def check_linking(executable):
+    """The executable defines no dynamic symbol of its own, and needs only the system's runtime."""
+    command = ["readelf", "--wide", "--dyn-syms", "--dynamic", executable]
+    listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    symbols = re.findall(r"^ *\d+: (?:\S+ +){5}(\S+) (\S+)", listing, re.MULTILINE)
+    assert any(name.startswith("malloc@") for _, name in symbols)
+    # The linker copies a few variables of the C library, such as stderr, into each program.
+    assert [name for section, name in symbols if section != "UND" and "@GLIBC" not in name] == []
+    assert "dqlite_fail" not in [name for _, name in symbols]
+    needed = re.findall(r"\(NEEDED\).*\[(.*)\]", listing)
+    system = r"(libc|libm|libdl|libpthread|librt|libutil|libgcc_s|ld-linux.*)\.so\.\d"
+    assert [name for name in needed if not re.fullmatch(system, name)] == []

@@ -46,10 +46,6 @@ def test_new_crates(rust, clone, installed, tmp_path):
     install = ["cargo", "install", "--locked", "--path", source, "--root", tmp_path]
     installed.run(*install, **rust)
     home["PATH"] = f"{tmp_path}/bin:{home['PATH']}"
-    refused = installed.try_run(*ALONE, program, **home)
-    assert "dqlite engine install" in refused.stderr
-
-    installed.run("dqlite", "engine", "install", **home)
     assert "hello Ada" in installed.run(*ALONE, program, **home)
     by_git = f'git = "file://{clone}"'
     program = new_program("by-git", by_git, installed, rust, tmp_path / "git")
@@ -59,8 +55,11 @@ def test_new_crates(rust, clone, installed, tmp_path):
     assert installed.run(*ALONE, python, FAILOVER, **home, **executable) == "before after\n"
 
 
-def test_crates_can_be_published(rust, clone, installed):
-    """Packs each crate, and compiles it from its package."""
+def test_crates_can_be_published(rust, clone, installed, tmp_path):
+    """Packs each crate, and compiles it from its package, without a mirror of Debian."""
+    manifest = ["--locked", "--manifest-path", clone / "Cargo.toml"]
+    installed.run("cargo", "run", *manifest, "--bin", "pack-libraries", **rust)
     tools = ["--exclude", "dqlite-testkit", "--exclude", "dqlite-python"]
-    package = ["cargo", "package", "--locked", "--workspace", *tools]
-    installed.run(*package, "--manifest-path", clone / "Cargo.toml", **rust)
+    package = ["cargo", "package", *manifest, "--allow-dirty", "--workspace", *tools]
+    alone = {"DQLITE_DEBIAN_MIRROR": "file:///nowhere", "XDG_CACHE_HOME": str(tmp_path)}
+    installed.run(*package, **alone, **rust)

@@ -1,29 +1,27 @@
 """The wheel brings all that a node needs: no compiler, no apt, no network."""
 
 import json
+import re
 import shutil
 import zipfile
 from pathlib import Path
 
 import pytest
-from installation import ALONE, Installation, example
+from installation import ALONE, Installation, check_linking, example
 
 pytestmark = pytest.mark.timeout(300)
-ENGINE = "dqlite/_bin/engine/"
 
 
 def test_wheel_contents(wheel):
     with zipfile.ZipFile(wheel) as archive:
         modes = {entry.filename: entry.external_attr >> 16 & 0o777 for entry in archive.infolist()}
-        manifest = json.loads(archive.read(ENGINE + "BUNDLE.json"))
-        bill = json.loads(archive.read(ENGINE + "engine.cdx.json"))
-        notice = archive.read(ENGINE + "NOTICE").decode()
-    assert modes["dqlite/_bin/dqlite"] == modes[ENGINE + manifest["loader"]] == 0o755
-    assert {ENGINE + name for name in manifest["files"]} <= modes.keys()
-    assert {ENGINE + "licenses/LGPL-3", "dqlite/_bin/THIRD-PARTY.txt"} <= modes.keys()
-    assert {one["name"] for one in bill["components"]} == manifest["packages"].keys()
-    for package in manifest["packages"].values():
-        assert package["source"] in notice
+        bill = json.loads(archive.read("dqlite/_bin/libraries.cdx.json"))
+    assert modes["dqlite/_bin/dqlite"] == 0o755
+    assert "dqlite/_bin/THIRD-PARTY.txt" in modes
+    licences = {Path(name).stem for name in modes if ".dist-info/licenses/" in name}
+    assert {"NOTICE", "libdqlite", "LGPL-3.0", "GPL-3.0", "libuv", "sqlite"} <= licences
+    packages = {one["name"] for one in bill["components"]}
+    assert packages == {"libdqlite-dev", "libsqlite3-dev", "libuv1-dev"}
     assert wheel.stat().st_size <= 12_000_000
     assert "manylinux_2_17_x86_64" in wheel.name
 
@@ -59,17 +57,11 @@ def test_command_is_on_path(installed):
     assert version == installed.run("python", "-m", "dqlite", "--version")
     assert version.startswith("dqlite ")
     report = json.loads(installed.run("dqlite", "engine", "info", "--json"))
-    assert report["place"].startswith("beside the executable")
+    assert Path(report["path"]) == (installed.package / "_bin/dqlite").resolve()
 
 
-def test_named_engine_has_priority(installed, tmp_path):
-    engine = tmp_path / "engine"
-    installed.run(
-        "dqlite", "engine", "install", engine, "--from", installed.package / "_bin/engine"
-    )
-    report = installed.run("dqlite", "engine", "info", "--json", DQLITE_ENGINE=str(engine))
-    assert json.loads(report)["path"] == str(engine / "libdqlite.so.0")
-    installed.check_failover(DQLITE_ENGINE=str(engine))
-    refused = installed.try_run("dqlite", "engine", "info", DQLITE_ENGINE="/nowhere")
-    assert refused.returncode
-    assert "DQLITE_ENGINE (/nowhere)" in refused.stderr
+def test_executable_is_complete_on_glibc_2_17(installed):
+    executable = installed.package / "_bin/dqlite"
+    check_linking(executable)
+    versions = installed.run("readelf", "--version-info", executable)
+    assert max(map(int, re.findall(r"GLIBC_2[.]([0-9]+)", versions))) <= 17

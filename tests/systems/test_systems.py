@@ -1,7 +1,7 @@
 """The wheel in minimal systems of Debian, old and new, without compiler, apt sources or network.
 
 Debian 11 has glibc 2.31 and a Python that is older than the oldest one supported, so there the
-executable and the engine run without Python.
+executable runs without Python.
 """
 
 import os
@@ -82,12 +82,10 @@ def test_cluster_on_an_old_kernel(installed):
     assert run_in(installed, *command) == "before after\n"
 
 
-def test_engine_runs_on_debian_11(wheel):
+def test_executable_runs_on_debian_11(wheel):
     root = system("bullseye")
     shutil.rmtree(root / "app", ignore_errors=True)
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(root / "app")
-    binaries = root / "app/dqlite/_bin"
-    for program in [binaries / "dqlite", *binaries.glob("engine/ld-linux*")]:
-        program.chmod(0o755)
-    assert "beside the executable" in run_in(root, "/app/dqlite/_bin/dqlite", "engine", "info")
+    (root / "app/dqlite/_bin/dqlite").chmod(0o755)
+    assert "linked" in run_in(root, "/app/dqlite/_bin/dqlite", "engine", "info")

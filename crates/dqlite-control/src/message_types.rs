@@ -170,7 +170,7 @@ impl From<Member> for dqlite_client::NodeInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// The process starts, loads the engine and opens its sockets.
+    /// The process starts and opens its sockets.
     Starting,
     /// The first node of a new cluster checks that no cluster exists yet.
     Forming,
@@ -222,9 +222,9 @@ impl State {
 pub enum Stage {
     /// Checking the options.
     Config,
-    /// Searching for the engine.
+    /// Searching for the engine, in an executable that does not contain one.
     Locate,
-    /// Loading the engine library and verifying its hooks.
+    /// Checking the engine library.
     Load,
     /// Locking the data directory.
     Lock,

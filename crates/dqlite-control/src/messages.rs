@@ -112,16 +112,16 @@ pub enum FromNode {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         in_flight: Option<i32>,
     },
-    /// The engine library is loaded and its hooks are verified.
+    /// The engine of the process.
     Engine {
-        /// The path of the library.
+        /// The path of the executable that contains it.
         path: String,
         /// Its version.
         version: String,
-        /// The bundle directory that holds it, if there is one.
+        /// `None`, because the engine is part of the executable.
         #[serde(default)]
         bundle: Option<String>,
-        /// Optional symbols that this library does not have.
+        /// Empty, because the linked library is complete.
         #[serde(default)]
         missing: Vec<String>,
     },

@@ -125,7 +125,6 @@ impl CheckedOptions {
         Ok(SupervisorPlan {
             launch: Launch {
                 executable,
-                engine: options.engine.clone(),
                 env: options.env.clone().into_iter().collect(),
             },
             options: self.sent.clone(),

@@ -14,21 +14,14 @@ use nix::unistd::{AccessFlags, access};
 const NAME: &str = "dqlite";
 const VARIABLE: &str = "DQLITE_EXECUTABLE";
 
-/// Variables that would change the child behind our back: libraries put in front of the engine's,
-/// the size of a thread pool that an option sets, and the mark of a process that runs in an engine
-/// bundle already.
-pub(crate) const REMOVED: [&str; 4] = [
-    "LD_PRELOAD",
-    "LD_LIBRARY_PATH",
-    "UV_THREADPOOL_SIZE",
-    "DQLITE_SELF",
-];
+/// Variables that would change the child behind our back: libraries put in front of the C library,
+/// and the size of a thread pool that an option sets.
+pub(crate) const REMOVED: [&str; 3] = ["LD_PRELOAD", "LD_LIBRARY_PATH", "UV_THREADPOOL_SIZE"];
 
 /// How to start one node, again and again.
 #[derive(Clone, Debug)]
 pub(crate) struct Launch {
     pub(crate) executable: PathBuf,
-    pub(crate) engine: Option<PathBuf>,
     pub(crate) env: Vec<(String, String)>,
 }
 
@@ -40,9 +33,6 @@ impl Launch {
     pub(crate) fn spawn(&self) -> io::Result<Child> {
         let mut command = Command::new(&self.executable);
         command.args(["node", "--control", "stdio"]);
-        if let Some(engine) = &self.engine {
-            command.arg("--engine").arg(engine);
-        }
         for name in REMOVED {
             command.env_remove(name);
         }

@@ -22,15 +22,14 @@
 //! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 //! ```
 //!
-//! A node runs in the executable `dqlite` and uses the engine libdqlite. Install both once. A
-//! program that only connects to a cluster needs neither.
+//! A node runs in the executable `dqlite`. Install it once. A program that only connects to a
+//! cluster does not need it.
 //!
 //! ```sh
 //! cargo install --locked --git URL dqlite-cli
-//! dqlite engine install
 //! ```
 //!
-//! [`NodeBuilder::executable`] and [`NodeBuilder::engine`] say where they are searched.
+//! [`NodeBuilder::executable`] says where it is searched.
 //!
 //! # Example
 //!

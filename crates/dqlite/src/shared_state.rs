@@ -42,13 +42,13 @@ pub struct Leader {
 /// The engine of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineInfo {
-    /// The path of the library.
+    /// The path of the executable that contains it.
     pub path: String,
     /// Its version.
     pub version: String,
-    /// The bundle that holds it, if there is one.
+    /// `None`, because the engine is part of the executable.
     pub bundle: Option<String>,
-    /// Optional symbols that this library does not have.
+    /// Empty, because the linked library is complete.
     pub missing: Vec<String>,
 }
 

@@ -16,7 +16,6 @@ from pathlib import Path
 import dqlite
 
 HERE = Path(__file__).parent
-os.environ.setdefault("DQLITE_ENGINE", str(HERE.parents[2] / ".engine"))
 
 IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None  # noqa: S108 - a parent only
 """Where the node keeps its data. The tests commit often, and none of them needs a disk."""

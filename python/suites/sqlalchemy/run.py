@@ -19,7 +19,6 @@ import dqlite
 from dqlite.testing import free_addresses
 
 HERE = Path(__file__).parent
-os.environ.setdefault("DQLITE_ENGINE", str(HERE.parents[2] / ".engine"))
 
 VARIANTS = {
     "sqlite": "sqlite+dqlite",

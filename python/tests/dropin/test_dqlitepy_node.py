@@ -154,16 +154,6 @@ def test_invalid_options_are_rejected(tmp_path) -> None:
         Node("127.0.0.1:9001", tmp_path, busy_timeout_ms=-1)
 
 
-def test_missing_engine_has_both_classes(addresses, tmp_path, monkeypatch) -> None:
-    monkeypatch.setenv("DQLITE_ENGINE", str(tmp_path / "nowhere"))
-    node = Node(addresses(1)[0], tmp_path / "n")
-    with pytest.raises(dqlitepy.NodeStartError) as info:
-        node.start()
-    assert isinstance(info.value, dqlitepy.DqliteLibraryNotFound)
-    assert isinstance(info.value, dqlite.EngineNotFoundError)
-    assert any(str(tmp_path / "nowhere") in place for place, _ in info.value.attempts)
-
-
 def test_rollback_after_engine_rollback_succeeds(node) -> None:
     node.exec("CREATE TABLE t (id INTEGER PRIMARY KEY)")
     node.exec("INSERT INTO t VALUES (1)")

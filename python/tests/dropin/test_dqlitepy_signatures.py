@@ -127,22 +127,13 @@ def test_get_version_returns_engine_version() -> None:
 
 
 def test_missing_engine_lists_paths(monkeypatch, tmp_path) -> None:
-    monkeypatch.setenv("DQLITE_ENGINE", str(tmp_path / "nowhere"))
+    monkeypatch.setenv("DQLITE_EXECUTABLE", str(tmp_path / "nowhere"))
     with pytest.raises(dqlitepy.DqliteLibraryNotFound) as info:
         dqlitepy.get_version()
     assert str(tmp_path / "nowhere") in info.value.attempts[0][0]
 
 
-def test_engine_path_is_configurable(monkeypatch, tmp_path) -> None:
-    monkeypatch.delenv("DQLITE_ENGINE", raising=False)
-    monkeypatch.setenv("DQLITE_LIBRARY", "older")
-    assert _ffi.engine() == "older"
-    monkeypatch.setenv("DQLITEPY_LIBRARY", "old")
-    assert _ffi.engine() == "old"
-    _ffi.configure("configured")
-    try:
-        assert _ffi.engine() == "configured"
-    finally:
-        _ffi.configure(None)
-    monkeypatch.setenv("DQLITE_ENGINE", "ours")
-    assert _ffi.engine() is None
+def test_engine_path_has_no_effect() -> None:
+    version = dqlitepy.get_version()
+    _ffi.configure("/nowhere")
+    assert dqlitepy.get_version() == version

@@ -20,7 +20,7 @@ def environment(tmp_path: Path) -> dict[str, str]:
     return {**kept, "HOME": str(tmp_path), "XDG_STATE_HOME": str(tmp_path / "state"), "LANG": "C"}
 
 
-KEPT = {"DQLITE_ENGINE", "DQLITE_EXECUTABLE"}
+KEPT = {"DQLITE_EXECUTABLE"}
 
 
 @pytest.fixture

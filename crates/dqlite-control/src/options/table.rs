@@ -190,8 +190,7 @@ options! {
         progress_timeout: f64 = 30.0, Seconds(0.0, HOUR);
         /// A statement that runs longer is interrupted; 0 means never.
         statement_timeout: f64 = 0.0, Seconds(0.0, WEEK);
-        /// While the node leads, it answers short queries outside transactions from its own memory,
-        /// without the engine. The results are the same.
+        /// Has no effect: every query reads the node's own memory.
         local_reads: bool = true, Bool;
         /// TCP keep-alive of client connections: idle seconds, seconds between probes, and the
         /// number of probes.
@@ -219,7 +218,7 @@ options! {
 options! {
     /// Options of the supervisor, which starts and monitors the node process.
     SupervisorOptions {
-        /// The engine: a bundle directory or a library. By default it is searched for.
+        /// Has no effect, like `DQLITE_ENGINE`: the engine is part of the executable.
         engine: Option<PathBuf> = None, Path;
         /// The executable `dqlite`. By default it is searched for.
         executable: Option<PathBuf> = None, Path;

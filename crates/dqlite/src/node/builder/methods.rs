@@ -280,7 +280,7 @@ impl NodeBuilder {
         self.seconds("statement_timeout", timeout)
     }
 
-    /// While the node leads, it answers short queries outside transactions from its own memory.
+    /// Has no effect: every query reads the node's own memory.
     pub fn local_reads(self, enabled: bool) -> Self {
         self.option("local_reads", enabled)
     }
@@ -313,9 +313,7 @@ impl NodeBuilder {
         self.option("admin_token", token)
     }
 
-    /// The engine: a bundle directory or a library. By default the node searches `DQLITE_ENGINE`, a
-    /// bundle beside the executable, the cache directory of the user and the libraries of the
-    /// system.
+    /// Has no effect: the engine is part of the executable.
     pub fn engine(self, path: impl AsRef<Path>) -> Self {
         self.path("engine", path.as_ref())
     }

@@ -1,0 +1,44 @@
+"""The executable is complete: it exports nothing, and needs only the C library."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+from installation import check_linking
+
+import dqlite
+from dqlite.node import EXECUTABLE
+
+FEATURES = """
+    ENABLE_DBSTAT_VTAB ENABLE_FTS3 ENABLE_FTS4 ENABLE_FTS5 ENABLE_MATH_FUNCTIONS ENABLE_PERCENTILE
+    ENABLE_RTREE ENABLE_UPDATE_DELETE_LIMIT LIKE_DOESNT_MATCH_BLOBS MAX_VARIABLE_NUMBER=250000
+    SOUNDEX THREADSAFE=1
+"""
+
+
+def run(*arguments):
+    return subprocess.run([EXECUTABLE, *arguments], capture_output=True, check=True, text=True)
+
+
+def test_no_exports_and_no_libraries():
+    check_linking(EXECUTABLE)
+
+
+def test_sqlite_has_the_features_of_debian(conn):
+    options = {option for (option,) in conn.execute("PRAGMA compile_options")}
+    assert set(FEATURES.split()) <= options
+    assert conn.fetchval('SELECT "a string"') == "a string"
+
+
+@pytest.mark.parametrize("flags", [[], ["--suite", "trixie"], ["--from", "/nowhere"]])
+def test_engine_install_needs_nothing(flags, tmp_path):
+    assert "nothing is needed" in run("engine", "install", tmp_path / "engine", *flags).stderr
+    assert list((tmp_path / "engine").iterdir()) == []
+
+
+def test_engine_install_writes_the_header(tmp_path):
+    run("engine", "install", "--header", tmp_path)
+    minor = dqlite.engine_info().version.split(".")[1]
+    words = " ".join((tmp_path / "dqlite.h").read_text().split())
+    assert f"DQLITE_VERSION_MINOR {minor} " in words
