@@ -102,7 +102,7 @@ mod tests {
             ValueRef::Null,
             ValueRef::Real(0.1),
             ValueRef::Text(b"a\0b"),
-            ValueRef::Text(b"caf\xe9"),
+            ValueRef::Text(b"Latin-1 \xe9"),
             ValueRef::Text(b""),
             ValueRef::Blob(&[]),
         ];
