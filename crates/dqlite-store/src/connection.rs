@@ -94,6 +94,9 @@ impl Connection {
     }
 
     /// Returns true while the connection holds the write lock.
+    ///
+    /// `PRAGMA optimize` reads before it writes, and can fail with `SQLITE_BUSY_SNAPSHOT` outside
+    /// a transaction. It then has the lock: run it again before [`Self::finish_statement`].
     pub fn is_writing(&self) -> bool {
         lock(&self.view).is_writing()
     }
@@ -117,7 +120,7 @@ impl Connection {
         result.and(reset)
     }
 
-    /// Makes SQLite load the schema anew and prepare its statements again. Leaves the authorizer on.
+    /// Makes SQLite forget its schema, which no client may do, and then installs the authorizer.
     fn reset_schema(&self) -> Result<(), Error> {
         vfs::authorize(&self.sqlite, None)?;
         let reset = self.sqlite.execute_batch("PRAGMA writable_schema = RESET");

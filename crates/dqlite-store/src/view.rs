@@ -147,12 +147,14 @@ impl View {
     }
 
     /// SQLite's busy handler: returns true if another attempt will see the tip.
-    pub(crate) fn should_retry(&mut self) -> bool {
-        let is_outdated = |failure: &mut Error| matches!(failure, Error::BusySnapshot);
-        self.is_writing() && self.failure.take_if(is_outdated).is_some()
+    pub(crate) fn should_retry(&self) -> bool {
+        self.is_writing() && matches!(self.failure, Some(Error::BusySnapshot))
     }
 
     pub(crate) fn begin_read(&mut self) -> Result<(), Refusal> {
+        if self.should_retry() {
+            self.failure = None;
+        }
         let state = match &self.staged {
             Some(staged) => staged.state.clone(),
             None => self.newest_state()?,

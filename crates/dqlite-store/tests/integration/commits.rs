@@ -8,7 +8,7 @@ use std::time::Duration;
 use dqlite_store::rusqlite::ffi;
 use dqlite_store::{Access, Connection, Error, Settings, Statistics};
 
-use crate::node::{HOUR, NAME, Node, Switch, code, insert_pages};
+use crate::node::{NAME, Node, Switch, TIMEOUT, code, insert_pages};
 
 const TABLE: &str = "CREATE TABLE t (a UNIQUE)";
 const ALL: &str = "SELECT ifnull(group_concat(a), '') FROM (SELECT a FROM t ORDER BY rowid)";
@@ -75,26 +75,32 @@ fn without_group_commit_the_writer_keeps_the_lock_until_its_commit() {
 }
 
 #[test]
-fn large_transactions_get_their_own_entries_and_hold_up_the_next_writer() {
+fn large_transactions_get_their_own_entries() {
     let node = Node::with_script("CREATE TABLE t (a)");
     node.pause();
-    let mut writers = vec![node.start(&insert_pages(1500))];
-    let entry = node.propose();
-    writers.extend([(); 2].map(|()| node.start(&insert_pages(1500))));
-    node.commit(&entry);
-    writers.push(node.start(&insert_pages(3000)));
+    let writers = [(); 3].map(|()| node.start(&insert_pages(600)));
+    node.await_writers();
+    node.resume();
+    for writer in writers {
+        writer.join().unwrap().unwrap();
+    }
+    assert_eq!(node.log().len(), 4);
+    assert_eq!(node.reader().value("SELECT count(*) FROM t"), "1800");
+}
+
+#[test]
+fn large_backlog_holds_up_the_next_writer() {
+    let node = Node::with_script("CREATE TABLE t (a)");
+    node.pause();
+    let writer = node.start(&insert_pages(4200));
     let entry = node.propose();
     assert_eq!(
         node.impatient_writer().code("BEGIN IMMEDIATE"),
         ffi::SQLITE_BUSY
     );
     node.commit(&entry);
-    node.resume();
-    for writer in writers {
-        writer.join().unwrap().unwrap();
-    }
-    assert_eq!(node.log().len(), 5);
-    assert_eq!(node.reader().value("SELECT count(*) FROM t"), "7500");
+    writer.join().unwrap().unwrap();
+    node.impatient_writer().script("BEGIN IMMEDIATE");
 }
 
 #[test]
@@ -123,7 +129,7 @@ fn lost_leadership_makes_proposed_transactions_unknown_and_refuses_the_others() 
     assert!(open.connection.is_over() && !reader.connection.is_over());
     assert_eq!(reader.value(ALL), "");
     let switch = Arc::new(Switch::default());
-    let opened = Connection::open(&node.store, NAME, Access::ReadWrite, HOUR, switch);
+    let opened = Connection::open(&node.store, NAME, Access::ReadWrite, TIMEOUT, switch);
     assert!(matches!(opened, Err(Error::NotLeader)));
 
     // The next leader has committed the entry. The old session holds no lock of the new leadership.
@@ -316,4 +322,22 @@ fn concurrent_writers_lose_no_update() {
         }
     });
     assert_eq!(node.reader().value(ALL), "800");
+}
+
+#[test]
+fn query_that_writes_late_succeeds_on_the_tip_when_it_runs_again() {
+    let node = Node::with_script("CREATE VIRTUAL TABLE f USING fts4(a); INSERT INTO f VALUES (1)");
+    node.writer().script("INSERT INTO f VALUES (2)");
+    node.pause();
+    let first = node.start("INSERT INTO f VALUES (3)");
+    let client = node.writer();
+    let optimize = "SELECT optimize(f) FROM f LIMIT 1";
+    assert_eq!(
+        code(&client.step(optimize).unwrap_err()),
+        ffi::SQLITE_BUSY_SNAPSHOT
+    );
+    assert!(client.connection.is_writing());
+    node.resume();
+    assert_eq!(client.value(optimize), "Index optimized");
+    first.join().unwrap().unwrap();
 }

@@ -3,5 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests")]
 
 mod commits;
+mod formats;
+mod limits;
+mod model;
 mod node;
 mod statements;

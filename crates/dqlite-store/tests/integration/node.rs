@@ -11,8 +11,8 @@ use dqlite_store::{
 };
 
 pub(crate) const NAME: &str = "app";
-pub(crate) const HOUR: Duration = Duration::from_hours(1);
-const TIMEOUT: Duration = Duration::from_mins(2);
+/// No wait of a test that passes takes so long.
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(crate) type Rows = Vec<Vec<Value>>;
 
@@ -92,7 +92,7 @@ impl Node {
     }
 
     pub(crate) fn writer(&self) -> Client {
-        self.open(NAME, Access::ReadWrite, HOUR)
+        self.open(NAME, Access::ReadWrite, TIMEOUT)
     }
 
     pub(crate) fn impatient_writer(&self) -> Client {
@@ -100,7 +100,7 @@ impl Node {
     }
 
     pub(crate) fn reader(&self) -> Client {
-        self.open(NAME, Access::ReadOnly, HOUR)
+        self.open(NAME, Access::ReadOnly, TIMEOUT)
     }
 
     pub(crate) fn pause(&self) {

@@ -3,7 +3,7 @@
 use dqlite_store::rusqlite::ffi;
 use dqlite_store::{Access, PAGE_BYTES, set_fallback_temp_directory};
 
-use crate::node::{HOUR, Node, insert_pages};
+use crate::node::{Node, TIMEOUT, insert_pages};
 
 const COUNT: &str = "SELECT count(*) FROM t";
 const CHECK: &str = "PRAGMA integrity_check";
@@ -11,7 +11,7 @@ const CHECK: &str = "PRAGMA integrity_check";
 #[test]
 fn new_database_has_one_page_and_needs_no_entry() {
     let node = Node::leader();
-    node.open("unknown", Access::ReadOnly, HOUR)
+    node.open("unknown", Access::ReadOnly, TIMEOUT)
         .script("SELECT * FROM sqlite_schema");
     let client = node.writer();
     client.script("BEGIN IMMEDIATE; COMMIT; BEGIN EXCLUSIVE; ROLLBACK");
@@ -33,7 +33,7 @@ fn names_have_no_special_meaning() {
         "a b",
         &"n".repeat(504),
     ] {
-        let client = node.open(name, Access::ReadWrite, HOUR);
+        let client = node.open(name, Access::ReadWrite, TIMEOUT);
         client.script("CREATE TABLE t (a)");
         assert_eq!(client.value("SELECT file FROM pragma_database_list"), name);
         assert_eq!(

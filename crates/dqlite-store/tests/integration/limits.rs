@@ -1,0 +1,130 @@
+//! The limits on transactions, and on the memory that readers keep.
+
+use std::sync::atomic::Ordering;
+
+use dqlite_store::rusqlite::ffi;
+use dqlite_store::{Error, MAX_TRANSACTION_BYTES, PAGE_BYTES};
+
+use crate::formats::entry;
+use crate::node::{Client, NAME, Node, code, insert_pages};
+
+const TABLE: &str = "CREATE TABLE t (a)";
+const COUNT: &str = "SELECT count(*) FROM t";
+
+/// The reason why a statement gets `SQLITE_FULL`.
+#[track_caller]
+fn full(client: &Client, sql: &str) -> Error {
+    assert_eq!(code(&client.step(sql).unwrap_err()), ffi::SQLITE_FULL);
+    let error = client.connection.finish_statement(false).unwrap_err();
+    assert!(client.connection.sqlite().is_autocommit() && !client.connection.is_writing());
+    error
+}
+
+#[test]
+fn transaction_beyond_the_limit_is_rolled_back() {
+    let node = Node::with_script(TABLE);
+    let client = node.writer();
+    let insert = format!(
+        "INSERT INTO t VALUES (zeroblob({}))",
+        MAX_TRANSACTION_BYTES / 2
+    );
+    client.script(&format!("BEGIN; {insert}"));
+    assert!(matches!(full(&client, &insert), Error::TransactionTooLarge));
+    client.script("INSERT INTO t VALUES (1)");
+    assert_eq!(client.value(COUNT), "1");
+    assert_eq!(node.file().len(), 2 * PAGE_BYTES);
+}
+
+#[test]
+fn only_large_transactions_can_lack_memory() {
+    let node = Node::with_script(TABLE);
+    let client = node.writer();
+    node.raft.room_bytes.store(0, Ordering::SeqCst);
+    client.script(&insert_pages(200));
+    assert!(matches!(
+        full(&client, &insert_pages(300)),
+        Error::LacksMemory
+    ));
+    node.raft.room_bytes.store(2 << 20, Ordering::SeqCst);
+    client.script(&insert_pages(400));
+    assert!(matches!(
+        full(&client, "UPDATE t SET a = replace(a, ' ', 'x')"),
+        Error::LacksMemory
+    ));
+    assert_eq!(
+        client.value("SELECT count(*) FROM t WHERE a LIKE ' %'"),
+        "600"
+    );
+    assert_eq!(client.value("PRAGMA integrity_check"), "ok");
+}
+
+#[test]
+fn database_that_may_not_grow_can_reuse_its_pages() {
+    let node = Node::with_script(&format!("{TABLE}; {}", insert_pages(20)));
+    let client = node.writer();
+    node.raft.forbids_growth.store(true, Ordering::SeqCst);
+    assert!(matches!(
+        full(&client, &insert_pages(5)),
+        Error::GrowthForbidden
+    ));
+    assert!(matches!(
+        full(&client, "CREATE TABLE u (a)"),
+        Error::GrowthForbidden
+    ));
+    client.script(&format!("BEGIN; {}", insert_pages(5)));
+    assert!(matches!(full(&client, "COMMIT"), Error::GrowthForbidden));
+    assert_eq!(client.code("SELECT * FROM u"), ffi::SQLITE_ERROR);
+    client.script(&format!("DELETE FROM t; {}; VACUUM", insert_pages(5)));
+    assert_eq!(client.value(COUNT), "5");
+}
+
+/// Replaces the same pages again, with their own contents.
+fn rewrite(node: &Node, first: u64, count: usize) {
+    let state = node.store.state(NAME).unwrap();
+    let pages = (1..)
+        .zip(state.pages())
+        .skip_while(|(number, _)| *number < first)
+        .take(count);
+    node.store
+        .apply(&entry(NAME.as_bytes(), &pages.collect::<Vec<_>>()))
+        .unwrap();
+}
+
+#[test]
+fn reader_loses_its_state_when_it_keeps_too_many_replaced_pages() {
+    let node = Node::leader();
+    let writer = node.writer();
+    writer.script("CREATE TABLE t (a); INSERT INTO t VALUES (zeroblob(140 << 20))");
+    writer.script("CREATE TABLE u (a); CREATE TABLE v (a); CREATE TABLE w (a)");
+    let (local, default) = (node.reader(), node.writer());
+    // An open statement keeps the state. Each later one has to read a page that is not cached.
+    let mut open = local
+        .connection
+        .sqlite()
+        .prepare("SELECT rowid FROM t")
+        .unwrap();
+    let mut rows = open.query([]).unwrap();
+    rows.next().unwrap();
+    default.script("BEGIN; SELECT rowid FROM t");
+
+    for _ in 0..40 {
+        rewrite(&node, 3, 1000);
+    }
+    local.step("SELECT * FROM u").unwrap();
+    rewrite(&node, 3, 33_000);
+    assert_eq!(
+        code(&local.step("SELECT * FROM v").unwrap_err()),
+        ffi::SQLITE_IOERR
+    );
+    drop(rows);
+    assert!(matches!(
+        local.connection.finish_statement(false),
+        Err(Error::StateExpired)
+    ));
+    local.script("SELECT * FROM v");
+
+    default.script("SELECT * FROM v");
+    node.raft.forbids_growth.store(true, Ordering::SeqCst);
+    rewrite(&node, 3, 3000);
+    default.step("SELECT * FROM w").unwrap_err();
+}
