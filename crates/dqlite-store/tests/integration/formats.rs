@@ -161,7 +161,10 @@ fn entry_of_a_group_that_shrinks_and_grows_brings_followers_to_the_same_file() {
     for writer in writers {
         writer.join().unwrap().unwrap();
     }
-    assert_eq!(numbers(node.log().last().unwrap()), Vec::from_iter(1..=52));
+    assert_eq!(
+        numbers(node.log().last().unwrap()),
+        (1..=52).collect::<Vec<_>>()
+    );
     let follower = Node::follower();
     node.log().iter().for_each(|entry| follower.commit(entry));
     assert!(follower.file() == node.file());

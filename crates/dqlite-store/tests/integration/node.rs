@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use dqlite_store::rusqlite::types::Value;
 use dqlite_store::{
-    Access, Connection, Entry, Error, Host, Interrupt, Settings, Snapshot, State, Store, rusqlite,
+    Access, Connection, Entry, Error, Host, Interrupt, PAGE_BYTES, Settings, Snapshot, State,
+    Store, rusqlite,
 };
 
 pub(crate) const NAME: &str = "app";
@@ -280,7 +281,7 @@ pub(crate) fn snapshot_bytes(snapshot: &Snapshot) -> Vec<u8> {
 pub(crate) fn file_bytes(state: &State) -> Vec<u8> {
     let bytes = state
         .pages()
-        .map(|page| page.as_slice())
+        .map(<[u8; PAGE_BYTES]>::as_slice)
         .collect::<Vec<_>>()
         .concat();
     assert_eq!(bytes.len() as u64, state.bytes());
