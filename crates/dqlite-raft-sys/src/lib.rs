@@ -1,3 +1,15 @@
 //! Links the raft of Canonical's libdqlite, and declares its interface.
+//!
+//! `dqlite-raft` proves the declarations against the library each time that it starts.
+
+#![expect(unsafe_code, non_camel_case_types, reason = "declarations of C")]
 
 mod compat;
+mod libdqlite;
+mod libuv;
+
+pub use self::libdqlite::*;
+pub use self::libuv::*;
+
+/// The version of libdqlite that is linked.
+pub const VERSION: &str = env!("DQLITE_LIBDQLITE_VERSION");

@@ -1,0 +1,127 @@
+//! Decides when a snapshot is taken, and how much of the log stays. PURE.
+
+use std::collections::VecDeque;
+
+/// The limits of the log. Raft itself counts only entries, whatever their size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Compaction {
+    /// A snapshot is due after so many entries.
+    pub after_entries: u32,
+    /// It is also due after entries of this size.
+    pub after_bytes: u64,
+    /// At most so many entries stay behind a snapshot, for members that lag.
+    pub keep_entries: u32,
+    /// They have at most this size.
+    pub keep_bytes: u64,
+}
+
+/// The number of entries that stay behind a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Trailing {
+    pub(crate) memory: u32,
+    /// The disk also keeps the entries since the snapshot before, which can then replace this one.
+    pub(crate) disk: u32,
+}
+
+/// The sizes of the applied entries.
+#[derive(Debug, Default)]
+pub(crate) struct AppliedLog {
+    /// Index and size, oldest first.
+    entries: VecDeque<(u64, u64)>,
+    /// The last entry in the newest snapshot.
+    snapshot: u64,
+    bytes_since_snapshot: u64,
+}
+
+impl AppliedLog {
+    /// The log after a snapshot was installed.
+    pub(crate) fn after(snapshot: u64) -> Self {
+        Self {
+            snapshot,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn push(&mut self, index: u64, bytes: u64) {
+        self.entries.push_back((index, bytes));
+        self.bytes_since_snapshot += bytes;
+    }
+
+    pub(crate) fn is_snapshot_due(&self, applied: u64, limits: Compaction) -> bool {
+        applied.saturating_sub(self.snapshot) >= u64::from(limits.after_entries)
+            || self.is_too_large(limits)
+    }
+
+    pub(crate) fn is_too_large(&self, limits: Compaction) -> bool {
+        self.bytes_since_snapshot >= limits.after_bytes
+    }
+
+    /// What stays behind a snapshot of the last applied entry, which is `index`.
+    pub(crate) fn trailing(&self, index: u64, limits: Compaction) -> Trailing {
+        let mut bytes = 0;
+        let newest_dropped = self.entries.iter().rev().find(|(_, size)| {
+            bytes += size;
+            bytes > limits.keep_bytes
+        });
+        let at_most = |entries: u64| {
+            u32::try_from(entries).map_or(limits.keep_entries, |n| n.min(limits.keep_entries))
+        };
+        let memory = at_most(index - newest_dropped.map_or(0, |(dropped, _)| *dropped));
+        Trailing {
+            memory,
+            // To raft, no entry on the disk means that a snapshot replaces the whole log.
+            disk: at_most(index - self.snapshot).max(memory).max(1),
+        }
+    }
+
+    /// Records a snapshot up to `index`, behind which `kept` entries stay in memory.
+    pub(crate) fn compact(&mut self, index: u64, kept: u32) {
+        let dropped = index.saturating_sub(kept.into());
+        self.entries.retain(|(entry, _)| *entry > dropped);
+        let newer = self.entries.iter().filter(|(entry, _)| *entry > index);
+        self.bytes_since_snapshot = newer.map(|(_, bytes)| bytes).sum();
+        self.snapshot = index;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: Compaction = Compaction {
+        after_entries: 10,
+        after_bytes: 1000,
+        keep_entries: 20,
+        keep_bytes: 1000,
+    };
+
+    fn log(entries: u64, bytes: u64) -> AppliedLog {
+        let mut log = AppliedLog::default();
+        (1..=entries).for_each(|index| log.push(index, bytes));
+        log
+    }
+
+    #[test]
+    fn a_snapshot_is_due_by_entries_or_by_bytes() {
+        assert!(!log(9, 100).is_snapshot_due(9, LIMITS));
+        assert!(log(10, 1).is_snapshot_due(10, LIMITS));
+        assert!(log(2, 500).is_snapshot_due(2, LIMITS));
+    }
+
+    #[test]
+    fn small_entries_stay_by_their_number_and_large_ones_by_their_size() {
+        let trailing = |memory, disk| Trailing { memory, disk };
+        assert_eq!(log(50, 1).trailing(50, LIMITS), trailing(20, 20));
+        assert_eq!(log(5, 400).trailing(5, LIMITS), trailing(2, 5));
+        assert_eq!(log(1, 5000).trailing(1, LIMITS), trailing(0, 1));
+    }
+
+    #[test]
+    fn entries_that_arrive_during_a_snapshot_count_for_the_next_one() {
+        let mut log = log(6, 400);
+        log.compact(3, 2);
+        assert!(log.is_too_large(LIMITS));
+        log.compact(6, 2);
+        assert!(!log.is_snapshot_due(6, LIMITS));
+    }
+}

@@ -1,0 +1,198 @@
+//! What a node does while it leads: proposals, barriers and the lease.
+
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use dqlite_raft_sys as sys;
+
+use super::Driver;
+use crate::error::Error;
+use crate::followers::{Follower, PART_BYTES, confirmed_by_majority};
+use crate::interface::{Content, Done};
+use crate::memory::Buffer;
+use crate::status::{Role, State};
+
+/// The only voter needs no answers. Its lease is renewed long before this ends.
+const SOLE_VOTER_LEASE: Duration = Duration::from_hours(24);
+/// The pause between two entries that only let a snapshot begin.
+const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_secs(1);
+
+type Waiter = Done<Result<(), Error>>;
+
+pub(super) struct Leadership {
+    /// True between the state machine's `lead` and `follow`.
+    is_established: Cell<bool>,
+    /// Raft refuses entries during a transfer, so they wait for its end.
+    pub(super) is_transferring: Cell<bool>,
+    uncommitted_bytes: Cell<u64>,
+    /// Those who wait for the next barrier. The running one may have begun before they came.
+    waiters: RefCell<Vec<Waiter>>,
+    has_barrier: Cell<bool>,
+    last_entry: Cell<Instant>,
+    /// When this thread last ran, and from when on answers of followers count.
+    last_active: Cell<Instant>,
+    trusts_answers_from: Cell<Instant>,
+}
+
+impl Leadership {
+    pub(super) fn new() -> Self {
+        let now = Cell::new(Instant::now());
+        Self {
+            is_established: Cell::new(false),
+            is_transferring: Cell::new(false),
+            uncommitted_bytes: Cell::new(0),
+            waiters: RefCell::default(),
+            has_barrier: Cell::new(false),
+            last_entry: now.clone(),
+            last_active: now.clone(),
+            trusts_answers_from: now,
+        }
+    }
+
+    pub(super) const fn is_established(&self) -> bool {
+        self.is_established.get()
+    }
+}
+
+impl Driver {
+    /// Begins to lead when all older entries are applied, and proposes what is waiting.
+    pub(super) fn lead(&self) {
+        let leadership = &self.leadership;
+        // Raft appends a barrier when it wins an election.
+        if self.state() == State::Elected
+            && self.read(|raft| raft.last_applied) == self.last_index()
+        {
+            leadership.is_established.set(true);
+            self.machine.lead();
+        }
+        // A follower may need all uncommitted entries in one message.
+        while self.may_propose()
+            && leadership.uncommitted_bytes.get() < PART_BYTES
+            && let Some(entry) = self.machine.next_entry()
+        {
+            self.propose(&*entry);
+        }
+        let has_waiters = !leadership.waiters.borrow().is_empty();
+        if has_waiters && self.may_propose() && !leadership.has_barrier.get() {
+            self.append_barrier();
+        }
+    }
+
+    /// Tells the state machine and all waiters that this node does not lead.
+    pub(super) fn end_leadership(&self) {
+        // Whoever is woken must not find a lease.
+        self.shared.update(|status| status.lease_end = None);
+        if self.leadership.is_established.replace(false) {
+            self.machine.follow();
+        }
+        for done in self.leadership.waiters.take() {
+            done(Err(Error::NotLeader));
+        }
+    }
+
+    pub(super) fn queue_barrier(&self, done: Waiter) {
+        match self.state() {
+            State::Elected | State::Leader => self.leadership.waiters.borrow_mut().push(done),
+            _ => done(Err(Error::NotLeader)),
+        }
+    }
+
+    /// Appends an empty entry unless there are others, so that a snapshot can begin.
+    pub(super) fn want_entry(&self) {
+        let Leadership {
+            last_entry,
+            waiters,
+            ..
+        } = &self.leadership;
+        if self.may_propose() && last_entry.get().elapsed() >= EMPTY_ENTRY_INTERVAL {
+            last_entry.set(Instant::now());
+            waiters.borrow_mut().push(Box::new(drop));
+        }
+    }
+
+    pub(super) fn lease_end(&self) -> Option<Instant> {
+        if !self.may_propose() {
+            return None;
+        }
+        let (members, followers) = (self.members.borrow(), self.followers.borrow());
+        let others: Vec<_> = members
+            .iter()
+            .filter(|member| member.role == Role::Voter && member.id != self.config.own.id)
+            .map(|voter| followers.get(&voter.id).and_then(Follower::confirmed))
+            .collect();
+        if others.is_empty() {
+            return Some(self.leadership.last_active.get() + SOLE_VOTER_LEASE);
+        }
+        Some(confirmed_by_majority(others)? + self.config.election_timeout)
+    }
+
+    /// Records that this thread runs. Returns false shortly after a pause: a process that was
+    /// frozen finds old answers in its sockets.
+    pub(super) fn notice_pause(&self, now: Instant) -> bool {
+        let Leadership {
+            last_active,
+            trusts_answers_from,
+            ..
+        } = &self.leadership;
+        if now - last_active.replace(now) >= self.config.election_timeout {
+            trusts_answers_from.set(now + self.config.heartbeat);
+        }
+        now >= trusts_answers_from.get()
+    }
+
+    fn may_propose(&self) -> bool {
+        self.state() == State::Leader && !self.leadership.is_transferring.get()
+    }
+
+    fn propose(&self, entry: &dyn Content) {
+        let (bytes, buffer) = (entry.size(), Buffer::of(entry).into_raw());
+        self.leadership.uncommitted_bytes.update(|sum| sum + bytes);
+        self.leadership.last_entry.set(Instant::now());
+        self.request(
+            // SAFETY: a leading raft, outside of its callbacks. Its log takes the buffer.
+            |request, cb| unsafe {
+                sys::raft_apply(self.raft(), request, &raw const buffer, 1, cb)
+            },
+            move |driver, result| {
+                driver
+                    .leadership
+                    .uncommitted_bytes
+                    .update(|sum| sum - bytes);
+                if let Err(reason) = result {
+                    tracing::debug!("a proposal has failed: {reason}");
+                    driver.end_leadership();
+                }
+            },
+        );
+    }
+
+    fn append_barrier(&self) {
+        let waiters = self.leadership.waiters.take();
+        self.leadership.has_barrier.set(true);
+        self.request(
+            // SAFETY: a leading raft, outside of its callbacks.
+            |request, cb| unsafe { sys::raft_barrier(self.raft(), request, cb) },
+            move |driver, result| {
+                driver.leadership.has_barrier.set(false);
+                for done in waiters {
+                    done(result.clone());
+                }
+            },
+        );
+    }
+}
+
+/// Raft calls this when it becomes follower, candidate or leader.
+pub(super) unsafe extern "C" fn state_changed(raft: *mut sys::raft, old: u16, _new: u16) {
+    // SAFETY: raft's `data` is the driver, which outlives its callbacks.
+    let driver = unsafe { &*(*raft).data.cast::<Driver>() };
+    if old == sys::RAFT_LEADER {
+        driver.end_leadership();
+        driver.shared.offers.lock().clear();
+        driver
+            .followers
+            .borrow_mut()
+            .values_mut()
+            .for_each(Follower::begin_term);
+    }
+}

@@ -1,0 +1,248 @@
+//! Runs raft on one thread, and is all that raft calls back.
+//!
+//! Raft's callbacks find the [`Driver`] through a pointer, and may be nested in each other. So they
+//! take `&self`, and hold no borrow of a cell while they call raft. They only record what has
+//! happened. [`Driver::settle`] acts on it, each time before the event loop sleeps.
+
+mod leader;
+mod lifecycle;
+mod offers;
+mod receive;
+mod requests;
+mod send;
+mod shared;
+mod snapshots;
+mod transport;
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::ptr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dqlite_raft_sys as sys;
+
+pub(crate) use self::lifecycle::{recover_alone, run};
+pub(crate) use self::shared::{Call, Shared};
+
+use self::leader::Leadership;
+use self::lifecycle::Library;
+use self::receive::Incoming;
+use self::snapshots::Snapshots;
+use self::transport::Transport;
+use crate::error::Error;
+use crate::followers::Follower;
+use crate::interface::{Config, Host, StateMachine};
+use crate::memory;
+use crate::status::{Member, Peer, State, Status, View};
+
+/// What a driver is made of.
+pub(crate) struct Parts {
+    pub(crate) config: Config,
+    pub(crate) machine: Arc<dyn StateMachine>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// The state of raft's thread. It does not move while raft has its address.
+struct Driver {
+    config: Config,
+    machine: Arc<dyn StateMachine>,
+    host: Arc<dyn Host>,
+    shared: Arc<Shared>,
+    library: Library,
+    phase: Cell<Phase>,
+    leadership: Leadership,
+    followers: RefCell<HashMap<u64, Follower>>,
+    incoming: RefCell<Incoming>,
+    snapshots: Snapshots,
+    transport: Transport,
+    /// What must not be done within the callback that has asked for it.
+    deferred: RefCell<Vec<Deferred>>,
+    /// The last entry that the log had at the start, until it is applied.
+    restore_until: Cell<u64>,
+    /// The members, and the numbers that change whenever they or the leader do.
+    members: RefCell<Vec<Member>>,
+    view_key: Cell<Option<[u64; 3]>>,
+}
+
+type Deferred = Box<dyn FnOnce(&Driver)>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Starting,
+    Running,
+    /// The state machine differs from the log. No message is sent or received any more.
+    Failed,
+    Closing,
+}
+
+impl Driver {
+    /// The driver of a callback of `raft_io`.
+    ///
+    /// # Safety
+    /// `io` is the table of an initialized driver, and this is its thread.
+    unsafe fn of_io<'a>(io: *mut sys::raft_io) -> &'a Self {
+        // SAFETY: raft sets `io.data`, and we set `raft.data`. The driver outlives its callbacks.
+        unsafe { &*(*(*io).data).data.cast::<Self>() }
+    }
+
+    fn as_data(&self) -> *mut std::ffi::c_void {
+        ptr::from_ref(self).cast_mut().cast()
+    }
+
+    const fn raft(&self) -> *mut sys::raft {
+        self.library.raft.as_ptr()
+    }
+
+    /// Reads fields of raft. The function must not call raft.
+    fn read<T>(&self, field: impl FnOnce(&sys::raft) -> T) -> T {
+        // SAFETY: zeroed or filled by raft, which changes it only within calls on this thread.
+        field(unsafe { &*self.raft() })
+    }
+
+    fn last_index(&self) -> u64 {
+        // SAFETY: an initialized raft, on its thread.
+        unsafe { sys::raft_last_index(self.raft()) }
+    }
+
+    fn defer(&self, call: impl FnOnce(&Self) + 'static) {
+        self.deferred.borrow_mut().push(Box::new(call));
+    }
+
+    fn run_deferred(&self) {
+        while let calls = self.deferred.take()
+            && !calls.is_empty()
+        {
+            for call in calls {
+                call(self);
+            }
+        }
+    }
+
+    /// Stops taking part in the cluster, and tells the host.
+    fn fail(&self, reason: Error) {
+        if matches!(self.phase.get(), Phase::Starting | Phase::Running) {
+            self.phase.set(Phase::Failed);
+            self.end_leadership();
+            self.snapshots.failure.replace(Some(reason.clone()));
+            self.host.failed(reason);
+        }
+    }
+
+    /// Does what other threads and raft's callbacks have asked for.
+    fn settle(&self) {
+        // Raft reads the clock only as a voter, and the host tells by it that this thread runs.
+        self.host.now();
+        self.notice_pause(Instant::now());
+        self.publish_view();
+        for call in self.shared.take_calls() {
+            self.answer(call);
+        }
+        if self.phase.get() == Phase::Running {
+            self.deliver_snapshot();
+            self.schedule_snapshot();
+            self.lead();
+            self.expire_offers();
+        }
+        self.run_deferred();
+        self.publish_view();
+        self.publish_status();
+    }
+
+    fn answer(&self, call: Call) {
+        match call {
+            _ if self.phase.get() == Phase::Closing => call.refuse(),
+            Call::Stop => self.close(),
+            Call::Barrier(done) => self.queue_barrier(done),
+            Call::Change(change, done) => self.change(&change, done),
+            Call::Accept(sender, stream) => self.accept(&sender, stream),
+            Call::Connected(attempt, stream) => self.connected(attempt, stream),
+            Call::Received(snapshot) => self.snapshot_received(snapshot),
+            Call::Encoded(member, index, data) => self.send_offer(member, index, data),
+        }
+    }
+
+    fn state(&self) -> State {
+        match self.read(|raft| raft.state) {
+            _ if self.phase.get() != Phase::Running => State::Unavailable,
+            sys::RAFT_FOLLOWER => State::Follower,
+            sys::RAFT_CANDIDATE => State::Candidate,
+            sys::RAFT_LEADER if self.leadership.is_established() => State::Leader,
+            sys::RAFT_LEADER => State::Elected,
+            _ => State::Unavailable,
+        }
+    }
+
+    fn publish_status(&self) {
+        if self.phase.get() != Phase::Running {
+            return self
+                .shared
+                .update(|status| status.state = State::Unavailable);
+        }
+        let (term, committed, applied, stored) = self.read(|raft| {
+            (
+                raft.current_term,
+                raft.commit_index,
+                raft.last_applied,
+                raft.last_stored,
+            )
+        });
+        // A new leader may have removed entries that were never committed.
+        let restore_until = self.restore_until.get().min(self.last_index());
+        self.restore_until.set(restore_until);
+        let status = Status {
+            state: self.state(),
+            term,
+            committed,
+            applied,
+            stored,
+            is_restored: applied > 0 && applied >= restore_until,
+            lease_end: self.lease_end(),
+        };
+        self.shared.update(|published| *published = status);
+    }
+
+    fn publish_view(&self) {
+        if self.phase.get() == Phase::Closing {
+            return;
+        }
+        let (mut id, mut address) = (0, ptr::null());
+        // SAFETY: an initialized raft, and places for both results.
+        unsafe { sys::raft_leader(self.raft(), &raw mut id, &raw mut address) };
+        let key = self.read(|raft| {
+            [
+                id,
+                raft.configuration_committed_index,
+                raft.configuration_uncommitted_index,
+            ]
+        });
+        if self.view_key.replace(Some(key)) == Some(key) {
+            return;
+        }
+        // SAFETY: raft's own list and address, which are copied before the next call.
+        let view = unsafe {
+            View {
+                leader: (id != 0).then(|| Peer {
+                    id,
+                    address: memory::string(address),
+                }),
+                members: memory::members(self.read(|raft| raft.configuration)),
+            }
+        };
+        self.members.replace(view.members.clone());
+        self.shared.set_view(view.clone());
+        self.host.view_changed(&view);
+    }
+}
+
+/// `raft_io.time`
+unsafe extern "C" fn time(io: *mut sys::raft_io) -> u64 {
+    // SAFETY: raft passes its table.
+    let now = unsafe { Driver::of_io(io) }.host.now();
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn milliseconds(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+}

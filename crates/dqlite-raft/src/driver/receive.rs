@@ -1,0 +1,243 @@
+//! Looks at each message before raft gets it.
+//!
+//! A snapshot is held back until all its data is here and checked. To raft it is then a late
+//! message, so the member keeps its id, its vote and raft's own checks.
+
+use std::ffi::{c_int, c_uint};
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use std::time::Instant;
+
+use dqlite_raft_sys as sys;
+
+use super::offers::{SnapshotHeader, ticket_bytes};
+use super::send::other_node;
+use super::{Call, Driver, Phase};
+use crate::followers::features;
+use crate::interface::{Done, Snapshot, Ticket};
+use crate::memory::{self, Buffer, Configuration};
+use crate::status::Peer;
+
+/// The snapshot that this node gets from a leader.
+#[derive(Default)]
+pub(super) enum Incoming {
+    #[default]
+    None,
+    Reading(Peer, SnapshotHeader),
+    /// Raft would drop it while it writes a snapshot of its own.
+    Complete(Peer, SnapshotHeader, Arc<dyn Snapshot>),
+    /// Raft has the message. It writes the snapshot up to this index, and then restores it.
+    Installing(u64, Arc<dyn Snapshot>),
+}
+
+/// `raft_io.start`. Raft has loaded the directory, and has applied no entry yet.
+pub(super) unsafe extern "C" fn start(
+    io: *mut sys::raft_io,
+    milliseconds: c_uint,
+    tick: sys::raft_io_tick_cb,
+    deliver: sys::raft_io_recv_cb,
+) -> c_int {
+    // SAFETY: raft passes its table, and the arguments that the original expects.
+    unsafe {
+        let driver = Driver::of_io(io);
+        driver.snapshot_loaded();
+        driver.transport.deliver.set(Some(deliver));
+        (driver.library.original().start)(io, milliseconds, tick, receive)
+    }
+}
+
+unsafe extern "C" fn receive(io: *mut sys::raft_io, message: *mut sys::raft_message) {
+    // SAFETY: libdqlite passes its table, and a message whose kind says which body it has. The
+    // receiver owns its entries, members and data: either raft gets them, or they are freed here.
+    unsafe {
+        let (driver, message) = (Driver::of_io(io), &mut *message);
+        driver.host.heard_from(message.server_id);
+        let accepts = match message.kind {
+            sys::RAFT_IO_INSTALL_SNAPSHOT => return driver.hold_snapshot(message),
+            sys::RAFT_IO_APPEND_ENTRIES => driver.check_entries(message),
+            sys::RAFT_IO_APPEND_ENTRIES_RESULT => {
+                driver.note_answer(message.server_id, &message.body.append_entries_result);
+                driver.phase.get() == Phase::Running
+            }
+            _ => driver.phase.get() == Phase::Running,
+        };
+        if accepts {
+            driver.deliver(message);
+        }
+    }
+}
+
+impl Driver {
+    /// The flags for an answer to the leader.
+    pub(super) fn features(&self) -> u64 {
+        let flag = |is_set: bool, flag: u64| if is_set { flag } else { 0 };
+        features::TICKETS
+            | flag(self.is_receiving_snapshot(), features::RECEIVING_SNAPSHOT)
+            | flag(self.waits_for_entry(), features::WANTS_ENTRY)
+    }
+
+    pub(super) fn is_receiving_snapshot(&self) -> bool {
+        !matches!(*self.incoming.borrow(), Incoming::None)
+    }
+
+    pub(super) fn snapshot_received(&self, snapshot: io::Result<Arc<dyn Snapshot>>) {
+        let Incoming::Reading(sender, header) = self.incoming.take() else {
+            return;
+        };
+        match snapshot {
+            Ok(snapshot) => drop(
+                self.incoming
+                    .replace(Incoming::Complete(sender, header, snapshot)),
+            ),
+            Err(reason) => tracing::error!(
+                "the snapshot up to entry {} from {} is not used: {reason}",
+                header.last_index,
+                sender.address
+            ),
+        }
+    }
+
+    /// Gives raft the message of a complete snapshot.
+    pub(super) fn deliver_snapshot(&self) {
+        let is_complete = matches!(*self.incoming.borrow(), Incoming::Complete(..));
+        if !is_complete || self.snapshots.is_writing() {
+            return;
+        }
+        let Incoming::Complete(sender, header, snapshot) = self.incoming.take() else {
+            return;
+        };
+        let address = memory::c_string(sender.address);
+        let (Ok(address), Ok(members)) = (address, Configuration::of(&header.members)) else {
+            return;
+        };
+        self.incoming
+            .replace(Incoming::Installing(header.last_index, snapshot));
+        let (members, no_data) = (members.into_raw(), Buffer::EMPTY.into_raw());
+        // SAFETY: a valid message, outside of raft's callbacks. Raft takes the members.
+        unsafe { self.deliver(&mut header.message((sender.id, &address), members, no_data)) };
+        if !self.snapshots.is_writing() {
+            // Raft has the entries already, or follows a newer leader.
+            self.incoming.take();
+        }
+    }
+
+    /// # Safety
+    /// The message is valid, and raft may take what it points to.
+    unsafe fn deliver(&self, message: &mut sys::raft_message) {
+        if let Some(deliver) = self.transport.deliver.get() {
+            // SAFETY: raft's own function and table, and the caller's message.
+            unsafe { deliver(self.library.io.as_ptr(), message) };
+        }
+    }
+
+    fn note_answer(&self, id: u64, answer: &sys::raft_append_entries_result) {
+        if self.read(|raft| (raft.state, raft.current_term)) != (sys::RAFT_LEADER, answer.term) {
+            return;
+        }
+        let is_recent = self.notice_pause(Instant::now());
+        self.with_follower(id, |follower| {
+            follower.features = answer.features;
+            if is_recent {
+                follower.confirm();
+            }
+        });
+        self.update_offer(id, answer);
+        if answer.features & features::WANTS_ENTRY != 0 {
+            self.want_entry();
+        }
+    }
+
+    /// Returns true if raft may get these entries. Frees them otherwise.
+    ///
+    /// # Safety
+    /// The message has just arrived, and has entries.
+    unsafe fn check_entries(&self, message: &sys::raft_message) -> bool {
+        // SAFETY: the caller's promise. Entries without any data have no addresses. Otherwise all
+        // lie in one block.
+        unsafe {
+            let body = message.body.append_entries;
+            let entries = memory::items(body.entries, body.n_entries as usize);
+            let check = |entry: &sys::raft_entry| match (entry.kind, entry.buf.len) {
+                (_, 0) => Err(io::Error::other("it is empty")),
+                (sys::RAFT_COMMAND, len) => self.machine.check(memory::items(entry.buf.base, len)),
+                _ => Ok(()),
+            };
+            let mut numbered = entries
+                .iter()
+                .zip(body.prev_log_index.wrapping_add(1)..=u64::MAX);
+            match numbered.find_map(|(entry, index)| Some((index, check(entry).err()?))) {
+                None if self.phase.get() == Phase::Running => return true,
+                None => {}
+                Some((index, reason)) => self.refuse_entry(index, &other_node(message), &reason),
+            }
+            if let Some(entry) = entries.iter().find(|entry| entry.buf.len > 0) {
+                sys::raft_free(entry.batch);
+            }
+            sys::raft_free(body.entries.cast());
+        }
+        false
+    }
+
+    /// The leader repeats the entry with every heartbeat, so it is logged once.
+    fn refuse_entry(&self, index: u64, sender: &Peer, reason: &io::Error) {
+        if self.transport.refused_entry.replace(index) != index {
+            tracing::error!("entry {index} from {} is refused: {reason}", sender.address);
+        }
+    }
+
+    /// Begins to read the data of a snapshot, unless another one is on its way.
+    ///
+    /// # Safety
+    /// The message has just arrived, and has a snapshot.
+    unsafe fn hold_snapshot(&self, message: &sys::raft_message) {
+        // SAFETY: the caller's promise. A message without data has no address for it.
+        let (sender, body, members, data) = unsafe {
+            let body = message.body.install_snapshot;
+            let data = if body.data.len == 0 {
+                Buffer::EMPTY
+            } else {
+                Buffer::from_raw(body.data)
+            };
+            (
+                other_node(message),
+                body,
+                Configuration::from_raw(body.conf).members(),
+                data,
+            )
+        };
+        let is_outdated = body.term < self.read(|raft| raft.current_term);
+        if is_outdated || self.is_receiving_snapshot() || self.phase.get() != Phase::Running {
+            return;
+        }
+        let header = SnapshotHeader {
+            term: body.term,
+            last_index: body.last_index,
+            last_term: body.last_term,
+            members,
+            members_index: body.conf_index,
+        };
+        self.incoming
+            .replace(Incoming::Reading(sender.clone(), header));
+        let shared = Arc::clone(&self.shared);
+        let done: Done<_> = Box::new(move |snapshot| shared.post(Call::Received(snapshot)));
+        if let Some(bytes) = ticket_bytes(data.bytes()) {
+            return self.host.fetch(
+                &sender,
+                Ticket {
+                    index: body.last_index,
+                    bytes,
+                },
+                done,
+            );
+        }
+        let machine = Arc::clone(&self.machine);
+        let read = move || done(machine.read_snapshot(&mut data.bytes()));
+        if let Err(reason) = thread::Builder::new()
+            .name("dqlite-snapshot".to_owned())
+            .spawn(read)
+        {
+            self.snapshot_received(Err(reason));
+        }
+    }
+}

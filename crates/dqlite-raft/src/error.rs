@@ -1,0 +1,27 @@
+//! The errors of raft.
+
+/// The reason why raft did not start, or a request failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// This node does not lead. The request had no effect.
+    #[error("server is not the leader")]
+    NotLeader,
+    /// Leadership ended meanwhile. The request may still take effect.
+    #[error("server has lost leadership")]
+    LeadershipLost,
+    /// Another change of the members is running. The request had no effect.
+    #[error("a configuration change is already in progress")]
+    Busy,
+    /// The member that should get a vote has not caught up in time.
+    #[error("no connection to remote server available")]
+    NotCaughtUp,
+    /// No other voter has become leader in time.
+    #[error("leadership transfer failed")]
+    NotTransferred,
+    /// The state machine refuses an entry or a snapshot on the disk.
+    #[error("{0}")]
+    Damaged(String),
+    /// Any other reason, in the words of raft.
+    #[error("{0}")]
+    Other(String),
+}

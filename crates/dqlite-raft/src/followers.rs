@@ -1,0 +1,211 @@
+//! What a leader decides about each follower: what to send, and how long its answers count. PURE.
+
+use std::time::{Duration, Instant};
+
+/// Raft drops larger messages between nodes.
+pub(crate) const MAX_MESSAGE_BYTES: u64 = 500 << 20;
+/// It also drops messages with more entries.
+const MAX_MESSAGE_ENTRIES: usize = 250_000;
+/// A follower that lacks more gets it in several messages.
+pub(crate) const PART_BYTES: u64 = 64 << 20;
+const PART_ENTRIES: usize = 1 << 16;
+/// Copies of smaller messages do no harm, and heartbeats hardly wait behind them.
+pub(crate) const LARGE_BYTES: u64 = 1 << 20;
+/// More is not queued for a follower that does not read.
+const MAX_QUEUED_BYTES: u64 = MAX_MESSAGE_BYTES;
+const MAX_QUEUED_MESSAGES: u32 = 4096;
+/// The least time that a follower gets to store a large message and to answer.
+const MIN_ANSWER_TIME: Duration = Duration::from_secs(1);
+/// It gets this many times as long as the transmission took.
+const ANSWER_FACTOR: u32 = 4;
+
+/// Flags in the answers of our followers. Unmodified nodes send none, and ignore them.
+pub(crate) mod features {
+    /// It fetches snapshots by ticket.
+    pub(crate) const TICKETS: u64 = 1 << 32;
+    /// It is fetching or installing a snapshot.
+    pub(crate) const RECEIVING_SNAPSHOT: u64 = 1 << 33;
+    /// It needs another entry, because raft begins a snapshot only after it has applied one.
+    pub(crate) const WANTS_ENTRY: u64 = 1 << 34;
+}
+
+/// How many of the missing entries, given by term and size, form the next message. `None` if they
+/// cannot be sent, so that the follower needs a snapshot.
+///
+/// Raft's followers take all that they have stored for the leader's once a message fits. So a
+/// message must not end before it has replaced all entries of former leaders: it reaches at least
+/// an entry of the current term.
+pub(crate) fn entries_to_send(
+    term: u64,
+    previous_term: u64,
+    entries: impl Iterator<Item = (u64, u64)>,
+) -> Option<usize> {
+    let (mut count, mut bytes, mut last_term) = (0, 0, previous_term);
+    for (entry_term, size) in entries {
+        let is_full = count > 0 && (bytes + size > PART_BYTES || count >= PART_ENTRIES);
+        if is_full && last_term == term {
+            break;
+        }
+        (count, bytes, last_term) = (count + 1, bytes + size, entry_term);
+    }
+    (bytes <= MAX_MESSAGE_BYTES && count <= MAX_MESSAGE_ENTRIES).then_some(count)
+}
+
+/// The time until which a majority has confirmed the leader, given that of each other voter.
+pub(crate) fn confirmed_by_majority(mut others: Vec<Option<Instant>>) -> Option<Instant> {
+    others.sort_unstable();
+    others.get(others.len() / 2).copied().flatten()
+}
+
+/// What this node knows about another one, besides what raft knows.
+#[derive(Debug, Default)]
+pub(crate) struct Follower {
+    /// The flags of its last answer.
+    pub(crate) features: u64,
+    /// The first message since its last answer was sent then.
+    asked: Option<Instant>,
+    /// It has followed this leader until then, at least.
+    confirmed: Option<Instant>,
+    queued_messages: u32,
+    queued_bytes: u64,
+    queued_large_messages: u32,
+    last_large: Option<LargeMessage>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LargeMessage {
+    previous_index: u64,
+    queued: Instant,
+    /// When the system had taken all of it.
+    written: Option<Instant>,
+}
+
+impl Follower {
+    /// Forgets what belongs to an earlier term.
+    pub(crate) const fn begin_term(&mut self) {
+        (self.asked, self.confirmed, self.last_large) = (None, None, None);
+    }
+
+    pub(crate) const fn confirmed(&self) -> Option<Instant> {
+        self.confirmed
+    }
+
+    pub(crate) fn ask(&mut self, now: Instant) {
+        self.asked.get_or_insert(now);
+    }
+
+    /// An answer proves only that the follower has followed when it was asked.
+    pub(crate) fn confirm(&mut self) {
+        self.confirmed = self.asked.take().or(self.confirmed);
+    }
+
+    pub(crate) const fn is_congested(&self) -> bool {
+        self.queued_bytes >= MAX_QUEUED_BYTES || self.queued_messages >= MAX_QUEUED_MESSAGES
+    }
+
+    pub(crate) const fn has_large_message_queued(&self) -> bool {
+        self.queued_large_messages > 0
+    }
+
+    /// Returns true if large entries after this index are on their way, and the follower may still
+    /// answer. Until it does, raft repeats them with every heartbeat.
+    pub(crate) fn awaits(&self, previous_index: u64, now: Instant) -> bool {
+        let same = self
+            .last_large
+            .filter(|last| last.previous_index == previous_index);
+        same.is_some_and(|last| {
+            last.written.is_none_or(|written| {
+                now - written < MIN_ANSWER_TIME.max((written - last.queued) * ANSWER_FACTOR)
+            })
+        })
+    }
+
+    /// Records a message with so many bytes of entries after this index, or of a snapshot.
+    pub(crate) fn queue(&mut self, previous_index: u64, bytes: u64, now: Instant) {
+        self.queued_messages += 1;
+        self.queued_bytes += bytes;
+        if bytes >= LARGE_BYTES {
+            self.queued_large_messages += 1;
+            self.last_large = Some(LargeMessage {
+                previous_index,
+                queued: now,
+                written: None,
+            });
+        }
+    }
+
+    /// Records that such a message was written, or lost.
+    pub(crate) fn dequeue(&mut self, bytes: u64, is_lost: bool, now: Instant) {
+        self.queued_messages -= 1;
+        self.queued_bytes -= bytes;
+        self.queued_large_messages -= u32::from(bytes >= LARGE_BYTES);
+        if is_lost {
+            self.last_large = None;
+        } else if let (Some(last), 0) = (&mut self.last_large, self.queued_large_messages) {
+            last.written.get_or_insert(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_long_backlog_is_sent_in_parts() {
+        let entries = [(5, 40 * MIB), (5, 20 * MIB), (5, 20 * MIB)];
+        assert_eq!(entries_to_send(5, 5, entries.into_iter()), Some(2));
+        assert_eq!(
+            entries_to_send(5, 5, [(5, 400 * MIB), (5, 8)].into_iter()),
+            Some(1)
+        );
+        assert_eq!(entries_to_send(5, 5, [].into_iter()), Some(0));
+    }
+
+    #[test]
+    fn a_part_reaches_an_entry_of_the_current_term() {
+        let entries = [(3, 60 * MIB), (4, 60 * MIB), (5, 8), (5, 8)];
+        assert_eq!(entries_to_send(5, 3, entries.into_iter()), Some(3));
+        let entries = [(4, 300 * MIB), (4, 300 * MIB), (5, 8)];
+        assert_eq!(entries_to_send(5, 4, entries.into_iter()), None);
+    }
+
+    #[test]
+    fn the_leader_counts_for_its_majority() {
+        let start = Instant::now();
+        let at = |seconds| Some(start + Duration::from_secs(seconds));
+        assert_eq!(confirmed_by_majority(vec![at(1)]), at(1));
+        assert_eq!(confirmed_by_majority(vec![at(2), None]), at(2));
+        assert_eq!(confirmed_by_majority(vec![at(3), None, at(1)]), at(1));
+        assert_eq!(
+            confirmed_by_majority(vec![at(4), at(3), None, at(1)]),
+            at(3)
+        );
+        assert_eq!(confirmed_by_majority(vec![at(4), None, None, None]), None);
+    }
+
+    #[test]
+    fn a_late_answer_confirms_only_the_time_of_its_question() {
+        let (mut follower, start) = (Follower::default(), Instant::now());
+        follower.ask(start);
+        follower.ask(start + Duration::from_secs(9));
+        follower.confirm();
+        follower.confirm();
+        assert_eq!(follower.confirmed(), Some(start));
+    }
+
+    #[test]
+    fn a_large_message_is_repeated_only_if_it_is_lost_or_unanswered() {
+        let (mut follower, start) = (Follower::default(), Instant::now());
+        let after = |seconds| start + Duration::from_secs(seconds);
+        follower.queue(7, 2 * MIB, start);
+        assert!(follower.awaits(7, after(100)) && !follower.awaits(6, start));
+        follower.dequeue(2 * MIB, false, after(1));
+        assert!(follower.awaits(7, after(4)) && !follower.awaits(7, after(5)));
+        follower.queue(7, 2 * MIB, after(5));
+        follower.dequeue(2 * MIB, true, after(5));
+        assert!(!follower.awaits(7, after(5)));
+    }
+}

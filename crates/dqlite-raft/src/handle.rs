@@ -1,0 +1,123 @@
+//! The handle through which other threads use raft.
+
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::driver::{self, Parts, Shared};
+use crate::error::Error;
+use crate::interface::{Change, Config, Done, Host, Snapshot, StateMachine, Ticket};
+use crate::status::{Peer, Status, View};
+
+/// One node of raft. It does nothing before [`start`](Self::start) and after [`stop`](Self::stop),
+/// and requests then fail with [`Error::NotLeader`].
+#[derive(Clone, Default)]
+pub struct Raft {
+    shared: Arc<Shared>,
+    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+}
+
+impl Raft {
+    /// Loads the directory and starts raft's thread. Returns when the newest snapshot is installed.
+    pub fn start(
+        &self,
+        config: Config,
+        machine: Arc<dyn StateMachine>,
+        host: Arc<dyn Host>,
+    ) -> Result<(), Error> {
+        let mut running = self.thread.lock();
+        assert!(running.is_none(), "raft is running already");
+        let parts = Parts {
+            config,
+            machine,
+            host,
+            shared: Arc::clone(&self.shared),
+        };
+        let (started, result) = mpsc::channel();
+        let thread = thread::Builder::new()
+            .name("dqlite-raft".to_owned())
+            .spawn(move || driver::run(parts, &started))
+            .map_err(|reason| Error::Other(format!("start raft's thread: {reason}")))?;
+        let result = result
+            .recv()
+            .unwrap_or_else(|_| Err(Error::Other("raft panicked".into())));
+        match result {
+            Ok(()) => *running = Some(thread),
+            Err(_) => drop(thread.join()),
+        }
+        result
+    }
+
+    /// Makes this node the only member in the log of a directory that no node uses.
+    pub fn recover_alone(
+        config: Config,
+        machine: Arc<dyn StateMachine>,
+        host: Arc<dyn Host>,
+    ) -> Result<(), Error> {
+        driver::recover_alone(Parts {
+            config,
+            machine,
+            host,
+            shared: Arc::default(),
+        })
+    }
+
+    /// Stops raft, and waits for its writes to the disk.
+    pub fn stop(&self) {
+        if let Some(thread) = self.thread.lock().take() {
+            self.shared.post(driver::Call::Stop);
+            // The panic has been printed, and nothing is left to stop.
+            let _ = thread.join();
+        }
+    }
+
+    /// The progress of this node.
+    pub fn status(&self) -> Status {
+        self.shared.status()
+    }
+
+    /// The leader and the members.
+    pub fn view(&self) -> View {
+        self.shared.view()
+    }
+
+    /// Waits until the status meets a condition. Returns `None` at the deadline.
+    pub fn wait_for(&self, deadline: Instant, is_met: impl Fn(&Status) -> bool) -> Option<Status> {
+        self.shared.wait_for(deadline, is_met)
+    }
+
+    /// Lets raft ask the state machine for entries.
+    pub fn wake(&self) {
+        self.shared.wake();
+    }
+
+    /// Confirms that this node has led after this call, and has applied all that was committed
+    /// before it. Concurrent calls share one entry.
+    pub fn barrier(&self, done: Done<Result<(), Error>>) {
+        self.shared.post(driver::Call::Barrier(done));
+    }
+
+    /// Changes the members or the leader.
+    pub fn change(&self, change: Change, done: Done<Result<(), Error>>) {
+        self.shared.post(driver::Call::Change(change, done));
+    }
+
+    /// Reads raft's messages from a stream that this node has opened.
+    pub fn accept(&self, sender: Peer, stream: OwnedFd) {
+        self.shared.post(driver::Call::Accept(sender, stream));
+    }
+
+    /// The snapshot of a ticket that a member has got from this node.
+    pub fn offered(&self, member: u64, ticket: Ticket) -> Option<Arc<dyn Snapshot>> {
+        self.shared.offered(member, ticket)
+    }
+}
+
+impl std::fmt::Debug for Raft {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Raft").field(&self.status()).finish()
+    }
+}

@@ -1,0 +1,115 @@
+//! What raft needs from the program that runs it.
+
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::compaction::Compaction;
+use crate::status::{Peer, Role, View};
+
+/// Takes the result of an operation. It may be called on any thread, and must not block.
+pub type Done<T> = Box<dyn FnOnce(T) + Send>;
+
+/// The settings of a node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This node.
+    pub own: Peer,
+    /// The directory of the log and the snapshots. It must exist.
+    pub directory: PathBuf,
+    /// Creates a cluster of this node if the directory is empty.
+    pub bootstrap: bool,
+    /// A leader sends a message at least this often.
+    pub heartbeat: Duration,
+    /// A follower waits between one and two of these for a message. Also the length of a lease.
+    pub election_timeout: Duration,
+    /// Puts damaged segments of the log aside, instead of failing.
+    pub auto_recovery: bool,
+    /// The size of writes to the log; `None` asks the file system.
+    pub block_bytes: Option<usize>,
+    /// Compresses new snapshots. Both formats are read.
+    pub compress_snapshots: bool,
+}
+
+/// A change of the members or of the leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Adds a spare.
+    Add(Peer),
+    /// Changes the role of a member. A new voter must catch up first.
+    Assign(u64, Role),
+    /// Removes a member.
+    Remove(u64),
+    /// Makes another voter the leader; 0 lets raft choose one.
+    Transfer(u64),
+}
+
+/// The bytes of an entry or of a snapshot, in the parts in which they lie in memory.
+pub trait Content: Send + Sync {
+    /// The size of all parts.
+    fn size(&self) -> u64;
+    /// The parts, in order.
+    fn parts(&self) -> Box<dyn Iterator<Item = &[u8]> + '_>;
+}
+
+/// The whole state of a state machine after some entry. It never changes.
+pub trait Snapshot: Content {
+    /// Makes this the state of its state machine.
+    fn install(&self);
+}
+
+/// What is replicated. Raft's thread calls all functions but `read_snapshot`.
+pub trait StateMachine: Send + Sync {
+    /// This node leads, and has applied all older entries.
+    fn lead(&self);
+    /// The entries from `next_entry` that are not applied yet may or may not be committed. No
+    /// more are taken before the next `lead`.
+    fn follow(&self);
+    /// The next entry to propose. Call [`Raft::wake`](crate::Raft::wake) when there is one.
+    fn next_entry(&self) -> Option<Box<dyn Content>>;
+    /// Checks an entry from another node before it enters the log.
+    fn check(&self, entry: &[u8]) -> io::Result<()>;
+    /// Applies a committed entry completely, or not at all.
+    fn apply(&self, entry: &[u8]) -> io::Result<()>;
+    /// The current state. This must be fast.
+    fn snapshot(&self) -> Arc<dyn Snapshot>;
+    /// Reads and checks a snapshot, without changing the current state.
+    fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>>;
+    /// When to take a snapshot, and how much of the log to keep.
+    fn compaction(&self) -> Compaction;
+}
+
+/// Names a snapshot that a leader holds for a member; see [`Raft::offered`](crate::Raft::offered).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    /// The last entry in the snapshot.
+    pub index: u64,
+    /// Its size.
+    pub bytes: u64,
+}
+
+/// The clock and the network of a node. Raft's thread calls these functions; none may block.
+pub trait Host: Send + Sync {
+    /// The time for raft's timeouts. It never goes back.
+    fn now(&self) -> Duration;
+    /// Opens a stream to another node, which gives its end to [`Raft::accept`](crate::Raft::accept).
+    fn connect(&self, address: &str, done: Done<io::Result<OwnedFd>>);
+    /// Fetches the snapshot of a ticket from the leader.
+    fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>);
+    /// Returns true if the process may use so many more bytes for a moment.
+    fn has_room(&self, bytes: u64) -> bool;
+    /// The leader or the members have changed.
+    fn view_changed(&self, view: &View);
+    /// A message of this node has arrived.
+    fn heard_from(&self, id: u64);
+    /// A large message to this node has begun or ended. Heartbeats wait behind it.
+    fn sending_large_message(&self, id: u64, is_sending: bool);
+    /// A member that knows no tickets needs a snapshot of this size, which cannot be sent.
+    fn cannot_catch_up(&self, member: &Peer, bytes: u64);
+    /// A snapshot is about to be written to the directory. The writing thread calls this, and may wait.
+    fn writing_snapshot(&self);
+    /// Raft has stopped for good, because its state is no longer that of its log.
+    fn failed(&self, reason: crate::Error);
+}

@@ -1,0 +1,47 @@
+//! A safe interface to the raft of Canonical's libdqlite.
+//!
+//! Consensus, the log on the disk and the protocol between nodes are libdqlite's. This crate runs
+//! them on one thread, and connects them to a [`StateMachine`] and a [`Host`]:
+//!
+//! ```text
+//! any thread ─► Raft ─► calls ─► driver ◄─► raft ◄─► raft_io: log, snapshots, messages
+//!                ▲                 │          │                        │
+//!                └──── Status ─────┘     StateMachine        Host: clock, streams
+//! ```
+//!
+//! Raft uses the table `raft_io` for all input and output. These entries of it are ours, and all
+//! but `time` call those of libdqlite in turn:
+//!
+//! | entry | module | why |
+//! |---|---|---|
+//! | `time` | `driver` | the host's failure detector sets the speed of the clock |
+//! | `send` | `driver::send` | limits messages, and drops copies of large ones |
+//! | `start` | `driver::receive` | checks entries, and holds a snapshot back until it is complete |
+//! | `snapshot_get` | `driver::offers` | offers the newest state by a ticket |
+//! | `snapshot_put` | `driver::snapshots` | writes a snapshot without a copy of it |
+//!
+//! The module `replacements` lists the few functions that no table gives access to.
+
+mod compaction;
+#[expect(unsafe_code, reason = "the C interface of raft")]
+mod driver;
+mod error;
+mod followers;
+mod handle;
+mod interface;
+#[expect(unsafe_code, reason = "memory that raft owns or frees")]
+mod memory;
+#[expect(unsafe_code, reason = "two calls of the C library")]
+mod process;
+#[expect(unsafe_code, reason = "functions that raft calls instead of its own")]
+mod replacements;
+mod snapshot_file;
+mod status;
+
+pub use compaction::Compaction;
+pub use dqlite_raft_sys::VERSION;
+pub use error::Error;
+pub use handle::Raft;
+pub use interface::{Change, Config, Content, Done, Host, Snapshot, StateMachine, Ticket};
+pub use process::{exit_now, release_free_memory};
+pub use status::{Member, Peer, Role, State, Status, View};

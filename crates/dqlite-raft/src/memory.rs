@@ -1,0 +1,257 @@
+//! Memory that is shared with raft: buffers, configurations, texts and guarded structures.
+
+use std::alloc::{Layout, handle_alloc_error};
+use std::ffi::{CStr, CString, c_char, c_int};
+use std::mem::{ManuallyDrop, MaybeUninit};
+use std::{ptr, slice};
+
+use dqlite_raft_sys as sys;
+
+use crate::error::Error;
+use crate::interface::Content;
+use crate::status::{Member, Role};
+
+const GUARD: [u64; 8] = [0xa55a_c33c_0ff0_9669; 8];
+
+/// Zeroed memory that raft may free.
+pub(crate) fn allocate<T>(bytes: usize) -> *mut T {
+    // SAFETY: any size may be asked for.
+    checked(unsafe { sys::raft_calloc(1, bytes.max(1)) }.cast())
+}
+
+fn checked<T>(block: *mut T) -> *mut T {
+    if block.is_null() {
+        handle_alloc_error(Layout::new::<u8>());
+    }
+    block
+}
+
+/// A slice that C describes; an empty one may have any address.
+///
+/// # Safety
+/// `first` points to `count` values that stay unchanged for `'a`.
+pub(crate) const unsafe fn items<'a, T>(first: *const T, count: usize) -> &'a [T] {
+    // SAFETY: the caller's promise.
+    if count == 0 {
+        &[]
+    } else {
+        unsafe { slice::from_raw_parts(first, count) }
+    }
+}
+
+/// Copies a text of C.
+///
+/// # Safety
+/// `text` is null or ends with NUL.
+pub(crate) unsafe fn string(text: *const c_char) -> String {
+    if text.is_null() {
+        return String::new();
+    }
+    // SAFETY: the caller's promise.
+    unsafe { CStr::from_ptr(text) }
+        .to_string_lossy()
+        .into_owned()
+}
+
+pub(crate) fn c_string(text: impl Into<Vec<u8>>) -> Result<CString, Error> {
+    CString::new(text).map_err(|_| Error::Other("an address or a path has a NUL byte".to_owned()))
+}
+
+/// The result for a status code of raft.
+pub(crate) fn result(code: c_int) -> Result<(), Error> {
+    Err(match code {
+        0 => return Ok(()),
+        sys::RAFT_NOTLEADER => Error::NotLeader,
+        sys::RAFT_LEADERSHIPLOST => Error::LeadershipLost,
+        sys::RAFT_CANTCHANGE => Error::Busy,
+        sys::RAFT_NOCONNECTION => Error::NotCaughtUp,
+        // SAFETY: raft has a constant text for every number.
+        _ => Error::Other(unsafe { string(sys::raft_strerror(code)) }),
+    })
+}
+
+/// Bytes that raft may free.
+pub(crate) struct Buffer(sys::raft_buffer);
+
+// SAFETY: the only owner of its bytes, which any thread may free.
+unsafe impl Send for Buffer {}
+
+impl Buffer {
+    pub(crate) const EMPTY: Self = Self(sys::raft_buffer {
+        base: ptr::null_mut(),
+        len: 0,
+    });
+
+    pub(crate) fn copy_of(bytes: &[u8]) -> Self {
+        Self::join(bytes.len(), [bytes].into_iter())
+    }
+
+    pub(crate) fn of(content: &dyn Content) -> Self {
+        let len = usize::try_from(content.size()).unwrap_or(usize::MAX);
+        Self::join(len, content.parts())
+    }
+
+    fn join<'a>(len: usize, parts: impl Iterator<Item = &'a [u8]>) -> Self {
+        // SAFETY: any size may be asked for.
+        let base = checked(unsafe { sys::raft_malloc(len.max(1)) }.cast::<u8>());
+        let mut filled = 0;
+        for part in parts {
+            assert!(
+                part.len() <= len - filled,
+                "the parts are larger than their size"
+            );
+            // SAFETY: the new block has room for the part, as just checked.
+            unsafe {
+                base.add(filled)
+                    .copy_from_nonoverlapping(part.as_ptr(), part.len())
+            };
+            filled += part.len();
+        }
+        assert_eq!(filled, len, "the parts are smaller than their size");
+        Self(sys::raft_buffer { base, len })
+    }
+
+    /// # Safety
+    /// Raft has allocated and filled the buffer, and does not use it any more.
+    pub(crate) const unsafe fn from_raw(raw: sys::raft_buffer) -> Self {
+        Self(raw)
+    }
+
+    /// The buffer for a call that only reads it.
+    pub(crate) const fn as_raw(&self) -> sys::raft_buffer {
+        self.0
+    }
+
+    /// The buffer for a call that frees it.
+    pub(crate) fn into_raw(self) -> sys::raft_buffer {
+        ManuallyDrop::new(self).0
+    }
+
+    pub(crate) const fn bytes(&self) -> &[u8] {
+        // SAFETY: all its bytes are filled, and nobody else has them.
+        unsafe { items(self.0.base, self.0.len) }
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        // SAFETY: null, or a block of raft that is freed once.
+        unsafe { sys::raft_free(self.0.base.cast()) };
+    }
+}
+
+/// A list of members that raft may free.
+pub(crate) struct Configuration(sys::raft_configuration);
+
+impl Configuration {
+    pub(crate) const EMPTY: Self = Self(sys::raft_configuration {
+        servers: ptr::null_mut(),
+        n: 0,
+    });
+
+    pub(crate) fn of(members: &[Member]) -> Result<Self, Error> {
+        let mut list = Self::EMPTY;
+        for Member { id, address, role } in members {
+            let (address, role) = (c_string(address.as_str())?, role_number(*role));
+            // SAFETY: a valid list. Raft copies the address.
+            result(unsafe {
+                sys::raft_configuration_add(&raw mut list.0, *id, address.as_ptr(), role)
+            })?;
+        }
+        Ok(list)
+    }
+
+    /// # Safety
+    /// Raft has filled the list, and does not use it any more.
+    pub(crate) const unsafe fn from_raw(raw: sys::raft_configuration) -> Self {
+        Self(raw)
+    }
+
+    /// The list for a call that only reads it.
+    pub(crate) const fn as_raw(&self) -> sys::raft_configuration {
+        self.0
+    }
+
+    /// The list for a call that frees it.
+    pub(crate) fn into_raw(self) -> sys::raft_configuration {
+        ManuallyDrop::new(self).0
+    }
+
+    pub(crate) fn members(&self) -> Vec<Member> {
+        // SAFETY: a valid list.
+        unsafe { members(self.0) }
+    }
+}
+
+impl Drop for Configuration {
+    fn drop(&mut self) {
+        // SAFETY: a valid list that is closed once.
+        unsafe { sys::raft_configuration_close(&raw mut self.0) };
+    }
+}
+
+/// Copies a list of members.
+///
+/// # Safety
+/// The list is valid.
+pub(crate) unsafe fn members(list: sys::raft_configuration) -> Vec<Member> {
+    let member = |server: &sys::raft_server| Member {
+        id: server.id,
+        // SAFETY: each server of a valid list has an address.
+        address: unsafe { string(server.address) },
+        role: match server.role {
+            sys::RAFT_VOTER => Role::Voter,
+            sys::RAFT_STANDBY => Role::StandBy,
+            _ => Role::Spare,
+        },
+    };
+    // SAFETY: the caller's promise.
+    unsafe { items(list.servers, list.n as usize) }
+        .iter()
+        .map(member)
+        .collect()
+}
+
+pub(crate) const fn role_number(role: Role) -> c_int {
+    match role {
+        Role::Voter => sys::RAFT_VOTER,
+        Role::StandBy => sys::RAFT_STANDBY,
+        Role::Spare => sys::RAFT_SPARE,
+    }
+}
+
+/// A zeroed structure for raft to fill, with known bytes behind it. They change if the library's
+/// structure is larger than our declaration.
+pub(crate) struct Guarded<T>(*mut WithGuard<T>);
+
+#[repr(C)]
+struct WithGuard<T> {
+    value: MaybeUninit<T>,
+    guard: [u64; 8],
+}
+
+impl<T> Guarded<T> {
+    pub(crate) fn new() -> Self {
+        let value = MaybeUninit::zeroed();
+        Self(Box::into_raw(Box::new(WithGuard {
+            value,
+            guard: GUARD,
+        })))
+    }
+
+    pub(crate) const fn as_ptr(&self) -> *mut T {
+        self.0.cast()
+    }
+
+    pub(crate) fn is_intact(&self) -> bool {
+        // SAFETY: the memory lives as long as this, and only raft's thread uses it.
+        unsafe { (*self.0).guard == GUARD }
+    }
+}
+
+impl<T> Drop for Guarded<T> {
+    fn drop(&mut self) {
+        // SAFETY: the box from `new`, which is freed once.
+        drop(unsafe { Box::from_raw(self.0) });
+    }
+}

@@ -1,0 +1,15 @@
+//! Functions of the C library that a process with raft in it needs.
+
+/// Ends the process at once. A normal exit waits for libuv's threads, which may wait for a disk.
+/// The log makes this safe.
+pub fn exit_now(status: i32) -> ! {
+    // SAFETY: the call does not return, and runs no code of the process.
+    unsafe { libc::_exit(status) }
+}
+
+/// Returns free memory to the system. The C library would keep what old entries have left behind.
+/// This can take a while.
+pub fn release_free_memory() {
+    // SAFETY: the function can be called at any time.
+    unsafe { libc::malloc_trim(0) };
+}

@@ -1,0 +1,127 @@
+//! Functions of libdqlite that the linker replaces (`--wrap`), because no table gives access to them.
+//!
+//! | function | why | why no entry of `raft_io` serves |
+//! |---|---|---|
+//! | `byteCrc32` | It takes one byte at a time. | `append` and `load` call it in the middle of their work on segments. |
+//! | `UvOsIoDestroy` | Linux takes 30 ms and more for it, after each segment, on raft's thread. | The same. |
+//! | `UvFsMakeCompressedFile` | It fills the system's cache, so that commits wait for the disk. | Only `snapshot_put` can close segments and remove old ones, and it writes the file in between. |
+//! | `UvFsReadCompressedFile` | It reads a snapshot into one block, which doubles the memory at a start. | Only `load` can read segments, and it reads the snapshot first. |
+
+use std::ffi::{CStr, OsStr, c_char, c_int, c_uint, c_ulong};
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+
+use crc::{CRC_32_MPEG_2, Crc, Table};
+use dqlite_raft_sys as sys;
+
+use crate::interface::{Host, Snapshot};
+use crate::memory::{self, Buffer};
+use crate::snapshot_file;
+
+unsafe extern "C" {
+    fn __real_UvOsIoDestroy(context: c_ulong) -> c_int;
+}
+
+/// What raft's only buffer points to when it writes a snapshot.
+pub(crate) struct SnapshotJob {
+    pub(crate) snapshot: Arc<dyn Snapshot>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) compress: bool,
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_byteCrc32(bytes: *const u8, len: usize, initial: u32) -> u32 {
+    static CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_MPEG_2);
+    let mut digest = CRC.digest_with_initial(initial);
+    // SAFETY: raft passes so many bytes.
+    digest.update(unsafe { memory::items(bytes, len) });
+    digest.finalize()
+}
+
+/// The original would also wait for running writes, but raft calls it after the last one.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_UvOsIoDestroy(context: c_ulong) -> c_int {
+    // SAFETY: raft's context, which it does not use any more. Any thread may destroy it.
+    let destroy = move || unsafe { __real_UvOsIoDestroy(context) };
+    let thread = thread::Builder::new().name("dqlite-aio-end".to_owned());
+    thread.spawn(destroy).map_or_else(|_| destroy(), |_| 0)
+}
+
+/// Runs on a worker thread of libuv.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_UvFsMakeCompressedFile(
+    directory: *const c_char,
+    name: *const c_char,
+    buffers: *const sys::raft_buffer,
+    _: c_uint,
+    errmsg: *mut c_char,
+) -> c_int {
+    // SAFETY: raft passes two texts, and the buffer from our `snapshot_put`, whose job lives until
+    // the file is written.
+    let (directory, name, job) = unsafe {
+        let job = (*buffers).base.cast::<()>().cast::<SnapshotJob>();
+        (path(directory), memory::string(name), &*job)
+    };
+    job.host.writing_snapshot();
+    let written = snapshot_file::write((directory, &name), &*job.snapshot, job.compress, write_out);
+    let Err(reason) = written else { return 0 };
+    tracing::error!("write {name}: {reason}");
+    // SAFETY: raft passes a buffer for a message. It shows the message to nobody.
+    unsafe { errmsg.write(0) };
+    sys::RAFT_IOERR
+}
+
+/// Returns the path instead of the content. Our `raft_fsm.restore` gets it, and reads the file.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_UvFsReadCompressedFile(
+    directory: *const c_char,
+    name: *const c_char,
+    content: *mut sys::raft_buffer,
+    _: *mut c_char,
+) -> c_int {
+    // SAFETY: raft passes two texts, and a place for a buffer that it frees or hands on.
+    unsafe {
+        let file = path(directory).join(path(name));
+        content.write(Buffer::copy_of(file.as_os_str().as_bytes()).into_raw());
+    }
+    0
+}
+
+/// # Safety
+/// `text` ends with NUL, and lives for `'a`.
+unsafe fn path<'a>(text: *const c_char) -> &'a Path {
+    // SAFETY: the caller's promise.
+    Path::new(OsStr::from_bytes(
+        unsafe { CStr::from_ptr(text) }.to_bytes(),
+    ))
+}
+
+/// Waits until the disk has what was written, and removes it from the cache: nobody reads it soon.
+fn write_out(file: &File) -> io::Result<()> {
+    const WRITE_AND_WAIT: c_uint = libc::SYNC_FILE_RANGE_WAIT_BEFORE
+        | libc::SYNC_FILE_RANGE_WRITE
+        | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the call takes only numbers, and does not change the content of the file.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, WRITE_AND_WAIT) } != 0 {
+        let reason = io::Error::last_os_error();
+        let unsupported = [libc::ENOSYS, libc::EPERM, libc::EOPNOTSUPP, libc::ESPIPE];
+        // The system reports a failed write only once, so the final sync would succeed.
+        if !reason
+            .raw_os_error()
+            .is_some_and(|code| unsupported.contains(&code))
+        {
+            return Err(io::Error::other(reason));
+        }
+    }
+    // SAFETY: as above.
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

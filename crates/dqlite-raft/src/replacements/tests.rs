@@ -1,0 +1,127 @@
+//! Compares each replacement with libdqlite's own function.
+
+use std::ffi::CString;
+use std::io::Read as _;
+use std::time::{Duration, Instant};
+
+use lz4_sys as _;
+
+use super::*;
+use crate::interface::Content;
+
+unsafe extern "C" {
+    fn __real_byteCrc32(bytes: *const u8, len: usize, initial: u32) -> u32;
+    fn __real_UvFsMakeCompressedFile(
+        directory: *const c_char,
+        name: *const c_char,
+        buffers: *const sys::raft_buffer,
+        count: c_uint,
+        errmsg: *mut c_char,
+    ) -> c_int;
+    fn __real_UvFsReadCompressedFile(
+        directory: *const c_char,
+        name: *const c_char,
+        content: *mut sys::raft_buffer,
+        errmsg: *mut c_char,
+    ) -> c_int;
+}
+
+struct Bytes(Vec<u8>);
+
+impl Content for Bytes {
+    fn size(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    fn parts(&self) -> Box<dyn Iterator<Item = &[u8]> + '_> {
+        Box::new(self.0.chunks(4096))
+    }
+}
+
+/// Several blocks of LZ4, of which some can be compressed.
+fn sample() -> Bytes {
+    let byte = |at: usize| {
+        if at / 100_000 % 2 == 0 {
+            fastrand::u8(..)
+        } else {
+            7
+        }
+    };
+    Bytes((0..700_000).map(byte).collect())
+}
+
+fn c_path(path: &Path) -> CString {
+    CString::new(path.as_os_str().as_bytes()).unwrap()
+}
+
+#[test]
+fn the_checksum_equals_the_original() {
+    let Bytes(bytes) = sample();
+    for len in (0..70).chain([4096, 99_999]) {
+        let (first, initial) = (bytes[len % 7..].as_ptr(), fastrand::u32(..));
+        // SAFETY: the sample has so many bytes.
+        let (ours, theirs) = unsafe {
+            (
+                __wrap_byteCrc32(first, len, initial),
+                __real_byteCrc32(first, len, initial),
+            )
+        };
+        assert_eq!(ours, theirs, "{len} bytes");
+    }
+}
+
+#[test]
+fn a_context_is_destroyed_as_by_the_original() {
+    let mut context: c_ulong = 0;
+    // SAFETY: system calls with a place for a context, and without any request.
+    unsafe {
+        assert_eq!(libc::syscall(libc::SYS_io_setup, 1, &raw mut context), 0);
+        assert_eq!(__wrap_UvOsIoDestroy(context), 0);
+        let deadline = Instant::now() + Duration::from_mins(1);
+        while libc::syscall(libc::SYS_io_submit, context, 0, 0) == 0 {
+            assert!(Instant::now() < deadline, "the context still exists");
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+}
+
+#[test]
+fn the_original_reads_our_snapshot() {
+    let (directory, sample) = (tempfile::tempdir().unwrap(), sample());
+    snapshot_file::write((directory.path(), "file"), &sample, true, write_out).unwrap();
+    let (mut read, mut errmsg) = (Buffer::EMPTY.into_raw(), [0; sys::RAFT_ERRMSG_BUF_SIZE]);
+    let directory = c_path(directory.path());
+    // SAFETY: two texts, and places for the content and for a message.
+    let read = unsafe {
+        let (name, errmsg) = (c"file".as_ptr(), errmsg.as_mut_ptr());
+        let code = __real_UvFsReadCompressedFile(directory.as_ptr(), name, &raw mut read, errmsg);
+        assert_eq!(code, 0, "{}", memory::string(errmsg));
+        Buffer::from_raw(read)
+    };
+    assert!(read.bytes() == sample.0);
+}
+
+#[test]
+fn we_read_the_original_snapshot_and_notice_damage() {
+    let (directory, sample) = (tempfile::tempdir().unwrap(), sample());
+    let (buffer, mut errmsg) = (Buffer::of(&sample), [0; sys::RAFT_ERRMSG_BUF_SIZE]);
+    let (place, raw) = (c_path(directory.path()), buffer.as_raw());
+    // SAFETY: two texts, one buffer, and a place for a message.
+    let code = unsafe {
+        let (name, errmsg) = (c"file".as_ptr(), errmsg.as_mut_ptr());
+        __real_UvFsMakeCompressedFile(place.as_ptr(), name, &raw const raw, 1, errmsg)
+    };
+    assert_eq!(code, 0);
+    let file = directory.path().join("file");
+    let read = || {
+        let mut bytes = Vec::new();
+        snapshot_file::open(&file)?
+            .read_to_end(&mut bytes)
+            .map(|_| bytes)
+    };
+    assert!(read().unwrap() == sample.0);
+    let mut damaged = std::fs::read(&file).unwrap();
+    damaged[50_000] ^= 1;
+    std::fs::write(&file, damaged).unwrap();
+    assert!(read().is_err());
+}

@@ -1,0 +1,96 @@
+//! What raft knows on this node: its progress, the leader and the members.
+
+use std::time::Instant;
+
+/// What a member does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It receives the log and votes.
+    Voter,
+    /// It receives the log.
+    StandBy,
+    /// It receives nothing.
+    Spare,
+}
+
+/// A node of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// Its id.
+    pub id: u64,
+    /// Its address.
+    pub address: String,
+}
+
+/// A node with its role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Its id.
+    pub id: u64,
+    /// Its address.
+    pub address: String,
+    /// Its role.
+    pub role: Role,
+}
+
+/// The cluster as this node sees it. It may be out of date.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct View {
+    /// The leader, which may be this node.
+    pub leader: Option<Peer>,
+    /// The members in the newest configuration of the log.
+    pub members: Vec<Member>,
+}
+
+/// What this node does in the current term.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum State {
+    /// Raft has not started, or has stopped.
+    #[default]
+    Unavailable,
+    /// It follows a leader, or waits for one.
+    Follower,
+    /// It asks for votes.
+    Candidate,
+    /// It has won the election, and has not applied all older entries yet.
+    Elected,
+    /// It leads and accepts proposals.
+    Leader,
+}
+
+/// The progress of raft on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// What it does.
+    pub state: State,
+    /// The current term.
+    pub term: u64,
+    /// The last entry that is known to be committed. The state machine never shows a later one.
+    pub committed: u64,
+    /// The state machine has all entries up to this one.
+    pub applied: u64,
+    /// The last entry on the disk.
+    pub stored: u64,
+    /// True once the node has applied the log that it had at its start.
+    pub is_restored: bool,
+    /// Until then no other leader is expected, because a majority has answered this one lately.
+    pub lease_end: Option<Instant>,
+}
+
+impl Status {
+    /// Returns true if this node has won the current term.
+    pub fn is_elected(&self) -> bool {
+        matches!(self.state, State::Elected | State::Leader)
+    }
+
+    /// Returns true if this node leads and its lease has not ended.
+    pub fn has_lease(&self, now: Instant) -> bool {
+        self.state == State::Leader && self.lease_end.is_some_and(|end| now < end)
+    }
+
+    /// The last entry that is stored here or committed. Followers can be faster than the leader's
+    /// own disk.
+    pub fn log_end(&self) -> u64 {
+        self.stored.max(self.committed)
+    }
+}
