@@ -76,7 +76,7 @@ pub(crate) struct Node {
     /// How the process receives its options and reports events.
     #[arg(long, value_enum)]
     pub(crate) control: Control,
-    /// The engine: a bundle directory or a libdqlite.so.
+    /// Has no effect: the engine is a part of this executable.
     #[arg(long, value_name = "PATH")]
     pub(crate) engine: Option<PathBuf>,
 }

@@ -6,7 +6,6 @@ mod cluster;
 mod decode_capture;
 mod doctor;
 mod engine;
-mod exports;
 mod healthcheck;
 mod log;
 mod node;
@@ -67,7 +66,7 @@ fn usage_status(first_word: Option<&OsString>) -> ExitCode {
 fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
     let own = matches.subcommand().map_or(matches, |(_, own)| own);
     let result = match command {
-        Command::Node(node) => return node::run(node),
+        Command::Node(_) => return node::run(),
         Command::Engine(engine) => return engine::run(engine),
         Command::Tls(tls) => return tls::run(tls),
         Command::Wire(wire) => decode_capture::run(wire).map(|()| ExitStatus::Success),

@@ -1,7 +1,7 @@
 //! `dqlite node`: runs a node and exchanges messages with the application that started it.
 //!
 //! ```text
-//! main thread:     hello ─► options ─► engine ─► host (one thread, one runtime) ─► bye
+//! main thread:     hello ─► options ─► host (one thread, one runtime) ─► bye
 //! dqlite-control:  lines of stdin ─► commands
 //! dqlite-events:   events ─► lines of stdout; a slow reader blocks only this thread
 //! ```
@@ -21,16 +21,14 @@ use dqlite_control::{
 };
 use dqlite_node::command::Command;
 use dqlite_node::config::runtime::RuntimeChanges;
-use dqlite_node::engine::{self, Found, Library, LocateOptions};
-use dqlite_node::gateway::in_flight::InFlight;
-use dqlite_node::{HostError, host};
+use dqlite_node::in_flight::InFlight;
+use dqlite_node::{ENGINE_VERSION, HostError, exit_now, host};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::args::Node;
 use crate::log;
 use crate::parent_watch::{self, Parent};
 
@@ -42,7 +40,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a node. The exit status is one of [`dqlite_control::exit`].
-pub(crate) fn run(node: &Node) -> ExitCode {
+pub(crate) fn run() -> ExitCode {
     let started = Instant::now();
     // The process inherits blocked signals from its parent.
     if let Err(errno) = SigSet::empty().thread_set_mask() {
@@ -51,19 +49,12 @@ pub(crate) fn run(node: &Node) -> ExitCode {
     let Some(parent) = Parent::watch() else {
         return ExitCode::from(0);
     };
-    let found = engine::locate(&LocateOptions {
-        explicit: node.engine.clone(),
-    });
-    let found = found.map_err(HostError::Locate).and_then(|found| {
-        let executed = engine::reexec_through_bundle(&found).map(|()| found);
-        executed.map_err(|reason| HostError::Load(reason.to_string()))
-    });
-    let status = catch_unwind(AssertUnwindSafe(|| serve(found, &parent, started)));
-    // Exits without waiting for the threads of an engine that is stuck.
-    engine::leave(status.unwrap_or(exit::BUG))
+    let status = catch_unwind(AssertUnwindSafe(|| serve(&parent, started)));
+    // Exits without waiting for the threads of a raft that is stuck.
+    exit_now(status.unwrap_or(exit::BUG))
 }
 
-fn serve(found: Result<Found, HostError>, parent: &Parent, started: Instant) -> i32 {
+fn serve(parent: &Parent, started: Instant) -> i32 {
     // Without it a crash report lists no statements.
     let in_flight = InFlight::new().ok().map(Arc::new);
     let hello = FromNode::Hello {
@@ -77,14 +68,10 @@ fn serve(found: Result<Found, HostError>, parent: &Parent, started: Instant) -> 
         return exit::CLEAN;
     }
     let mut lines = BufReader::new(io::stdin());
-    match prepare(found, &mut lines) {
-        Ok(Some(prepared)) => {
-            let process = host::ProcessResources {
-                library: prepared.library,
-                started,
-                in_flight,
-            };
-            run_host(prepared, process, lines, parent)
+    match prepare(&mut lines) {
+        Ok(Some(config)) => {
+            let process = host::ProcessResources { started, in_flight };
+            run_host(config, process, lines, parent)
         }
         Ok(None) => exit::CLEAN,
         Err(error) => {
@@ -95,42 +82,29 @@ fn serve(found: Result<Found, HostError>, parent: &Parent, started: Instant) -> 
     }
 }
 
-/// The results of the steps that must run before the first thread starts.
-struct Prepared {
-    config: NodeConfig,
-    library: &'static Library,
-    /// The event about the loaded engine.
-    engine: FromNode,
-}
-
-/// Reads the options, configures the process and loads the engine. Returns `None` if the
-/// application ended before it sent options.
-fn prepare(
-    found: Result<Found, HostError>,
-    lines: &mut impl BufRead,
-) -> Result<Option<Prepared>, HostError> {
-    let found = found?;
+/// Reads the options and configures the process. Returns `None` if the application ended before it
+/// sent options.
+fn prepare(lines: &mut impl BufRead) -> Result<Option<NodeConfig>, HostError> {
     let Some(options) = read_options(lines)? else {
         return Ok(None);
     };
     let config = NodeConfig::from_options(&options).map_err(HostError::Config)?;
     log::to_stderr(config.log_level);
     raise_descriptor_limit();
-    engine::set_worker_threads(config.worker_threads)
-        .map_err(|reason| HostError::Load(format!("set the number of threads: {reason}")))?;
-    let library = engine::open(&found).map_err(|reason| HostError::Load(reason.to_string()))?;
-    let bundle = found.bundle.map(|bundle| bundle.directory);
-    let engine = FromNode::Engine {
-        path: library.path().to_string_lossy().into_owned(),
-        version: library.version().to_string(),
-        bundle: bundle.map(|directory| directory.to_string_lossy().into_owned()),
-        missing: library.missing().into_iter().map(str::to_owned).collect(),
-    };
-    Ok(Some(Prepared {
-        config,
-        library,
-        engine,
-    }))
+    Ok(Some(config))
+}
+
+/// The event about libdqlite, which is a part of this executable.
+fn engine() -> FromNode {
+    FromNode::Engine {
+        path: std::env::current_exe()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned(),
+        version: ENGINE_VERSION.to_owned(),
+        bundle: None,
+        missing: Vec::new(),
+    }
 }
 
 /// Reads the first message, which must contain the options.
@@ -163,7 +137,7 @@ fn read_options(lines: &mut impl BufRead) -> Result<Option<Options>, HostError> 
     }
 }
 
-/// Each open database, client and peer needs file descriptors.
+/// Each client and peer needs file descriptors.
 fn raise_descriptor_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
@@ -174,7 +148,7 @@ fn raise_descriptor_limit() {
 
 /// Runs the host, with one thread that reads commands and one that writes events.
 fn run_host(
-    prepared: Prepared,
+    config: NodeConfig,
     process: host::ProcessResources,
     lines: BufReader<Stdin>,
     parent: &Parent,
@@ -192,14 +166,14 @@ fn run_host(
         Ok(runtime) => {
             let ended = runtime.block_on(async {
                 // The queue is still empty.
-                let _ = events.try_send(prepared.engine);
-                let host = host::run(prepared.config, process, events.clone(), queued_commands);
+                let _ = events.try_send(engine());
+                let host = host::run(config, process, events.clone(), queued_commands);
                 tokio::select! {
                     ended = host => ended,
                     never = handle_signals(parent, commands) => match never {},
                 }
             });
-            // A stuck engine blocks a thread of the runtime forever.
+            // A stuck raft blocks a thread of the runtime forever.
             runtime.shutdown_background();
             ended
         }

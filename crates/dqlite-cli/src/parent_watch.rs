@@ -7,7 +7,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::thread;
 use std::time::Duration;
 
-use dqlite_node::engine;
+use dqlite_node::exit_now;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
@@ -73,9 +73,9 @@ pub(crate) fn limit_remaining_time() {
         .name("dqlite-stop".to_owned())
         .spawn(|| {
             thread::sleep(STOP_TIMEOUT);
-            engine::leave(dqlite_control::exit::CLEAN);
+            exit_now(dqlite_control::exit::CLEAN);
         });
     if begun.is_err() {
-        engine::leave(dqlite_control::exit::CLEAN);
+        exit_now(dqlite_control::exit::CLEAN);
     }
 }

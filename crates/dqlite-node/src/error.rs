@@ -3,14 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use dqlite_control::{FromNode, Stage, Tried, exit};
+use dqlite_control::{FromNode, Stage, exit};
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 
 use crate::config::Complaint;
-use crate::engine::{EngineError, LocateError};
 
-/// The engine can write nothing with less free space.
+/// Raft can write nothing with less free space.
 const FREE_BYTES_MIN: u64 = 64 << 10;
 
 /// The reason why a node could not start, or had to end. Each has a stage, a message and a code.
@@ -20,12 +19,6 @@ pub enum HostError {
     /// Invalid options.
     #[error("{}", sentence(.0))]
     Config(Vec<Complaint>),
-    /// No usable engine was found.
-    #[error(transparent)]
-    Locate(#[from] LocateError),
-    /// The engine's library does not load, or its hooks are not active.
-    #[error("{0}")]
-    Load(String),
     /// The directory is in use.
     #[error("data directory {} is in use by {by}", path.display())]
     Locked {
@@ -73,10 +66,7 @@ pub enum HostError {
         /// True if another program listens there.
         taken: bool,
     },
-    /// The engine refused to be created.
-    #[error("create the engine: {0}")]
-    Create(String),
-    /// The engine refused to start.
+    /// Raft refused to start.
     #[error("start the engine: {0}")]
     Start(String),
     /// The identity and the cluster contradict each other.
@@ -90,7 +80,7 @@ pub enum HostError {
         /// Its address.
         address: String,
     },
-    /// The watchdog found the engine stuck, so the process must end.
+    /// The watchdog found raft stuck, so the process must end.
     #[error("watchdog: {}: {}", .0.name, .0.evidence)]
     Wedged(WatchdogVerdict),
     /// A bug in this program.
@@ -150,7 +140,7 @@ pub enum StartRefusal {
 /// The reason why the process must end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchdogVerdict {
-    /// `mute`, `detached`, `writers-stuck` or `outdated`.
+    /// `mute` or `detached`.
     pub name: &'static str,
     /// The observations behind it.
     pub evidence: String,
@@ -161,13 +151,10 @@ impl HostError {
     pub fn stage(&self) -> Stage {
         match self {
             Self::Config(_) => Stage::Config,
-            Self::Locate(_) => Stage::Locate,
-            Self::Load(_) => Stage::Load,
             Self::Locked { .. } => Stage::Lock,
             Self::DataDir { .. } | Self::Damaged { .. } => Stage::DataDir,
             Self::Bind { .. } => Stage::Bind,
             Self::Tls(_) => Stage::Tls,
-            Self::Create(_) => Stage::Create,
             Self::Start(_) | Self::Wedged(_) | Self::Bug(_) => Stage::Start,
             Self::Refused {
                 refusal: StartRefusal::Left { .. },
@@ -182,8 +169,6 @@ impl HostError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Config(_) => "bad_option",
-            Self::Locate(_) => "engine_not_found",
-            Self::Load(_) => "engine_unusable",
             Self::Locked { .. } => "in_use",
             Self::DataDir { full: true, .. } => "disk_full",
             Self::DataDir { .. } => "not_usable",
@@ -191,7 +176,7 @@ impl HostError {
             Self::Tls(_) => "bad_certificates",
             Self::Bind { taken: true, .. } => "address_taken",
             Self::Bind { .. } => "cannot_listen",
-            Self::Create(_) | Self::Start(_) => "engine_refused",
+            Self::Start(_) => "engine_refused",
             Self::Removed { .. } => "removed",
             Self::Identity(_) => "identity",
             Self::Wedged(_) => "watchdog",
@@ -211,14 +196,11 @@ impl HostError {
     pub fn exit_status(&self) -> i32 {
         match self {
             Self::Config(_) => exit::CONFIG,
-            Self::Locate(_) | Self::Load(_) => exit::NO_ENGINE,
             Self::Locked { .. } => exit::LOCKED,
             Self::DataDir { full: true, .. } => exit::DISK_FULL,
             Self::Bind { .. } => exit::ADDRESS_TAKEN,
             Self::Tls(_) => exit::TLS,
-            Self::DataDir { .. } | Self::Damaged { .. } | Self::Create(_) | Self::Start(_) => {
-                exit::DAMAGED
-            }
+            Self::DataDir { .. } | Self::Damaged { .. } | Self::Start(_) => exit::DAMAGED,
             Self::Refused {
                 refusal: StartRefusal::Left { .. },
                 ..
@@ -232,18 +214,11 @@ impl HostError {
 
     /// The last message of the node.
     pub fn message(&self) -> FromNode {
-        let tried = match self {
-            Self::Locate(error) => error.tried.as_slice(),
-            _ => &[],
-        };
-        let tried = tried.iter().cloned();
         FromNode::Fatal {
             stage: self.stage(),
             code: self.code().to_owned(),
             text: self.to_string(),
-            tried: tried
-                .map(|(place, reason)| Tried { place, reason })
-                .collect(),
+            tried: Vec::new(),
             restart: matches!(
                 self.exit_status(),
                 exit::BUG | exit::DISK_FULL | exit::WATCHDOG
@@ -271,8 +246,12 @@ impl HostError {
         }
     }
 
-    /// An error of the engine at its start. Reports a full disk as such.
-    pub(crate) fn start(path: &Path, reason: &EngineError) -> Self {
+    /// An error of raft. Reports a full disk as such.
+    pub(crate) fn start(path: &Path, reason: &dqlite_raft::Error) -> Self {
+        if let dqlite_raft::Error::Damaged(what) = reason {
+            let (path, reason) = (path.to_owned(), format!("the data is damaged: {what}"));
+            return Self::Damaged { path, reason };
+        }
         let mut reason = reason.to_string();
         let mut full = reason.contains(Errno::ENOSPC.desc());
         if !full && is_full(path) {
@@ -312,7 +291,7 @@ impl HostError {
     }
 }
 
-/// The engine does not report all failures that a full disk causes.
+/// Raft does not report all failures that a full disk causes.
 fn is_full(path: &Path) -> bool {
     let free = statvfs(path).map(|disk| disk.blocks_available() * disk.fragment_size());
     free.is_ok_and(|bytes| bytes < FREE_BYTES_MIN)

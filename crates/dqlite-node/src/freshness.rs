@@ -1,4 +1,4 @@
-//! Knows how old the databases of this node may be.
+//! Finds out how old the databases of this node may be.
 //!
 //! ```text
 //! leader:   a majority of voters knows no newer term ─► it led when it began to ask
@@ -12,25 +12,19 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dqlite_proto::{AnyRequest, Capabilities, NodeInfo, Request, Response, Role};
-use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::engine::raft_clock::process_time;
-use crate::engine::raft_memory::{self, RaftState};
-use crate::membership::leader_watch::EngineView;
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::time::process_time;
 use crate::tls::Security;
 
 /// Pause between two questions while somebody wants to know.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The questions end when nobody has wanted to know for so long.
-const INTEREST: Duration = Duration::from_secs(5);
 /// Time limit of a question, and for applying what it has shown.
 const LIMIT: Duration = Duration::from_millis(500);
 /// The leader answers its followers when it knows more than it knew this long ago.
@@ -42,92 +36,15 @@ const RETRY: Duration = Duration::from_millis(10);
 /// Name for the connections to other nodes, which read no database.
 const NO_DATABASE: &str = "position";
 
-/// How old the databases of this node may be.
-#[derive(Debug, Default)]
-pub(crate) struct Freshness {
-    /// All that was committed before is applied here. In microseconds of the process; 0: unknown.
-    confirmed: AtomicU64,
-    /// When somebody last wanted to know.
-    wanted: AtomicU64,
-    ask: Notify,
-    answered: Notify,
-}
-
-impl Freshness {
-    /// The age; `None` if it is unknown.
-    pub(crate) fn age(&self) -> Option<Duration> {
-        let now = process_time();
-        let wanted = self.wanted.swap(micros(now), Ordering::Relaxed);
-        if wanted == 0 || now.saturating_sub(Duration::from_micros(wanted)) > INTEREST / 2 {
-            // Perhaps nobody is asked at the moment.
-            self.ask.notify_one();
-        }
-        let confirmed = self.confirmed.load(Ordering::Acquire);
-        (confirmed > 0).then(|| now.saturating_sub(Duration::from_micros(confirmed)))
-    }
-
-    /// Returns true as soon as the databases are at most so old, or false at the deadline.
-    pub(crate) async fn wait(&self, max_age: Duration, deadline: Instant) -> bool {
-        loop {
-            let answered = self.answered.notified();
-            if self.age().is_some_and(|age| age <= max_age) {
-                return true;
-            }
-            self.ask.notify_one();
-            if timeout_at(deadline, answered).await.is_err() {
-                return false;
-            }
-        }
-    }
-
-    fn is_wanted(&self) -> bool {
-        let wanted = Duration::from_micros(self.wanted.load(Ordering::Relaxed));
-        !wanted.is_zero() && process_time().saturating_sub(wanted) < INTEREST
-    }
-
-    fn confirm(&self, at: Duration) {
-        self.confirmed.fetch_max(micros(at), Ordering::AcqRel);
-    }
-}
-
-/// Waits until this node has applied the log up to a position, or until the deadline.
-pub(crate) async fn wait_until_applied(index: u64, deadline: Instant) -> bool {
+/// Keeps the age up to date while somebody wants to know it.
+pub(crate) async fn run(node: Arc<NodeContext>) {
+    let (mut peers, freshness) = (HashMap::new(), &node.replica.freshness);
     loop {
-        if raft_memory::read().is_some_and(|raft| raft.applied >= index) {
-            return true;
-        }
-        if Instant::now() >= deadline {
-            return false;
-        }
-        sleep(POLL).await;
-    }
-}
-
-/// Keeps the age up to date. Runs until the engine's view ends.
-pub(crate) async fn run(
-    node: Arc<NodeContext>,
-    freshness: Arc<Freshness>,
-    mut views: watch::Receiver<EngineView>,
-) {
-    let mut peers = HashMap::new();
-    loop {
-        let pause = async {
-            if freshness.is_wanted() {
-                sleep(INTERVAL).await;
-            } else {
-                std::future::pending::<()>().await;
-            }
-        };
         tokio::select! {
             () = freshness.ask.notified() => {}
-            () = pause => {}
-            changed = views.changed() => match changed {
-                Ok(()) => continue,
-                Err(_) => return,
-            },
+            () = sleep(INTERVAL), if freshness.is_wanted() => {}
         }
-        let view = views.borrow().clone();
-        match timeout(LIMIT * 2, confirm(&node, &mut peers, &view)).await {
+        match timeout(LIMIT * 2, confirm(&node, &mut peers)).await {
             Ok(Some(at)) => freshness.confirm(at),
             // Another question at once would have the same result.
             _ => sleep(RETRY).await,
@@ -139,41 +56,42 @@ pub(crate) async fn run(
 type Peers = HashMap<String, PeerClient>;
 
 /// Returns a time before which everything that was committed is applied here.
-async fn confirm(node: &NodeContext, peers: &mut Peers, view: &EngineView) -> Option<Duration> {
-    let started = process_time();
-    let raft = raft_memory::read()?;
-    let (at, log_end) = if raft.leads {
-        // The view may lack new voters, and these may have elected another leader.
-        let mut engine = PeerClient::connect_to_engine(&node.engine, LIMIT)
-            .await
-            .ok()?;
-        let members = engine.members().await.ok()?;
-        let is_leader = ask_voters(node, peers, raft, &members).await;
-        let now = raft_memory::read()?;
-        if !is_leader || !now.leads || now.term != raft.term {
+async fn confirm(node: &NodeContext, peers: &mut Peers) -> Option<Duration> {
+    let (started, raft) = (process_time(), &node.replica.raft);
+    let status = raft.status();
+    let (at, log_end) = if status.is_elected() {
+        let is_leader = ask_voters(node, peers, status.term, &node.replica.members()).await;
+        let now = raft.status();
+        if !is_leader || !now.is_elected() || now.term != status.term {
             return None;
         }
-        (started, raft.log_end())
+        (started, status.log_end())
     } else {
-        let (id, address) = view.leader.as_ref()?;
-        if *id == node.id {
-            return None;
-        }
-        let peer = peers.remove(address);
-        let asked = ask(&node.security, address, peer, LEADER_AGE).await;
-        let (peer, answer) = asked.ok()?;
-        peers.insert(address.clone(), peer);
+        let address = raft
+            .view()
+            .leader
+            .filter(|leader| leader.id != node.id)?
+            .address;
+        let peer = peers.remove(&address);
+        let (peer, answer) = ask(&node.security, &address, peer, LEADER_AGE).await.ok()?;
+        peers.insert(address, peer);
         (started.checked_sub(answer.age?)?, answer.log_end)
     };
-    let applied = wait_until_applied(log_end, Instant::now() + LIMIT).await;
-    applied.then_some(at)
+    let deadline = Instant::now() + LIMIT;
+    while raft.status().applied < log_end {
+        if Instant::now() >= deadline {
+            return None;
+        }
+        sleep(POLL).await;
+    }
+    Some(at)
 }
 
 /// Returns true if a majority of voters knows no newer term than this leader.
 async fn ask_voters(
     node: &NodeContext,
     peers: &mut Peers,
-    raft: RaftState,
+    term: u64,
     members: &[NodeInfo],
 ) -> bool {
     let voters = members.iter().filter(|member| member.role == Role::Voter);
@@ -194,7 +112,7 @@ async fn ask_voters(
     {
         if let Ok((address, Ok((peer, answer)))) = answered {
             peers.insert(address, peer);
-            agreed += usize::from(answer.term <= raft.term);
+            agreed += usize::from(answer.term <= term);
         }
     }
     // The other answers are still read, so that their connections can be used again.
@@ -253,10 +171,6 @@ async fn connect(security: &Security, address: &str) -> Result<PeerClient, PeerE
     }
     peer.call(&Request::open_locally(NO_DATABASE)).await?;
     Ok(peer)
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn millis(time: Duration) -> u64 {

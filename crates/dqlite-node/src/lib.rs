@@ -1,37 +1,43 @@
-//! Hosts a dqlite engine.
+//! A dqlite node: SQLite on the pages that raft replicates.
 //!
 //! ```text
-//!            ┌─ host ── order of start and stop, commands, events ─┐
-//!  clients   │                                                     │
-//!  peers ────┼─► gateway ─────────────► engine (C library)         │
-//!            │                            ▲                        │
-//!            │   membership, watchdog ────┘ private connections    │
-//!            └─ storage: lock, identity, members ──────────────────┘
+//!            ┌─ host ── order of start and stop, commands, events ───────┐
+//!  clients ──┼─► server ─► session: SQLite ─► replica: store ◄─► raft ───┼─► other nodes
+//!  peers   ──┼─►   └─ streams of other nodes ────────────────────┘       │
+//!            │   membership, failure detector, watchdog, admin           │
+//!            └─ storage: lock, identity, members ────────────────────────┘
 //! ```
 //!
 //! Decisions are pure functions ([`membership::bootstrap`], [`membership::roles`],
-//! [`storage::data_dir::plan`]); loops act on them. A process hosts one node, and [`host::run`]
-//! runs it.
+//! [`storage::data_dir::plan`]); loops act on them. [`host::run`] runs a node.
 
 mod admin;
-mod catch_up;
+mod channel;
 pub mod command;
 pub mod config;
-pub mod engine;
+mod counters;
 pub mod error;
+mod event_history;
 mod failure_detector;
 mod freshness;
-pub mod gateway;
 pub mod host;
+pub mod in_flight;
 pub mod membership;
 mod memory_budget;
+mod memory_limit;
 mod node_context;
 mod node_state;
 mod peer;
+mod replica;
+mod server;
+mod session;
+mod statement_times;
+mod status;
 pub mod storage;
 mod time;
 mod tls;
-pub mod watchdog;
+mod watchdog;
 
 pub use config::{Complaint, NodeConfig};
+pub use dqlite_raft::{VERSION as ENGINE_VERSION, exit_now};
 pub use error::HostError;

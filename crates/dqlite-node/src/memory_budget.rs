@@ -1,21 +1,27 @@
 //! Tells whether the process has the memory for a large allocation.
 //!
 //! Linux grants any allocation, and kills the process when it uses too much. So the node asks here
-//! before the engine commits a large transaction or loads a snapshot.
+//! before it commits a large transaction or copies a snapshot.
 
 use std::fs;
-use std::sync::{PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::engine::hooks::trim_memory;
+use dqlite_raft::release_free_memory;
 
 /// The share of the machine's or container's memory that the process never exceeds, in percent.
 const MAX_PERCENT: u64 = 95;
 
-static BUDGET: RwLock<Option<MemoryBudget>> = RwLock::new(None);
-
-/// The most memory that the process may use for a moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The memory that the process may use. The default has no limit.
+#[derive(Debug, Default)]
 pub(crate) struct MemoryBudget {
+    limits: Option<Limits>,
+    is_full: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Limits {
+    lasting: u64,
+    /// The most for a moment, by what it is needed for.
     growth: u64,
     change: u64,
 }
@@ -29,21 +35,45 @@ pub(crate) enum Need {
     Change,
 }
 
-/// Returns true if the process may use so many more bytes.
-pub(crate) fn has_room(bytes: u64, need: Need) -> bool {
-    let Some(budget) = *BUDGET.read().unwrap_or_else(PoisonError::into_inner) else {
-        return true;
-    };
-    let fits = || budget.allows(resident_bytes().unwrap_or(0).saturating_add(bytes), need);
-    fits() || {
-        // Some of the resident memory may be free.
-        trim_memory();
-        fits()
+impl MemoryBudget {
+    /// The budget of a node with this limit, on a machine or in a container with so much memory.
+    pub(crate) fn new(limit: Option<u64>, available: Option<u64>) -> Self {
+        Self {
+            limits: limit.map(|limit| Limits::new(limit, available)),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn limit(&self) -> Option<u64> {
+        self.limits.map(|limits| limits.lasting)
+    }
+
+    /// Returns true if the process may use so many more bytes.
+    pub(crate) fn has_room(&self, bytes: u64, need: Need) -> bool {
+        let Some(limits) = self.limits else {
+            return true;
+        };
+        let fits = || limits.allows(resident_bytes().unwrap_or(0).saturating_add(bytes), need);
+        fits() || {
+            // Some of the resident memory may be free.
+            release_free_memory();
+            fits()
+        }
+    }
+
+    /// Returns false while the limit is exceeded. Deletions, and insertions into the pages that
+    /// they leave, still work then.
+    pub(crate) fn may_grow(&self) -> bool {
+        !self.is_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
     }
 }
 
 /// The memory above a node's limit that a commit may use.
-pub(crate) const fn reserve(limit: u64) -> u64 {
+const fn reserve(limit: u64) -> u64 {
     limit / 4
 }
 
@@ -56,20 +86,15 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     Some(kilobytes << 10)
 }
 
-impl MemoryBudget {
-    /// The budget of a node with this limit, on a machine or in a container with so much memory.
-    pub(crate) fn new(limit: u64, available: Option<u64>) -> Self {
+impl Limits {
+    fn new(limit: u64, available: Option<u64>) -> Self {
         // A limit above the memory counts on swap space.
         let change = available.map_or(u64::MAX, |bytes| limit.max(bytes / 100 * MAX_PERCENT));
         Self {
+            lasting: limit,
             growth: change.min(limit + reserve(limit)),
             change,
         }
-    }
-
-    /// Makes this the budget of the process.
-    pub(crate) fn apply(self) {
-        *BUDGET.write().unwrap_or_else(PoisonError::into_inner) = Some(self);
     }
 
     const fn allows(self, bytes: u64, need: Need) -> bool {
@@ -92,7 +117,7 @@ mod tests {
             (2000, Some(1000), 2000, 2000),
             (400, None, 500, u64::MAX - 1),
         ] {
-            let budget = MemoryBudget::new(limit, available);
+            let budget = Limits::new(limit, available);
             assert!(budget.allows(growth, Need::Growth));
             assert!(!budget.allows(growth + 1, Need::Growth));
             assert!(budget.allows(change, Need::Change));

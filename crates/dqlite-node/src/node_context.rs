@@ -1,6 +1,5 @@
 //! The context of the running node, and the search for the leader for its own use.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,8 @@ use crate::config::address::canonical;
 use crate::config::runtime::RuntimeOptions;
 use crate::node_state::NodeState;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::replica::Replica;
+use crate::server::LocalConnector;
 use crate::storage::data_dir::DataDir;
 use crate::tls::Security;
 use dqlite_control::Missing;
@@ -26,8 +27,8 @@ pub(crate) struct NodeContext {
     pub(crate) config: NodeConfig,
     pub(crate) dir: DataDir,
     pub(crate) state: Arc<NodeState>,
-    /// The private address of the engine.
-    pub(crate) engine: PathBuf,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) local: LocalConnector,
     pub(crate) security: Security,
     pub(crate) live: Arc<RuntimeOptions>,
 }
@@ -40,7 +41,7 @@ pub(crate) struct LeaderClient {
 }
 
 impl NodeContext {
-    /// Connects to the leader. Asks the own engine first, then all `addresses`, up to
+    /// Connects to the leader. Asks this node first, then all `addresses`, up to
     /// `leader_probe_limit` at the same time.
     ///
     /// The error lists the reason for each address.
@@ -49,7 +50,7 @@ impl NodeContext {
         addresses: &[String],
     ) -> Result<LeaderClient, Vec<Missing>> {
         let mut hint = None;
-        if let Ok(mut peer) = PeerClient::connect_to_engine(&self.engine, REQUEST_TIMEOUT).await {
+        if let Ok(mut peer) = self.local.connect(REQUEST_TIMEOUT) {
             match peer.leader().await {
                 Ok(Some((id, address))) if id == self.id => {
                     return Ok(LeaderClient { peer, id, address });
@@ -84,11 +85,11 @@ impl NodeContext {
     ) -> Vec<(u64, Option<Metadata>)> {
         let mut tasks = JoinSet::new();
         for NodeInfo { id, address, .. } in members.iter().cloned() {
-            let own = (id == self.id).then(|| self.engine.clone());
+            let own = (id == self.id).then(|| self.local.clone());
             let security = self.security.clone();
             tasks.spawn(async move {
                 let peer = match own {
-                    Some(engine) => PeerClient::connect_to_engine(&engine, limit).await,
+                    Some(local) => local.connect(limit).map_err(Into::into),
                     None => PeerClient::connect(&security, &address, limit).await,
                 };
                 match peer {

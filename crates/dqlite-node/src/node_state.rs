@@ -9,10 +9,8 @@ use dqlite_proto::{Metadata, NodeInfo, Role};
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
 
-use crate::admin::history::EventHistory;
 use crate::command::milliseconds;
-use crate::engine::Library;
-use crate::host::status::open_fds;
+use crate::event_history::EventHistory;
 use crate::memory_budget::resident_bytes;
 use crate::time::unix_ms;
 
@@ -63,7 +61,6 @@ struct StateFields {
     /// The longest pause before the last beat, and when that was.
     last_beat: Option<(Duration, Instant)>,
     since: Instant,
-    engine: Value,
     bind: Option<String>,
     unix: Option<String>,
     admin: Option<String>,
@@ -71,6 +68,8 @@ struct StateFields {
     health: HashMap<u64, LastContact>,
     /// The copy of another member's data that is running; null if there is none.
     copy: Value,
+    /// The state that the node enters when the copy has ended.
+    after_copy: Option<(State, String, Vec<Missing>)>,
 }
 
 impl NodeState {
@@ -94,12 +93,12 @@ impl NodeState {
             pause_max: Duration::ZERO,
             last_beat: None,
             since: started,
-            engine: Value::Null,
             bind: None,
             unix: None,
             admin: None,
             health: HashMap::new(),
             copy: Value::Null,
+            after_copy: None,
         };
         Self {
             events,
@@ -140,6 +139,20 @@ impl NodeState {
     /// Enters a state. A draining or removed node does not return to another state.
     pub(crate) fn enter(&self, to: State, why: &str, missing: Vec<Missing>) {
         let mut fields = self.fields();
+        match (&mut fields.after_copy, to) {
+            (None, _) | (_, State::Draining | State::Removed | State::Detached) => {
+                self.change_state(fields, (to, why), missing);
+            }
+            (Some(later), _) => *later = (to, why.to_owned(), missing),
+        }
+    }
+
+    fn change_state(
+        &self,
+        mut fields: MutexGuard<'_, StateFields>,
+        (to, why): (State, &str),
+        missing: Vec<Missing>,
+    ) {
         let from = fields.state;
         let ended = matches!(from, State::Draining | State::Removed);
         if ended && to != State::Removed {
@@ -174,16 +187,7 @@ impl NodeState {
         self.fields().state
     }
 
-    /// Stores the version of the engine.
-    pub(crate) fn set_engine(&self, library: &Library) {
-        self.fields().engine = json!({
-            "version": library.version().to_string(),
-            "path": library.path(),
-            "missing": library.missing(),
-        });
-    }
-
-    /// Records that the gateway accepts connections, with the addresses in `serving`.
+    /// Records that the node accepts connections, with the addresses in `serving`.
     pub(crate) fn set_serving(&self, serving: FromNode) {
         if let FromNode::Serving { bind, unix, .. } = &serving {
             let mut fields = self.fields();
@@ -210,9 +214,21 @@ impl NodeState {
         self.fields().admin.clone()
     }
 
-    /// Stores how far the copy of another member's data is.
-    pub(crate) fn set_copy(&self, copy: Value) {
-        self.fields().copy = copy;
+    /// Stores how far the copy of the leader's data is, in words and figures, or that it has ended.
+    /// The node counts as joining meanwhile.
+    pub(crate) fn set_copy(&self, progress: Option<(String, Value)>) {
+        let mut fields = self.fields();
+        let Some((text, figures)) = progress else {
+            fields.copy = Value::Null;
+            if let Some((state, why, missing)) = fields.after_copy.take() {
+                self.change_state(fields, (state, &why), missing);
+            }
+            return;
+        };
+        let before = (fields.state, fields.why.clone(), fields.missing.clone());
+        fields.after_copy.get_or_insert(before);
+        fields.copy = figures;
+        self.change_state(fields, (State::Joining, &text), Vec::new());
     }
 
     /// Stores the last contact with each member.
@@ -235,7 +251,7 @@ impl NodeState {
         });
     }
 
-    /// Stores the leader that the own engine reports. Only a voter's engine knows the leader.
+    /// Stores the leader that the own raft reports. Only a voter knows the leader.
     pub(crate) fn set_engine_leader(&self, leader: Option<(u64, String)>) {
         let knows = self.fields().role.is_none_or(|role| role == Role::Voter);
         if leader.is_some() || knows {
@@ -337,7 +353,7 @@ impl NodeState {
         json!({ "last": fields.decisions, "now": fields.grounds })
     }
 
-    /// Records how long a request to the engine took.
+    /// Records how long raft's thread has not run.
     pub(crate) fn record_engine_pause(&self, pause: Duration) {
         let mut fields = self.fields();
         fields.pause_max = fields.pause_max.max(pause);
@@ -404,7 +420,7 @@ impl NodeState {
         });
         let mut known = Map::new();
         known.insert("node".to_owned(), node);
-        known.insert("engine".to_owned(), fields.engine.clone());
+        known.insert("engine".to_owned(), engine());
         known.insert(
             "leader".to_owned(),
             fields.leader.as_ref().map(leader).into(),
@@ -423,6 +439,17 @@ impl StateFields {
         let present = self.leader.is_none().then(|| self.leader_seen.elapsed());
         self.leaderless + present.unwrap_or_default()
     }
+}
+
+/// The number of open file descriptors.
+pub(crate) fn open_fds() -> u64 {
+    std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64)
+}
+
+/// Libdqlite is a part of the executable.
+fn engine() -> Value {
+    let path = std::env::current_exe().unwrap_or_default();
+    json!({ "version": dqlite_raft::VERSION, "path": path.to_string_lossy(), "missing": [] })
 }
 
 /// Fields that only the leader knows are null without a contact.

@@ -21,6 +21,7 @@ const INTERRUPT: u16 = 1;
 const FILES: u16 = 2;
 const BATCHES: u16 = 4;
 const LOCAL_READS: u16 = 8;
+const BARRIERS: u16 = 16;
 
 /// The features of a server beyond the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -50,6 +51,23 @@ impl Capabilities {
     #[must_use]
     pub const fn without_batches(self) -> Self {
         Self(self.0 & !BATCHES)
+    }
+
+    /// The same features without the copying of files.
+    #[must_use]
+    pub const fn without_files(self) -> Self {
+        Self(self.0 & !FILES)
+    }
+
+    /// The same features, and BARRIER requests.
+    #[must_use]
+    pub const fn with_barriers(self) -> Self {
+        Self(self.0 | BARRIERS)
+    }
+
+    /// Returns true if the server answers BARRIER requests.
+    pub const fn has_barriers(self) -> bool {
+        self.0 & BARRIERS != 0
     }
 
     /// The number for a WELCOME.

@@ -101,6 +101,11 @@ impl Connection {
         lock(&self.view).is_writing()
     }
 
+    /// Sets the result of `last_insert_rowid()`, which a rollback does not restore.
+    pub fn set_last_insert_rowid(&self, rowid: i64) {
+        vfs::set_last_insert_rowid(&self.sqlite, rowid);
+    }
+
     /// Call this after each statement once it is reset, and after a failed prepare.
     ///
     /// What SQLite has committed is published if the statement `succeeded`, and else discarded.

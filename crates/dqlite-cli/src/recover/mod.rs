@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use dqlite_control::address::canonical;
 use dqlite_node::HostError;
-use dqlite_node::engine::{self, Library, LocateOptions};
 use dqlite_node::host::offline_recovery::{self, PlanError, RecoveryPlan, SetAside};
 use dqlite_node::storage::info_yaml::StoredIdentity;
 use dqlite_node::storage::inspection::Inspection;
@@ -54,7 +53,7 @@ pub(crate) struct Recover {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// The engine: a bundle directory or a libdqlite.so.
+    /// Has no effect: the engine is a part of this executable.
     #[arg(long, value_name = "PATH")]
     engine: Option<PathBuf>,
 }
@@ -75,12 +74,8 @@ struct Applied {
     kept: Vec<SetAside>,
 }
 
-/// Runs the command. With `--apply` the process may be replaced by one under the engine's loader.
+/// Runs the command.
 pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
-    let library = match (options.apply, &options.join) {
-        (true, None) => Some(load(options)?),
-        _ => None,
-    };
     let mut directories = options
         .directories
         .iter()
@@ -103,10 +98,10 @@ pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
         readdress: &options.readdress,
         needless,
     };
-    let Some(library) = library else {
+    if !options.apply {
         advice.print(options.json, None)?;
         return Ok(ExitStatus::Success);
-    };
+    }
     if needless && !options.force {
         let text = format!("{}; --force recovers nevertheless", report::needless(&plan));
         return Err(ExitStatus::Unsafe.error(text));
@@ -120,19 +115,18 @@ pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
         );
         return Err(ExitStatus::Damaged.error(text));
     }
-    let applied = apply(library, options, (&directories, &plan))?;
+    let applied = apply(options, (&directories, &plan))?;
     advice.print(options.json, Some(&applied))?;
     Ok(ExitStatus::Success)
 }
 
 fn apply(
-    library: &'static Library,
     options: &Recover,
     (directories, plan): (&[Inspection], &RecoveryPlan),
 ) -> anyhow::Result<Applied> {
     let best = &directories[plan.chosen];
     let address = new_address(options, best)?;
-    let outcome = offline_recovery::apply(library, best, &address).map_err(host)?;
+    let outcome = offline_recovery::apply(best, &address).map_err(host)?;
     let mut kept = vec![outcome.kept];
     for (at, directory) in directories.iter().enumerate() {
         if at != plan.chosen {
@@ -220,14 +214,6 @@ fn new_address(options: &Recover, directory: &Inspection) -> anyhow::Result<Stri
         let path = directory.path.display();
         ExitStatus::Failed.error(format!("{path} is not the data directory of a node"))
     })
-}
-
-fn load(options: &Recover) -> anyhow::Result<&'static Library> {
-    let found = engine::locate(&LocateOptions {
-        explicit: options.engine.clone(),
-    })?;
-    engine::reexec_through_bundle(&found)?;
-    Ok(engine::open(&found)?)
 }
 
 fn refuse_duplicates(directories: &[Inspection]) -> anyhow::Result<()> {

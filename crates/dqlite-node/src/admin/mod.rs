@@ -1,7 +1,7 @@
 //! The admin listener: health, status, metrics and a console page over HTTP. It only reads.
 //!
 //! ```text
-//!  node's runtime:  gateway counters ──┐
+//!  node's runtime:  counters ──────────┐
 //!                   observer ──────────┴─► Observations ──┐
 //!  thread dqlite-admin:  requests ─► access ─► pages ◄────┴── NodeState
 //! ```
@@ -12,12 +12,10 @@
 mod access;
 mod console;
 mod diagnosis;
-pub(crate) mod history;
 mod metrics;
 mod observations;
 mod pages;
 mod server;
-pub(crate) mod statement_times;
 
 use std::io;
 use std::net::TcpListener;
@@ -32,10 +30,11 @@ use self::pages::Pages;
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
 use crate::error::HostError;
-use crate::gateway::GatewayHandle;
-use crate::host::status;
 use crate::node_context::NodeContext;
 use crate::node_state::NodeState;
+use crate::replica::Replica;
+use crate::server::Server;
+use crate::status;
 use crate::tls::Security;
 
 /// The running listener. It ends when this is dropped.
@@ -77,10 +76,10 @@ impl AdminListener {
         }))
     }
 
-    /// Stores the present counters of the gateway.
-    pub(crate) fn update(&self, gateway: &GatewayHandle) {
-        let (counters, databases) = (status::traffic(gateway), gateway.databases());
-        self.observations.set_traffic(counters, databases);
+    /// Stores the present counters.
+    pub(crate) fn update(&self, server: &Server, replica: &Replica) {
+        self.observations
+            .set_traffic(status::traffic(server, replica));
     }
 
     /// Watches the members, the databases and the disk until the node stops.

@@ -10,9 +10,9 @@ use serde_json::{Map, Value};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::MissedTickBehavior;
 
-use crate::host::status;
 use crate::node_context::NodeContext;
 use crate::peer::client::PeerClient;
+use crate::status;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,7 +25,6 @@ pub(super) struct Observations(Mutex<Facts>);
 struct Facts {
     /// Parts of the status document.
     parts: Map<String, Value>,
-    databases: Vec<String>,
     members: HashMap<u64, Contact>,
 }
 
@@ -38,10 +37,9 @@ struct Contact {
 }
 
 impl Observations {
-    pub(super) fn set_traffic(&self, mut counters: Map<String, Value>, databases: Vec<String>) {
+    pub(super) fn set_traffic(&self, mut counters: Map<String, Value>) {
         let mut facts = self.facts();
         facts.parts.append(&mut counters);
-        facts.databases = databases;
     }
 
     /// Adds everything to the status document.
@@ -90,15 +88,15 @@ pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>)
     while node.state.current() != State::Draining {
         interval.tick().await;
         let directory = node.dir.path().to_owned();
-        let names = observations.facts().databases.clone();
-        let (disk, databases, members) = tokio::join!(
+        let (disk, members) = tokio::join!(
             spawn_blocking(move || status::disk(&directory)),
-            status::databases(&node, &names),
             ask_members(&node),
         );
         observations.set_members(members);
         let mut facts = observations.facts();
-        facts.parts.insert("databases".to_owned(), databases);
+        facts
+            .parts
+            .insert("databases".to_owned(), status::databases(&node.replica));
         if let Ok(disk) = disk {
             facts.parts.insert("disk".to_owned(), disk);
         }
@@ -109,11 +107,11 @@ pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>)
 async fn ask_members(node: &NodeContext) -> Vec<(u64, Option<Duration>)> {
     let mut asked = JoinSet::new();
     for NodeInfo { id, address, .. } in node.state.members() {
-        let own = (id == node.id).then(|| node.engine.clone());
+        let own = (id == node.id).then(|| node.local.clone());
         let security = node.security.clone();
         asked.spawn(async move {
             let peer = match own {
-                Some(engine) => PeerClient::connect_to_engine(&engine, ANSWER_TIMEOUT).await,
+                Some(local) => local.connect(ANSWER_TIMEOUT).map_err(Into::into),
                 None => PeerClient::connect(&security, &address, ANSWER_TIMEOUT).await,
             };
             let Ok(mut peer) = peer else {

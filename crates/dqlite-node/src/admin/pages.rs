@@ -13,8 +13,8 @@ use serde_json::Value;
 use super::observations::Observations;
 use super::{console, diagnosis, metrics};
 use crate::config::runtime::RuntimeOptions;
-use crate::host::status;
 use crate::node_state::NodeState;
+use crate::status;
 use crate::tls::Security;
 
 /// The loop of the node sends a sign of life every second. After this time it hangs.

@@ -8,7 +8,7 @@ use dqlite_control::options::{Complaint, LogLevel, NodeConfig, TraceSql, find};
 use serde_json::{Value, json};
 use tracing::Level;
 
-use crate::admin::statement_times::StatementTimes;
+use crate::statement_times::StatementTimes;
 
 /// New values of options. `None` keeps the present value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]

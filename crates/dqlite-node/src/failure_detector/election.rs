@@ -2,8 +2,8 @@
 //!
 //! A voter supports a candidate only after its own timeout. A candidate first asks whether it would
 //! win (a pre-vote), and only then begins a new term. The question changes nothing, so the voters
-//! skip their timeouts again and again until a term begins. One skip is often not enough: *Engine*,
-//! it ignores a timeout while it stores entries, and loses its first message to a restarted node.
+//! skip their timeouts again and again until a term begins. One skip is often not enough: raft
+//! ignores a timeout while it stores entries.
 //!
 //! If the new term brings no leader, the votes were split. Then the voters try in turns.
 
@@ -15,13 +15,10 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::evidence::election_delay;
-use super::{RaftTimes, RaftTraffic};
-use crate::engine::{raft_clock, raft_memory};
 use crate::node_context::NodeContext;
-use crate::peer::client::{PeerClient, PeerError};
+use crate::replica::clock::RaftTimes;
+use crate::time::process_time;
 
-/// Time limit of a request to the own engine.
-const ENGINE_TIMEOUT: Duration = Duration::from_millis(200);
 /// If this many rounds of turns bring no new leader, the normal timeouts decide.
 const ROUNDS: u32 = 4;
 
@@ -29,17 +26,15 @@ const ROUNDS: u32 = 4;
 #[derive(Debug)]
 pub(super) struct Elections {
     node: Arc<NodeContext>,
-    traffic: Arc<RaftTraffic>,
     times: RaftTimes,
     running: Mutex<()>,
 }
 
 impl Elections {
-    pub(super) fn new(node: Arc<NodeContext>, traffic: Arc<RaftTraffic>, times: RaftTimes) -> Self {
+    pub(super) fn new(node: Arc<NodeContext>) -> Self {
         Self {
+            times: node.replica.times,
             node,
-            traffic,
-            times,
             running: Mutex::default(),
         }
     }
@@ -53,26 +48,22 @@ impl Elections {
         let lost = LostLeader {
             id: lost,
             // Its last messages may still be on their way.
-            silent_from: raft_clock::process_time() + self.times.heartbeat,
+            silent_from: process_time() + self.times.heartbeat,
         };
         self.skip_until_new_term(lost).await;
         self.take_turns(lost, members).await;
     }
 
-    /// Returns true if the own engine follows this node.
-    pub(super) async fn follows(&self, id: u64) -> bool {
-        self.leader().await.is_ok_and(|leader| leader == Some(id))
+    /// Returns true if this node follows this node.
+    pub(super) fn follows(&self, id: u64) -> bool {
+        self.leader() == Some(id)
     }
 
     async fn skip_until_new_term(&self, lost: LostLeader) {
-        let term = || raft_memory::read().map(|raft| raft.term);
+        let term = || self.node.replica.raft.status().term;
         let (first, deadline) = (term(), Instant::now() + self.times.election);
-        while Instant::now() < deadline && self.lacks_leader(lost).await && term() == first {
+        while Instant::now() < deadline && self.lacks_leader(lost) && term() == first {
             self.skip_timeout();
-            if first.is_none() {
-                // The term of this engine is unknown, so another skip might end a real election.
-                return;
-            }
             sleep(self.times.heartbeat / 2).await;
         }
     }
@@ -87,7 +78,7 @@ impl Elections {
         for round in 0..ROUNDS {
             let delay = election_delay(self.node.id, lost.id, &voters, round, self.times.heartbeat);
             sleep_until(begun + delay).await;
-            if !self.lacks_leader(lost).await {
+            if !self.lacks_leader(lost) {
                 return;
             }
             tracing::info!("no leader was elected: starting another election");
@@ -96,21 +87,22 @@ impl Elections {
     }
 
     fn skip_timeout(&self) {
-        raft_clock::skip(self.times.election * 2);
+        self.node
+            .replica
+            .signals
+            .clock
+            .skip(self.times.election * 2);
     }
 
-    /// Returns true if the own engine knows no leader, or only the lost one, which is not back.
-    async fn lacks_leader(&self, lost: LostLeader) -> bool {
-        let Ok(leader) = self.leader().await else {
-            return false;
-        };
-        let is_back = self.traffic.last_message(lost.id) > Some(lost.silent_from);
-        leader.is_none_or(|id| id == lost.id && !is_back)
+    /// Returns true if this node knows no leader, or only the lost one, which is not back.
+    fn lacks_leader(&self, lost: LostLeader) -> bool {
+        let is_back =
+            self.node.replica.signals.traffic.last_message(lost.id) > Some(lost.silent_from);
+        self.leader().is_none_or(|id| id == lost.id && !is_back)
     }
 
-    async fn leader(&self) -> Result<Option<u64>, PeerError> {
-        let mut engine = PeerClient::connect_to_engine(&self.node.engine, ENGINE_TIMEOUT).await?;
-        Ok(engine.leader().await?.map(|(id, _)| id))
+    fn leader(&self) -> Option<u64> {
+        self.node.replica.raft.view().leader.map(|leader| leader.id)
     }
 }
 

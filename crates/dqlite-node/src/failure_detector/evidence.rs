@@ -11,7 +11,7 @@ pub(crate) struct VoterEvidence {
     pub(crate) id: u64,
     /// When it last sent raft messages.
     pub(crate) message: Option<Duration>,
-    /// Until when it was alive while its or the own engine was busy.
+    /// Until when it was alive while its or the own raft was busy.
     pub(crate) excused: Option<Duration>,
 }
 
@@ -22,7 +22,7 @@ pub(crate) struct Observation<'a> {
     pub(crate) heartbeat: Duration,
     pub(crate) own: u64,
     pub(crate) leader: Option<u64>,
-    /// Since when the own engine has been too busy to read messages.
+    /// Since when the own raft has been too busy to read messages.
     pub(crate) busy_since: Option<Duration>,
     /// All voters except this node.
     pub(crate) voters: &'a [VoterEvidence],
@@ -32,7 +32,7 @@ pub(crate) struct Observation<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Silence {
     pub(crate) since: Duration,
-    /// Until then busy engines explain it; not after `since` if nothing explains it.
+    /// Until then busy nodes explain it; not after `since` if nothing explains it.
     pub(crate) explained_until: Duration,
     /// The voters whose answers would explain it.
     pub(crate) ask: Vec<u64>,

@@ -13,7 +13,7 @@ pub(super) struct FollowedLeader {
 }
 
 impl FollowedLeader {
-    /// Sets the leader that the engine of the node `own` knows.
+    /// Sets the leader that raft on the node `own` knows.
     pub(super) fn set(&mut self, leader: Option<u64>, own: u64) {
         self.id = leader.or(self.id).filter(|id| *id != own);
     }

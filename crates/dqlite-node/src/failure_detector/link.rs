@@ -13,13 +13,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{interval, sleep, timeout};
 
-use super::RaftTimes;
 use super::election::Elections;
-use super::protocol::{Activity, MESSAGE_BYTES, answered, introduction, question};
-use crate::engine::raft_clock::{self, process_time};
-use crate::membership::leader_watch::EngineView;
 use crate::node_context::NodeContext;
+use crate::peer::ClusterView;
 use crate::peer::client::{PeerClient, PeerError, Stream};
+use crate::peer::link_protocol::{
+    Activity, MESSAGE_BYTES, SCHEMA, answered, introduction, question,
+};
+use crate::time::{micros, process_time};
 
 /// Time limit for opening a link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,16 +58,14 @@ impl Link {
     pub(super) fn open(
         node: &Arc<NodeContext>,
         elections: &Arc<Elections>,
-        times: RaftTimes,
         other: NodeInfo,
-        views: watch::Receiver<EngineView>,
+        views: watch::Receiver<ClusterView>,
     ) -> Self {
         let (questions, asked) = mpsc::channel(MAX_PENDING);
         let excused = Arc::new(AtomicU64::new(0));
         let task = Task {
             node: Arc::clone(node),
             elections: Arc::clone(elections),
-            times,
             other,
             views,
             excused: Arc::clone(&excused),
@@ -85,13 +84,13 @@ impl Link {
         member.id == id && member.address == self.address
     }
 
-    /// Asks whether the other node is alive and busy. `busy` is true if the own engine is.
+    /// Asks whether the other node is alive and busy. `busy` is true if the own raft is.
     pub(super) fn ask(&self, busy: bool) {
         // If the queue is full, enough questions wait for an answer.
         let _ = self.questions.try_send(busy);
     }
 
-    /// The last time at which the other node was alive while its or the own engine was busy.
+    /// The last time at which the other node was alive while its or the own raft was busy.
     pub(super) fn excused_until(&self) -> Option<Duration> {
         let micros = self.excused.load(Ordering::Relaxed);
         (micros > 0).then(|| Duration::from_micros(micros))
@@ -107,9 +106,8 @@ impl Drop for Link {
 struct Task {
     node: Arc<NodeContext>,
     elections: Arc<Elections>,
-    times: RaftTimes,
     other: NodeInfo,
-    views: watch::Receiver<EngineView>,
+    views: watch::Receiver<ClusterView>,
     excused: Arc<AtomicU64>,
     questions: mpsc::Receiver<bool>,
 }
@@ -122,7 +120,7 @@ impl Task {
                     let ended = self.exchange(stream).await;
                     tracing::debug!("link to {} ended: {ended:?}", self.other.address);
                     if matches!(ended, Ok(Activity::Stopping)) {
-                        sleep(self.times.election / 2).await;
+                        sleep(self.node.replica.times.election / 2).await;
                     }
                     self.check_leader().await;
                     RECONNECT_DELAY
@@ -156,7 +154,7 @@ impl Task {
             return Ok(None);
         }
         let mut stream = peer.into_stream();
-        let hello = introduction(self.node.id, &self.node.config.address);
+        let hello = introduction(SCHEMA, self.node.id, &self.node.config.address);
         let mut answer = [0; MESSAGE_BYTES];
         let introduced = async {
             stream.write_all(&hello).await?;
@@ -214,12 +212,11 @@ impl Task {
 
     /// An answer proves that the other node was alive when it was asked, not later.
     fn record(&self, (asked, own_busy): (Duration, bool), activity: Activity) {
-        if activity == Activity::Receiving {
-            raft_clock::record_progress();
+        if activity == Activity::LargeMessage {
+            self.node.replica.signals.clock.record_progress();
         }
         if own_busy || activity != Activity::Regular {
-            let micros = u64::try_from(asked.as_micros()).unwrap_or(u64::MAX);
-            self.excused.store(micros, Ordering::Relaxed);
+            self.excused.store(micros(asked), Ordering::Relaxed);
         }
     }
 
@@ -228,7 +225,7 @@ impl Task {
         let view = self.views.borrow().clone();
         let led = view.leader.is_some_and(|(id, _)| id == self.other.id);
         // The view may be older than the last election.
-        let led = led || self.elections.follows(self.other.id).await;
+        let led = led || self.elections.follows(self.other.id);
         if led && has_ended(&self.other.address).await {
             let ended = "has ended";
             self.elections

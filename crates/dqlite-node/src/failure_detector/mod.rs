@@ -1,18 +1,18 @@
 //! Tells dead nodes from busy ones, and sets the speed of raft's clock accordingly.
 //!
 //! ```text
-//!  gateway: raft messages of each voter ──┐
-//!  link to each voter: is it alive, busy? ┼─► evidence ─► raft_clock: normal or slow
+//!  raft messages of each voter ───────────┐
+//!  link to each voter: is it alive, busy? ┼─► evidence ─► clock: normal or slow
 //!  own event loop: busy? ─────────────────┘
 //!  link to the leader ends, and its port is closed ─┐
-//!  leader gives no sign for too long ───────────────┴─► raft_clock: skip an election timeout
+//!  leader gives no sign for too long ───────────────┴─► clock: skip an election timeout
 //! ```
 //!
-//! A large transaction keeps an engine's event loop busy for longer than an election timeout, but
-//! the gateway of the node still answers on its own threads. While the other node is alive, and
+//! A large transaction keeps raft's thread busy for longer than an election timeout, but
+//! the node still answers on its other threads. While the other node is alive, and
 //! either side is busy, the time without raft messages hardly counts. If nothing proves that, it
 //! counts in full: a frozen leader is replaced, and a leader that is cut off steps down, as with an
-//! unmodified engine.
+//! unmodified node.
 //!
 //! When a process ends, the kernel closes its connections and its port at once. The followers then
 //! do not wait for the timeout. They do the same for a leader that was silent for the mean
@@ -24,8 +24,6 @@ mod election;
 pub(crate) mod evidence;
 mod followed_leader;
 mod link;
-pub(crate) mod protocol;
-mod traffic;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,47 +37,15 @@ use self::election::Elections;
 use self::evidence::{Observation, VoterEvidence, assess};
 use self::followed_leader::FollowedLeader;
 use self::link::Link;
-pub(crate) use self::traffic::RaftTraffic;
-use crate::engine::hooks::is_active;
-use crate::engine::raft_clock;
-use crate::membership::leader_watch::EngineView;
 use crate::node_context::NodeContext;
+use crate::peer::ClusterView;
+use crate::replica::Signals;
+use crate::time::process_time;
 
-/// The times of raft, which all members share.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RaftTimes {
-    /// The leader sends a message at least this often.
-    pub(crate) heartbeat: Duration,
-    /// A follower waits between one and two of these for a message.
-    pub(crate) election: Duration,
-}
-
-impl RaftTimes {
-    /// The engine derives both from the latency.
-    pub(crate) fn new(network_latency_ms: u32) -> Self {
-        let latency = Duration::from_millis(network_latency_ms.into());
-        Self {
-            heartbeat: latency * 3 / 2,
-            election: latency * 15,
-        }
-    }
-}
-
-/// Runs until the engine's view ends.
-pub(crate) async fn run(
-    node: Arc<NodeContext>,
-    traffic: Arc<RaftTraffic>,
-    mut views: watch::Receiver<EngineView>,
-) {
-    if !is_active("uv_now") {
-        return;
-    }
-    let times = RaftTimes::new(node.config.network_latency_ms);
-    let elections = Arc::new(Elections::new(
-        Arc::clone(&node),
-        Arc::clone(&traffic),
-        times,
-    ));
+/// Runs until the view ends.
+pub(crate) async fn run(node: Arc<NodeContext>, mut views: watch::Receiver<ClusterView>) {
+    let times = node.replica.times;
+    let elections = Arc::new(Elections::new(Arc::clone(&node)));
     let mut followed = FollowedLeader::default();
     let mut links: HashMap<u64, Link> = HashMap::new();
     let mut ticks = interval(times.heartbeat.max(Duration::from_millis(10)));
@@ -89,7 +55,7 @@ pub(crate) async fn run(
         let others = other_voters(&view.members, node.id);
         links.retain(|id, link| others.iter().any(|other| link.leads_to(*id, other)));
         for other in others {
-            let link = || Link::open(&node, &elections, times, other.clone(), views.clone());
+            let link = || Link::open(&node, &elections, other.clone(), views.clone());
             links.entry(other.id).or_insert_with(link);
         }
         let leader = view.leader.as_ref().map(|(id, _)| *id);
@@ -102,8 +68,8 @@ pub(crate) async fn run(
                 },
                 _ = ticks.tick(), if !links.is_empty() => {}
             }
-            let voters = watch_silence(&node, times, leader, &links, &traffic);
-            let now = raft_clock::process_time();
+            let voters = watch_silence(&node, leader, &links);
+            let now = process_time();
             if let Some(lost) = followed.take_lost(now, times.election, &voters) {
                 let (elections, members) = (Arc::clone(&elections), view.members.clone());
                 let election = async move { elections.replace(lost, &members, "is silent").await };
@@ -130,13 +96,12 @@ fn other_voters(members: &[NodeInfo], own: u64) -> Vec<&NodeInfo> {
 /// answers explain. Returns the last signs of all voters.
 fn watch_silence(
     node: &NodeContext,
-    times: RaftTimes,
     leader: Option<u64>,
     links: &HashMap<u64, Link>,
-    traffic: &RaftTraffic,
 ) -> Vec<VoterEvidence> {
-    let receiving = traffic.receiving_since();
-    let busy_since = earliest(raft_clock::busy_since(times.heartbeat), receiving);
+    let (Signals { clock, traffic, .. }, times) = (&*node.replica.signals, node.replica.times);
+    let sending = traffic.is_sending_any_large_message().then(process_time);
+    let busy_since = clock.busy_since(times.heartbeat).or(sending);
     let voters: Vec<VoterEvidence> = links
         .iter()
         .map(|(id, link)| VoterEvidence {
@@ -146,7 +111,7 @@ fn watch_silence(
         })
         .collect();
     let assessed = assess(&Observation {
-        now: raft_clock::process_time(),
+        now: process_time(),
         heartbeat: times.heartbeat,
         own: node.id,
         leader,
@@ -157,7 +122,7 @@ fn watch_silence(
         return voters;
     };
     if silence.explained_until > silence.since {
-        raft_clock::excuse(silence.since, silence.explained_until);
+        clock.excuse(silence.since, silence.explained_until);
     }
     for id in silence.ask {
         if let Some(link) = links.get(&id) {
@@ -165,8 +130,4 @@ fn watch_silence(
         }
     }
     voters
-}
-
-fn earliest(one: Option<Duration>, other: Option<Duration>) -> Option<Duration> {
-    one.into_iter().chain(other).min()
 }

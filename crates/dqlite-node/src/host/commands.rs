@@ -1,6 +1,5 @@
-//! Commands that are answered at once, with or without a running engine.
+//! Commands that are answered at once, with or without a cluster.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -8,10 +7,8 @@ use serde_json::{Value, json};
 use crate::command::Command;
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
-use crate::gateway::GatewayHandle;
-use crate::gateway::in_flight::InFlight;
-use crate::host::status;
 use crate::node_state::NodeState;
+use crate::status;
 use crate::tls::{self, Security};
 
 /// State that the commands need.
@@ -20,21 +17,14 @@ pub(crate) struct CommandHandler {
     pub(crate) state: Arc<NodeState>,
     pub(crate) security: Security,
     pub(crate) live: Arc<RuntimeOptions>,
-    pub(crate) in_flight: Option<Arc<InFlight>>,
 }
 
 impl CommandHandler {
-    pub(crate) fn new(
-        state: &Arc<NodeState>,
-        security: &Security,
-        config: &NodeConfig,
-        in_flight: Option<Arc<InFlight>>,
-    ) -> Self {
+    pub(crate) fn new(state: &Arc<NodeState>, security: &Security, config: &NodeConfig) -> Self {
         Self {
             state: Arc::clone(state),
             security: security.clone(),
             live: Arc::new(RuntimeOptions::new(config)),
-            in_flight,
         }
     }
 
@@ -60,9 +50,9 @@ impl CommandHandler {
         None
     }
 
-    /// The status document without anything that needs a request.
-    pub(crate) fn status(&self, open: Option<(&GatewayHandle, &Path)>) -> Value {
-        let mut document = status::document(&self.state, &self.security, open);
+    /// The status document without the parts of a running node.
+    pub(crate) fn status(&self) -> Value {
+        let mut document = Value::Object(status::general(&self.state, &self.security));
         document["settings"] = self.live.to_json();
         document
     }

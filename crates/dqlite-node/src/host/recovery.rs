@@ -1,6 +1,6 @@
 //! Handles damaged data of this node: joins again as a new member, or explains why not.
 //!
-//! A single voter has the only copy, so the engine puts damaged segments aside and continues with
+//! A single voter has the only copy, so raft puts damaged segments aside and continues with
 //! the rest. One of several voters must not do that, because it would forget entries that it has
 //! acknowledged to the others. It moves all its data aside and joins again with a new id, but only
 //! while the others have a leader. Without a leader its copy may be the most complete one.
@@ -14,11 +14,11 @@ use tokio::time::timeout;
 
 use crate::config::{NodeConfig, OnDamage};
 use crate::error::HostError;
-use crate::gateway::Backend;
 use crate::membership::bootstrap::InitialState;
 use crate::membership::discovery::{self, NodeIdentity};
 use crate::node_context;
 use crate::node_state::NodeState;
+use crate::server::Backend;
 use crate::storage::data_dir::DataDir;
 use crate::storage::integrity::{self, Damage};
 use crate::time::unix_ms;
@@ -27,14 +27,14 @@ use crate::tls::Security;
 /// Time limit for finding the other members again.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns true if the engine may put damaged segments aside.
+/// Returns true if raft may put damaged segments aside.
 pub(crate) fn may_auto_recover(config: &NodeConfig, members: &[NodeInfo]) -> bool {
     let alone = || is_lone_voter(members, &own(config));
     config.auto_recovery.unwrap_or_else(alone)
 }
 
-/// Refuses data that the engine would accept although it is incomplete: a log without its metadata,
-/// an incomplete snapshot, a log with a gap. If the engine may cut the log at the gap, the segment
+/// Refuses data that raft would accept although it is incomplete: a log without its metadata,
+/// an incomplete snapshot, a log with a gap. If raft may cut the log at the gap, the segment
 /// is copied instead.
 pub(crate) fn check(dir: &DataDir, may_auto_recover: bool) -> Result<(), HostError> {
     let fail = |reason| HostError::data_dir(dir.path(), &reason);
@@ -56,7 +56,7 @@ pub(crate) fn check(dir: &DataDir, may_auto_recover: bool) -> Result<(), HostErr
     }
 }
 
-/// Returns the new identity and configuration with which the node joins again after the engine has
+/// Returns the new identity and configuration with which the node joins again after raft has
 /// refused its data, or the error that ends the node.
 pub(crate) async fn rejoin(
     refused: HostError,
@@ -109,7 +109,7 @@ pub(crate) async fn rejoin(
 
 /// Chooses a new identity for a node that was a member, together with the configuration with which
 /// it joins again.
-pub(super) async fn identify_again(
+async fn identify_again(
     config: &NodeConfig,
     others: Vec<String>,
     state: &NodeState,
@@ -126,7 +126,7 @@ pub(super) async fn identify_again(
 }
 
 /// The addresses of the members except this node.
-pub(super) fn others(members: &[NodeInfo], config: &NodeConfig) -> Vec<String> {
+fn others(members: &[NodeInfo], config: &NodeConfig) -> Vec<String> {
     let addresses = members.iter().map(|member| member.address.clone());
     addresses
         .filter(|address| crate::config::address::canonical(address) != own(config))
@@ -134,7 +134,7 @@ pub(super) fn others(members: &[NodeInfo], config: &NodeConfig) -> Vec<String> {
 }
 
 /// Returns true if any of these addresses knows a leader that confirms it.
-pub(super) async fn leads_somebody(security: &Security, addresses: &[String]) -> bool {
+async fn leads_somebody(security: &Security, addresses: &[String]) -> bool {
     let mut tasks = JoinSet::new();
     for address in addresses {
         let (security, address) = (security.clone(), address.clone());

@@ -1,131 +1,87 @@
-//! A node whose engine runs: its tasks, the application's commands, and the stop.
+//! A node whose replica runs: its tasks, the application's commands, and the stop.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_control::{FromNode, State};
-use dqlite_proto::{NodeInfo, Request};
+use dqlite_proto::NodeInfo;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use super::commands::CommandHandler;
-use super::memory_limit;
 use super::stop::StopPlan;
-use super::{BEAT, status};
 use crate::admin::AdminListener;
-use crate::catch_up;
 use crate::command::{Bye, Command};
-use crate::engine::{Engine, Running, SnapshotSettings};
 use crate::error::HostError;
-use crate::failure_detector::{self, RaftTimes};
-use crate::freshness;
-use crate::gateway::GatewayHandle;
 use crate::membership::handover::{self, HandoverResult};
 use crate::membership::{MembershipLoop, leader_watch, leave};
 use crate::node_context::NodeContext;
-use crate::peer::client::PeerClient;
-use crate::storage::log_limit;
-use crate::watchdog::{self, Watchdog, WatchdogVerdict};
+use crate::server::Server;
+use crate::watchdog::Watchdog;
+use crate::{failure_detector, freshness, memory_limit, status};
 
-/// Setting the weight takes microseconds.
-const WEIGHT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Size of the verdict queue. The first verdict ends the process.
-const VERDICTS: usize = 4;
+/// The interval of the signs of life for the application.
+pub(super) const BEAT: Duration = Duration::from_secs(1);
 
-/// A node with a running engine.
 pub(super) struct RunningNode {
     node: Arc<NodeContext>,
     handler: CommandHandler,
-    gateway: GatewayHandle,
-    engine: Engine<Running>,
-    membership: JoinHandle<HostError>,
-    watch: JoinHandle<()>,
-    detached: JoinHandle<()>,
-    failure_detector: JoinHandle<()>,
-    watchdog: Option<Watchdog>,
+    server: Server,
     admin: Option<AdminListener>,
-    verdicts: (
-        mpsc::Sender<WatchdogVerdict>,
-        mpsc::Receiver<WatchdogVerdict>,
-    ),
+    membership: JoinHandle<HostError>,
+    /// The loops that run until raft stops.
+    tasks: JoinSet<()>,
+    watchdog: Option<Watchdog>,
+    verdicts: mpsc::Receiver<HostError>,
 }
 
 impl RunningNode {
-    pub(super) async fn new(
+    pub(super) fn new(
         node: Arc<NodeContext>,
-        (handler, gateway): (CommandHandler, GatewayHandle),
-        engine: Engine<Running>,
+        (handler, server, admin): (CommandHandler, Server, Option<AdminListener>),
         known: Vec<NodeInfo>,
         joining: bool,
     ) -> Self {
-        set_weight(&node).await;
-        let (views, seen) = watch::channel(leader_watch::EngineView::default());
-        let (name, state) = (node.engine.clone(), Arc::clone(&node.state));
-        let watching = leader_watch::run(name, state, gateway.known_members(), views);
-        let verdicts = mpsc::channel(VERDICTS);
-        let detached = watchdog::detached(Arc::clone(&node), seen.clone(), verdicts.0.clone());
-        let stuck = watchdog::stuck(Arc::clone(&node), gateway.sessions(), verdicts.0.clone());
-        let outdated = catch_up::restart_if_outdated(
-            Arc::clone(&node),
-            known.clone(),
-            gateway.oversized(),
-            verdicts.0.clone(),
-        );
-        let detector =
-            failure_detector::run(Arc::clone(&node), gateway.raft_traffic(), seen.clone());
-        let freshness = freshness::run(Arc::clone(&node), gateway.freshness(), seen.clone());
-        let membership = MembershipLoop::new(Arc::clone(&node), seen, known).run(joining);
-        let told = catch_up::tell_outdated_members(Arc::clone(&node));
-        let limits = keep_limits(Arc::clone(&node), engine.snapshot_settings());
+        let (views, seen) = watch::channel(node.replica.view());
+        let (mut tasks, own) = (JoinSet::new(), Arc::clone(&node));
+        tasks.spawn(leader_watch::run(Arc::clone(&node), views));
+        tasks.spawn(failure_detector::run(Arc::clone(&node), seen.clone()));
+        tasks.spawn(freshness::run(Arc::clone(&node)));
+        tasks.spawn(async move { memory_limit::run(&own.replica.memory, &own.state).await });
+        let membership =
+            tokio::spawn(MembershipLoop::new(Arc::clone(&node), seen, known).run(joining));
+        let (verdict, verdicts) = mpsc::channel(1);
+        let watchdog = Watchdog::start(Arc::clone(&node), verdict).map_err(|reason| {
+            node.state.warn(
+                "no_watchdog",
+                format!("the watchdog cannot start: {reason}"),
+            );
+        });
+        if let Some(admin) = &admin {
+            admin.observe(Arc::clone(&node));
+        }
         Self {
             node,
             handler,
-            gateway,
-            engine,
-            membership: tokio::spawn(membership),
-            watch: tokio::spawn(watching),
-            detached: tokio::spawn(async move {
-                tokio::join!(detached, stuck, outdated, told, limits, freshness);
-            }),
-            failure_detector: tokio::spawn(detector),
-            watchdog: None,
-            admin: None,
+            server,
+            admin,
+            membership,
+            tasks,
+            watchdog: watchdog.ok(),
             verdicts,
         }
     }
 
-    /// Starts the watchdog for the engine, whose event loop runs in `thread`.
-    pub(super) fn with_watchdog(mut self, thread: Option<u32>) -> Self {
-        let timeout = Duration::from_secs_f64(self.node.config.watchdog_timeout);
-        if !timeout.is_zero() {
-            let (name, verdicts) = (self.node.engine.clone(), self.verdicts.0.clone());
-            match Watchdog::start(name, thread, timeout, verdicts) {
-                Ok(watchdog) => self.watchdog = Some(watchdog),
-                Err(reason) => {
-                    let text = format!("the watchdog cannot start: {reason}");
-                    self.node.state.warn("no_watchdog", text);
-                }
-            }
-        }
-        self
-    }
-
-    pub(super) fn with_admin_listener(mut self, admin: Option<AdminListener>) -> Self {
-        if let Some(admin) = &admin {
-            admin.observe(Arc::clone(&self.node));
-        }
-        self.admin = admin;
-        self
-    }
-
-    /// Sends the status after the engine has reported the sizes of its databases.
     fn send_status(&self, n: u32) {
-        let open = (&self.gateway, self.node.dir.path());
-        let mut document = self.handler.status(Some(open));
-        document["process"]["memory_limit"] = memory_limit::limit(&self.node.config).into();
-        let names = self.gateway.databases();
-        tokio::spawn(status::answer(Arc::clone(&self.node), n, document, names));
+        let (replica, mut document) = (&self.node.replica, self.handler.status());
+        for (name, part) in status::traffic(&self.server, replica) {
+            document[name] = part;
+        }
+        document["disk"] = status::disk(self.node.dir.path());
+        document["databases"] = status::databases(replica);
+        document["process"]["memory_limit"] = replica.memory.limit().into();
+        self.handler.reply(n, document);
     }
 
     pub(super) async fn run_until_stopped(
@@ -152,19 +108,18 @@ impl RunningNode {
                     let reason = ended.unwrap_or_else(|panic| HostError::Bug(panic.to_string()));
                     return Err(self.give_up(reason).await);
                 }
-                Some(verdict) = self.verdicts.1.recv() => {
-                    state.emit(FromNode::Watchdog {
-                        verdict: verdict.name.to_owned(),
-                        evidence: verdict.evidence.clone(),
-                    });
-                    // The engine cannot be stopped any more. Everything it acknowledged is in its
-                    // log.
-                    return Err(HostError::Wedged(verdict));
+                Some(reason) = self.verdicts.recv() => {
+                    if let HostError::Wedged(verdict) = &reason {
+                        let (verdict, evidence) = (verdict.name.to_owned(), verdict.evidence.clone());
+                        state.emit(FromNode::Watchdog { verdict, evidence });
+                    }
+                    // Raft cannot be stopped any more. Everything it acknowledged is in its log.
+                    return Err(reason);
                 }
                 _ = beats.tick() => {
-                    state.emit_beat(self.gateway.connections());
+                    state.emit_beat(self.server.connections());
                     if let Some(admin) = &self.admin {
-                        admin.update(&self.gateway);
+                        admin.update(&self.server, &self.node.replica);
                     }
                 }
             }
@@ -233,29 +188,21 @@ impl RunningNode {
         });
         tracing::debug!("handed over after {:?}", begun.elapsed());
         if given.leadership {
-            let heartbeat = RaftTimes::new(self.node.config.network_latency_ms).heartbeat;
+            let heartbeat = self.node.replica.times.heartbeat;
             tokio::time::sleep(stop.time_as_follower(heartbeat)).await;
         }
-        let drained = self.gateway.drain(stop.drain).await;
+        let drained = self.server.drain(stop.drain).await;
         tracing::debug!("drained after {:?}", begun.elapsed());
-        self.watch.abort();
-        self.detached.abort();
-        self.failure_detector.abort();
+        self.tasks.abort_all();
         drop(self.watchdog.take());
-        let Self {
-            engine,
-            mut gateway,
-            ..
-        } = self;
-        let stopping = timeout(stop.engine, spawn_blocking(move || engine.stop())).await;
-        match &stopping {
-            // Either all replies have arrived, or the engine has closed its side.
-            Ok(Ok(Ok(()))) => gateway.drained().await,
-            Ok(Ok(Err(reason))) => tracing::error!("stop the engine: {reason}"),
-            Ok(Err(panic)) => tracing::error!("stop the engine: {panic}"),
-            Err(_) => tracing::error!("the engine did not stop within {:?}", stop.engine),
+        let raft = self.node.replica.raft.clone();
+        if timeout(stop.raft, spawn_blocking(move || raft.stop()))
+            .await
+            .is_err()
+        {
+            tracing::error!("raft did not stop within {:?}", stop.raft);
         }
-        tracing::debug!("engine stopped after {:?}", begun.elapsed());
+        tracing::debug!("raft stopped after {:?}", begun.elapsed());
         let leader = given
             .leader
             .or_else(|| state.leader().map(|(_, address)| address));
@@ -266,28 +213,5 @@ impl RunningNode {
             took: begun.elapsed(),
             left: false,
         }
-    }
-}
-
-/// Keeps the log and the memory within their limits.
-async fn keep_limits(node: Arc<NodeContext>, settings: SnapshotSettings) {
-    let memory = memory_limit::limit(&node.config);
-    let log = log_limit::run(&node, settings, memory);
-    tokio::join!(log, memory_limit::run(memory, &node.state));
-}
-
-/// The engine does not store the weight, so it is set at each start.
-async fn set_weight(node: &NodeContext) {
-    let weight = u64::from(node.config.weight);
-    if weight == 0 {
-        return;
-    }
-    let set = async {
-        let mut peer = PeerClient::connect_to_engine(&node.engine, WEIGHT_TIMEOUT).await?;
-        peer.call(&Request::Weight { weight }).await
-    };
-    if let Err(reason) = set.await {
-        node.state
-            .warn("weight", format!("set the weight: {reason}"));
     }
 }

@@ -14,11 +14,11 @@ use crate::node_state::NodeState;
 pub(crate) struct StopPlan {
     pub(crate) handover: Option<Duration>,
     pub(crate) drain: Duration,
-    pub(crate) engine: Duration,
+    pub(crate) raft: Duration,
 }
 
 impl StopPlan {
-    /// Waits for a stop while the node has no engine yet.
+    /// Waits for a stop while the node has no cluster yet.
     pub(crate) async fn asked(
         commands: &mut mpsc::Receiver<Command>,
         handler: &CommandHandler,
@@ -40,32 +40,31 @@ impl StopPlan {
                 Some(Command::Handover { n, .. } | Command::Leave { n, .. }) => {
                     handler.refuse(n, "not_running", "the node has no cluster yet");
                 }
-                Some(Command::Status { n }) => handler.reply(n, handler.status(None)),
+                Some(Command::Status { n }) => handler.reply(n, handler.status()),
                 // All other commands were answered.
                 Some(_) | None => {}
             }
         }
     }
 
-    /// Divides the time: up to half for the handover, the rest for draining and for the engine.
+    /// Divides the time: up to half for the handover, the rest for draining and for raft.
     pub(crate) fn within(handover: bool, deadline: Duration) -> Self {
         Self {
             handover: handover.then_some(deadline / 2),
             drain: (deadline / 8).min(Duration::from_secs(1)),
-            engine: (deadline / 4).min(Duration::from_secs(2)),
+            raft: (deadline / 4).min(Duration::from_secs(2)),
         }
     }
 
     /// How long a node follows its successor before it stops.
     ///
-    /// *Engine*: followers do not talk to each other, and lose their first messages to a node that
-    /// was restarted meanwhile. Until a heartbeat has repeated them, the new leader needs the old
+    /// Followers do not talk to each other. Until their streams are open, the new leader needs the old
     /// one for its majority.
     pub(crate) fn time_as_follower(self, heartbeat: Duration) -> Duration {
         (heartbeat * 3).min(self.drain / 2)
     }
 
-    /// The result of a stop before the engine was started.
+    /// The result of a stop before raft was started.
     pub(crate) fn early(state: &NodeState) -> Bye {
         state.enter(
             State::Draining,
@@ -94,7 +93,7 @@ impl StopPlan {
         Self {
             handover: Some(Duration::from_secs(1)),
             drain: Duration::from_millis(250),
-            engine: Duration::from_secs(1),
+            raft: Duration::from_secs(1),
         }
     }
 }

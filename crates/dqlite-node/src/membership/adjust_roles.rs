@@ -14,8 +14,7 @@ use tokio::task::JoinSet;
 use crate::membership::member_health::MemberProbes;
 use crate::membership::roles::{self, ProposedChange, RuleFinding};
 use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
-use crate::peer::client::{PeerClient, PeerError};
-use crate::peer::promotion::explain_failed_promotion;
+use crate::peer::client::PeerError;
 
 /// Time limit of a change that does not wait for a node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -209,7 +208,7 @@ fn judge(answer: Result<(), PeerError>) -> ChangeOutcome {
         Err(PeerError::Refused(failure)) => match failure.kind() {
             FailureKind::NotLeader | FailureKind::LeadershipLost => ChangeOutcome::NotLeading,
             _ if failure.message.contains("role is not valid") => ChangeOutcome::Unnecessary,
-            _ => ChangeOutcome::Refused(explain_failed_promotion(failure).to_string()),
+            _ => ChangeOutcome::Refused(failure.to_string()),
         },
         Err(reason) => ChangeOutcome::Unknown(reason.to_string()),
     }
@@ -217,12 +216,12 @@ fn judge(answer: Result<(), PeerError>) -> ChangeOutcome {
 
 impl Promotion {
     fn begin(node: &NodeContext, change: RoleChange, address: &str) -> Self {
-        let (engine, own) = (node.engine.clone(), node.config.address.clone());
+        let (local, own) = (node.local.clone(), node.config.address.clone());
         let (leader, id) = (node.id, change.id);
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut leader = LeaderClient {
-                peer: PeerClient::connect_to_engine(&engine, REQUEST_TIMEOUT).await?,
+                peer: local.connect(REQUEST_TIMEOUT)?,
                 id: leader,
                 address: own,
             };

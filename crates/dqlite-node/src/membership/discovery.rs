@@ -13,12 +13,14 @@ use tokio::task::JoinSet;
 use crate::config::address;
 use crate::config::{Id, NodeConfig};
 use crate::error::HostError;
-use crate::gateway::{Backend, BootstrapResponder};
 use crate::membership::bootstrap::{BootstrapDecision, BootstrapStep, ProbeResult, classify};
 use crate::membership::join::{self, IdUse};
 use crate::node_state::NodeState;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::server::Backend;
+use crate::storage::data_dir::DataDir;
 use crate::storage::data_dir::{BOOTSTRAP_IDS, is_bootstrap};
+use crate::storage::info_yaml::StoredIdentity;
 use crate::tls::Security;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,6 +36,19 @@ pub(crate) struct NodeIdentity {
 }
 
 impl NodeIdentity {
+    /// Writes the identity of a first start.
+    pub(crate) fn store(&self, dir: &DataDir, address: &str) -> Result<(), HostError> {
+        let (id, address) = (self.id, address.to_owned());
+        let founder = NodeInfo {
+            id,
+            address: address.clone(),
+            role: Role::Voter,
+        };
+        let founder = self.bootstraps.then_some(founder);
+        let members: Vec<NodeInfo> = self.members.iter().cloned().chain(founder).collect();
+        dir.found(&StoredIdentity { id, address }, &members, !self.bootstraps)
+    }
+
     /// The identity of a node that joins, or has started before.
     pub(crate) const fn known(id: u64, members: Vec<NodeInfo>) -> Self {
         Self {
@@ -94,7 +109,7 @@ pub(crate) async fn identify(
         let step = decision.next_step(&seen);
         tracing::debug!("round {seen:?}: {step:?}");
         let show = decision.is_claiming().then(|| claim.clone());
-        backend.send_replace(Backend::Bootstrap(BootstrapResponder { claim: show }));
+        backend.send_replace(Backend::Bootstrap { claim: show });
         match step {
             BootstrapStep::Claim => {}
             BootstrapStep::Wait | BootstrapStep::Withdraw => pause.wait().await,

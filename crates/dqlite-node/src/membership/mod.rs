@@ -27,8 +27,8 @@ use self::join::JoinStep;
 use self::member_health::MemberProbes;
 use crate::config::address::canonical;
 use crate::error::HostError;
-use crate::membership::leader_watch::EngineView;
 use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
+use crate::peer::ClusterView;
 use crate::peer::client::PeerError;
 
 /// Time limit of a change that does not wait for a node to catch up.
@@ -41,7 +41,7 @@ const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Joins the cluster and then maintains the membership.
 pub(crate) struct MembershipLoop {
     node: Arc<NodeContext>,
-    views: watch::Receiver<EngineView>,
+    views: watch::Receiver<ClusterView>,
     /// Members known before the start.
     known: Vec<NodeInfo>,
     leader: Option<LeaderClient>,
@@ -53,7 +53,7 @@ pub(crate) struct MembershipLoop {
 impl MembershipLoop {
     pub(crate) fn new(
         node: Arc<NodeContext>,
-        views: watch::Receiver<EngineView>,
+        views: watch::Receiver<ClusterView>,
         known: Vec<NodeInfo>,
     ) -> Self {
         Self {

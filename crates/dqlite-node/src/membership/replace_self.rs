@@ -85,7 +85,7 @@ async fn prove(node: &NodeContext) -> Result<(), String> {
 }
 
 async fn set_weight(node: &NodeContext, weight: u64) -> Result<(), PeerError> {
-    let mut peer = PeerClient::connect_to_engine(&node.engine, REQUEST_TIMEOUT).await?;
+    let mut peer = node.local.connect(REQUEST_TIMEOUT)?;
     peer.call(&Request::Weight { weight }).await.map(drop)
 }
 

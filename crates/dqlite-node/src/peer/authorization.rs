@@ -6,111 +6,68 @@
 //!
 //! | if | then |
 //! |---|---|
-//! | the own engine has exactly this member | accept |
-//! | the own engine knows a leader | accept if the leader's members include it |
+//! | the own raft has exactly this member | accept |
+//! | the own raft knows a leader | accept if the leader's members include it |
 //! | otherwise | accept if the node at the address has it *and this node* as members |
 //!
 //! This protects against mistakes. Certificates protect against attackers.
 
-use std::collections::HashMap;
-use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::NodeInfo;
+use dqlite_raft::Peer;
 
+use super::ClusterView;
+use super::client::PeerClient;
+use super::log_limiter::LogLimiter;
 use crate::config::address::canonical;
-use crate::peer::client::{PeerClient, PeerError};
 use crate::tls::Security;
 
 /// Time limit of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the leader's list is reused.
 const MEMBERS_LIFETIME: Duration = Duration::from_secs(1);
-/// Minimum time between two log entries about the same address.
-const LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// Number of addresses for which the last log entry is remembered.
-const MAX_LOGGED: usize = 1000;
-
-/// The id and address that a node reports.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PeerIdentity {
-    pub(crate) id: u64,
-    pub(crate) address: String,
-}
 
 /// Authorises the raft streams to this node.
 #[derive(Debug)]
 pub(crate) struct PeerAuthorizer {
-    own: PeerIdentity,
-    engine: PathBuf,
     security: Security,
     leader: Mutex<Option<(Instant, Vec<NodeInfo>)>>,
-    logged: Mutex<HashMap<String, Instant>>,
+    logged: LogLimiter,
 }
 
 impl PeerAuthorizer {
-    /// Creates the authorizer of the node with this id and address; `engine` is the engine's
-    /// private address.
-    pub(crate) fn new(id: u64, address: &str, engine: &Path) -> Self {
+    pub(crate) fn new(security: Security) -> Self {
         Self {
-            own: PeerIdentity {
-                id,
-                address: address.to_owned(),
-            },
-            engine: engine.to_owned(),
-            security: Security::default(),
+            security,
             leader: Mutex::default(),
-            logged: Mutex::default(),
+            logged: LogLimiter::default(),
         }
     }
 
-    /// The id of this node.
-    pub(crate) const fn own_id(&self) -> u64 {
-        self.own.id
-    }
-
-    /// Sets the certificates for requests to other nodes.
-    pub(crate) fn with_security(self, security: Security) -> Self {
-        Self { security, ..self }
-    }
-
-    /// The certificates for requests to other nodes.
-    pub(crate) fn security(&self) -> &Security {
-        &self.security
-    }
-
-    /// The private address of the own engine.
-    pub(crate) fn engine(&self) -> &Path {
-        &self.engine
-    }
-
-    /// The address of this node.
-    pub(crate) fn own(&self) -> &str {
-        &self.own.address
-    }
-
-    /// Accepts a stream or returns the reason to refuse it.
-    pub(crate) async fn authorize(&self, claim: &PeerIdentity) -> Result<(), String> {
-        let failed = |reason: PeerError| format!("ask the own engine: {reason}");
-        let mut engine = PeerClient::connect_to_engine(&self.engine, REQUEST_TIMEOUT)
-            .await
-            .map_err(failed)?;
-        if holds(&engine.members().await.map_err(failed)?, claim) {
+    /// Accepts a stream to the node `own` or returns the reason to refuse it.
+    pub(crate) async fn authorize(
+        &self,
+        own: &Peer,
+        view: &ClusterView,
+        claim: &Peer,
+    ) -> Result<(), String> {
+        if holds(&view.members, claim) {
             return Ok(());
         }
-        let Some((_, leader)) = engine.leader().await.map_err(failed)? else {
-            return self.ask_back(claim).await;
-        };
-        let members = self.members_of(&leader).await?;
-        if holds(&members, claim) {
-            return Ok(());
+        match &view.leader {
+            None => self.ask_back(own, claim).await,
+            Some((id, _)) if *id == own.id => {
+                Err("this node leads, and counts no such member".to_owned())
+            }
+            Some((_, leader)) if holds(&self.members_of(leader).await?, claim) => Ok(()),
+            Some((_, leader)) => Err(format!("the leader {leader} counts no such member")),
         }
-        Err(format!("the leader {leader} counts no such member"))
     }
 
     /// Without a leader, the node itself must know this cluster.
-    async fn ask_back(&self, claim: &PeerIdentity) -> Result<(), String> {
+    async fn ask_back(&self, own: &Peer, claim: &Peer) -> Result<(), String> {
         let failed = |reason| format!("nobody leads, and {} says: {reason}", claim.address);
         let mut peer = PeerClient::connect(&self.security, &claim.address, REQUEST_TIMEOUT)
             .await
@@ -119,7 +76,7 @@ impl PeerAuthorizer {
         if !holds(&members, claim) {
             return Err(format!("{} does not count itself a member", claim.address));
         }
-        if !holds(&members, &self.own) {
+        if !holds(&members, own) {
             return Err(format!("{} does not count this node", claim.address));
         }
         Ok(())
@@ -127,9 +84,6 @@ impl PeerAuthorizer {
 
     /// The leader's members, at most a second old.
     async fn members_of(&self, leader: &str) -> Result<Vec<NodeInfo>, String> {
-        if canonical(leader) == canonical(&self.own.address) {
-            return Err("this node leads, and counts no such member".to_owned());
-        }
         if let Some(members) = self.fresh() {
             return Ok(members);
         }
@@ -153,21 +107,11 @@ impl PeerAuthorizer {
 
     /// Returns true if a refusal of this address should be logged.
     pub(crate) fn should_log(&self, address: &str) -> bool {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        if logged.len() >= MAX_LOGGED {
-            logged.retain(|_, at| now - *at < LOG_INTERVAL);
-        }
-        let recent = |at: &Instant| now - *at < LOG_INTERVAL;
-        if logged.get(address).is_some_and(recent) || logged.len() >= MAX_LOGGED {
-            return false;
-        }
-        logged.insert(address.to_owned(), now);
-        true
+        self.logged.is_due(address)
     }
 }
 
-fn holds(members: &[NodeInfo], claim: &PeerIdentity) -> bool {
+fn holds(members: &[NodeInfo], claim: &Peer) -> bool {
     members.iter().any(|member| {
         member.id == claim.id && canonical(&member.address) == canonical(&claim.address)
     })

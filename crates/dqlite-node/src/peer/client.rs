@@ -1,16 +1,15 @@
-//! A client for single requests to other nodes, and to the own engine without the gateway.
+//! A client for single requests to other nodes and to this one.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use dqlite_client::tls::TlsError;
 use dqlite_proto::{
-    AnyRequest, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, Params, ProtocolError,
-    Request, Response, Session, ValueRef, Violation,
+    AnyRequest, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError, Request,
+    Response, Session, Violation,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::config::address;
@@ -74,13 +73,7 @@ impl PeerClient {
             .map(|stream| Self::over(stream, limit))
     }
 
-    /// Connects to the engine of this process.
-    pub(crate) async fn connect_to_engine(name: &Path, limit: Duration) -> Result<Self, PeerError> {
-        let stream = UnixStream::connect(name).await?;
-        Ok(Self::over(Box::new(stream), limit))
-    }
-
-    fn over(stream: Box<dyn Stream>, limit: Duration) -> Self {
+    pub(crate) fn over(stream: Box<dyn Stream>, limit: Duration) -> Self {
         Self {
             stream,
             session: Session::new(Limits::default()),
@@ -146,40 +139,6 @@ impl PeerClient {
         match self.stream.read_buf(self.session.input()).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
-        }
-    }
-
-    /// Runs a query and returns the number in the first column of the first row.
-    pub(crate) async fn number(&mut self, sql: &str) -> Result<Option<u64>, PeerError> {
-        let params = Params::new();
-        self.session.queue(&Request::QuerySql {
-            sql,
-            params: (&params).into(),
-        })?;
-        let limit = self.limit;
-        timeout(limit, self.first_number())
-            .await
-            .map_err(|_| PeerError::Timeout(limit))?
-    }
-
-    async fn first_number(&mut self) -> Result<Option<u64>, PeerError> {
-        let mut found = None;
-        loop {
-            match self.session.event()? {
-                Some(Event::Rows { frame, done, .. }) => {
-                    if let Ok(Some(row)) = frame.rows().next_row()
-                        && let Some(Ok(ValueRef::Integer(number))) = row.values().next()
-                    {
-                        found = found.or(u64::try_from(number).ok());
-                    }
-                    if done {
-                        return Ok(found);
-                    }
-                }
-                Some(Event::Failed { failure, .. }) => return Err(PeerError::Refused(failure)),
-                Some(Event::Reply { .. }) => return Ok(found),
-                None => self.transfer().await?,
-            }
         }
     }
 

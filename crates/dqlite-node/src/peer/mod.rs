@@ -1,5 +1,17 @@
-//! Connections to other nodes: requests, the check of incoming raft streams.
+//! Connections to other nodes: requests, links, and the check of incoming streams.
 
 pub(crate) mod authorization;
 pub(crate) mod client;
-pub(crate) mod promotion;
+pub(crate) mod link_protocol;
+pub(crate) mod log_limiter;
+
+use dqlite_proto::NodeInfo;
+
+/// The cluster as this node's raft sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClusterView {
+    /// The leader, which may be this node.
+    pub(crate) leader: Option<(u64, String)>,
+    /// The members in its log, which may be out of date.
+    pub(crate) members: Vec<NodeInfo>,
+}

@@ -7,7 +7,6 @@
 //! forming       exists while the first start of the engine is unfinished
 //! left          exists after this node has left or was removed
 //! node.lock     locked while the node process runs
-//! outdated      exists while the data is too old to start with; see `catch_up`
 //! copy.part     an incomplete copy of another member's data
 //! copy          a complete one that replaces the engine's files
 //! ```
@@ -192,7 +191,6 @@ impl DataDir {
             .create(&path)
             .map_err(fail)?;
         let lock = NodeLock::acquire(&path, address)?;
-        NodeLock::others_absent(&path)?;
         let members = YamlFile::new(path.join("cluster.yaml"), true);
         Ok(Self {
             path,

@@ -207,16 +207,12 @@ impl Inspection {
         }
     }
 
-    /// A node that was away for long copies the data of another member into its directory.
+    /// An earlier version copied the data of another member into the directory.
     fn check_copy(&mut self) {
         if self.path.join("copy").exists() {
             let problem = "a complete copy of another member's data has not replaced the old data";
             let advice = "start the node once: it finishes the replacement";
             self.find(Severity::Warning, "copy", problem.to_owned(), advice);
-        } else if self.path.join("outdated").exists() {
-            let problem = "the data is too old to be brought up to date by the log";
-            let advice = "start the node while others lead: it copies their data";
-            self.find(Severity::Warning, "outdated", problem.to_owned(), advice);
         }
     }
 

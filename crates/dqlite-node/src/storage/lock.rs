@@ -25,6 +25,7 @@ const RETRY: Duration = Duration::from_millis(20);
 pub(crate) struct NodeLock {
     file: Flock<File>,
     holder: LockHolder,
+    _of_libdqlite: Flock<File>,
 }
 
 /// The content of the lock file, for error messages.
@@ -45,14 +46,7 @@ impl NodeLock {
         let fail = |reason: io::Error| HostError::data_dir(&path, &reason);
         let begun = Instant::now();
         loop {
-            let mut options = OpenOptions::new();
-            options
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(false)
-                .mode(0o600);
-            let file = options.open(&path).map_err(fail)?;
+            let file = open(&path).map_err(fail)?;
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(file) => {
                     let holder = LockHolder {
@@ -61,7 +55,11 @@ impl NodeLock {
                         address: address.to_owned(),
                         draining: false,
                     };
-                    let lock = Self { file, holder };
+                    let lock = Self {
+                        file,
+                        holder,
+                        _of_libdqlite: Self::exclude_others(directory)?,
+                    };
                     lock.say(&lock.holder).map_err(fail)?;
                     return Ok(lock);
                 }
@@ -84,19 +82,12 @@ impl NodeLock {
         }
     }
 
-    /// Refuses a directory that an engine outside this program uses, such as a go-dqlite
-    /// application.
-    ///
-    /// Releases the engine's own lock again, because the engine takes it itself.
-    pub(crate) fn others_absent(directory: &Path) -> Result<(), HostError> {
+    /// Takes the lock that unmodified nodes use, such as those of go-dqlite applications.
+    fn exclude_others(directory: &Path) -> Result<Flock<File>, HostError> {
         let path = directory.join("dqlite-lock");
-        let file = match OpenOptions::new().read(true).write(true).open(&path) {
-            Ok(file) => file,
-            Err(reason) if reason.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(reason) => return Err(HostError::data_dir(&path, &reason)),
-        };
+        let file = open(&path).map_err(|reason| HostError::data_dir(&path, &reason))?;
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(_) => Ok(()),
+            Ok(lock) => Ok(lock),
             Err((_, Errno::EWOULDBLOCK)) => Err(HostError::Locked {
                 path: directory.to_owned(),
                 by: "an engine that is not hosted by this program".to_owned(),
@@ -121,6 +112,17 @@ impl NodeLock {
         file.rewind()?;
         file.write_all(&text)
     }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)
 }
 
 impl LockHolder {

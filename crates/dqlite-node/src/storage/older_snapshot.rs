@@ -1,6 +1,6 @@
 //! Removes the older snapshot early if three of them would need too much disk space.
 //!
-//! *Engine*: it keeps two snapshots, and removes the older one when a third is complete. With the
+//! Raft keeps two snapshots, and removes the older one when a third is complete. With the
 //! log, data that cannot be compressed would then need 3.5 times its size. The older snapshot is
 //! only of use if the newest is damaged.
 
@@ -15,8 +15,8 @@ use super::snapshot_file::{content_bytes, newest};
 /// Smaller snapshots stay.
 const MIN_BYTES: u64 = 256 << 20;
 
-/// Call this while the engine writes the snapshot `unfinished`.
-pub(super) fn remove_if_large(directory: &Path, unfinished: &Path) -> io::Result<()> {
+/// Call this before a snapshot is written.
+pub(crate) fn remove_if_large(directory: &Path) -> io::Result<()> {
     let names = names(directory)?;
     let Some((newest, older)) = newest_two(&names) else {
         return Ok(());
@@ -24,8 +24,8 @@ pub(super) fn remove_if_large(directory: &Path, unfinished: &Path) -> io::Result
     let file = File::open(directory.join(newest))?;
     let stored = file.metadata()?.len();
     let data = content_bytes(&file)?.unwrap_or(stored);
-    if needs_room(data, stored, fs::metadata(unfinished)?.len()) {
-        // Without its description, the engine no longer counts the snapshot.
+    if needs_room(data, stored) {
+        // Without its description, raft no longer counts the snapshot.
         fs::remove_file(directory.join(format!("{older}.meta")))?;
         fs::remove_file(directory.join(older))?;
     }
@@ -39,10 +39,9 @@ fn newest_two(names: &BTreeSet<String>) -> Option<(&str, String)> {
     Some((first, newest(&others)?.to_owned()))
 }
 
-/// Returns true if three snapshots of `stored` bytes exceed twice the data. If most of the third is
-/// `written`, the engine is about to remove the older one, and would fail if it vanished meanwhile.
-const fn needs_room(data: u64, stored: u64, written: u64) -> bool {
-    stored >= MIN_BYTES && stored / 2 > data / 3 && written < stored / 4 * 3
+/// Returns true if three snapshots of `stored` bytes exceed twice the data.
+const fn needs_room(data: u64, stored: u64) -> bool {
+    stored >= MIN_BYTES && stored / 2 > data / 3
 }
 
 #[cfg(test)]
@@ -53,10 +52,9 @@ mod tests {
 
     #[test]
     fn only_large_snapshots_with_little_compression_need_room() {
-        assert!(needs_room(GIB, GIB, 0));
-        assert!(!needs_room(GIB, GIB / 2, 0));
-        assert!(!needs_room(GIB / 8, GIB / 8, 0));
-        assert!(!needs_room(GIB, GIB, GIB));
+        assert!(needs_room(GIB, GIB));
+        assert!(!needs_room(GIB, GIB / 2));
+        assert!(!needs_room(GIB / 8, GIB / 8));
     }
 
     #[test]

@@ -1,14 +1,12 @@
-//! TLS of a node: certificates, permissions, streams between engines.
+//! TLS of a node: certificates, permissions.
 //!
 //! ```text
-//!  clients, peers ──TLS──► gateway: every certificate that tls_ca has signed
+//!  clients, peers ──TLS──► server:  every certificate that tls_ca has signed
 //!                             SQL: all · administration: tls_admin · raft: covers the address
-//!  engine ──socket pair──► TLS proxy ──TLS──► gateway of another node
 //! ```
 //!
 //! [`Security`] contains everything that callers need to connect or listen.
 
-mod peer_stream;
 mod reload;
 
 use std::net::IpAddr;
@@ -18,7 +16,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dqlite_client::tls::{Files, MinVersion, Peer, Secret, SecretSource, Tls, TlsError};
 use serde_json::{Value, json};
 
-pub(crate) use self::peer_stream::TlsDialer;
 pub(crate) use self::reload::{CertificateReloader, reload};
 use crate::config::address;
 use crate::config::name_patterns::AdminNames;

@@ -2,8 +2,6 @@
 
 mod bootstrap;
 mod data_dir;
-mod engine_lifecycle;
-mod engine_options;
 mod integrity;
 mod membership;
 mod roles;

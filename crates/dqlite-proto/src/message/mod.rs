@@ -156,6 +156,11 @@ requests! {
             /// How long to wait for both.
             timeout_ms: u64 = 0,
         }
+        /// Waits until a majority has confirmed that the server leads. Later statements of the
+        /// connection see all that was committed before this request. If it fails, the database is
+        /// closed, so that they fail, too. Only servers that
+        /// [announce it](crate::Capabilities::has_barriers) know it.
+        22 BARRIER Barrier [Database] -> EMPTY, Read
     }
     also {
         /// The short form of ASSIGN that means voter.

@@ -60,12 +60,17 @@ impl Snapshot {
     ///
     /// Memory is taken page by page as the bytes arrive, whatever sizes the input claims.
     pub fn read(input: &mut dyn Read) -> Result<Self, FormatError> {
+        Self::read_sharing(input, &Self::new([]))
+    }
+
+    /// The same, but pages that have not changed since `older` take no more memory.
+    pub fn read_sharing(input: &mut dyn Read, older: &Self) -> Result<Self, FormatError> {
         let input = &mut BufReader::with_capacity(BUFFER_BYTES, input);
         let general = |problem: Problem| problem.of(SUBJECT);
         let mut states = Vec::new();
         for _ in 0..read_head(input).map_err(general)? {
             let name = read_name(input).map_err(general)?;
-            let state = read_database(input);
+            let state = read_database(input, older.state(&name));
             let state = state.map_err(|problem| problem.of_database(SUBJECT, &name))?;
             states.extend(state.map(|state| (name, state)));
         }
@@ -109,13 +114,20 @@ fn read_head(input: &mut impl Read) -> Result<u64, Problem> {
 }
 
 /// Returns `None` for a database that has no pages or was deleted.
-fn read_database(input: &mut impl BufRead) -> Result<Option<State>, Problem> {
+fn read_database(
+    input: &mut impl BufRead,
+    older: Option<&State>,
+) -> Result<Option<State>, Problem> {
     let (main_bytes, wal_bytes) = (read_word(input)?, read_word(input)?);
     let page_count = u32::try_from(main_bytes / PAGE_BYTES as u64).ok();
     let page_count = page_count.filter(|_| main_bytes.is_multiple_of(PAGE_BYTES as u64));
     let mut state = State::default();
-    for _ in 0..page_count.ok_or(Problem::FileSize("main file", main_bytes))? {
-        state.push(read_page(input)?);
+    for number in 1..=page_count.ok_or(Problem::FileSize("main file", main_bytes))? {
+        let page = read_page(input)?;
+        let same = older
+            .and_then(|older| older.page(number))
+            .filter(|old| **old == page);
+        state.push(same.map_or(page, Arc::clone));
     }
     if wal_bytes > 0 {
         state = read_wal(input, wal_bytes, state)?;

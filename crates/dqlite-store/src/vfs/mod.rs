@@ -69,6 +69,12 @@ pub(crate) fn authorize(connection: &Connection, access: Option<Access>) -> rusq
     check(unsafe { ffi::sqlite3_set_authorizer(connection.handle(), callback, argument) })
 }
 
+/// Rusqlite has no function for this.
+pub(crate) fn set_last_insert_rowid(connection: &Connection, rowid: i64) {
+    // SAFETY: the connection is open.
+    unsafe { ffi::sqlite3_set_last_insert_rowid(connection.handle(), rowid) };
+}
+
 fn check(code: c_int) -> rusqlite::Result<()> {
     match code {
         ffi::SQLITE_OK => Ok(()),

@@ -69,6 +69,24 @@ pub async fn accept(
     timeout(limit, shaken).await.map_err(late)?
 }
 
+impl Stream {
+    /// The socket, the bytes that were read from it and are not decrypted yet, and the state of
+    /// TLS. With them a node continues the connection without tokio.
+    #[doc(hidden)]
+    pub fn into_parts(self) -> (TcpStream, Vec<u8>, rustls::Connection) {
+        fn split<C: Into<rustls::Connection>>(
+            (reader, tls): (BufReader<TcpStream>, C),
+        ) -> (TcpStream, Vec<u8>, rustls::Connection) {
+            let received = reader.buffer().to_vec();
+            (reader.into_inner(), received, tls.into())
+        }
+        match self.inner {
+            TlsStream::Client(stream) => split(stream.into_inner()),
+            TlsStream::Server(stream) => split(stream.into_inner()),
+        }
+    }
+}
+
 impl<S> Stream<S> {
     /// The certificate of the peer.
     pub fn peer(&self) -> Option<Peer> {

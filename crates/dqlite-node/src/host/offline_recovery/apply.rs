@@ -4,27 +4,26 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use dqlite_proto::{NodeInfo, Request, Role};
+use dqlite_control::Options;
+use dqlite_proto::{NodeInfo, Role};
+use dqlite_raft::Peer;
 
 use super::exchange;
-use crate::engine::{Engine, EngineConfig, EngineError, Library};
+use crate::config::NodeConfig;
 use crate::error::HostError;
-use crate::host::new_address::leads_alone;
 use crate::membership::discovery::random_id;
-use crate::node_context::REQUEST_TIMEOUT;
-use crate::peer::client::{PeerClient, PeerError};
+use crate::replica::{Replica, Setup};
 use crate::storage::data_dir::{DataDir, is_bootstrap};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::inspection::{Inspection, claim, free};
-use crate::storage::integrity::closed;
+use crate::storage::integrity::is_of_raft;
 use crate::time::unix_ms;
 
-/// The engine prepares segments of 24 MiB.
+/// Raft prepares segments of 24 MiB.
 const SPARE_BYTES: u64 = 32 << 20;
 const FORMAT: u64 = 1;
-/// The address of a member that exists for a moment. Nothing connects to it.
-const NOBODY: &str = "nobody:1";
 /// The first start writes a few entries and no snapshot.
 const NO_SNAPSHOT: u32 = 1 << 30;
 
@@ -44,12 +43,8 @@ pub struct SetAside(pub PathBuf);
 /// Makes the node of this directory the only member of a cluster, with all readable entries of its
 /// log. `address` is its address from now on.
 ///
-/// The process must have no other engine. After an error the directory is as before.
-pub fn apply(
-    library: &'static Library,
-    source: &Inspection,
-    address: &str,
-) -> Result<Outcome, HostError> {
+/// After an error the directory is as before.
+pub fn apply(source: &Inspection, address: &str) -> Result<Outcome, HostError> {
     let info = new_identity(address)?;
     let member = NodeInfo {
         id: info.id,
@@ -58,7 +53,7 @@ pub fn apply(
     };
     let kept = replace(&source.path, |copy| {
         copy_data(source, copy).map_err(|reason| HostError::data_dir(copy, &reason))?;
-        replace_members(library, &info, copy)?;
+        replace_members(&info, copy)?;
         let directory = DataDir::open(copy, address)?;
         directory.found(&info, std::slice::from_ref(&member), false)?;
         directory.formed()
@@ -164,7 +159,7 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
     for entry in fs::read_dir(&source.path)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let unwanted = is_transient(&name) || damaged && is_of_engine(&name);
+        let unwanted = is_transient(&name) || damaged && is_of_raft(&name);
         if !unwanted && entry.file_type()?.is_file() {
             copy_file(&entry.path(), &copy.join(entry.file_name()), u64::MAX)?;
         }
@@ -217,57 +212,29 @@ fn is_transient(name: &str) -> bool {
     ours.contains(&name) || name.starts_with("tmp-") || name.starts_with("corrupt-")
 }
 
-fn is_of_engine(name: &str) -> bool {
-    let prefixes = ["metadata", "snapshot-", "open-"];
-    closed(name).is_some() || prefixes.iter().any(|prefix| name.starts_with(prefix))
-}
-
-/// Replaces the members in the log, and starts the engine once to see that it leads.
-fn replace_members(
-    library: &'static Library,
-    info: &StoredIdentity,
-    directory: &Path,
-) -> Result<(), HostError> {
-    let config = EngineConfig {
-        auto_recovery: Some(false),
-        snapshot_threshold: NO_SNAPSHOT,
-        snapshot_trailing: NO_SNAPSHOT,
-        ..EngineConfig::new(info.id, info.address.clone(), directory)
+/// Replaces the members in the log, and starts raft once to see that it leads.
+fn replace_members(info: &StoredIdentity, directory: &Path) -> Result<(), HostError> {
+    let setup = || Setup {
+        config: NodeConfig {
+            snapshot_threshold: NO_SNAPSHOT,
+            ..NodeConfig::read_checked(&Options::new())
+        },
+        own: Peer {
+            id: info.id,
+            address: info.address.clone(),
+        },
+        directory: directory.to_owned(),
+        auto_recovery: false,
+        memory: Arc::default(),
+        network: None,
     };
-    let nobody = || Box::new(|_: &str| Err(io::ErrorKind::NotConnected.into()));
-    let create = || Engine::create(library, &config, nobody());
-    let refused = |reason: EngineError| HostError::start(directory, &reason);
-    create()
-        .and_then(|engine| engine.recover_alone(&config))
-        .map_err(refused)?;
-    let engine = create()
-        .and_then(Engine::bind)
-        .and_then(Engine::start)
-        .map_err(refused)?;
-    let name = PathBuf::from(format!("\0{}", engine.abstract_name()));
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|reason| HostError::Bug(format!("start the runtime: {reason}")))?;
-    let leads = runtime.block_on(lead(&name, info.id));
-    engine.stop().map_err(refused)?;
-    match leads {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(HostError::Start("the recovered node does not lead".into())),
-        Err(reason) => Err(HostError::Start(reason.to_string())),
-    }
-}
-
-/// Waits until the engine leads alone, and lets it write entries of its current term. Without them,
-/// the replaced members would be the last entry, which has the term 1. Then the log of a lost node
-/// would count as more advanced.
-async fn lead(engine: &Path, id: u64) -> Result<bool, PeerError> {
-    let leads = leads_alone(engine, id).await?;
-    if leads {
-        let mut peer = PeerClient::connect_to_engine(engine, REQUEST_TIMEOUT).await?;
-        let (id, address) = (id ^ 1, NOBODY);
-        peer.call(&Request::Add { id, address }).await?;
-        peer.call(&Request::Remove { id }).await?;
-    }
-    Ok(leads)
+    let recovered = Replica::recover_alone(setup()).and_then(|()| Replica::start(setup()));
+    // The replaced members are an entry of the term 1. Without one of the current term behind it,
+    // the log of a lost node would count as more advanced.
+    let leads = recovered.and_then(|replica| {
+        let confirmed = replica.barrier();
+        replica.raft.stop();
+        confirmed
+    });
+    leads.map_err(|reason| HostError::start(directory, &reason))
 }

@@ -263,17 +263,6 @@ pub(crate) fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
     Ok(names)
 }
 
-/// The term of the last entry of a closed segment without damage.
-pub(crate) fn last_term(bytes: &[u8]) -> Option<u64> {
-    let (mut at, mut term) = (8, None);
-    while at < bytes.len() {
-        let count = usize::try_from(word(bytes, at + 8)?).ok()?;
-        term = word(bytes, at + 16 * count);
-        at = batch(bytes, at).ok()?.0;
-    }
-    term
-}
-
 pub(in crate::storage) fn word(bytes: &[u8], at: usize) -> Option<u64> {
     let bytes = bytes.get(at..at.checked_add(8)?)?;
     Some(u64::from_le_bytes(bytes.try_into().ok()?))
@@ -305,4 +294,10 @@ pub(crate) fn sum(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0, |sum, byte| {
         (sum << 8) ^ TABLE[usize::from((sum >> 24) as u8 ^ byte)]
     })
+}
+
+/// Returns true if raft keeps its log, its snapshots or its term in a file of this name.
+pub(crate) fn is_of_raft(name: &str) -> bool {
+    let prefixes = ["metadata", "snapshot-", "open-"];
+    closed(name).is_some() || prefixes.iter().any(|prefix| name.starts_with(prefix))
 }

@@ -1,0 +1,189 @@
+//! The received bytes of a connection: splits them into requests, and finds interrupts. PURE.
+
+use dqlite_proto::{Header, RequestKind};
+
+pub(super) const HEADER_BYTES: usize = 8;
+/// The size of the buffer while requests are small.
+const SMALL_BYTES: usize = 4 << 10;
+/// A larger buffer is freed when it is empty.
+const KEPT_BYTES: usize = 256 << 10;
+
+/// A complete request.
+#[derive(Debug, Default)]
+pub(crate) struct Request {
+    pub(crate) schema: u8,
+    pub(crate) kind: u8,
+    pub(crate) body: Vec<u8>,
+    /// True if the client has interrupted it already.
+    pub(crate) is_cancelled: bool,
+}
+
+impl Request {
+    pub(crate) const fn kind(&self) -> RequestKind {
+        RequestKind(self.kind)
+    }
+
+    pub(crate) fn header(&self) -> Header {
+        let words = u32::try_from(self.body.len() / 8).unwrap_or(u32::MAX);
+        Header {
+            words,
+            kind: self.kind,
+            schema: self.schema,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    buffer: Vec<u8>,
+    /// The unread bytes in the buffer.
+    start: usize,
+    end: usize,
+    /// The offset from `start` of the first request that was not looked at.
+    searched: usize,
+    /// The requests that begin before this offset from `start` are cancelled.
+    cancelled: usize,
+}
+
+impl Input {
+    pub(super) fn unread(&self) -> &[u8] {
+        &self.buffer[self.start..self.end]
+    }
+
+    pub(super) fn header(&self) -> Option<Header> {
+        self.unread().first_chunk().copied().map(Header::decode)
+    }
+
+    /// The bytes that the next request still lacks, or its header.
+    pub(super) fn missing(&self) -> usize {
+        self.header()
+            .map_or(HEADER_BYTES, size)
+            .saturating_sub(self.unread().len())
+    }
+
+    /// Room for more bytes. It grows with what has arrived, not with what a header announces.
+    pub(super) fn room(&mut self) -> &mut [u8] {
+        if self.start == self.end {
+            (self.start, self.end) = (0, 0);
+            if self.buffer.len() > KEPT_BYTES {
+                self.buffer = Vec::new();
+            }
+        }
+        if self.end == self.buffer.len() {
+            self.buffer.copy_within(self.start..self.end, 0);
+            (self.start, self.end) = (0, self.end - self.start);
+            if self.end * 2 >= self.buffer.len() {
+                self.buffer
+                    .resize((self.buffer.len() * 2).max(SMALL_BYTES), 0);
+            }
+        }
+        &mut self.buffer[self.end..]
+    }
+
+    pub(super) const fn filled(&mut self, bytes: usize) {
+        self.end += bytes;
+    }
+
+    pub(super) const fn consume(&mut self, bytes: usize) {
+        self.start += bytes;
+        self.searched = self.searched.saturating_sub(bytes);
+        self.cancelled = self.cancelled.saturating_sub(bytes);
+    }
+
+    /// Moves the next request into `request` if it is complete.
+    pub(super) fn take(&mut self, request: &mut Request) -> bool {
+        let Some(header) = self.header().filter(|_| self.missing() == 0) else {
+            return false;
+        };
+        self.find_interrupt();
+        if request.body.capacity() > KEPT_BYTES {
+            request.body = Vec::new();
+        }
+        self.unread()[HEADER_BYTES..size(header)].clone_into(&mut request.body);
+        (request.kind, request.schema) = (header.kind, header.schema);
+        request.is_cancelled = self.cancelled > 0;
+        self.consume(size(header));
+        true
+    }
+
+    /// Returns true if an INTERRUPT has arrived. It cancels the requests before it.
+    pub(super) fn find_interrupt(&mut self) -> bool {
+        while let Some(header) = self
+            .unread()
+            .get(self.searched..)
+            .and_then(<[u8]>::first_chunk)
+        {
+            let header = Header::decode(*header);
+            if RequestKind(header.kind) == RequestKind::INTERRUPT {
+                self.cancelled = self.searched + 1;
+            }
+            self.searched = self.searched.saturating_add(size(header));
+        }
+        self.cancelled > 0
+    }
+
+    /// Cancels all requests that have arrived.
+    pub(super) const fn cancel_all(&mut self) {
+        self.cancelled = self.end - self.start;
+    }
+}
+
+fn size(header: Header) -> usize {
+    HEADER_BYTES.saturating_add(usize::try_from(header.body_bytes()).unwrap_or(usize::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn feed(input: &mut Input, kinds: &[RequestKind], words: u32, piece: usize) {
+        let message = |kind: &RequestKind| {
+            let header = Header {
+                words,
+                kind: kind.0,
+                schema: 0,
+            };
+            [&header.encode()[..], &vec![kind.0; words as usize * 8]].concat()
+        };
+        let mut bytes = &kinds.iter().flat_map(message).collect::<Vec<u8>>()[..];
+        while !bytes.is_empty() {
+            let room = input.room();
+            let count = piece.min(room.len()).min(bytes.len());
+            room[..count].copy_from_slice(&bytes[..count]);
+            input.filled(count);
+            bytes = &bytes[count..];
+        }
+    }
+
+    fn cancelled(input: &mut Input) -> Vec<bool> {
+        let mut request = Request::default();
+        std::iter::from_fn(|| input.take(&mut request).then_some(request.is_cancelled)).collect()
+    }
+
+    #[test]
+    fn requests_of_any_size_arrive_whole() {
+        let (mut input, mut request) = (Input::default(), Request::default());
+        for words in [1, 500, 100_000, 3] {
+            feed(
+                &mut input,
+                &[RequestKind::EXEC, RequestKind::QUERY],
+                words,
+                777,
+            );
+            for kind in [RequestKind::EXEC, RequestKind::QUERY] {
+                assert!(input.take(&mut request));
+                assert_eq!(request.body, vec![kind.0; words as usize * 8]);
+            }
+            assert!(!input.take(&mut request));
+        }
+    }
+
+    #[test]
+    fn an_interrupt_cancels_only_the_requests_before_it() {
+        let mut input = Input::default();
+        let (exec, interrupt) = (RequestKind::EXEC, RequestKind::INTERRUPT);
+        feed(&mut input, &[exec, exec, interrupt, exec], 1, 5);
+        assert_eq!(cancelled(&mut input), [true, true, true, false]);
+        assert!(!input.find_interrupt());
+    }
+}

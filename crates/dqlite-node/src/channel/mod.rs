@@ -1,0 +1,411 @@
+//! Receives the requests of one client and sends its replies, within the timeouts of the node.
+//!
+//! The thread of the connection does everything. While it runs a statement, it looks at the socket
+//! now and then, to notice an INTERRUPT or a client that has left.
+
+mod busy_poll;
+mod input;
+mod socket;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use dqlite_proto::{Code, Failure, Response};
+use parking_lot::Mutex;
+
+use self::busy_poll::{BusyPoll, LastActive};
+use self::input::Input;
+use crate::config::NodeConfig;
+use crate::counters::{Counters, RefusalReason, add};
+
+pub(crate) use self::input::Request;
+pub(crate) use self::socket::{Socket, Wait};
+
+/// Replies are sent when so many bytes wait, or when they have waited for this long.
+const MAX_UNSENT_BYTES: usize = 64 << 10;
+const MAX_UNSENT_TIME: Duration = Duration::from_millis(1);
+/// A running statement looks at the socket this often, and reads at most so much ahead.
+const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_READ_AHEAD_BYTES: usize = 128 << 10;
+
+/// What all channels of a node share. A timeout of `None` is no limit.
+#[derive(Debug)]
+pub(crate) struct ChannelSettings {
+    pub(crate) counters: Counters,
+    max_request_bytes: u64,
+    idle: Option<Duration>,
+    idle_in_transaction: Option<Duration>,
+    progress: Option<Duration>,
+    /// The node stops, and has ended the input of all sockets.
+    is_draining: AtomicBool,
+    last_active: LastActive,
+}
+
+impl ChannelSettings {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
+        Self {
+            counters: Counters::default(),
+            max_request_bytes: config.max_frame_bytes.into(),
+            idle: timeout(config.idle_timeout),
+            idle_in_transaction: timeout(config.idle_in_transaction_timeout),
+            progress: timeout(config.progress_timeout),
+            is_draining: AtomicBool::new(false),
+            last_active: LastActive::default(),
+        }
+    }
+
+    pub(crate) fn drain(&self) {
+        self.is_draining.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
+    }
+}
+
+/// The timeout of an option in seconds, for which 0 means none.
+pub(crate) fn timeout(seconds: f64) -> Option<Duration> {
+    (seconds > 0.0).then(|| Duration::from_secs_f64(seconds))
+}
+
+/// The connection cannot go on. The client has been told why, if that was possible.
+#[derive(Debug)]
+pub(crate) struct Closed;
+
+/// What the client has open while its next request is awaited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClientState {
+    /// No request has arrived yet. Nothing behind the first one is read, because raft may get the
+    /// socket.
+    New,
+    NoDatabase,
+    Database,
+    Transaction,
+}
+
+/// Why a statement must end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cancellation {
+    Interrupt,
+    Timeout(Duration),
+    ClientGone,
+}
+
+/// The connection to one client.
+#[derive(Debug)]
+pub(crate) struct Channel(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    settings: Arc<ChannelSettings>,
+    socket: Socket,
+    input: Input,
+    output: Vec<u8>,
+    /// When the request began that is being answered, and the one with the oldest unsent reply.
+    request_begun: Instant,
+    unsent_since: Instant,
+    is_broken: bool,
+    busy_poll: BusyPoll,
+    looked: Instant,
+    statement_timeout: Option<Duration>,
+    cancellation: Option<Cancellation>,
+}
+
+impl Channel {
+    /// `number` is unique among the channels with these settings.
+    pub(crate) fn new(
+        socket: Socket,
+        settings: Arc<ChannelSettings>,
+        number: u64,
+    ) -> io::Result<Self> {
+        socket.handle().set_write_timeout(settings.progress)?;
+        let now = Instant::now();
+        Ok(Self(Mutex::new(State {
+            settings,
+            socket,
+            input: Input::default(),
+            output: Vec::new(),
+            request_begun: now,
+            unsent_since: now,
+            is_broken: false,
+            busy_poll: BusyPoll::new(number),
+            looked: now,
+            statement_timeout: None,
+            cancellation: None,
+        })))
+    }
+
+    /// Limits the time of each later request.
+    pub(crate) fn set_statement_timeout(&self, timeout: Option<Duration>) {
+        self.0.lock().statement_timeout = timeout;
+    }
+
+    /// Sends the waiting replies if it is time to, and waits for the next request.
+    pub(crate) fn receive(&self, request: &mut Request, client: ClientState) -> Result<(), Closed> {
+        let mut state = self.0.lock();
+        if state.settings.is_draining() && state.input.missing() > 0 {
+            return Err(state.stop(client));
+        }
+        state.check_size()?;
+        while !state.input.take(request) {
+            state.flush()?;
+            state.wait_for_input(client)?;
+            state.check_size()?;
+        }
+        let now = Instant::now();
+        if state.output.is_empty() {
+            state.unsent_since = now;
+        } else if now - state.unsent_since >= MAX_UNSENT_TIME {
+            state.flush()?;
+        }
+        (state.request_begun, state.looked) = (now, now);
+        state.cancellation = request.is_cancelled.then_some(Cancellation::Interrupt);
+        add(&state.settings.counters.requests, 1);
+        Ok(())
+    }
+
+    /// Sends a message, or the beginning of one. An error shows at the next request, too.
+    pub(crate) fn send(&self, bytes: &[u8]) -> Result<(), Closed> {
+        add(&self.0.lock().settings.counters.replies, 1);
+        self.send_part(bytes)
+    }
+
+    pub(crate) fn send_part(&self, bytes: &[u8]) -> Result<(), Closed> {
+        let mut state = self.0.lock();
+        if state.output.len() + bytes.len() < MAX_UNSENT_BYTES {
+            state.output.extend_from_slice(bytes);
+            return Ok(());
+        }
+        state.flush()?;
+        state.write(bytes)
+    }
+
+    pub(crate) fn reply(&self, response: &Response) {
+        let mut state = self.0.lock();
+        add(&state.settings.counters.replies, 1);
+        response.encode(&mut state.output);
+    }
+
+    /// Counts a refused request, and answers it.
+    pub(crate) fn refuse(&self, reason: RefusalReason, failure: Failure) {
+        self.0.lock().settings.counters.refuse(reason);
+        self.reply(&Response::Failure(failure));
+    }
+
+    pub(crate) fn flush(&self) -> Result<(), Closed> {
+        self.0.lock().flush()
+    }
+
+    /// Why the current request must end, as far as that is known.
+    pub(crate) fn cancellation(&self) -> Option<Cancellation> {
+        self.0.lock().cancellation
+    }
+
+    /// Looks whether the current request must end.
+    pub(crate) fn poll_cancellation(&self) -> Option<Cancellation> {
+        let (mut state, now) = (self.0.lock(), Instant::now());
+        if state.cancellation.is_none() && now - state.looked >= LOOK_INTERVAL {
+            state.looked = now;
+            state.cancellation = state.look(now);
+        }
+        state.cancellation
+    }
+
+    /// The socket of a channel that has received nothing but its first request.
+    pub(crate) fn into_socket(self) -> Socket {
+        self.0.into_inner().socket
+    }
+}
+
+impl dqlite_store::Interrupt for Channel {
+    fn is_requested(&self) -> bool {
+        self.poll_cancellation().is_some()
+    }
+}
+
+impl State {
+    /// Refuses a request by its header, before anything is buffered for it.
+    fn check_size(&mut self) -> Result<(), Closed> {
+        let (reason, code, message) = match self.input.header() {
+            _ if self.is_broken => return Err(Closed),
+            Some(header) if header.words == 0 => (
+                RefusalReason::Malformed,
+                Code::DQLITE_PARSE,
+                "empty message",
+            ),
+            Some(header) if header.body_bytes() > self.settings.max_request_bytes => {
+                (RefusalReason::FrameSize, Code::ERROR, "request too large")
+            }
+            _ => return Ok(()),
+        };
+        self.settings.counters.refuse(reason);
+        Err(self.close(code, message.to_owned()))
+    }
+
+    fn wait_for_input(&mut self, client: ClientState) -> Result<(), Closed> {
+        let (begun, is_between) = (Instant::now(), self.input.unread().is_empty());
+        let limit = self.limit(client, is_between);
+        let most = if client == ClientState::New {
+            self.input.missing()
+        } else {
+            usize::MAX
+        };
+        let mut read = Err(io::ErrorKind::WouldBlock.into());
+        if is_between
+            && self
+                .busy_poll
+                .should_poll(&self.settings.last_active, begun)
+        {
+            while would_block(&read) && self.busy_poll.pause(begun) {
+                read = self.read(most, Wait::No);
+            }
+        }
+        if would_block(&read) {
+            let wait = limit.map_or(Wait::Forever, |(timeout, ..)| Wait::Until(begun + timeout));
+            read = self.read(most, wait);
+        }
+        self.busy_poll.record_wait(begun.elapsed());
+        match (would_block(&read), read, limit) {
+            (_, Ok(1..), _) => Ok(()),
+            (_, Ok(0), _) if self.settings.is_draining() => Err(self.stop(client)),
+            (true, _, Some((timeout, reason, [state, option]))) => {
+                self.settings.counters.refuse(reason);
+                Err(self.close_for(&format!(
+                    "{state} for {} s ({option})",
+                    timeout.as_secs_f64()
+                )))
+            }
+            _ => Err(Closed),
+        }
+    }
+
+    /// The timeout of a wait for the client, with the words for its end.
+    fn limit(
+        &self,
+        client: ClientState,
+        is_between: bool,
+    ) -> Option<(Duration, RefusalReason, [&'static str; 2])> {
+        let ChannelSettings {
+            idle,
+            idle_in_transaction,
+            progress,
+            ..
+        } = *self.settings;
+        let limits = [
+            (
+                progress.filter(|_| !is_between),
+                RefusalReason::Stalled,
+                ["incomplete request", "progress_timeout"],
+            ),
+            (
+                idle.filter(|_| is_between),
+                RefusalReason::Idle,
+                ["no request", "idle_timeout"],
+            ),
+            (
+                idle_in_transaction.filter(|_| is_between && client == ClientState::Transaction),
+                RefusalReason::IdleInTransaction,
+                ["idle in a transaction", "idle_in_transaction_timeout"],
+            ),
+        ];
+        let limits = limits
+            .into_iter()
+            .filter_map(|(time, reason, words)| Some((time?, reason, words)));
+        limits.min_by_key(|(timeout, ..)| *timeout)
+    }
+
+    fn read(&mut self, most: usize, wait: Wait) -> io::Result<usize> {
+        let room = self.input.room();
+        let most = most.min(room.len());
+        let read = self.socket.read(&mut room[..most], wait)?;
+        self.input.filled(read);
+        add(&self.settings.counters.bytes_in, read);
+        Ok(read)
+    }
+
+    /// Sends earlier replies and reads ahead, while a statement runs.
+    fn look(&mut self, now: Instant) -> Option<Cancellation> {
+        let is_gone = self.flush().is_err() || self.read_ahead().is_err();
+        let counters = &self.settings.counters;
+        if is_gone {
+            add(&counters.abandoned, 1);
+            self.is_broken = true;
+            return Some(Cancellation::ClientGone);
+        }
+        if self.input.find_interrupt() {
+            add(&counters.interrupts, 1);
+            return Some(Cancellation::Interrupt);
+        }
+        let timeout = self
+            .statement_timeout
+            .filter(|it| now - self.request_begun >= *it)?;
+        add(&counters.timeouts, 1);
+        // They may belong to a transaction that the timeout rolls back.
+        self.input.cancel_all();
+        Some(Cancellation::Timeout(timeout))
+    }
+
+    fn read_ahead(&mut self) -> Result<(), Closed> {
+        while self.input.unread().len() < MAX_READ_AHEAD_BYTES {
+            match self.read(usize::MAX, Wait::No) {
+                Ok(1..) => {}
+                read if would_block(&read) => return Ok(()),
+                _ => break,
+            }
+        }
+        // A node that stops has ended the input itself, and lets the statement finish.
+        if self.socket.has_ended(self.settings.is_draining()) {
+            Err(Closed)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn flush(&mut self) -> Result<(), Closed> {
+        let mut output = std::mem::take(&mut self.output);
+        let written = self.write(&output);
+        output.clear();
+        self.output = output;
+        written
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), Closed> {
+        if !self.is_broken && !bytes.is_empty() {
+            let written = self.socket.write_all(bytes);
+            if would_block(&written) {
+                self.settings.counters.refuse(RefusalReason::SlowReader);
+            }
+            self.is_broken = written.is_err();
+            add(&self.settings.counters.bytes_out, bytes.len());
+        }
+        if self.is_broken { Err(Closed) } else { Ok(()) }
+    }
+
+    /// Ends the connection because the node stops. Clients without a database only ask for the
+    /// leader, and are not told.
+    fn stop(&mut self, client: ClientState) -> Closed {
+        if matches!(client, ClientState::Database | ClientState::Transaction) {
+            return self.close_for("the node was stopped; connect again to find the new leader");
+        }
+        self.flush().err().unwrap_or(Closed)
+    }
+
+    /// A request that arrives from now on is not executed. This code makes clients repeat it on a
+    /// new connection.
+    fn close_for(&mut self, reason: &str) -> Closed {
+        self.close(Code::NOT_LEADER, format!("closed by the node: {reason}"))
+    }
+
+    fn close(&mut self, code: Code, message: String) -> Closed {
+        Response::Failure(Failure { code, message }).encode(&mut self.output);
+        self.flush().err().unwrap_or(Closed)
+    }
+}
+
+fn would_block<T>(result: &io::Result<T>) -> bool {
+    result
+        .as_ref()
+        .is_err_and(|reason| reason.kind() == io::ErrorKind::WouldBlock)
+}

@@ -1,0 +1,192 @@
+//! A connected socket for one thread, with or without TLS.
+
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dqlite_client::tls::stream::Stream;
+use nix::libc;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{MsgFlags, recv, send};
+
+/// How long a read may wait for the first byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    No,
+    Until(Instant),
+    Forever,
+}
+
+impl Wait {
+    pub(crate) fn within(timeout: Option<Duration>) -> Self {
+        timeout.map_or(Self::Forever, |timeout| {
+            Self::Until(Instant::now() + timeout)
+        })
+    }
+}
+
+/// A read that would have to wait longer fails with [`io::ErrorKind::WouldBlock`], and so does a
+/// write that makes no progress in time.
+#[derive(Debug)]
+pub(crate) struct Socket {
+    raw: RawSocket,
+    tls: Option<Box<rustls::Connection>>,
+}
+
+#[derive(Debug)]
+struct RawSocket {
+    socket: Arc<socket2::Socket>,
+    /// Bytes that arrived together with the TLS handshake.
+    received: io::Cursor<Vec<u8>>,
+    wait: Wait,
+    /// The timeout that the system has for reads.
+    read_timeout: Option<Duration>,
+}
+
+impl Socket {
+    pub(crate) fn plain(socket: impl Into<OwnedFd>) -> io::Result<Self> {
+        let socket = socket2::Socket::from(socket.into());
+        socket.set_nonblocking(false)?;
+        let raw = RawSocket {
+            socket: Arc::new(socket),
+            received: io::Cursor::default(),
+            wait: Wait::Forever,
+            read_timeout: None,
+        };
+        Ok(Self { raw, tls: None })
+    }
+
+    /// Takes a stream over after its handshake.
+    pub(crate) fn tls(stream: Stream) -> io::Result<Self> {
+        let (socket, received, tls) = stream.into_parts();
+        let mut socket = Self::plain(socket.into_std()?)?;
+        (socket.raw.received, socket.tls) = (io::Cursor::new(received), Some(Box::new(tls)));
+        Ok(socket)
+    }
+
+    /// The socket itself, with which another thread can end a read or a write.
+    pub(crate) fn handle(&self) -> Arc<socket2::Socket> {
+        Arc::clone(&self.raw.socket)
+    }
+
+    pub(crate) const fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Returns true if the connection has ended, even if not all its data was read. With
+    /// `both_ways`, the end of the input alone does not count.
+    pub(crate) fn has_ended(&self, both_ways: bool) -> bool {
+        let input_ended = PollFlags::from_bits_retain(if both_ways { 0 } else { libc::POLLRDHUP });
+        let mut asked = [PollFd::new(self.raw.socket.as_fd(), input_ended)];
+        poll(&mut asked, PollTimeout::ZERO) == Ok(1)
+    }
+
+    /// Returns 0 at the end of the stream.
+    pub(crate) fn read(&mut self, into: &mut [u8], wait: Wait) -> io::Result<usize> {
+        self.raw.wait = wait;
+        let Some(tls) = &mut self.tls else {
+            return self.raw.read(into);
+        };
+        loop {
+            match tls.reader().read(into) {
+                Err(reason) if reason.kind() == io::ErrorKind::WouldBlock => {}
+                // Each message has its length, so a missing notice of the end hides nothing.
+                Err(reason) if reason.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
+                read => return read,
+            }
+            tls.read_tls(&mut self.raw)?;
+            tls.process_new_packets().map_err(io::Error::other)?;
+        }
+    }
+
+    pub(crate) fn read_exact(&mut self, mut into: &mut [u8], wait: Wait) -> io::Result<()> {
+        while !into.is_empty() {
+            match self.read(into, wait)? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                read => into = &mut into[read..],
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else {
+            return self.raw.write_all(bytes);
+        };
+        while !bytes.is_empty() {
+            bytes = &bytes[tls.writer().write(bytes)?..];
+            while tls.wants_write() {
+                tls.write_tls(&mut self.raw)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if let Some(tls) = &mut self.tls
+            && self.raw.socket.set_nonblocking(true).is_ok()
+        {
+            tls.send_close_notify();
+            // The other side may be gone.
+            let _ = tls.write_tls(&mut self.raw);
+        }
+    }
+}
+
+impl RawSocket {
+    fn receive(&self, into: &mut [u8], flags: MsgFlags) -> io::Result<usize> {
+        Ok(recv(self.socket.as_raw_fd(), into, flags)?)
+    }
+
+    fn set_read_timeout(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        self.read_timeout = timeout;
+        self.socket.set_read_timeout(timeout)
+    }
+}
+
+impl Read for RawSocket {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if let read @ 1.. = self.received.read(into)? {
+            return Ok(read);
+        }
+        // A timeout that is too short costs nothing until it has passed, so it is changed rarely.
+        let mut has_timed_out = false;
+        loop {
+            let left = match self.wait {
+                Wait::No => return self.receive(into, MsgFlags::MSG_DONTWAIT),
+                Wait::Until(deadline) => Some(deadline.saturating_duration_since(Instant::now())),
+                Wait::Forever => None,
+            };
+            if left.is_some_and(|left| left < Duration::from_millis(1)) {
+                return self.receive(into, MsgFlags::MSG_DONTWAIT);
+            }
+            let is_too_long = |left| self.read_timeout.is_none_or(|timeout| timeout > left);
+            if has_timed_out || left.is_some_and(is_too_long) {
+                self.set_read_timeout(left.map(|left| left * 7 / 8))?;
+            }
+            match self.receive(into, MsgFlags::empty()) {
+                Err(reason) if reason.kind() == io::ErrorKind::WouldBlock => has_timed_out = true,
+                Err(reason) if reason.kind() == io::ErrorKind::Interrupted => {}
+                read => return read,
+            }
+        }
+    }
+}
+
+impl Write for RawSocket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        loop {
+            match send(self.socket.as_raw_fd(), bytes, MsgFlags::MSG_NOSIGNAL) {
+                Err(nix::Error::EINTR) => {}
+                sent => return Ok(sent?),
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! Counters of connections and requests, for monitoring.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The reason why a request was refused or a connection closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RefusalReason {
+    /// Too many connections.
+    Connections,
+    /// No version was received in time, or an unknown one.
+    Handshake,
+    /// No valid certificate, or no TLS.
+    Tls,
+    /// An invalid database name.
+    DatabaseName,
+    /// A second OPEN.
+    SecondOpen,
+    /// An unknown statement id.
+    DeadStatement,
+    /// Too much SQL, or text that is not UTF-8.
+    Sql,
+    /// An invalid message.
+    Malformed,
+    /// A message is too large.
+    FrameSize,
+    /// A dangerous change of the membership.
+    Membership,
+    /// A dump that cannot be sent.
+    Dump,
+    /// The configuration forbids the request.
+    Denied,
+    /// A raft stream from a node that is not a member.
+    Peer,
+    /// No request for too long.
+    Idle,
+    /// A transaction was idle for too long.
+    IdleInTransaction,
+    /// A request was not sent to its end.
+    Stalled,
+    /// The client does not read its replies.
+    SlowReader,
+}
+
+const REASONS: [(RefusalReason, &str); 17] = [
+    (RefusalReason::Connections, "connections"),
+    (RefusalReason::Handshake, "handshake"),
+    (RefusalReason::Tls, "tls"),
+    (RefusalReason::DatabaseName, "database_name"),
+    (RefusalReason::SecondOpen, "second_open"),
+    (RefusalReason::DeadStatement, "dead_statement"),
+    (RefusalReason::Sql, "sql"),
+    (RefusalReason::Malformed, "malformed"),
+    (RefusalReason::FrameSize, "frame_size"),
+    (RefusalReason::Membership, "membership"),
+    (RefusalReason::Dump, "dump"),
+    (RefusalReason::Denied, "denied"),
+    (RefusalReason::Peer, "peer"),
+    (RefusalReason::Idle, "idle"),
+    (RefusalReason::IdleInTransaction, "idle_in_transaction"),
+    (RefusalReason::Stalled, "stalled"),
+    (RefusalReason::SlowReader, "slow_reader"),
+];
+
+/// The counters since the start of the node.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) accepted: AtomicU64,
+    pub(crate) requests: AtomicU64,
+    pub(crate) replies: AtomicU64,
+    pub(crate) bytes_in: AtomicU64,
+    pub(crate) bytes_out: AtomicU64,
+    pub(crate) interrupts: AtomicU64,
+    pub(crate) timeouts: AtomicU64,
+    pub(crate) abandoned: AtomicU64,
+    pub(crate) local_reads: AtomicU64,
+    refused: [AtomicU64; REASONS.len()],
+}
+
+impl Counters {
+    /// The totals with their names in the status document.
+    pub(crate) fn totals(&self) -> [(&'static str, u64); 8] {
+        let totals = [
+            ("requests", &self.requests),
+            ("replies", &self.replies),
+            ("bytes_in", &self.bytes_in),
+            ("bytes_out", &self.bytes_out),
+            ("interrupts", &self.interrupts),
+            ("timeouts", &self.timeouts),
+            ("abandoned", &self.abandoned),
+            ("local_reads", &self.local_reads),
+        ];
+        totals.map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
+    }
+
+    /// The number of refusals by reason.
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let counts = self
+            .refused
+            .iter()
+            .map(|count| count.load(Ordering::Relaxed));
+        REASONS.iter().map(|(_, name)| *name).zip(counts)
+    }
+
+    pub(crate) fn refuse(&self, reason: RefusalReason) {
+        let index = REASONS.iter().position(|(known, _)| *known == reason);
+        if let Some(counter) = index.and_then(|index| self.refused.get(index)) {
+            add(counter, 1);
+        }
+    }
+}
+
+pub(crate) fn add(counter: &AtomicU64, amount: usize) {
+    counter.fetch_add(amount as u64, Ordering::Relaxed);
+}

@@ -1,0 +1,212 @@
+//! Warns before the node runs out of memory, and then keeps the databases from growing.
+//!
+//! Without a limit the system would end the process, possibly in the middle of a commit, and the
+//! next leader would follow.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use dqlite_raft::release_free_memory;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::config::NodeConfig;
+use crate::memory_budget::{MemoryBudget, resident_bytes};
+use crate::node_state::NodeState;
+
+/// The share of the machine's or container's memory that a node uses by default, in percent. The
+/// rest is for transactions, which need several times their size.
+const DEFAULT_PERCENT: u64 = 80;
+/// A warning is sent from this share of the limit on.
+const WARN_PERCENT: u64 = 85;
+/// Databases may grow again below this share of the limit.
+const CALM_PERCENT: u64 = 95;
+
+/// How often the memory is compared with the limit. A load can add 15 MB meanwhile.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often free memory is returned to the system.
+const TRIM_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while databases may not grow, because the limit may be exceeded by free memory only.
+const FULL_TRIM_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    Normal,
+    /// A warning was sent.
+    Near,
+    /// The limit was exceeded once. Free memory of the process is returned to the system.
+    Reached,
+    /// Databases may not grow.
+    Exceeded,
+}
+
+/// Compares the memory of the process with its limit, for as long as the node runs.
+pub(crate) async fn run(budget: &MemoryBudget, state: &NodeState) {
+    let (mut level, mut trimmed) = (Level::Normal, Instant::now());
+    loop {
+        if trimmed.elapsed() >= level.trim_interval() {
+            trim().await;
+            trimmed = Instant::now();
+        }
+        if let (Some(limit), Some(used)) = (budget.limit(), resident_bytes()) {
+            let before = level;
+            level = next(before, used, limit);
+            if level != before {
+                budget.set_full(level == Level::Exceeded);
+                report(state, (before, level), used, limit);
+            }
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// The memory that a node with this configuration may use.
+pub(crate) fn budget(config: &NodeConfig) -> MemoryBudget {
+    let limit = match config.memory_limit_bytes {
+        Some(bytes) => (bytes > 0).then_some(bytes),
+        None => available().map(|bytes| bytes / 100 * DEFAULT_PERCENT),
+    };
+    MemoryBudget::new(limit, available())
+}
+
+impl Level {
+    const fn trim_interval(self) -> Duration {
+        match self {
+            Self::Normal | Self::Near => TRIM_INTERVAL,
+            Self::Reached => Duration::ZERO,
+            Self::Exceeded => FULL_TRIM_INTERVAL,
+        }
+    }
+}
+
+fn report(state: &NodeState, change: (Level, Level), used: u64, limit: u64) {
+    let (used, limit) = (used >> 20, limit >> 20);
+    let text = format!("this node uses {used} MiB of its memory limit of {limit} MiB");
+    match change {
+        (Level::Normal, _) => state.warn("memory_nearly_full", text),
+        (_, Level::Exceeded) => {
+            let text = format!("{text}: databases cannot grow any more while it leads");
+            state.warn("memory_full", text);
+        }
+        (Level::Exceeded, _) | (_, Level::Normal) => tracing::info!("{text}"),
+        _ => {}
+    }
+}
+
+/// Returns free memory to the system. The C library would keep what large transactions and old log
+/// entries have left behind.
+async fn trim() {
+    let begun = Instant::now();
+    // It cannot panic, and is only cancelled when the process ends.
+    let _ = spawn_blocking(release_free_memory).await;
+    tracing::debug!("returned free memory in {:?}", begun.elapsed());
+}
+
+fn next(level: Level, used: u64, limit: u64) -> Level {
+    let percent = |percent: u64| limit / 100 * percent;
+    match level {
+        Level::Exceeded if used >= percent(CALM_PERCENT) => Level::Exceeded,
+        Level::Reached if used >= limit => Level::Exceeded,
+        _ if used >= limit => Level::Reached,
+        _ if used >= percent(WARN_PERCENT) => Level::Near,
+        // The warning is repeated only after the use was clearly lower.
+        Level::Near if used >= percent(WARN_PERCENT - 10) => Level::Near,
+        _ => Level::Normal,
+    }
+}
+
+/// The memory of the machine, or of the container if that is less.
+fn available() -> Option<u64> {
+    let read = |path: &Path| fs::read_to_string(path).ok();
+    let machine = read(Path::new("/proc/meminfo")).and_then(|text| machine_bytes(&text));
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let container = limit_files(&groups)
+        .iter()
+        .filter_map(|path| read(path)?.trim().parse().ok())
+        .min();
+    machine.into_iter().chain(container).min()
+}
+
+fn machine_bytes(meminfo: &str) -> Option<u64> {
+    let total = meminfo
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kibibytes: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    Some(kibibytes << 10)
+}
+
+/// The files with the limits of the process's control groups, in versions 1 and 2. A limit of a
+/// group also counts for the groups in it.
+fn limit_files(groups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in groups.lines() {
+        let mut parts = line.splitn(3, ':');
+        let (Some(_), Some(controllers), Some(group)) = (parts.next(), parts.next(), parts.next())
+        else {
+            continue;
+        };
+        let (root, file) = match controllers {
+            "" => ("/sys/fs/cgroup", "memory.max"),
+            _ if controllers.split(',').any(|one| one == "memory") => {
+                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            }
+            _ => continue,
+        };
+        let group = Path::new(group.trim_start_matches('/'));
+        files.extend(
+            group
+                .ancestors()
+                .map(|group| Path::new(root).join(group).join(file)),
+        );
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_stops_only_if_the_limit_is_still_exceeded_after_a_trim() {
+        let mut level = Level::Normal;
+        for (used, wanted) in [
+            (84, Level::Normal),
+            (85, Level::Near),
+            (76, Level::Near),
+            (74, Level::Normal),
+            (100, Level::Reached),
+            (90, Level::Near),
+            (100, Level::Reached),
+            (100, Level::Exceeded),
+            (95, Level::Exceeded),
+            (94, Level::Near),
+        ] {
+            level = next(level, used << 20, 100 << 20);
+            assert_eq!(level, wanted, "{used}");
+        }
+    }
+
+    #[test]
+    fn limits_of_containers_are_found() {
+        let files = |text| {
+            let files = limit_files(text).into_iter();
+            files
+                .map(|path| path.to_string_lossy().into_owned())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            files("0::/pod/node\n"),
+            [
+                "/sys/fs/cgroup/pod/node/memory.max",
+                "/sys/fs/cgroup/pod/memory.max",
+                "/sys/fs/cgroup/memory.max"
+            ]
+        );
+        assert_eq!(
+            files("5:cpu,cpuacct:/x\n4:memory:/\n"),
+            ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]
+        );
+        assert_eq!(machine_bytes("MemTotal:       2048 kB\n"), Some(2 << 20));
+    }
+}

@@ -1,0 +1,25 @@
+//! Limits how often a failure with the same address is logged.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+const INTERVAL: Duration = Duration::from_mins(1);
+const MAX_ADDRESSES: usize = 1000;
+
+#[derive(Debug, Default)]
+pub(crate) struct LogLimiter(Mutex<HashMap<String, Instant>>);
+
+impl LogLimiter {
+    /// Returns true once a minute for each address.
+    pub(crate) fn is_due(&self, address: &str) -> bool {
+        let mut logged = self.0.lock();
+        logged.retain(|_, at| at.elapsed() < INTERVAL);
+        let is_due = logged.len() < MAX_ADDRESSES && !logged.contains_key(address);
+        if is_due {
+            logged.insert(address.to_owned(), Instant::now());
+        }
+        is_due
+    }
+}

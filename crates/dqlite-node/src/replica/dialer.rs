@@ -1,0 +1,164 @@
+//! Opens raft's streams to other nodes.
+//!
+//! Raft writes to a plain socket itself. With TLS it gets one end of a socket pair, and a task
+//! encrypts for it.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dqlite_client::tls::stream::{self, Stream};
+use dqlite_proto::Request;
+use dqlite_proto::frame::HANDSHAKE;
+use dqlite_raft::{Done, Peer};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+
+use super::clock::RaftTimes;
+use crate::config::{NodeConfig, address};
+use crate::node_state::NodeState;
+use crate::peer::log_limiter::LogLimiter;
+use crate::tls::Security;
+
+/// A lost packet costs a second, so a new attempt is as good as a longer wait.
+const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pauses after a failure, in addition to raft's own. Each attempt asks for a name anew.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(200);
+const KEEPALIVE: Duration = Duration::from_secs(3);
+const KEEPALIVE_PROBES: u32 = 3;
+const BUFFER_BYTES: usize = 64 << 10;
+/// An old stream is closed in a pause of this length, because raft is then between two messages.
+const BETWEEN_MESSAGES: Duration = Duration::from_millis(5);
+
+/// How a replica reaches other nodes.
+#[derive(Debug)]
+pub(crate) struct Network {
+    pub(crate) security: Security,
+    pub(crate) state: Arc<NodeState>,
+    pub(crate) runtime: Handle,
+}
+
+#[derive(Debug)]
+pub(super) struct Dialer {
+    pub(super) network: Network,
+    pub(super) own: Peer,
+    /// The limit for fetching a snapshot; 0 is none.
+    pub(super) bytes_per_second: u64,
+    election_timeout: Duration,
+    /// Older streams are closed, so that their certificates are checked again.
+    max_tls_age: Option<Duration>,
+    logged: LogLimiter,
+}
+
+impl Dialer {
+    pub(super) fn new(network: Network, config: &NodeConfig, own: Peer) -> Arc<Self> {
+        Arc::new(Self {
+            network,
+            own,
+            bytes_per_second: config.copy_bytes_per_second,
+            election_timeout: RaftTimes::new(config.network_latency_ms).election,
+            max_tls_age: crate::channel::timeout(config.tls_max_stream_age),
+            logged: LogLimiter::default(),
+        })
+    }
+
+    pub(super) fn connect(self: &Arc<Self>, address: &str, done: Done<io::Result<OwnedFd>>) {
+        let (dialer, address) = (Arc::clone(self), address.to_owned());
+        self.network.runtime.spawn(async move {
+            let connected = dialer.open(&address).await;
+            if let Err(reason) = &connected {
+                if dialer.network.security.tls().is_some() && dialer.logged.is_due(&address) {
+                    tracing::warn!("no stream to {address}: {reason}");
+                }
+                let is_numeric = address.parse::<SocketAddr>().is_ok();
+                sleep(if is_numeric {
+                    RETRY_DELAY
+                } else {
+                    NAME_RETRY_DELAY
+                })
+                .await;
+            }
+            done(connected);
+        });
+    }
+
+    async fn open(&self, address: &str) -> io::Result<OwnedFd> {
+        let mut hello = HANDSHAKE.to_le_bytes().to_vec();
+        let connect = Request::Connect {
+            id: self.own.id,
+            address: &self.own.address,
+        };
+        connect.encode(0, &mut hello).map_err(io::Error::other)?;
+        let limit = self.election_timeout.max(MIN_CONNECT_TIMEOUT);
+        // The system's resolver has timeouts of its own, which may be longer.
+        let targets: Vec<_> = tokio::net::lookup_host(address).await?.collect();
+        let mut socket = Err(io::ErrorKind::NotFound.into());
+        for target in targets {
+            if socket.is_err() {
+                socket = timeout(limit, TcpStream::connect(target))
+                    .await
+                    .unwrap_or_else(|late| Err(late.into()));
+            }
+        }
+        let mut socket = socket?;
+        self.tune(&socket)?;
+        let Some(tls) = self.network.security.tls() else {
+            socket.write_all(&hello).await?;
+            return Ok(socket.into_std()?.into());
+        };
+        let (identity, host) = (tls.identity(), address::host(address));
+        let shaken = timeout(limit * 2, stream::connect(&identity, &host, socket)).await?;
+        let mut stream = shaken.map_err(|reason| io::Error::other(format!("tls: {reason}")))?;
+        stream.write_all(&hello).await?;
+        let (ours, rafts) = UnixStream::pair()?;
+        // With 10 % jitter, streams that were opened together are not closed together.
+        let age = self
+            .max_tls_age
+            .map(|age| age.mul_f64(0.9 + 0.2 * fastrand::f64()));
+        tokio::spawn(encrypt(ours, stream, age));
+        Ok(rafts.into_std()?.into())
+    }
+
+    /// Sends small messages at once, and detects dead peers: unacknowledged data breaks the stream
+    /// after ten election timeouts.
+    fn tune(&self, stream: &TcpStream) -> io::Result<()> {
+        let socket = SockRef::from(stream);
+        socket.set_tcp_nodelay(true)?;
+        socket.set_tcp_user_timeout(Some((self.election_timeout * 10).max(KEEPALIVE)))?;
+        let keepalive = TcpKeepalive::new()
+            .with_time(KEEPALIVE)
+            .with_interval(KEEPALIVE);
+        socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))
+    }
+}
+
+/// Forwards raft's bytes until either side closes, or the stream is too old.
+async fn encrypt(mut raft: UnixStream, stream: Stream, age: Option<Duration>) -> io::Result<()> {
+    let (mut from_peer, mut to_peer) = tokio::io::split(stream);
+    let end = age.map(|age| Instant::now() + age);
+    let forward = async {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        loop {
+            let left = end.map_or(Duration::MAX, |end| {
+                end.saturating_duration_since(Instant::now())
+            });
+            let read = match timeout(left.max(BETWEEN_MESSAGES), raft.read(&mut buffer)).await {
+                Ok(Ok(0)) | Err(_) => return to_peer.shutdown().await,
+                Ok(read) => read?,
+            };
+            to_peer.write_all(&buffer[..read]).await?;
+            to_peer.flush().await?;
+        }
+    };
+    tokio::select! {
+        ended = forward => ended,
+        // The stream carries messages in one direction only, so this is its end.
+        ended = from_peer.read_u8() => ended.map(drop),
+    }
+}

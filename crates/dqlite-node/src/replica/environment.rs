@@ -1,0 +1,92 @@
+//! Gives raft its clock and its network, and passes on what it reports.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlite_raft::{Done, Error, Host, Peer, Raft, Snapshot, Ticket, View};
+
+use super::Signals;
+use super::dialer::Dialer;
+use super::machine::Machine;
+use super::snapshot_transfer;
+use crate::memory_budget::Need;
+use crate::storage::older_snapshot;
+
+pub(super) struct Environment {
+    pub(super) raft: Raft,
+    pub(super) machine: Arc<Machine>,
+    pub(super) signals: Arc<Signals>,
+    pub(super) directory: PathBuf,
+    pub(super) dialer: Option<Arc<Dialer>>,
+}
+
+impl Host for Environment {
+    fn now(&self) -> Duration {
+        self.signals.clock.read()
+    }
+
+    fn connect(&self, address: &str, done: Done<io::Result<OwnedFd>>) {
+        match &self.dialer {
+            Some(dialer) => dialer.connect(address, done),
+            None => done(Err(io::ErrorKind::NotConnected.into())),
+        }
+    }
+
+    fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
+        let Some(dialer) = self.dialer.clone() else {
+            return done(Err(io::ErrorKind::NotConnected.into()));
+        };
+        let (raft, machine, leader) =
+            (self.raft.clone(), Arc::clone(&self.machine), leader.clone());
+        dialer.network.runtime.clone().spawn_blocking(move || {
+            done(snapshot_transfer::fetch(
+                (&dialer, &raft, &*machine),
+                &leader,
+                ticket,
+            ));
+        });
+    }
+
+    fn has_room(&self, bytes: u64) -> bool {
+        self.machine.memory.has_room(bytes, Need::Growth)
+    }
+
+    fn view_changed(&self, view: &View) {
+        if view.leader.is_some() {
+            self.signals.view_changed.notify_one();
+        }
+    }
+
+    fn heard_from(&self, id: u64) {
+        self.signals.traffic.record_message(id);
+    }
+
+    fn sending_large_message(&self, id: u64, is_sending: bool) {
+        self.signals.traffic.record_large_message(id, is_sending);
+    }
+
+    fn cannot_catch_up(&self, member: &Peer, bytes: u64) {
+        let text = format!(
+            "{} needs all data, {} MiB, which exceeds a message of 500 MiB or the free memory of \
+             this node; it cannot fetch a snapshot in pieces, so update it",
+            member.address,
+            bytes >> 20
+        );
+        if let Some(dialer) = &self.dialer {
+            dialer.network.state.warn("cannot_catch_up", text);
+        }
+    }
+
+    fn writing_snapshot(&self) {
+        if let Err(reason) = older_snapshot::remove_if_large(&self.directory) {
+            tracing::debug!("the older snapshot stays: {reason}");
+        }
+    }
+
+    fn failed(&self, reason: Error) {
+        self.signals.failure.get_or_init(|| reason);
+    }
+}

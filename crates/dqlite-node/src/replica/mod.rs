@@ -1,0 +1,247 @@
+//! This node's copy of the databases: the store, and the raft that replicates it.
+//!
+//! ```text
+//! sessions ─► store ◄── machine ──► raft ◄── environment: clock, streams, snapshots of the leader
+//! ```
+
+pub(crate) mod clock;
+mod dialer;
+mod download_progress;
+mod environment;
+pub(crate) mod freshness;
+mod log_limit;
+mod machine;
+pub(crate) mod snapshot_transfer;
+pub(crate) mod thread_activity;
+pub(crate) mod traffic;
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use dqlite_proto::{NodeInfo, Role};
+use dqlite_raft::{Change, Error, Peer, Raft, State};
+use dqlite_store::Store;
+use tokio::sync::{Notify, oneshot};
+
+use self::clock::{Clock, RaftTimes};
+use self::environment::Environment;
+use self::freshness::Freshness;
+use self::machine::Machine;
+use self::traffic::RaftTraffic;
+use crate::config::NodeConfig;
+use crate::memory_budget::MemoryBudget;
+use crate::peer::ClusterView;
+use crate::peer::link_protocol::Activity;
+use crate::storage::data_dir::is_bootstrap;
+
+pub(crate) use self::dialer::Network;
+
+/// A leader serves again if its lease is renewed within this time. A large transaction delays the
+/// answers of its followers.
+const LEASE_GRACE: Duration = Duration::from_secs(3);
+/// Raft ends a barrier when it loses its majority, unless its thread hangs.
+const BARRIER_TIMEOUT: Duration = Duration::from_mins(2);
+/// Raft gives up a promotion after 50 seconds without progress.
+const CHANGE_TIMEOUT: Duration = Duration::from_hours(1);
+
+/// What a replica is made from.
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub(crate) config: NodeConfig,
+    pub(crate) own: Peer,
+    pub(crate) directory: PathBuf,
+    pub(crate) auto_recovery: bool,
+    pub(crate) memory: Arc<MemoryBudget>,
+    /// `None` while a directory is repaired.
+    pub(crate) network: Option<Network>,
+}
+
+/// What raft's thread tells the rest of the node.
+#[derive(Debug, Default)]
+pub(crate) struct Signals {
+    pub(crate) clock: Clock,
+    pub(crate) traffic: RaftTraffic,
+    /// A leader is known, or the members have changed.
+    pub(crate) view_changed: Notify,
+    /// Why raft has stopped for good.
+    pub(crate) failure: std::sync::OnceLock<Error>,
+}
+
+pub(crate) struct Replica {
+    pub(crate) own: Peer,
+    pub(crate) raft: Raft,
+    pub(crate) store: Arc<Store>,
+    pub(crate) signals: Arc<Signals>,
+    pub(crate) freshness: Freshness,
+    pub(crate) memory: Arc<MemoryBudget>,
+    pub(crate) times: RaftTimes,
+    pub(crate) failure_domain: u64,
+    pub(crate) weight: AtomicU64,
+}
+
+impl Replica {
+    /// Loads the directory and starts raft. Much data takes time.
+    pub(crate) fn start(setup: Setup) -> Result<Self, Error> {
+        let (replica, config, machine, environment) = Self::assemble(setup);
+        replica.raft.start(config, machine, environment)?;
+        Ok(replica)
+    }
+
+    /// Makes this node the only member in the log of its directory.
+    pub(crate) fn recover_alone(setup: Setup) -> Result<(), Error> {
+        let (_, config, machine, environment) = Self::assemble(setup);
+        Raft::recover_alone(config, machine, environment)
+    }
+
+    fn assemble(setup: Setup) -> (Self, dqlite_raft::Config, Arc<Machine>, Arc<Environment>) {
+        let Setup {
+            config,
+            own,
+            directory,
+            auto_recovery,
+            memory,
+            network,
+        } = setup;
+        let (raft, times) = (Raft::default(), RaftTimes::new(config.network_latency_ms));
+        let machine = Arc::new(Machine::new(&config, raft.clone(), Arc::clone(&memory)));
+        let raft_config = dqlite_raft::Config {
+            own: own.clone(),
+            directory,
+            bootstrap: is_bootstrap(own.id),
+            heartbeat: times.heartbeat,
+            election_timeout: times.election,
+            auto_recovery,
+            block_bytes: config.block_size_bytes.map(|bytes| bytes as usize),
+            compress_snapshots: config.snapshot_compression.unwrap_or(true),
+        };
+        let replica = Self {
+            own,
+            raft,
+            store: Arc::clone(&machine.store),
+            signals: Arc::default(),
+            freshness: Freshness::default(),
+            memory,
+            times,
+            failure_domain: config.failure_domain.0,
+            weight: AtomicU64::new(config.weight.into()),
+        };
+        let environment = Environment {
+            raft: replica.raft.clone(),
+            machine: Arc::clone(&machine),
+            signals: Arc::clone(&replica.signals),
+            directory: raft_config.directory.clone(),
+            dialer: network
+                .map(|network| dialer::Dialer::new(network, &config, replica.own.clone())),
+        };
+        (replica, raft_config, machine, Arc::new(environment))
+    }
+
+    /// The members in this node's log.
+    pub(crate) fn members(&self) -> Vec<NodeInfo> {
+        self.view().members
+    }
+
+    /// The leader and the members. Like an unmodified node, only a voter names a leader: the others
+    /// do not notice when it is gone.
+    pub(crate) fn view(&self) -> ClusterView {
+        let view = self.raft.view();
+        let members: Vec<NodeInfo> = view.members.into_iter().map(node_info).collect();
+        let votes = members
+            .iter()
+            .any(|it| it.id == self.own.id && it.role == Role::Voter);
+        let leader = view
+            .leader
+            .filter(|_| votes)
+            .map(|Peer { id, address }| (id, address));
+        ClusterView { leader, members }
+    }
+
+    /// The leader that clients are sent to. That is not this node if its lease has ended long ago.
+    pub(crate) fn known_leader(&self) -> Option<(u64, String)> {
+        let has_expired = |end: Instant| end + LEASE_GRACE < Instant::now();
+        self.view()
+            .leader
+            .filter(|_| !self.raft.status().lease_end.is_some_and(has_expired))
+    }
+
+    pub(crate) fn has_lease(&self) -> bool {
+        self.raft.status().has_lease(Instant::now())
+    }
+
+    /// Returns false if leadership ends, or if no majority answers in time.
+    pub(crate) fn wait_for_lease(&self) -> bool {
+        let ended = self.raft.status().lease_end.unwrap_or_else(Instant::now);
+        let is_decided = |status: &dqlite_raft::Status| {
+            status.state != State::Leader || status.has_lease(Instant::now())
+        };
+        let status = self.raft.wait_for(ended + LEASE_GRACE, is_decided);
+        status.is_some_and(|status| status.state == State::Leader)
+    }
+
+    /// Waits until a majority has confirmed that this node leads.
+    pub(crate) fn barrier(&self) -> Result<(), Error> {
+        let (done, result) = mpsc::sync_channel(1);
+        // The caller may have stopped waiting.
+        self.raft
+            .barrier(Box::new(move |confirmed| drop(done.send(confirmed))));
+        result
+            .recv_timeout(BARRIER_TIMEOUT)
+            .unwrap_or(Err(Error::LeadershipLost))
+    }
+
+    pub(crate) async fn change(&self, change: Change) -> Result<(), Error> {
+        let (done, result) = oneshot::channel();
+        // The caller may have stopped waiting.
+        self.raft
+            .change(change, Box::new(move |changed| drop(done.send(changed))));
+        let result = tokio::time::timeout(CHANGE_TIMEOUT, result).await;
+        result
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or(Err(Error::LeadershipLost))
+    }
+
+    /// Why this other node may get no messages from raft at the moment.
+    pub(crate) fn activity_for(&self, id: u64) -> Activity {
+        let Signals { clock, traffic, .. } = &*self.signals;
+        if clock.busy_since(self.times.heartbeat).is_some() {
+            Activity::Busy
+        } else if traffic.is_sending_large_message(id) && clock.is_read(self.times.heartbeat) {
+            Activity::LargeMessage
+        } else {
+            Activity::Regular
+        }
+    }
+}
+
+impl std::fmt::Debug for Replica {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Replica")
+            .field(&self.own)
+            .field(&self.raft)
+            .finish()
+    }
+}
+
+pub(crate) const fn raft_role(role: Role) -> dqlite_raft::Role {
+    match role {
+        Role::Voter => dqlite_raft::Role::Voter,
+        Role::StandBy => dqlite_raft::Role::StandBy,
+        Role::Spare => dqlite_raft::Role::Spare,
+    }
+}
+
+fn node_info(member: dqlite_raft::Member) -> NodeInfo {
+    let role = match member.role {
+        dqlite_raft::Role::Voter => Role::Voter,
+        dqlite_raft::Role::StandBy => Role::StandBy,
+        dqlite_raft::Role::Spare => Role::Spare,
+    };
+    NodeInfo {
+        id: member.id,
+        address: member.address,
+        role,
+    }
+}

@@ -1,0 +1,190 @@
+//! Answers the requests that need no open database.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use dqlite_proto::frame::HANDSHAKE_LEGACY;
+use dqlite_proto::message::{RequestEffect, RequestError};
+use dqlite_proto::{
+    AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
+};
+
+use super::{Backend, Shared, dump, membership_changes};
+use crate::channel::{Channel, Closed, Request};
+use crate::counters::RefusalReason;
+use crate::replica::Replica;
+use crate::session::failures::{failure, malformed};
+
+/// What a client may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Permission {
+    Statements,
+    /// Also dumps, and changes of members, roles and weights that do no harm.
+    Administration,
+    /// Everything: a loop of this node has checked it already.
+    Own,
+}
+
+/// One connected client.
+pub(super) struct Client<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) channel: Arc<Channel>,
+    pub(super) permission: Permission,
+    /// The version of the protocol.
+    pub(super) version: u64,
+}
+
+impl Client<'_> {
+    pub(super) fn fail(&self, failure: Failure) {
+        self.channel.reply(&Response::Failure(failure));
+    }
+
+    pub(super) fn answer(&self, request: &Request) -> Result<(), Closed> {
+        let decoded = match self.check(request) {
+            Ok(decoded) => decoded,
+            Err((reason, why)) => {
+                self.channel.refuse(reason, why);
+                // The bytes behind it belong to raft's protocol.
+                let is_last = request.kind() == RequestKind::CONNECT;
+                return if is_last {
+                    self.channel.flush().and(Err(Closed))
+                } else {
+                    Ok(())
+                };
+            }
+        };
+        let response = match (decoded, self.shared.replica()) {
+            (AnyRequest::Client { .. }, _) => self.welcome(),
+            (AnyRequest::Interrupt, _) => Response::Empty,
+            (AnyRequest::Leader, replica) => self.leader(replica.and_then(|it| it.known_leader())),
+            (AnyRequest::Cluster { format }, _) => self.members(format),
+            (_, None) => Response::Failure(no_cluster()),
+            (AnyRequest::Dump { name }, Some(replica)) => {
+                return dump::send(
+                    &self.channel,
+                    &replica,
+                    name,
+                    self.shared.sessions.max_reply_bytes,
+                );
+            }
+            (request, Some(replica)) => self.administrate(&request, &replica),
+        };
+        self.channel.reply(&response);
+        Ok(())
+    }
+
+    fn check<'r>(&self, request: &'r Request) -> Result<AnyRequest<'r>, (RefusalReason, Failure)> {
+        let kind = request.kind();
+        let invalid = |what: &str| (RefusalReason::Malformed, failure(Code::DQLITE_PARSE, what));
+        let needs_permission = kind == RequestKind::DUMP
+            || matches!(
+                kind.effect(),
+                Some(RequestEffect::Membership | RequestEffect::Setting)
+            );
+        match kind {
+            RequestKind::CONNECT => return Err(invalid("unexpected CONNECT")),
+            _ if kind.reply().is_none() => return Err(invalid("unrecognized request type")),
+            _ if request.schema != 0 => return Err(invalid("unrecognized schema version")),
+            _ if needs_permission && self.permission == Permission::Statements => {
+                return Err((RefusalReason::Denied, failure(Code::AUTH, "not authorized")));
+            }
+            _ => {}
+        }
+        match AnyRequest::decode(request.header(), &request.body) {
+            Ok(AnyRequest::Describe { format: 1.. }) => Err(invalid("unrecognized format version")),
+            Ok(AnyRequest::Cluster { format: 2.. }) => Err(invalid("unrecognized cluster format")),
+            Ok(decoded) => Ok(decoded),
+            Err(_) if kind == RequestKind::ASSIGN => Err((
+                RefusalReason::Membership,
+                failure(Code::ERROR, "server role is not valid"),
+            )),
+            Err(_) if kind == RequestKind::DUMP => Err((RefusalReason::Dump, dump::not_found())),
+            Err(RequestError::Malformed(error)) => {
+                Err((RefusalReason::Malformed, malformed(error)))
+            }
+            Err(RequestError::Frame(_)) => Err(invalid("unrecognized request type")),
+        }
+    }
+
+    fn welcome(&self) -> Response {
+        let all = Capabilities::OURS
+            .without_files()
+            .with_local_reads()
+            .with_barriers();
+        let ours = if self.shared.runs_batches {
+            all
+        } else {
+            all.without_batches()
+        };
+        Response::Welcome {
+            heartbeat_timeout_ms: ours.to_welcome(),
+        }
+    }
+
+    fn leader(&self, leader: Option<(u64, String)>) -> Response {
+        let (id, address) = leader.unwrap_or_default();
+        if self.version == HANDSHAKE_LEGACY {
+            return Response::ServerLegacy { address };
+        }
+        Response::Server { id, address }
+    }
+
+    fn members(&self, format: u64) -> Response {
+        let mut members = match &*self.shared.backend.borrow() {
+            Backend::Bootstrap { claim } => {
+                return Response::Servers(claim.iter().cloned().collect());
+            }
+            Backend::Running(replica) => replica.members(),
+        };
+        if format == 0 {
+            let without_role = |NodeInfo { id, address, .. }| (id, address);
+            return Response::Addresses(members.into_iter().map(without_role).collect());
+        }
+        if members.is_empty() && self.permission != Permission::Own {
+            members.clone_from(&self.shared.known_members.lock());
+        }
+        Response::Servers(members)
+    }
+
+    fn administrate(&self, request: &AnyRequest<'_>, replica: &Replica) -> Response {
+        use dqlite_raft::{Change, Peer};
+        let assign = |id, role| Change::Assign(id, crate::replica::raft_role(role));
+        let change = match *request {
+            AnyRequest::Weight { weight } => {
+                replica.weight.store(weight, Ordering::Relaxed);
+                return Response::Empty;
+            }
+            AnyRequest::Add { id, address } => Change::Add(Peer {
+                id,
+                address: address.to_owned(),
+            }),
+            AnyRequest::Assign { id, role } => assign(id, role),
+            AnyRequest::Promote { id } => assign(id, Role::Voter),
+            AnyRequest::Remove { id } => Change::Remove(id),
+            AnyRequest::Transfer { id } => Change::Transfer(id),
+            _ => {
+                let (failure_domain, weight) = (
+                    replica.failure_domain,
+                    replica.weight.load(Ordering::Relaxed),
+                );
+                return Response::Metadata(Metadata {
+                    failure_domain,
+                    weight,
+                });
+            }
+        };
+        // Earlier replies must not wait for a promotion. A broken connection shows later.
+        let _ = self.channel.flush();
+        let is_checked = self.permission == Permission::Own;
+        let changed = membership_changes::run(self.shared, replica, change, is_checked);
+        self.shared
+            .sessions
+            .runtime
+            .block_on(changed)
+            .map_or_else(Response::Failure, |()| Response::Empty)
+    }
+}
+
+pub(super) fn no_cluster() -> Failure {
+    failure(Code::NOT_LEADER, "not leader: this node has no cluster yet")
+}

@@ -1,0 +1,172 @@
+//! The thread of one connection: reads its requests, and decides who answers them.
+//!
+//! A panic ends this thread only. It drops the session, which frees the write lock.
+
+use std::io;
+use std::sync::Arc;
+use std::thread;
+
+use dqlite_client::tls::Peer;
+use dqlite_proto::database_name::check_database;
+use dqlite_proto::frame::{HANDSHAKE, HANDSHAKE_LEGACY};
+use dqlite_proto::wire::Reader;
+use dqlite_proto::{Code, Failure, LOCAL_SESSION, RequestKind, Response, Violation, outcome};
+use dqlite_store::Access;
+
+use super::cluster_requests::{Client, Permission, no_cluster};
+use super::registry::{Origin, Place};
+use super::{Shared, peer_streams};
+use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
+use crate::counters::RefusalReason;
+use crate::session::failures::{failure, malformed, not_leader, refused};
+use crate::session::{Session, position};
+
+/// SQLite's recursion is limited to fit into this. Only the used part takes memory.
+const STACK_BYTES: usize = 8 << 20;
+/// The first bytes of a TLS handshake, in any version.
+const CLIENT_HELLO: [u8; 2] = [22, 3];
+/// A fatal TLS alert that the user's client reports: `no_application_protocol`.
+const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
+
+pub(super) fn spawn(
+    shared: Arc<Shared>,
+    socket: Socket,
+    place: Place,
+    certificate: Option<Peer>,
+) -> io::Result<()> {
+    if !place.attach(socket.handle()) {
+        return Ok(());
+    }
+    let thread = thread::Builder::new()
+        .name("dqlite-client".to_owned())
+        .stack_size(STACK_BYTES);
+    thread
+        .spawn(move || serve(&shared, socket, place, certificate.as_ref()))
+        .map(drop)
+}
+
+fn serve(
+    shared: &Shared,
+    mut socket: Socket,
+    place: Place,
+    certificate: Option<&Peer>,
+) -> Option<()> {
+    let version = handshake(shared, &mut socket)?;
+    let channel = Channel::new(socket, Arc::clone(&shared.sessions.channels), place.number).ok()?;
+    let mut request = Request::default();
+    channel.receive(&mut request, ClientState::New).ok()?;
+    let permission = match place.origin {
+        Origin::Own => Permission::Own,
+        _ if shared.security.may_administrate(certificate) => Permission::Administration,
+        _ => Permission::Statements,
+    };
+    let client = Client {
+        shared,
+        channel: Arc::new(channel),
+        permission,
+        version,
+    };
+    let introduced = client.serve(&mut request).ok()?;
+    client.channel.flush().ok()?;
+    let socket = Arc::into_inner(client.channel)?.into_socket();
+    peer_streams::serve(shared, socket, place, (introduced, certificate));
+    Some(())
+}
+
+/// Reads the version of the protocol.
+fn handshake(shared: &Shared, socket: &mut Socket) -> Option<u64> {
+    let mut first = [0; 8];
+    let read = socket.read_exact(&mut first, Wait::within(Some(shared.handshake_timeout)));
+    let version = u64::from_le_bytes(first);
+    if read.is_ok() && [HANDSHAKE, HANDSHAKE_LEGACY].contains(&version) {
+        return Some(version);
+    }
+    shared.counters().refuse(RefusalReason::Handshake);
+    if first.starts_with(&CLIENT_HELLO) {
+        socket.write_all(&NO_TLS_HERE).ok()?;
+    }
+    None
+}
+
+impl Client<'_> {
+    /// Answers requests, beginning with this one, until another node introduces itself.
+    fn serve(&self, request: &mut Request) -> Result<peer_streams::Introduction, Closed> {
+        let mut is_first = true;
+        loop {
+            if let Some(introduction) = peer_streams::Introduction::of(request, is_first) {
+                return Ok(introduction);
+            }
+            match request.kind() {
+                RequestKind::OPEN => self.open(request)?,
+                kind if Session::answers(kind) => self.answer_without_database(kind),
+                _ => self.answer(request)?,
+            }
+            is_first = false;
+            self.channel.receive(request, ClientState::NoDatabase)?;
+        }
+    }
+
+    /// Opens a database, and answers all requests until its session is over.
+    fn open(&self, request: &mut Request) -> Result<(), Closed> {
+        let (name, access) = match database_of(&request.body) {
+            Ok(database) => database,
+            Err(why) => return Ok(self.channel.refuse(RefusalReason::DatabaseName, why)),
+        };
+        let (settings, database) = (&self.shared.sessions, (name.as_str(), access));
+        let Some(replica) = self.shared.replica() else {
+            return Ok(self.fail(no_cluster()));
+        };
+        let connection = match settings.connect(&replica, &self.channel, database) {
+            Ok(connection) => connection,
+            Err(why) => return Ok(self.fail(why)),
+        };
+        self.channel.reply(&Response::Db { id: 0 });
+        let mut session = Session::new(settings, (&replica, &self.channel, &connection), database);
+        loop {
+            self.channel.receive(request, session.client_state())?;
+            match request.kind() {
+                RequestKind::OPEN if connection.is_over() => return Ok(self.fail(not_leader())),
+                RequestKind::OPEN => {
+                    let why = failure(Code::BUSY, outcome::ALREADY_OPEN);
+                    self.channel.refuse(RefusalReason::SecondOpen, why);
+                }
+                kind if !Session::answers(kind) => self.answer(request)?,
+                _ if session.answer(request) => {}
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    fn answer_without_database(&self, kind: RequestKind) {
+        let Some(replica) = self.shared.replica() else {
+            return self.fail(no_cluster());
+        };
+        match kind {
+            // A broken connection shows at the next request.
+            RequestKind::POSITION => drop(self.channel.send(&position(&replica).to_message())),
+            RequestKind::FINALIZE => self.fail(failure(Code::NOTFOUND, outcome::NO_DATABASE)),
+            _ if !replica.raft.status().is_elected() => self.fail(not_leader()),
+            _ => self.fail(failure(Code::NOTFOUND, outcome::NO_DATABASE)),
+        }
+    }
+}
+
+/// The name and the access that an OPEN asks for.
+fn database_of(body: &[u8]) -> Result<(String, Access), Failure> {
+    let mut body = Reader::new(body);
+    let (name, flags) = body
+        .text()
+        .and_then(|name| Ok((name, body.u64()?)))
+        .map_err(malformed)?;
+    let invalid = |why: &str| refused(format_args!("invalid database name, {why}"));
+    let name = str::from_utf8(name).map_err(|_| invalid("it is not UTF-8"))?;
+    if let Err(Violation::DatabaseName(why)) = check_database(name) {
+        return Err(invalid(why));
+    }
+    let access = if flags == LOCAL_SESSION {
+        Access::ReadOnly
+    } else {
+        Access::ReadWrite
+    };
+    Ok((name.to_owned(), access))
+}

@@ -1,0 +1,50 @@
+//! Answers DUMP: sends one committed state of a database, without a copy of it in memory.
+
+use dqlite_proto::encoding::{WORD, put_text, put_u64};
+use dqlite_proto::guard::DUMP_TOO_LARGE;
+use dqlite_proto::{Code, Failure, Header, ResponseKind};
+
+use crate::channel::{Channel, Closed};
+use crate::counters::RefusalReason;
+use crate::replica::Replica;
+use crate::session::failures::failure;
+
+pub(super) fn send(
+    channel: &Channel,
+    replica: &Replica,
+    name: &str,
+    max_bytes: usize,
+) -> Result<(), Closed> {
+    let Some(state) = replica.store.state(name) else {
+        channel.refuse(RefusalReason::Dump, not_found());
+        return Ok(());
+    };
+    // Two files: the database, and an empty WAL.
+    let (mut before, mut after) = (vec![0; WORD], Vec::new());
+    put_u64(&mut before, 2);
+    put_text(&mut before, name.as_bytes());
+    put_u64(&mut before, state.bytes());
+    put_text(&mut after, format!("{name}-wal").as_bytes());
+    put_u64(&mut after, 0);
+    let bytes = (before.len() + after.len()) as u64 + state.bytes();
+    let words = u32::try_from(bytes / WORD as u64 - 1)
+        .ok()
+        .filter(|_| bytes <= max_bytes as u64);
+    let Some(words) = words else {
+        channel.refuse(RefusalReason::Dump, failure(Code::TOOBIG, DUMP_TOO_LARGE));
+        return Ok(());
+    };
+    let header = Header {
+        words,
+        kind: ResponseKind::FILES.0,
+        schema: 0,
+    };
+    before[..WORD].copy_from_slice(&header.encode());
+    channel.send(&before)?;
+    state.pages().try_for_each(|page| channel.send_part(page))?;
+    channel.send_part(&after)
+}
+
+pub(super) fn not_found() -> Failure {
+    failure(Code::DQLITE_NOTFOUND, "database does not exists")
+}

@@ -1,0 +1,112 @@
+//! Changes the members, unless that would harm the cluster. Raft itself allows all of these.
+
+use std::time::Duration;
+
+use dqlite_proto::{Code, Failure, NodeInfo, Role};
+use dqlite_raft::{Change, Error};
+
+use super::Shared;
+use crate::config::address::{advertised, canonical};
+use crate::counters::RefusalReason;
+use crate::peer::client::PeerClient;
+use crate::replica::Replica;
+use crate::session::failures::{failure, not_leader, refused};
+use crate::tls::Security;
+
+/// The new member may not be running yet.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(
+    shared: &Shared,
+    replica: &Replica,
+    change: Change,
+    is_checked: bool,
+) -> Result<(), Failure> {
+    if let Some(why) = invalid(&change) {
+        shared.counters().refuse(RefusalReason::Membership);
+        return Err(why);
+    }
+    if !replica.raft.status().is_elected() {
+        return Err(not_leader());
+    }
+    if !is_checked && let Some(why) = objection(&shared.security, &replica.members(), &change).await
+    {
+        return Err(why);
+    }
+    replica.change(change).await.map_err(|error| match error {
+        Error::NotLeader => failure(Code::NOT_LEADER, error.to_string()),
+        Error::LeadershipLost => failure(Code::LEADERSHIP_LOST, error.to_string()),
+        Error::Busy => failure(Code::BUSY, error.to_string()),
+        Error::NotCaughtUp => failure(
+            Code::ERROR,
+            format!("{error}: the member went away, or has not caught up yet"),
+        ),
+        _ => failure(Code::ERROR, error.to_string()),
+    })
+}
+
+fn invalid(change: &Change) -> Option<Failure> {
+    match change {
+        Change::Add(peer) if peer.id == 0 => Some(failure(Code::ERROR, "server ID is not valid")),
+        Change::Add(peer) if peer.address.is_empty() => Some(refused("a server needs an address")),
+        _ => None,
+    }
+}
+
+/// The reason to refuse a change, if there is one.
+async fn objection(security: &Security, members: &[NodeInfo], change: &Change) -> Option<Failure> {
+    match change {
+        Change::Add(peer) => match advertised(&peer.address) {
+            Err(why) => Some(refused(why)),
+            Ok(_) => is_of_another_cluster(security, members, &peer.address)
+                .await
+                .then(|| refused(format_args!("{} belongs to another cluster", peer.address))),
+        },
+        Change::Assign(id, dqlite_raft::Role::Voter) => silent(security, members, *id).await,
+        Change::Assign(id, _) | Change::Remove(id) => last_voter(members, *id),
+        Change::Transfer(_) => None,
+    }
+}
+
+/// Refuses to remove or demote the last voter: the cluster would never have a leader again.
+fn last_voter(members: &[NodeInfo], id: u64) -> Option<Failure> {
+    let mut voters = members.iter().filter(|member| member.role == Role::Voter);
+    let last = voters
+        .next()
+        .filter(|first| first.id == id && voters.next().is_none())?;
+    let address = &last.address;
+    Some(refused(format_args!(
+        "{address} is the last voter; make another member a voter first"
+    )))
+}
+
+/// Refuses to promote a member that does not answer. Raft would wait 50 seconds for it and refuse
+/// every other change meanwhile.
+async fn silent(security: &Security, members: &[NodeInfo], id: u64) -> Option<Failure> {
+    let member = members
+        .iter()
+        .find(|member| member.id == id && member.role != Role::Voter)?;
+    let address = &member.address;
+    let reason = match PeerClient::connect(security, address, CONNECT_TIMEOUT).await {
+        Ok(mut peer) => peer.leader().await.err(),
+        Err(reason) => Some(reason),
+    }?;
+    Some(refused(format_args!(
+        "{address} cannot become a voter while it does not answer ({reason})"
+    )))
+}
+
+/// Returns true if the node at `address` belongs to another cluster. The entries of this cluster
+/// would crash such a node at every start.
+async fn is_of_another_cluster(security: &Security, members: &[NodeInfo], address: &str) -> bool {
+    let Ok(mut peer) = PeerClient::connect(security, address, CONNECT_TIMEOUT).await else {
+        return false;
+    };
+    let theirs = peer.members().await.unwrap_or_default();
+    let is_known = |one: &NodeInfo| {
+        members
+            .iter()
+            .any(|member| canonical(&member.address) == canonical(&one.address))
+    };
+    !theirs.is_empty() && !theirs.iter().any(is_known)
+}

@@ -1,0 +1,229 @@
+//! Accepts connections, and gives each a thread of its own.
+//!
+//! ```text
+//! clients, other nodes ──TCP, TLS──► accept ─► thread: connection ─┬─► session
+//! same machine ──node.sock─────────►                               ├─► requests about the cluster
+//! this node's own loops ───────────► LocalConnector                └─► streams of other nodes
+//! ```
+
+mod accept;
+mod cluster_requests;
+mod connection;
+mod dump;
+mod listener;
+mod membership_changes;
+mod peer_streams;
+mod registry;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlite_control::FromNode;
+use dqlite_proto::NodeInfo;
+use nix::sys::resource::{Resource, getrlimit};
+use parking_lot::Mutex;
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use self::listener::Listeners;
+use self::registry::{Origin, Registry};
+use crate::channel::Socket;
+use crate::config::NodeConfig;
+use crate::counters::Counters;
+use crate::error::HostError;
+use crate::node_state::NodeState;
+use crate::peer::authorization::PeerAuthorizer;
+use crate::peer::client::PeerClient;
+use crate::replica::Replica;
+use crate::session::SessionSettings;
+use crate::tls::Security;
+
+/// Descriptors that are reserved for everything except clients.
+const FDS_KEPT: u64 = 128;
+/// A client's socket, and temporary files of its statements.
+const FDS_EACH: u64 = 3;
+
+/// What answers the requests.
+#[derive(Clone, Debug)]
+pub(crate) enum Backend {
+    /// The node has no cluster yet. It reports no leader, and no members but itself while it claims
+    /// to create the cluster. The other nodes decide by that; see `membership::bootstrap`.
+    Bootstrap {
+        claim: Option<NodeInfo>,
+    },
+    Running(Arc<Replica>),
+}
+
+/// What all connections share.
+#[derive(Debug)]
+struct Shared {
+    sessions: SessionSettings,
+    backend: watch::Receiver<Backend>,
+    security: Security,
+    authorizer: PeerAuthorizer,
+    registry: Registry,
+    /// The members to report if raft knows none, as on a spare. A first node that has lost its disk
+    /// would take an empty list as proof that no cluster exists, and create a new one.
+    known_members: Mutex<Vec<NodeInfo>>,
+    handshake_timeout: Duration,
+    runs_batches: bool,
+}
+
+/// The server, before and while it accepts connections.
+#[derive(Debug)]
+pub(crate) struct Server {
+    pub(crate) backend: watch::Sender<Backend>,
+    shared: Arc<Shared>,
+    state: Arc<NodeState>,
+    listeners: Option<Listeners>,
+    accepting: Option<JoinHandle<()>>,
+}
+
+/// Opens connections to this node without a listener. They have all permissions, and no limit.
+#[derive(Clone, Debug)]
+pub(crate) struct LocalConnector(Arc<Shared>);
+
+impl Server {
+    pub(crate) async fn bind(
+        config: &NodeConfig,
+        state: Arc<NodeState>,
+        security: Security,
+        sessions: SessionSettings,
+    ) -> Result<Self, HostError> {
+        let listeners = Some(Listeners::bind(config).await?);
+        let backend = watch::Sender::new(Backend::Bootstrap { claim: None });
+        let shared = Arc::new(Shared {
+            sessions,
+            backend: backend.subscribe(),
+            authorizer: PeerAuthorizer::new(security.clone()),
+            security,
+            registry: Registry::new(max_connections(config, &state)),
+            known_members: Mutex::default(),
+            handshake_timeout: Duration::from_secs_f64(config.handshake_timeout),
+            runs_batches: config.group_commit,
+        });
+        Ok(Self {
+            backend,
+            shared,
+            state,
+            listeners,
+            accepting: None,
+        })
+    }
+
+    /// Starts to accept connections.
+    pub(crate) fn open(&mut self, config: &NodeConfig) {
+        let Some(listeners) = self.listeners.take() else {
+            return;
+        };
+        let serving = FromNode::Serving {
+            address: config.address.clone(),
+            bind: listeners
+                .bound()
+                .map_or_else(String::new, |bound| bound.to_string()),
+            unix: listeners
+                .unix_path()
+                .map(|path| path.to_string_lossy().into_owned()),
+            admin: self.state.admin_url(),
+        };
+        let options = listener::TcpOptions::new(config);
+        self.accepting = Some(tokio::spawn(accept::run(
+            Arc::clone(&self.shared),
+            listeners,
+            options,
+        )));
+        self.state.set_serving(serving);
+    }
+
+    pub(crate) fn local(&self) -> LocalConnector {
+        LocalConnector(Arc::clone(&self.shared))
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.shared.sessions.channels.counters
+    }
+
+    /// The number of clients. Streams of other nodes do not count.
+    pub(crate) fn connections(&self) -> u64 {
+        self.shared.registry.clients() as u64
+    }
+
+    /// Closes the listeners, and each client as soon as its requests are answered. Disconnects the
+    /// rest after `timeout`. Returns the number of clients that ended before.
+    pub(crate) async fn drain(&mut self, timeout: Duration) -> u64 {
+        if let Some(accepting) = self.accepting.take() {
+            accepting.abort();
+            // The listeners are closed when the task has ended, in whichever way.
+            let _ = accepting.await;
+        }
+        let before = self.connections();
+        self.shared.sessions.channels.drain();
+        self.shared.registry.drain(timeout).await;
+        let drained = before.saturating_sub(self.connections());
+        self.shared.registry.disconnect_all();
+        drained
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.accepting.iter().for_each(JoinHandle::abort);
+        self.shared.registry.disconnect_all();
+    }
+}
+
+impl LocalConnector {
+    /// `timeout` limits each request.
+    pub(crate) fn connect(&self, timeout: Duration) -> io::Result<PeerClient> {
+        let (ours, theirs) = UnixStream::pair()?;
+        let place = self
+            .0
+            .registry
+            .admit(Origin::Own)
+            .ok_or(io::ErrorKind::ConnectionRefused)?;
+        connection::spawn(
+            Arc::clone(&self.0),
+            Socket::plain(theirs.into_std()?)?,
+            place,
+            None,
+        )?;
+        Ok(PeerClient::over(Box::new(ours), timeout))
+    }
+
+    /// Stores the members as the leader or the data directory lists them. An empty list is ignored.
+    pub(crate) fn remember_members(&self, members: &[NodeInfo]) {
+        if !members.is_empty() {
+            members.clone_into(&mut self.0.known_members.lock());
+        }
+    }
+}
+
+impl Shared {
+    fn replica(&self) -> Option<Arc<Replica>> {
+        match &*self.backend.borrow() {
+            Backend::Bootstrap { .. } => None,
+            Backend::Running(replica) => Some(Arc::clone(replica)),
+        }
+    }
+
+    fn counters(&self) -> &Counters {
+        &self.sessions.channels.counters
+    }
+}
+
+/// The configured maximum, or less if there are not enough descriptors.
+fn max_connections(config: &NodeConfig, state: &NodeState) -> usize {
+    let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
+    let room = (descriptors.saturating_sub(FDS_KEPT) / FDS_EACH).max(1);
+    let (room, asked) = (
+        u32::try_from(room).unwrap_or(u32::MAX),
+        config.max_connections,
+    );
+    if room < asked {
+        let text = format!("max_connections = {asked}: the limit of descriptors allows {room}");
+        state.warn("max_connections", text);
+    }
+    room.min(asked) as usize
+}

@@ -1,0 +1,150 @@
+//! Connections of other nodes: raft's messages, the failure detector's links, and snapshots.
+
+use std::io::{self, Write as _};
+use std::os::unix::net::UnixStream;
+
+use dqlite_client::tls::Peer as Certificate;
+use dqlite_proto::RequestKind;
+use dqlite_raft::Peer;
+
+use super::Shared;
+use super::registry::{Origin, Place};
+use crate::channel::{Request, Socket, Wait};
+use crate::counters::RefusalReason;
+use crate::peer::link_protocol::{self, Activity, answer, question};
+use crate::replica::{Replica, snapshot_transfer};
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// A request with which another node says who it is, and what it wants.
+pub(super) struct Introduction {
+    purpose: Purpose,
+    sender: Peer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Raft,
+    Link,
+    Snapshot,
+}
+
+impl Introduction {
+    pub(super) fn of(request: &Request, is_first: bool) -> Option<Self> {
+        let purpose = match (request.kind(), request.schema) {
+            (RequestKind::CONNECT, _) if is_first => Purpose::Raft,
+            (RequestKind::HEARTBEAT, link_protocol::SCHEMA) => Purpose::Link,
+            (RequestKind::HEARTBEAT, snapshot_transfer::SCHEMA) if is_first => Purpose::Snapshot,
+            _ => return None,
+        };
+        let (id, address) = link_protocol::introduced(&request.body)?;
+        Some(Self {
+            purpose,
+            sender: Peer { id, address },
+        })
+    }
+}
+
+/// Serves the connection if its sender is the member that it names.
+pub(super) fn serve(
+    shared: &Shared,
+    mut socket: Socket,
+    client: Place,
+    (Introduction { purpose, sender }, certificate): (Introduction, Option<&Certificate>),
+) {
+    let Some(replica) = shared.replica() else {
+        return;
+    };
+    let origin = if purpose == Purpose::Link {
+        Origin::Link
+    } else {
+        Origin::Peer
+    };
+    if !authorize(shared, &replica, &sender, certificate) {
+        return;
+    }
+    let Some(_place) = shared
+        .registry
+        .admit(origin)
+        .filter(|it| it.attach(socket.handle()))
+    else {
+        return;
+    };
+    drop(client);
+    let address = sender.address.clone();
+    let served = match purpose {
+        Purpose::Raft => give_to_raft(&replica, sender, &mut socket),
+        Purpose::Link => answer_link(shared, &replica, sender.id, &mut socket),
+        Purpose::Snapshot => snapshot_transfer::send(&replica.raft, sender.id, &mut socket),
+    };
+    if let Err(reason) = served {
+        tracing::debug!("stream from {address} ended: {reason}");
+    }
+}
+
+/// Counts and logs a refusal.
+fn authorize(
+    shared: &Shared,
+    replica: &Replica,
+    sender: &Peer,
+    certificate: Option<&Certificate>,
+) -> bool {
+    let authorized = shared
+        .security
+        .may_be(certificate, &sender.address)
+        .and_then(|()| {
+            shared.sessions.runtime.block_on(async {
+                let view = replica.view();
+                let asked = shared.authorizer.authorize(&replica.own, &view, sender);
+                let answer = tokio::time::timeout(shared.handshake_timeout, asked).await;
+                answer.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+            })
+        });
+    let Err(why) = authorized else { return true };
+    shared.counters().refuse(RefusalReason::Peer);
+    if shared.authorizer.should_log(&sender.address) {
+        tracing::warn!(
+            "a stream from {} as node {} is refused: {why}",
+            sender.address,
+            sender.id
+        );
+    }
+    false
+}
+
+/// Raft reads a plain socket itself. With TLS this thread decrypts for it.
+fn give_to_raft(replica: &Replica, sender: Peer, socket: &mut Socket) -> io::Result<()> {
+    if !socket.has_tls() {
+        replica
+            .raft
+            .accept(sender, socket.handle().try_clone()?.into());
+        return Ok(());
+    }
+    let (mut ours, rafts) = UnixStream::pair()?;
+    replica.raft.accept(sender, rafts.into());
+    let mut buffer = vec![0; BUFFER_BYTES];
+    while let read @ 1.. = socket.read(&mut buffer, Wait::Forever)? {
+        ours.write_all(&buffer[..read])?;
+    }
+    Ok(())
+}
+
+/// Answers the questions of another node's failure detector, also while raft's thread is busy.
+fn answer_link(
+    shared: &Shared,
+    replica: &Replica,
+    asker: u64,
+    socket: &mut Socket,
+) -> io::Result<()> {
+    let mut asked = question();
+    while asked == question() {
+        socket.write_all(&answer(replica.activity_for(asker)))?;
+        // The asker asks every few seconds, and the system notices if its machine is gone.
+        let read = socket.read_exact(&mut asked, Wait::Forever);
+        if shared.sessions.channels.is_draining() {
+            return socket.write_all(&answer(Activity::Stopping));
+        }
+        read?;
+    }
+    Err(io::ErrorKind::InvalidData.into())
+}

@@ -1,0 +1,183 @@
+//! Decides whether this node may answer a statement now, by the consistency level of the session.
+
+use std::time::{Duration, Instant};
+
+use dqlite_proto::wire::Reader;
+use dqlite_proto::{Code, DecodeError, Failure, LogPosition};
+use dqlite_raft::{State, Status};
+use dqlite_store::rusqlite::TransactionState;
+use dqlite_store::{Access, Connection};
+use tokio::runtime::Handle;
+
+use super::failures::{failure, not_leader};
+use crate::replica::Replica;
+
+/// A new leader applies the entries of its predecessor within this time, unless they are huge.
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a reply waits for the age of the data if it is unknown.
+const FIRST_AGE_TIMEOUT: Duration = Duration::from_millis(200);
+/// The longest wait that a client can ask for.
+const MAX_WAIT: Duration = Duration::from_mins(10);
+
+pub(super) enum Consistency {
+    /// The node leads, and has its lease.
+    Leader,
+    /// Any node answers that meets the needs of the client.
+    Local(Needs),
+}
+
+/// What a node must have applied before it answers at level `local`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Needs {
+    index: u64,
+    max_age: Option<Duration>,
+    timeout: Duration,
+}
+
+impl Consistency {
+    pub(super) fn of(access: Access) -> Self {
+        match access {
+            Access::ReadWrite => Self::Leader,
+            Access::ReadOnly => Self::Local(Needs::default()),
+        }
+    }
+
+    /// Waits until the node may answer.
+    pub(super) fn confirm(
+        &self,
+        replica: &Replica,
+        connection: &Connection,
+        runtime: &Handle,
+    ) -> Result<(), Failure> {
+        if let Self::Local(needs) = self {
+            return needs.meet(replica, runtime);
+        }
+        // A transaction keeps the state that it has begun with.
+        let has_state = || {
+            let state = connection.sqlite().transaction_state(None::<&str>);
+            state.is_ok_and(|state| state != TransactionState::None)
+        };
+        let is_confirmed = replica.has_lease() || has_state() || replica.wait_for_lease();
+        if is_confirmed && !connection.is_over() {
+            Ok(())
+        } else {
+            Err(not_leader())
+        }
+    }
+
+    /// Sets the needs of a POSITION, unless it has none, and waits until they are met.
+    pub(super) fn require(
+        &mut self,
+        new: Needs,
+        replica: &Replica,
+        runtime: &Handle,
+    ) -> Result<(), Failure> {
+        let Self::Local(needs) = self else {
+            return Ok(());
+        };
+        if new == Needs::default() {
+            return Ok(());
+        }
+        *needs = new;
+        new.meet(replica, runtime)?;
+        // A node that was just asked for the first time soon knows its age.
+        let deadline = Instant::now() + new.timeout.min(FIRST_AGE_TIMEOUT);
+        wait_until_fresh(replica, runtime, Duration::MAX, deadline);
+        Ok(())
+    }
+}
+
+impl Needs {
+    pub(super) fn decode(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (index, max_age_ms, timeout_ms) = (body.u64()?, body.u64()?, body.u64()?);
+        Ok(Self {
+            index,
+            max_age: (max_age_ms > 0).then(|| Duration::from_millis(max_age_ms)),
+            timeout: Duration::from_millis(timeout_ms).min(MAX_WAIT),
+        })
+    }
+
+    /// Waits until they are met, but no longer than the client wants.
+    fn meet(self, replica: &Replica, runtime: &Handle) -> Result<(), Failure> {
+        let stale = |message: String| Err(failure(Code::BUSY_STALE, message));
+        if replica.raft.status().applied == 0 {
+            return stale(
+                "the node has no data: it is a spare, or still joins; ask another node".into(),
+            );
+        }
+        let deadline = Instant::now() + self.timeout;
+        let is_applied = |status: &Status| status.is_restored && status.applied >= self.index;
+        if replica.raft.wait_for(deadline, is_applied).is_none() {
+            return stale(self.not_applied(&replica.raft.status()));
+        }
+        match self.max_age {
+            Some(max_age) if !wait_until_fresh(replica, runtime, max_age, deadline) => {
+                stale(too_old(max_age, replica.freshness.age()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn not_applied(self, status: &Status) -> String {
+        if !status.is_restored {
+            return "the node has restarted, and needs a leader before it has its data again; ask \
+                    another node, or try again"
+                .to_owned();
+        }
+        format!(
+            "the node has not applied position {} of the log within {} ms, only {}; ask the \
+             leader, or wait longer",
+            self.index,
+            self.timeout.as_millis(),
+            status.applied
+        )
+    }
+}
+
+/// Waits while this node has won an election and is not ready for clients.
+pub(super) fn wait_until_leading(replica: &Replica) -> Result<(), Failure> {
+    let deadline = Instant::now() + NEW_LEADER_TIMEOUT;
+    let status = replica
+        .raft
+        .wait_for(deadline, |status| status.state != State::Elected);
+    if status.is_some_and(|status| status.state == State::Leader) {
+        Ok(())
+    } else {
+        Err(not_leader())
+    }
+}
+
+/// The reply to a POSITION.
+pub(crate) fn position(replica: &Replica) -> LogPosition {
+    // In this order, the positions include everything that the age promises.
+    let age = replica.freshness.age().map(|age| age.as_millis());
+    let status = replica.raft.status();
+    LogPosition {
+        index: status.committed,
+        age_ms: age.map_or(u64::MAX, |age| u64::try_from(age).unwrap_or(u64::MAX)),
+        term: status.term,
+        log_end: status.log_end(),
+    }
+}
+
+fn wait_until_fresh(
+    replica: &Replica,
+    runtime: &Handle,
+    max_age: Duration,
+    deadline: Instant,
+) -> bool {
+    replica.freshness.age().is_some_and(|age| age <= max_age)
+        || runtime.block_on(replica.freshness.wait(max_age, deadline.into()))
+}
+
+fn too_old(max_age: Duration, age: Option<Duration>) -> String {
+    let age = age.map_or_else(
+        || "it does not know how old its data is".to_owned(),
+        |age| format!("its data may be {} ms old", age.as_millis()),
+    );
+    format!(
+        "the node cannot answer with data of the last {} ms: {age}; ask another node, or accept \
+         older data",
+        max_age.as_millis()
+    )
+}

@@ -1,0 +1,96 @@
+//! The failures that clients get, with the codes and texts of an unmodified server where it has any.
+
+use dqlite_proto::{Code, DecodeError, Failure};
+use dqlite_store::{Error, MAX_TRANSACTION_BYTES, rusqlite};
+
+use crate::channel::Cancellation;
+use crate::replica::Replica;
+
+pub(crate) fn failure(code: Code, message: impl Into<String>) -> Failure {
+    Failure {
+        code,
+        message: message.into(),
+    }
+}
+
+/// A refusal that an unmodified server does not have.
+pub(crate) fn refused(why: impl std::fmt::Display) -> Failure {
+    failure(Code::ERROR, format!("refused: {why}"))
+}
+
+pub(crate) fn malformed(error: DecodeError) -> Failure {
+    failure(Code::DQLITE_PARSE, error.what)
+}
+
+pub(crate) fn not_leader() -> Failure {
+    failure(Code::NOT_LEADER, "not leader")
+}
+
+pub(super) fn empty_statement() -> Failure {
+    failure(Code::OK, "empty statement")
+}
+
+pub(super) fn bad_parameters() -> Failure {
+    failure(Code::ERROR, "bind parameters")
+}
+
+pub(super) fn read_only() -> Failure {
+    let message = "refused: this connection only reads, from the memory of its own node (level \
+                   `local`); write on a connection with the level `leader`";
+    failure(Code::READONLY, message)
+}
+
+pub(super) fn cancelled(why: Cancellation) -> Failure {
+    let message = match why {
+        Cancellation::Interrupt | Cancellation::ClientGone => "interrupted".to_owned(),
+        Cancellation::Timeout(timeout) => {
+            format!(
+                "interrupted: over statement_timeout, which is {} s here",
+                timeout.as_secs_f64()
+            )
+        }
+    };
+    failure(Code::INTERRUPT, message)
+}
+
+pub(super) fn of_sqlite(error: rusqlite::Error) -> Failure {
+    let code = |error: rusqlite::ffi::Error| Code(error.extended_code.unsigned_abs().get().into());
+    match error {
+        rusqlite::Error::SqliteFailure(error, Some(msg))
+        | rusqlite::Error::SqlInputError { error, msg, .. } => failure(code(error), msg),
+        rusqlite::Error::SqliteFailure(error, None) => failure(code(error), error.to_string()),
+        other => failure(Code::ERROR, other.to_string()),
+    }
+}
+
+pub(super) fn of_store(error: Error, replica: &Replica) -> Failure {
+    let memory_full = |consequence: &str| {
+        let mebibytes = replica.memory.limit().unwrap_or(0) >> 20;
+        let message = format!(
+            "refused: the node may use {mebibytes} MiB of memory (memory_limit_bytes), \
+             {consequence}, or give all nodes more memory"
+        );
+        failure(Code::FULL, message)
+    };
+    match error {
+        Error::NotLeader => not_leader(),
+        Error::LeadershipLost => failure(Code::LEADERSHIP_LOST, "leadership lost"),
+        Error::TransactionTooLarge => refused(format_args!(
+            "a transaction may write {} MiB at most; use several smaller transactions, or bulk_load",
+            MAX_TRANSACTION_BYTES >> 20
+        )),
+        Error::LacksMemory => memory_full(
+            "and has too little left to commit this transaction; use smaller transactions",
+        ),
+        Error::GrowthForbidden => {
+            memory_full("and has none left, so databases cannot grow; delete data")
+        }
+        Error::StateExpired => failure(
+            Code::BUSY_STALE,
+            "the state that the query was reading is gone: too much has changed meanwhile; run \
+             it again",
+        ),
+        Error::BusySnapshot => failure(Code::BUSY_SNAPSHOT, "database is locked"),
+        Error::Sqlite(error) => of_sqlite(error),
+    }
+}

@@ -1,0 +1,371 @@
+//! The SQLite connection of one client. Every statement of the client runs on it.
+//!
+//! ```text
+//! request ─► may this node answer? ─► bind ─► step ─► finish_statement ─► reply
+//!            lease, or position                       frees the write lock, waits for the commit
+//! ```
+
+mod batch;
+mod consistency;
+mod execute;
+pub(crate) mod failures;
+mod rows;
+mod statement_log;
+mod statements;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlite_proto::wire::Reader;
+use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, outcome};
+use dqlite_store::{Access, Connection};
+use tokio::runtime::Handle;
+
+use self::consistency::Consistency;
+use self::execute::{Executor, Output};
+use self::failures::{failure, malformed, not_leader, refused};
+use self::statement_log::StatementLog;
+use self::statements::{Statements, first_statement, is_blank};
+use crate::channel::{Channel, ChannelSettings, ClientState, Request, timeout};
+use crate::config::NodeConfig;
+use crate::config::runtime::RuntimeOptions;
+use crate::counters::{RefusalReason, add};
+use crate::in_flight::InFlight;
+use crate::replica::Replica;
+
+pub(crate) use self::consistency::position;
+
+const MAX_SQL_BYTES: usize = 4 << 20;
+/// A query at level `local` may take this long, unless `statement_timeout` says something else.
+const LOCAL_QUERY_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// What all sessions of a node share.
+#[derive(Debug)]
+pub(crate) struct SessionSettings {
+    pub(crate) channels: Arc<ChannelSettings>,
+    pub(crate) runtime: Handle,
+    pub(crate) max_reply_bytes: usize,
+    live: Arc<RuntimeOptions>,
+    in_flight: Option<Arc<InFlight>>,
+    busy_timeout: Duration,
+    statement_timeout: Option<Duration>,
+}
+
+impl SessionSettings {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        live: Arc<RuntimeOptions>,
+        in_flight: Option<Arc<InFlight>>,
+    ) -> Self {
+        Self {
+            channels: Arc::new(ChannelSettings::new(config)),
+            runtime: Handle::current(),
+            max_reply_bytes: config.max_reply_bytes as usize,
+            live,
+            in_flight,
+            busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
+            statement_timeout: timeout(config.statement_timeout),
+        }
+    }
+
+    /// Opens the connection for a session.
+    pub(crate) fn connect(
+        &self,
+        replica: &Replica,
+        channel: &Arc<Channel>,
+        (name, access): (&str, Access),
+    ) -> Result<Connection, Failure> {
+        let local_timeout = matches!(access, Access::ReadOnly).then_some(LOCAL_QUERY_TIMEOUT);
+        if local_timeout.is_none() {
+            consistency::wait_until_leading(replica)?;
+        }
+        channel.set_statement_timeout(self.statement_timeout.or(local_timeout));
+        let interrupt = Arc::clone(channel);
+        Connection::open(&replica.store, name, access, self.busy_timeout, interrupt)
+            .map_err(|error| failures::of_store(error, replica))
+    }
+}
+
+/// One open database of one client.
+pub(crate) struct Session<'a> {
+    settings: &'a SessionSettings,
+    executor: Executor<'a>,
+    consistency: Consistency,
+    statements: Statements<'a>,
+    log: StatementLog<'a>,
+}
+
+impl<'a> Session<'a> {
+    pub(crate) fn new(
+        settings: &'a SessionSettings,
+        (replica, channel, connection): (&'a Replica, &'a Channel, &'a Connection),
+        (name, access): (&str, Access),
+    ) -> Self {
+        Self {
+            settings,
+            executor: Executor::new(
+                (replica, channel, connection),
+                access,
+                settings.max_reply_bytes,
+            ),
+            consistency: Consistency::of(access),
+            statements: Statements::default(),
+            log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), name),
+        }
+    }
+
+    /// Returns true if a session answers requests of this kind.
+    pub(crate) const fn answers(kind: RequestKind) -> bool {
+        use RequestKind as Kind;
+        matches!(
+            kind,
+            Kind::PREPARE
+                | Kind::EXEC
+                | Kind::QUERY
+                | Kind::FINALIZE
+                | Kind::EXEC_SQL
+                | Kind::QUERY_SQL
+                | Kind::BATCH
+                | Kind::POSITION
+                | Kind::BARRIER
+        )
+    }
+
+    pub(crate) fn client_state(&self) -> ClientState {
+        if self.executor.in_transaction() {
+            ClientState::Transaction
+        } else {
+            ClientState::Database
+        }
+    }
+
+    /// Answers a request. Returns false if the session is over, because this node does not lead.
+    pub(crate) fn answer(&mut self, request: &Request) -> bool {
+        let result = self.dispatch(request);
+        self.log.end();
+        let Err(failure) = result else { return true };
+        let is_over = [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code);
+        self.executor.channel.reply(&Response::Failure(failure));
+        !is_over
+    }
+
+    fn dispatch(&mut self, request: &Request) -> Result<(), Failure> {
+        let (kind, schema) = (request.kind(), request.schema);
+        let mut body = Reader::new(&request.body);
+        if kind == RequestKind::POSITION {
+            return self.position(&mut body);
+        }
+        if schema > 1 {
+            return Err(failure(Code::ERROR, "unrecognized schema version"));
+        }
+        let (database, id) = self.checked(body.u32().and_then(|it| Ok((it, body.u32()?))))?;
+        let has_id = matches!(
+            kind,
+            RequestKind::EXEC | RequestKind::QUERY | RequestKind::FINALIZE
+        );
+        if database != 0 || id != 0 && !has_id {
+            return Err(failure(Code::NOTFOUND, outcome::NO_DATABASE));
+        }
+        match kind {
+            RequestKind::BARRIER => self.barrier(),
+            RequestKind::FINALIZE => self.finalize(id),
+            RequestKind::PREPARE => self.prepare(self.sql(&mut body)?, schema),
+            RequestKind::EXEC | RequestKind::QUERY => {
+                self.run_prepared(kind, id, self.params(schema, body)?)
+            }
+            RequestKind::BATCH => self.batch(self.params(schema, body)?),
+            RequestKind::EXEC_SQL => {
+                self.exec_sql(self.sql(&mut body)?, self.params(schema, body)?)
+            }
+            _ => self.query_sql(self.sql(&mut body)?, self.params(schema, body)?),
+        }
+    }
+
+    fn position(&mut self, body: &mut Reader<'_>) -> Result<(), Failure> {
+        let needs = self.checked(consistency::Needs::decode(body))?;
+        let Executor {
+            replica, channel, ..
+        } = self.executor;
+        self.consistency
+            .require(needs, replica, &self.settings.runtime)?;
+        // A broken connection shows at the next request.
+        let _ = channel.send(&position(replica).to_message());
+        Ok(())
+    }
+
+    /// Confirms that the later statements see all that was committed before this request.
+    fn barrier(&self) -> Result<(), Failure> {
+        self.refuse_if_local()?;
+        let is_confirmed = self.executor.replica.barrier().is_ok();
+        if !is_confirmed || self.executor.connection.is_over() {
+            return Err(not_leader());
+        }
+        self.reply(&Response::Empty)
+    }
+
+    fn finalize(&mut self, id: u32) -> Result<(), Failure> {
+        self.statements
+            .remove(id)
+            .ok_or_else(|| self.no_statement())?;
+        self.reply(&Response::Empty)
+    }
+
+    fn prepare(&mut self, sql: &str, schema: u8) -> Result<(), Failure> {
+        self.log.begin(RequestKind::PREPARE, sql);
+        if self.statements.is_full() {
+            return Err(self.refusal(RefusalReason::Sql, refused("too many prepared statements")));
+        }
+        self.confirm()?;
+        let (first, tail) = first_statement(sql);
+        let statement = self
+            .executor
+            .prepare(first)?
+            .ok_or_else(failures::empty_statement)?;
+        if schema == 0 && !is_blank(tail) {
+            return Err(failure(Code::ERROR, outcome::TAIL));
+        }
+        let params = statement.parameter_count() as u64;
+        let id = self.statements.insert(statement, first);
+        self.reply(&Response::Stmt {
+            id,
+            params,
+            tail: (schema == 1).then_some(first.len() as u64),
+        })
+    }
+
+    fn run_prepared(
+        &mut self,
+        kind: RequestKind,
+        id: u32,
+        params: ParamsRef<'_>,
+    ) -> Result<(), Failure> {
+        if kind == RequestKind::EXEC {
+            self.refuse_if_local()?;
+        }
+        self.confirm()?;
+        let Some((statement, sql)) = self.statements.get(id) else {
+            return Err(self.no_statement());
+        };
+        self.log.begin(kind, sql);
+        if kind == RequestKind::QUERY {
+            self.executor.run(statement, params, Output::Client)?;
+            return self.count_query();
+        }
+        self.executor.run(statement, params, Output::None)?;
+        self.reply(&self.executor.result())
+    }
+
+    /// Runs each statement of a text, with as many of the parameters as it has.
+    fn exec_sql(&mut self, mut sql: &str, mut params: ParamsRef<'_>) -> Result<(), Failure> {
+        self.refuse_if_local()?;
+        self.log.begin(RequestKind::EXEC_SQL, sql);
+        self.confirm()?;
+        while !sql.is_empty() {
+            sql = self
+                .statements
+                .with_first(&self.executor, sql, |statement, _| {
+                    let split = params.split_at(statement.parameter_count());
+                    let (own, rest) = split.unwrap_or((params, ParamsRef::NONE));
+                    params = rest;
+                    self.executor.run(statement, own, Output::None)
+                })?
+                .unwrap_or_default();
+        }
+        self.reply(&self.executor.result())
+    }
+
+    fn query_sql(&mut self, sql: &str, params: ParamsRef<'_>) -> Result<(), Failure> {
+        self.log.begin(RequestKind::QUERY_SQL, sql);
+        self.confirm()?;
+        let ran = self
+            .statements
+            .with_first(&self.executor, sql, |statement, tail| {
+                if !is_blank(tail) {
+                    return Err(failure(Code::ERROR, outcome::TAIL));
+                }
+                self.executor.run(statement, params, Output::Client)
+            })?;
+        ran.ok_or_else(failures::empty_statement)?;
+        self.count_query()
+    }
+
+    fn batch(&mut self, tuple: ParamsRef<'_>) -> Result<(), Failure> {
+        self.refuse_if_local()?;
+        self.confirm()?;
+        let Some(batch) = batch::Batch::of(tuple).filter(|_| !self.executor.in_transaction())
+        else {
+            return self.reply(&Response::Empty);
+        };
+        self.log.begin(RequestKind::BATCH, &batch.text());
+        let reply = batch.run(&self.executor, &mut self.statements)?;
+        self.reply(&reply)
+    }
+
+    /// Waits until this node may answer at the consistency level of the session.
+    fn confirm(&self) -> Result<(), Failure> {
+        let Executor {
+            replica,
+            connection,
+            ..
+        } = self.executor;
+        self.consistency
+            .confirm(replica, connection, &self.settings.runtime)
+    }
+
+    const fn is_local(&self) -> bool {
+        matches!(self.consistency, Consistency::Local(_))
+    }
+
+    fn refuse_if_local(&self) -> Result<(), Failure> {
+        if self.is_local() {
+            Err(failures::read_only())
+        } else {
+            Ok(())
+        }
+    }
+
+    #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]
+    fn count_query(&self) -> Result<(), Failure> {
+        add(
+            &self.settings.channels.counters.local_reads,
+            usize::from(self.is_local()),
+        );
+        Ok(())
+    }
+
+    #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]
+    fn reply(&self, response: &Response) -> Result<(), Failure> {
+        self.executor.channel.reply(response);
+        Ok(())
+    }
+
+    fn sql<'b>(&self, body: &mut Reader<'b>) -> Result<&'b str, Failure> {
+        let text = self.checked(body.text())?;
+        let why = match str::from_utf8(text) {
+            Ok(sql) if sql.len() <= MAX_SQL_BYTES => return Ok(sql),
+            Ok(_) => "the SQL text is too long",
+            Err(_) => "the SQL text is not UTF-8; send such text as a parameter",
+        };
+        Err(self.refusal(RefusalReason::Sql, refused(why)))
+    }
+
+    fn params<'b>(&self, schema: u8, mut body: Reader<'b>) -> Result<ParamsRef<'b>, Failure> {
+        self.checked(ParamsRef::decode(schema, &mut body))
+    }
+
+    fn checked<T>(&self, decoded: Result<T, dqlite_proto::DecodeError>) -> Result<T, Failure> {
+        decoded.map_err(|error| self.refusal(RefusalReason::Malformed, malformed(error)))
+    }
+
+    fn no_statement(&self) -> Failure {
+        self.refusal(
+            RefusalReason::DeadStatement,
+            failure(Code::NOTFOUND, outcome::NO_STATEMENT),
+        )
+    }
+
+    fn refusal(&self, reason: RefusalReason, failure: Failure) -> Failure {
+        self.settings.channels.counters.refuse(reason);
+        failure
+    }
+}

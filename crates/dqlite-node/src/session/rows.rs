@@ -1,0 +1,172 @@
+//! Encodes the rows of a statement as messages.
+
+use dqlite_proto::encoding::{WORD, padded, put_blob, put_text, put_u64};
+use dqlite_proto::{Code, Failure, Header, ResponseKind, rows};
+use dqlite_store::rusqlite::types::ValueRef;
+use dqlite_store::rusqlite::{Row, Statement};
+
+use super::failures::{failure, of_sqlite};
+
+/// A message ends after the row with which it reaches this size.
+const MESSAGE_BYTES: usize = (64 << 10) - WORD;
+
+const INTEGER: u8 = 1;
+const FLOAT: u8 = 2;
+const TEXT: u8 = 3;
+const BLOB: u8 = 4;
+const NULL: u8 = 5;
+const UNIX_TIME: u8 = 9;
+const ISO8601: u8 = 10;
+const BOOLEAN: u8 = 11;
+
+/// The tags of the integers and texts of a column. They follow from its declared type.
+#[derive(Clone, Copy)]
+struct ColumnTags {
+    integer: u8,
+    text: u8,
+}
+
+pub(super) struct RowsWriter<'a> {
+    /// Complete messages, and the open one.
+    out: &'a mut Vec<u8>,
+    /// Where the open message begins.
+    message: Option<usize>,
+    columns: Vec<ColumnTags>,
+    max_bytes: usize,
+}
+
+impl<'a> RowsWriter<'a> {
+    /// `out` is empty, and may grow to `max_bytes`.
+    pub(super) const fn new(out: &'a mut Vec<u8>, max_bytes: usize) -> Self {
+        Self {
+            out,
+            message: None,
+            columns: Vec::new(),
+            max_bytes,
+        }
+    }
+
+    pub(super) fn is_message_full(&self) -> bool {
+        self.message
+            .is_some_and(|start| self.out.len() - start >= MESSAGE_BYTES)
+    }
+
+    pub(super) fn push(&mut self, row: &Row<'_>) -> Result<(), Failure> {
+        // The columns are known after the first step, which notices a changed schema.
+        self.begin_message(row.as_ref());
+        let tags = self.out.len();
+        self.out
+            .resize(tags + padded(self.columns.len().div_ceil(2)), 0);
+        for (index, column) in self.columns.iter().enumerate() {
+            let value = row.get_ref(index).map_err(of_sqlite)?;
+            if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
+                self.check_room(bytes.len())?;
+            }
+            let tag = put(self.out, value, *column);
+            self.out[tags + index / 2] |= tag << (index % 2 * 4);
+        }
+        self.check_room(0)
+    }
+
+    /// Ends the open message. More rows follow.
+    pub(super) fn end_part(&mut self) {
+        self.end_message(rows::PART);
+    }
+
+    /// Hands the complete messages to `send`, and forgets them.
+    pub(super) fn drain<T>(&mut self, send: impl FnOnce(&[u8]) -> T) -> T {
+        assert!(self.message.is_none(), "a message is open");
+        let sent = send(self.out);
+        self.out.clear();
+        sent
+    }
+
+    /// Ends the last message.
+    pub(super) fn end(mut self, statement: &Statement<'_>) {
+        self.begin_message(statement);
+        self.end_message(rows::DONE);
+    }
+
+    fn begin_message(&mut self, statement: &Statement<'_>) {
+        if self.message.is_some() {
+            return;
+        }
+        self.message = Some(self.out.len());
+        put_u64(self.out, 0);
+        put_u64(self.out, statement.column_count() as u64);
+        self.columns.clear();
+        for column in statement.columns() {
+            put_text(self.out, column.name().as_bytes());
+            self.columns
+                .push(ColumnTags::of(column.decl_type().unwrap_or_default()));
+        }
+    }
+
+    fn end_message(&mut self, mark: u64) {
+        let start = self.message.take().expect("a message is open");
+        put_u64(self.out, mark);
+        let words = (self.out.len() - start) / WORD - 1;
+        let words = u32::try_from(words).expect("the size of a reply is limited");
+        let header = Header {
+            words,
+            kind: ResponseKind::ROWS.0,
+            schema: 0,
+        };
+        self.out[start..start + WORD].copy_from_slice(&header.encode());
+    }
+
+    fn check_room(&self, bytes: usize) -> Result<(), Failure> {
+        if self.out.len() + bytes <= self.max_bytes {
+            return Ok(());
+        }
+        let message = format!(
+            "refused: a row, or the rows that a write returns, may have {} MiB at most \
+             (max_reply_bytes); select less at a time",
+            self.max_bytes >> 20
+        );
+        Err(failure(Code::TOOBIG, message))
+    }
+}
+
+impl ColumnTags {
+    fn of(declared: &str) -> Self {
+        let is = |name: &str| declared.eq_ignore_ascii_case(name);
+        if is("BOOLEAN") {
+            Self {
+                integer: BOOLEAN,
+                text: TEXT,
+            }
+        } else if is("DATETIME") || is("DATE") || is("TIMESTAMP") {
+            Self {
+                integer: UNIX_TIME,
+                text: ISO8601,
+            }
+        } else {
+            Self {
+                integer: INTEGER,
+                text: TEXT,
+            }
+        }
+    }
+}
+
+/// Appends a value and returns its tag.
+fn put(out: &mut Vec<u8>, value: ValueRef<'_>, column: ColumnTags) -> u8 {
+    let (tag, word) = match value {
+        ValueRef::Null => (NULL, 0),
+        ValueRef::Integer(value) => (column.integer, value.cast_unsigned()),
+        ValueRef::Real(value) => (FLOAT, value.to_bits()),
+        ValueRef::Text(text) => {
+            // The protocol ends a text at its first NUL.
+            let text = std::ffi::CStr::from_bytes_until_nul(text).map_or(text, |it| it.to_bytes());
+            put_text(out, text);
+            return column.text;
+        }
+        ValueRef::Blob(blob) => {
+            put_blob(out, blob);
+            return BLOB;
+        }
+    };
+    put_u64(out, word);
+    tag
+}

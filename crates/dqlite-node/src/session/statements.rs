@@ -1,0 +1,120 @@
+//! The prepared statements of a session, and the splitting of a text into statements.
+
+use std::collections::HashMap;
+
+use dqlite_proto::{Failure, sql};
+use dqlite_store::rusqlite::Statement;
+
+use super::execute::Executor;
+
+const MAX_PREPARED: usize = 1024;
+/// Clients that send texts mostly repeat them. So many stay prepared, if they are not long.
+const MAX_CACHED: usize = 32;
+const MAX_CACHED_BYTES: usize = 2 << 10;
+
+#[derive(Default)]
+pub(super) struct Statements<'a> {
+    /// The statements of the client with their texts, by id. Ids are used again.
+    prepared: Vec<Option<(Statement<'a>, Box<str>)>>,
+    cached: HashMap<Box<str>, Statement<'a>>,
+}
+
+impl<'a> Statements<'a> {
+    pub(super) fn is_full(&self) -> bool {
+        self.free_id() >= MAX_PREPARED
+    }
+
+    pub(super) fn insert(&mut self, statement: Statement<'a>, sql: &str) -> u32 {
+        let id = self.free_id();
+        self.prepared
+            .resize_with(self.prepared.len().max(id + 1), || None);
+        self.prepared[id] = Some((statement, sql.into()));
+        u32::try_from(id).expect("the number of statements is limited")
+    }
+
+    pub(super) fn get(&mut self, id: u32) -> Option<(&mut Statement<'a>, &str)> {
+        let (statement, sql) = self.prepared.get_mut(id as usize)?.as_mut()?;
+        Some((statement, sql))
+    }
+
+    pub(super) fn remove(&mut self, id: u32) -> Option<()> {
+        self.prepared.get_mut(id as usize)?.take().map(drop)
+    }
+
+    /// Lets `run` use the first statement of a text and the rest of the text, and returns that
+    /// rest. Returns `None` if the text has no statement.
+    pub(super) fn with_first<'s>(
+        &mut self,
+        executor: &Executor<'a>,
+        sql: &'s str,
+        run: impl FnOnce(&mut Statement<'a>, &str) -> Result<(), Failure>,
+    ) -> Result<Option<&'s str>, Failure> {
+        let may_be_cached = sql.len() <= MAX_CACHED_BYTES;
+        if may_be_cached && let Some(statement) = self.cached.get_mut(sql) {
+            return run(statement, "").map(|()| Some(""));
+        }
+        let (first, tail) = first_statement(sql);
+        let Some(mut statement) = executor.prepare(first)? else {
+            return Ok(None);
+        };
+        run(&mut statement, tail)?;
+        if may_be_cached && tail.is_empty() && is_repeatable(first) {
+            if self.cached.len() >= MAX_CACHED {
+                self.cached.clear();
+            }
+            self.cached.insert(sql.into(), statement);
+        }
+        Ok(Some(tail))
+    }
+
+    fn free_id(&self) -> usize {
+        self.prepared
+            .iter()
+            .position(Option::is_none)
+            .unwrap_or(self.prepared.len())
+    }
+}
+
+/// Splits a text behind its first statement, as SQLite does.
+pub(super) fn first_statement(text: &str) -> (&str, &str) {
+    let first = text
+        .contains(';')
+        .then(|| sql::statements(text).next())
+        .flatten();
+    let end = first
+        .filter(|first| first.terminated)
+        .map(|first| first.end());
+    text.split_at(end.unwrap_or(text.len()))
+}
+
+pub(super) fn is_blank(text: &str) -> bool {
+    text.is_empty() || sql::statements(text).next().is_none()
+}
+
+/// A PRAGMA acts when it is prepared, and so does a statement that EXPLAIN shows.
+fn is_repeatable(text: &str) -> bool {
+    use sql::StatementKind::{Explain, Pragma};
+    sql::statements(text)
+        .next()
+        .is_some_and(|first| !matches!(first.kind, Pragma | Explain))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_is_split_behind_the_semicolon_of_its_first_statement() {
+        let trigger = "CREATE TRIGGER t AFTER INSERT ON a BEGIN SELECT ';'; END;";
+        assert_eq!(
+            first_statement(&format!("{trigger} SELECT 1")),
+            (trigger, " SELECT 1")
+        );
+        assert_eq!(
+            first_statement("; SELECT 1; -- é"),
+            ("; SELECT 1;", " -- é")
+        );
+        assert_eq!(first_statement("SELECT 1 -- ;"), ("SELECT 1 -- ;", ""));
+        assert!(is_blank(" ; -- x") && !is_blank(";x"));
+    }
+}
