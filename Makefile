@@ -16,7 +16,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 SUITES := $(CURDIR)/.suites
 # With the texts that sources include, and with the directories, which change when a file is removed.
-SOURCES := $(shell find crates -name tests -prune -o -print) Cargo.toml Cargo.lock
+SOURCES := $(shell find crates/. -name tests -prune -o -print) Cargo.toml Cargo.lock
 BUILT := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 EXECUTABLE := python/dqlite/_bin/dqlite
 INSTALLED := $(VENV)/.installed-$(PROFILE)

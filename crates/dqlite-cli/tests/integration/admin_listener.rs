@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dqlite::{Node, NodeBuilder};
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
-use dqlite_testkit::{Cluster, engine, ports};
+use dqlite_testkit::{Cluster, ports};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -58,7 +58,7 @@ fn healthcheck(admin: &str, options: &[&str]) -> Output {
 fn node(directory: &TempDir, options: impl FnOnce(NodeBuilder) -> NodeBuilder) -> (Node, String) {
     let [address, admin] = [(); 2].map(|()| ports::free_address().unwrap());
     let builder = Node::builder(address, directory.path().join("n"));
-    let builder = builder.executable(EXECUTABLE).engine(engine());
+    let builder = builder.executable(EXECUTABLE);
     let builder = options(builder.restart(false).admin_address(&admin));
     (builder.build().unwrap(), admin)
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use dqlite::blocking::Connection;
 use dqlite::control::Stage;
 use dqlite::{Config, Node, NodeBuilder, NodeError};
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::ports;
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -42,7 +42,6 @@ impl Home {
     fn builder(&self) -> NodeBuilder {
         Node::builder(&self.address, self.path(""))
             .executable(EXECUTABLE)
-            .engine(engine())
             .restart(false)
     }
 }
@@ -187,7 +186,6 @@ fn on_small_disk(size: &str) -> (TempDir, NodeBuilder) {
     let executable = on_disk_of(size, directory.path(), &data_dir);
     let builder = Node::builder(ports::free_address().unwrap(), &data_dir)
         .executable(executable)
-        .engine(engine())
         .option("unix_socket", false)
         .restart(false);
     (directory, builder)

@@ -10,7 +10,7 @@ use dqlite::blocking::{Connection, Pool};
 use dqlite::pool::Options;
 use dqlite::{Batch, Code, Config, Node, Outcome};
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{Cluster, engine, ports};
+use dqlite_testkit::{Cluster, ports};
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -32,7 +32,6 @@ fn start(group_commit: bool) -> (Node, Config, TempDir) {
     let address = ports::free_address().unwrap();
     let node = Node::builder(address.clone(), directory.path().join("node"))
         .executable(EXECUTABLE)
-        .engine(engine())
         .option("group_commit", group_commit)
         .start()
         .unwrap();
@@ -79,7 +78,14 @@ fn batch_has_the_same_results_with_every_server() {
             .and_then(|batch| batch.statement("SELECT item FROM lines WHERE order_id = ?", (1,)))
             .and_then(|batch| batch.statement("UPDATE orders SET customer = lower(customer)", ()))
             .unwrap();
+        let requests = || {
+            node.status(LONG).unwrap()["totals"]["requests"]
+                .as_u64()
+                .unwrap()
+        };
+        let before = requests();
         let results = connection.run_batch(&batch).unwrap();
+        assert_eq!(requests() - before == 1, group_commit);
         let numbers = results.iter().map(|result| {
             (
                 result.last_insert_id,
@@ -100,9 +106,6 @@ fn batch_has_the_same_results_with_every_server() {
         let reads = Batch::new().statement("SELECT 7", ()).unwrap();
         assert_eq!(connection.run_batch(&reads).unwrap()[0].rows.len(), 1);
         assert!(connection.run_batch(&Batch::new()).unwrap().is_empty());
-        let status = node.status(LONG).unwrap();
-        let groups = status.pointer("/totals/groups").unwrap().as_u64();
-        assert_eq!(groups, Some(u64::from(group_commit)));
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use dqlite::blocking::Connection;
 use dqlite::{Config, Node};
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::ports;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -38,7 +38,6 @@ fn start(directory: &Path, addresses: &[String], turn: usize) -> Vec<Node> {
             Node::builder(&addresses[index], directory.join(format!("n{index}")))
                 .cluster(addresses)
                 .executable(executable(directory, ahead))
-                .engine(engine())
                 .no_unix_socket()
                 .build()
                 .unwrap()

@@ -7,15 +7,15 @@
 
 use std::process::{Command, Output};
 
+use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
-use dqlite_testkit::{Cluster, engine};
 use serde_json::Value;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 
 fn output(words: &[&str]) -> Output {
     let mut command = Command::new(EXECUTABLE);
-    command.args(words).env("DQLITE_ENGINE", engine());
+    command.args(words);
     command.output().unwrap()
 }
 

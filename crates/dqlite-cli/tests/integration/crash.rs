@@ -14,8 +14,8 @@ use dqlite::control::{FromNode, State};
 use dqlite::{Config, CrashReport, ErrorKind, Event, Node};
 use dqlite_proto::outcome::Retry;
 use dqlite_proto::{Code, Params, Request, ResponseKind, ValueRef};
+use dqlite_testkit::ports;
 use dqlite_testkit::raw_client::{Raw, query};
-use dqlite_testkit::{engine, ports};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -55,7 +55,6 @@ fn crash_report_lists_statements_without_parameters() {
     let address = ports::free_address().unwrap();
     let node = Node::builder(address.clone(), directory.path())
         .executable(EXECUTABLE)
-        .engine(engine())
         .start()
         .unwrap();
     node.wait_ready(TIMEOUT).unwrap();
@@ -144,7 +143,6 @@ fn clients_continue_after_engine_crash() {
     config.connect_timeout = TIMEOUT;
     let node = Node::builder(address, directory.path())
         .executable(EXECUTABLE)
-        .engine(engine())
         .start()
         .unwrap();
     node.wait_ready(TIMEOUT).unwrap();

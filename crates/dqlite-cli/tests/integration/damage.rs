@@ -16,7 +16,7 @@ use dqlite::control::{FromNode, Stage};
 use dqlite::{Config, Event, Node, NodeBuilder, NodeError};
 use dqlite_client::cluster::blocking::Admin;
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{Cluster, engine, ports};
+use dqlite_testkit::{Cluster, ports};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -88,7 +88,6 @@ impl Lone {
         let directory = tempfile::tempdir().unwrap();
         let builder = Node::builder(ports::free_address().unwrap(), directory.path().join("n"))
             .executable(EXECUTABLE)
-            .engine(engine())
             .restart(false);
         let node = options(builder).build().unwrap();
         let lone = Self { directory, node };

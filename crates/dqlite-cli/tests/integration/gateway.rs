@@ -11,7 +11,7 @@ use dqlite::{Node, NodeBuilder};
 use dqlite_proto::{Capabilities, Code, Params, Request, Response, ResponseKind, Role, ValueRef};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::raw_client::{Raw, encode, exec, query};
-use dqlite_testkit::{engine, ports, raw_client};
+use dqlite_testkit::{ports, raw_client};
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -30,9 +30,8 @@ impl Served {
     fn start_with(options: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
         let directory = TempDir::new().unwrap();
         let address = ports::free_address().unwrap();
-        let builder = Node::builder(address.clone(), directory.path().join("node"))
-            .executable(EXECUTABLE)
-            .engine(engine());
+        let builder =
+            Node::builder(address.clone(), directory.path().join("node")).executable(EXECUTABLE);
         let node = options(builder).start().unwrap();
         node.wait_ready(Duration::from_secs(30)).unwrap();
         Self {
@@ -150,7 +149,10 @@ fn handshake_reports_capabilities() {
     };
     assert_eq!(
         Capabilities::from_welcome(heartbeat_timeout_ms),
-        Capabilities::OURS.with_local_reads()
+        Capabilities::OURS
+            .without_files()
+            .with_local_reads()
+            .with_barriers()
     );
 }
 

@@ -16,7 +16,7 @@ use dqlite::blocking::Connection;
 use dqlite::{Config, Node};
 use dqlite_proto::Role;
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{engine, ports, raw_client};
+use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -43,19 +43,19 @@ impl Lab {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let download = Command::new("apt-get")
-            .args(["download", "go-dqlite"])
+            .args(["download", "go-dqlite", "libdqlite0", "libraft2", "libuv1"])
             .current_dir(&directory)
             .output()
             .unwrap();
         assert!(download.status.success(), "{download:?}");
-        let mut packages = fs::read_dir(&directory).unwrap();
-        let package = packages.next().unwrap().unwrap().path();
-        let unpacked = Command::new("dpkg-deb")
-            .arg("-x")
-            .args([&package, directory.path()])
-            .output()
-            .unwrap();
-        assert!(unpacked.status.success(), "{unpacked:?}");
+        for package in fs::read_dir(&directory).unwrap().collect::<Vec<_>>() {
+            let unpacked = Command::new("dpkg-deb")
+                .arg("-x")
+                .args([&package.unwrap().path(), directory.path()])
+                .output()
+                .unwrap();
+            assert!(unpacked.status.success(), "{unpacked:?}");
+        }
         let demo = directory.path().join("usr/bin/dqlite-demo");
         Self { demo, directory }
     }
@@ -65,12 +65,12 @@ impl Lab {
         self.directory.path().join("data").join(address)
     }
 
-    /// Starts the program with our engine and the C library of the engine's bundle.
+    /// Starts the program with the libdqlite of its Debian release.
     fn demo(&self, address: &str, join: &[&str]) -> Demo {
         let api = ports::free_address().unwrap();
-        let bundle = engine();
-        let mut command = Command::new(bundle.join("ld-linux-x86-64.so.2"));
-        command.arg("--library-path").arg(&bundle).arg(&self.demo);
+        let libraries = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+        let mut command = Command::new(&self.demo);
+        command.env("LD_LIBRARY_PATH", self.directory.path().join(libraries));
         command.args(["--api", &api, "--db", address, "--dir"]);
         command.arg(self.directory.path().join("data"));
         for other in join {
@@ -93,7 +93,6 @@ impl Lab {
     fn node(&self, address: &str, cluster: &[&str]) -> Node {
         let node = Node::builder(address, self.data_dir(address))
             .executable(EXECUTABLE)
-            .engine(engine())
             // The program uses the default latency of the engine: an election starts after three
             // seconds.
             .option("network_latency_ms", 200)

@@ -20,7 +20,7 @@ use dqlite::{Config, Node, NodeBuilder, NodeError, Outcome};
 use dqlite_client::cluster::blocking::Admin;
 use dqlite_proto::{NodeInfo, Request, Role};
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{engine, ports, raw_client};
+use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -68,7 +68,6 @@ impl Fleet {
         let index = self.nodes.len();
         let builder = Node::builder(address, self.path(index))
             .executable(EXECUTABLE)
-            .engine(engine())
             .restart(false)
             .option("offline_after", 2.0)
             .option("roles_interval", 1.0)
@@ -500,8 +499,7 @@ fn exit_status(node: &Node, path: &Path) -> i32 {
     use std::io::Write as _;
     use std::process::{Command, Stdio};
     let mut child = Command::new(EXECUTABLE)
-        .args(["node", "--control", "stdio", "--engine"])
-        .arg(engine())
+        .args(["node", "--control", "stdio"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -550,9 +548,7 @@ fn dead_member_is_replaced_by_new_node() {
     assert!(members.iter().any(|member| member.address == place));
     fleet.wait_until_equal();
     // The old directory with another address is rejected, and the error says what to do.
-    let moved = Node::builder(ports::free_address().unwrap(), fleet.path(2))
-        .executable(EXECUTABLE)
-        .engine(engine());
+    let moved = Node::builder(ports::free_address().unwrap(), fleet.path(2)).executable(EXECUTABLE);
     let error = moved.build().unwrap().start().unwrap_err();
     assert_eq!(stage(&error), Stage::Identity, "{error}");
     assert!(

@@ -126,15 +126,14 @@ fn transaction_that_the_memory_cannot_commit_is_refused() {
 }
 
 #[test]
-fn database_without_memory_for_its_dump_is_copied_in_pieces() {
+fn dump_needs_no_memory_for_a_copy() {
     let (cluster, mut client) = start(1, short_log);
     fill(&mut client);
     let mut raw = RawClient::dial(&cluster.address(0)).unwrap();
     raw.send(&[Request::Dump { name: "app" }]).unwrap();
-    let failure = raw.reply().unwrap().failure().unwrap();
-    assert_eq!(failure.code, Code::TOOBIG);
-    assert!(failure.message.contains("memory_limit_bytes"), "{failure}");
-
+    let dump = raw.reply().unwrap();
+    assert_eq!(dump.failure(), None);
+    assert!(dump.body.len() > 100 << 20, "{}", dump.body.len());
     let folder = tempfile::tempdir().unwrap();
     let copies = LocalCopies::new(&config(&cluster), folder.path());
     let copy = copies.refresh().unwrap();
@@ -143,7 +142,7 @@ fn database_without_memory_for_its_dump_is_copied_in_pieces() {
 }
 
 #[test]
-fn leader_without_memory_for_its_snapshot_tells_the_member_to_copy() {
+fn leader_needs_no_memory_to_send_a_snapshot() {
     let (cluster, mut client) = start(3, |node| short_log(node).restart(true));
     cluster.wait_until_caught_up("app").unwrap();
     let away = (cluster.wait_for_leader().unwrap() + 1) % 3;
@@ -151,16 +150,9 @@ fn leader_without_memory_for_its_snapshot_tells_the_member_to_copy() {
     cluster.stop_node(away).unwrap();
     fill(&mut client);
 
-    let events: Vec<_> = cluster.nodes().iter().map(dqlite::Node::events).collect();
     cluster.start_node(away).unwrap();
-    await_that("a new id", || {
-        let id = node.id();
-        (id != before && id != 0).then_some(()).ok_or(id)
-    })
-    .unwrap();
-    cluster.wait_for_voters(3).unwrap();
-    let warned: Vec<String> = events.iter().flat_map(warnings).collect();
-    assert!(warned.contains(&"member_outdated".to_owned()), "{warned:?}");
+    cluster.wait_until_caught_up("app").unwrap();
+    assert_eq!(node.id(), before);
     let local = node.client("app").unwrap();
     let mut local = Connection::open(&local.with_consistency(Consistency::Local)).unwrap();
     await_that("all rows", || match count(&mut local) {

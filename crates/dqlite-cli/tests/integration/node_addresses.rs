@@ -7,7 +7,7 @@ use dqlite::blocking::Connection;
 use dqlite::{Config, Node};
 use dqlite_proto::Role;
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{engine, ports, raw_client};
+use dqlite_testkit::{ports, raw_client};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -24,7 +24,6 @@ fn cluster_mixes_names_and_ip_addresses() {
     let node = |(index, place): (usize, &String)| {
         let node = Node::builder(place, directory.path().join(format!("n{index}")))
             .executable(EXECUTABLE)
-            .engine(engine())
             .restart(false)
             .cluster(&places)
             .build()
@@ -98,7 +97,7 @@ fn lone_node_keeps_its_data_under_a_new_address() {
     let directory = tempfile::tempdir().unwrap();
     let start = |address: &str| {
         let builder = Node::builder(address, directory.path().join("node"));
-        let node = builder.executable(EXECUTABLE).engine(engine()).start();
+        let node = builder.executable(EXECUTABLE).start();
         let node = node.unwrap();
         node.wait_ready(TIMEOUT).unwrap();
         node
@@ -138,7 +137,6 @@ fn new_address_is_refused_if_the_log_has_other_members() {
     let build = |address: &str, name: &str| {
         Node::builder(address, directory.path().join(name))
             .executable(EXECUTABLE)
-            .engine(engine())
             .restart(false)
     };
     let first = build(&addresses[0], "first").start().unwrap();

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use dqlite::testing::{TestNode, free_address};
 use dqlite::{Node, NodeError, Role, params};
-use dqlite_testkit::engine;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -17,7 +16,6 @@ fn build(address: &str, cluster: &[String], directory: &Path) -> Node {
     Node::builder(address, directory.join(address.replace(':', "-")))
         .cluster(cluster)
         .executable(EXECUTABLE)
-        .engine(engine())
         .restart(false)
         .build()
         .expect("valid options")
@@ -25,8 +23,7 @@ fn build(address: &str, cluster: &[String], directory: &Path) -> Node {
 
 #[test]
 fn test_node_stores_data() {
-    let node = TestNode::start_with(|builder| builder.executable(EXECUTABLE).engine(engine()))
-        .expect("a node");
+    let node = TestNode::start_with(|builder| builder.executable(EXECUTABLE)).expect("a node");
     let mut db = node.connect_blocking("app").expect("a connection");
     db.execute("CREATE TABLE people (name TEXT)", ())
         .expect("a table");
@@ -39,8 +36,7 @@ fn test_node_stores_data() {
 
 #[test]
 fn single_node_is_not_fault_tolerant() {
-    let node = TestNode::start_with(|builder| builder.executable(EXECUTABLE).engine(engine()))
-        .expect("a node");
+    let node = TestNode::start_with(|builder| builder.executable(EXECUTABLE)).expect("a node");
     node.wait_fault_tolerant(0, TIMEOUT).expect("no other node");
     let error = node.wait_fault_tolerant(1, Duration::from_millis(300));
     let Err(NodeError::NotReady { reason, .. }) = error else {
@@ -55,7 +51,7 @@ fn single_node_is_not_fault_tolerant() {
 #[test]
 fn closed_connection_names_exceeded_option() {
     let node = TestNode::start_with(|builder| {
-        let builder = builder.executable(EXECUTABLE).engine(engine());
+        let builder = builder.executable(EXECUTABLE);
         builder.idle_in_transaction_timeout(Duration::from_millis(200))
     });
     let node = node.expect("a node");

@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dqlite::Node;
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::ports;
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -51,7 +51,7 @@ fn play(end: &str) -> ! {
         .map(|name| {
             let address = ports::free_address().unwrap();
             let node = Node::builder(address, dir.join(name)).executable(EXECUTABLE);
-            node.engine(engine()).start().unwrap()
+            node.start().unwrap()
         })
         .collect();
     let pids: Vec<String> = nodes

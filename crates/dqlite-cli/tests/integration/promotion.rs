@@ -17,7 +17,7 @@ use dqlite::{Config, Node, NodeBuilder};
 use dqlite_client::cluster::blocking::Admin;
 use dqlite_proto::{RequestKind, Role};
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{Cluster, engine, ports, raw_client};
+use dqlite_testkit::{Cluster, ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -124,7 +124,6 @@ fn death_during_promotion_does_not_block_others() {
     let directory = cluster.directory().join("spare");
     let spare = Node::builder(&way.address, directory)
         .executable(EXECUTABLE)
-        .engine(engine())
         .bind_address(&target)
         .cluster(cluster.addresses())
         .restart(false);

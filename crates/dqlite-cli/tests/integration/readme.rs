@@ -14,7 +14,6 @@ fn readme_program_runs() {
         .arg(&address)
         .current_dir(&directory)
         .env("DQLITE_EXECUTABLE", executable)
-        .env("DQLITE_ENGINE", dqlite_testkit::engine())
         .output()
         .unwrap_or_else(|error| panic!("run {}: {error}", program.display()));
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use dqlite::blocking::Connection;
 use dqlite::{Config, Node};
 use dqlite_testkit::certificates::Authority;
-use dqlite_testkit::{Cluster, engine, ports};
+use dqlite_testkit::{Cluster, ports};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn run(words: &[&str]) -> Output {
     let mut command = Command::new(EXECUTABLE);
-    command.args(words).env("DQLITE_ENGINE", engine());
+    command.args(words);
     command.output().unwrap()
 }
 
@@ -97,7 +97,6 @@ fn dead_cluster(rows: i64) -> Cluster {
 fn node(address: &str, directory: &Path) -> Node {
     Node::builder(address, directory)
         .executable(EXECUTABLE)
-        .engine(engine())
         .restart(false)
         .build()
         .unwrap()
@@ -317,7 +316,6 @@ fn older_snapshot_and_log_replace_a_damaged_snapshot_and_info_yaml() {
     let address = ports::free_address().unwrap();
     let node = Node::builder(&address, &path)
         .executable(EXECUTABLE)
-        .engine(engine())
         .snapshot_threshold(20)
         .snapshot_trailing(60)
         .build()

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use dqlite::blocking::Connection;
 use dqlite::control::{FromNode, State};
 use dqlite::{Changes, Event, LogLevel, Node, NodeError};
-use dqlite_testkit::{Cluster, engine, ports};
+use dqlite_testkit::{Cluster, ports};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ const SLOW: &str = "WITH RECURSIVE n(i) AS \
 fn node(directory: &TempDir) -> Node {
     let address = ports::free_address().unwrap();
     let builder = Node::builder(address, directory.path().join("n"));
-    let builder = builder.executable(EXECUTABLE).engine(engine());
+    let builder = builder.executable(EXECUTABLE);
     builder.restart(false).build().unwrap()
 }
 
@@ -185,12 +185,7 @@ fn status_lists_engine_databases_and_members() {
             .unwrap()
             .starts_with("1.")
     );
-    assert!(
-        status["engine"]["path"]
-            .as_str()
-            .unwrap()
-            .contains("libdqlite")
-    );
+    assert_eq!(status["engine"]["path"], EXECUTABLE);
     assert_eq!(status["node"]["bind"], status["node"]["address"]);
     assert_eq!(status["tls"], Value::Null);
     for member in status["members"].as_array().unwrap() {
@@ -365,19 +360,6 @@ fn explain_and_log_level() {
                 Event::Log(line) => Some(line),
                 _ => None,
             })
-            .any(|line| line.contains("DEBUG") && line.contains("engine stopped"))
+            .any(|line| line.contains("DEBUG") && line.contains("raft stopped"))
     );
-}
-
-#[test]
-fn checkpoint_threshold_is_found_in_the_engine() {
-    let directory = TempDir::new().unwrap();
-    let builder = Node::builder(ports::free_address().unwrap(), directory.path().join("n"));
-    let builder = builder.executable(EXECUTABLE).engine(engine());
-    let node = builder.log_level(LogLevel::Debug).build().unwrap();
-    let events = node.events();
-    node.start().unwrap();
-    let (logged, _) = line(&events, "checkpoint threshold", "");
-    assert!(logged.contains("is 32 frames"), "{logged}");
-    node.stop().unwrap();
 }

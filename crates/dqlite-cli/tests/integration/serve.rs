@@ -13,7 +13,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use dqlite::blocking::Connection;
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::ports;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -22,7 +22,7 @@ const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 
 fn dqlite(words: &[&str]) -> Command {
     let mut command = Command::new(EXECUTABLE);
-    command.args(words).env("DQLITE_ENGINE", engine());
+    command.args(words);
     command
 }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use dqlite::control::{FromNode, Stage, State};
 use dqlite::{Event, Node, NodeBuilder, NodeError};
 use dqlite_testkit::engine::unpack;
-use dqlite_testkit::{engine, ports, raw_client};
+use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -36,9 +36,7 @@ fn noisy() -> RwLockReadGuard<'static, ()> {
 
 fn builder(data_dir: &Path) -> NodeBuilder {
     let address = ports::free_address().unwrap();
-    Node::builder(address, data_dir)
-        .executable(EXECUTABLE)
-        .engine(engine())
+    Node::builder(address, data_dir).executable(EXECUTABLE)
 }
 
 fn start_error(builder: NodeBuilder) -> NodeError {
@@ -202,9 +200,7 @@ fn data_directory_is_locked() {
     let dir = tempfile::tempdir().unwrap();
     let first = builder(dir.path()).start().unwrap();
     let second = Node::builder(first.address(), dir.path()).executable(EXECUTABLE);
-    let second = second
-        .engine(engine())
-        .start_timeout(Duration::from_secs(3));
+    let second = second.start_timeout(Duration::from_secs(3));
     let error = start_error(second);
     let pid = first.pid().unwrap().to_string();
     assert_stage(&error, Stage::Lock, &["in use", &pid]);
@@ -218,9 +214,7 @@ fn port_in_use_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let node = Node::builder(&address, dir.path())
-        .executable(EXECUTABLE)
-        .engine(engine());
+    let node = Node::builder(&address, dir.path()).executable(EXECUTABLE);
     assert_stage(&start_error(node), Stage::Bind, &[&address, "in use"]);
 }
 
@@ -237,30 +231,6 @@ fn unwritable_directory_is_reported() {
     }
 }
 
-#[test]
-fn missing_engine_lists_all_places() {
-    let _noise = noisy();
-    let dir = tempfile::tempdir().unwrap();
-    let missing = dir.path().join("no-engine");
-    let error = start_error(builder(&dir.path().join("data")).engine(&missing));
-    let NodeError::EngineNotFound { tried, .. } = &error else {
-        panic!("{error:?}");
-    };
-    assert_eq!(tried.len(), 1, "{tried:?}");
-    assert_says(&error, &[missing.to_str().unwrap(), "No such file"]);
-    assert!(!dir.path().join("data").exists());
-
-    // Without a path, all usual places are searched. This system has no engine.
-    let env = json!({"DQLITE_ENGINE": "", "HOME": dir.path(), "XDG_CACHE_HOME": dir.path()});
-    let node = Node::builder("127.0.0.1:9", dir.path().join("data")).executable(EXECUTABLE);
-    let error = start_error(node.option("env", env));
-    let NodeError::EngineNotFound { tried, .. } = &error else {
-        panic!("{error:?}");
-    };
-    assert!(tried.len() >= 3, "{tried:?}");
-    assert_says(&error, &["user cache", "libdqlite.so.0"]);
-}
-
 /// The old engine is downloaded once. Later runs need no network.
 fn libraries_of_1_11() -> PathBuf {
     let kept = Path::new(env!("CARGO_TARGET_TMPDIR")).join("engine-1.11");
@@ -270,27 +240,6 @@ fn libraries_of_1_11() -> PathBuf {
         fs::rename(libraries, &kept).unwrap();
     }
     kept
-}
-
-#[test]
-fn old_engine_is_rejected() {
-    let _noise = noisy();
-    let dir = tempfile::tempdir().unwrap();
-    let libraries = libraries_of_1_11();
-    let old = libraries.join("libdqlite.so.0");
-    let node = builder(&dir.path().join("data")).engine(&old);
-    let node = node.option("env", json!({"LD_LIBRARY_PATH": libraries}));
-    let error = start_error(node);
-    assert_says(&error, &[old.to_str().unwrap(), "1.18"]);
-    assert!(matches!(
-        error,
-        NodeError::EngineNotFound { .. }
-            | NodeError::Start {
-                stage: Stage::Load,
-                ..
-            }
-    ));
-    assert!(!dir.path().join("data").exists());
 }
 
 #[test]
@@ -319,9 +268,7 @@ fn malformed_address_prevents_start() {
 /// Sends a line to the executable without the library, and returns its messages and exit status.
 fn last_line(input: &str) -> (Value, Option<i32>) {
     let mut command = Command::new(EXECUTABLE);
-    command
-        .args(["node", "--control", "stdio", "--engine"])
-        .arg(engine());
+    command.args(["node", "--control", "stdio", "--engine", "has-no-effect"]);
     let pipes = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use dqlite::{Node, NodeBuilder};
 use dqlite_proto::{Code, Request, ResponseKind};
 use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::ports;
 use dqlite_testkit::raw_client::{Raw, exec, query};
-use dqlite_testkit::{engine, ports};
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -43,9 +43,8 @@ impl Served {
     fn start_with(options: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
         let directory = TempDir::new().unwrap();
         let address = ports::free_address().unwrap();
-        let builder = Node::builder(address.clone(), directory.path().join("node"))
-            .executable(EXECUTABLE)
-            .engine(engine());
+        let builder =
+            Node::builder(address.clone(), directory.path().join("node")).executable(EXECUTABLE);
         let node = options(builder).start().unwrap();
         node.wait_ready(Duration::from_secs(30)).unwrap();
         let served = Self {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use dqlite::Config;
 use dqlite::blocking::Connection;
 use dqlite::transfer::{Transfer, TransferErrorKind};
-use dqlite_testkit::{Cluster, engine, sqlite_reader};
+use dqlite_testkit::{Cluster, sqlite_reader};
 use serde_json::Value;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -103,7 +103,6 @@ fn python(script: &str, paths: &[&Path]) -> String {
 fn command(arguments: &[&str], directory: &Path) -> Command {
     let mut command = Command::new(EXECUTABLE);
     command.args(arguments).current_dir(directory);
-    command.env("DQLITE_ENGINE", engine());
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

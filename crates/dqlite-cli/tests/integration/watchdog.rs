@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use dqlite::control::{FromNode, State};
 use dqlite::{Event, Node};
-use dqlite_testkit::{Cluster, engine, ports};
+use dqlite_testkit::{Cluster, ports};
 use nix::sys::ptrace;
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -44,16 +44,16 @@ fn verdict(said: &FromNode) -> Option<(String, String)> {
     }
 }
 
-/// Returns the threads of the engine: its event loop and its thread pool.
+/// Returns raft's thread, and those that have inherited its name.
 fn engine_threads(pid: u32) -> Vec<Pid> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let tasks = tasks.map(|task| task.unwrap().path());
-    let inherited = tasks.filter(|task| {
+    let of_raft = tasks.filter(|task| {
         let name = fs::read_to_string(task.join("comm")).unwrap_or_default();
-        !name.starts_with("dqlite") && !task.ends_with(pid.to_string())
+        name.trim_end() == "dqlite-raft"
     });
     let id = |task: std::path::PathBuf| task.file_name().unwrap().to_str().unwrap().parse();
-    inherited
+    of_raft
         .map(|task| Pid::from_raw(id(task).unwrap()))
         .collect()
 }
@@ -77,7 +77,6 @@ fn unresponsive_engine_is_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::builder(ports::free_address().unwrap(), dir.path())
         .executable(EXECUTABLE)
-        .engine(engine())
         .option("watchdog_timeout", 1.0)
         .build()
         .unwrap();

@@ -26,9 +26,10 @@ pub(crate) use self::socket::{Socket, Wait};
 /// Replies are sent when so many bytes wait, or when they have waited for this long.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
 const MAX_UNSENT_TIME: Duration = Duration::from_millis(1);
-/// A running statement looks at the socket this often, and reads at most so much ahead.
+/// A running statement looks at the socket this often, and reads at most so much ahead. The end of
+/// a connection arrives only after all its data.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
-const MAX_READ_AHEAD_BYTES: usize = 128 << 10;
+const MAX_READ_AHEAD_BYTES: usize = 4 << 20;
 
 /// What all channels of a node share. A timeout of `None` is no limit.
 #[derive(Debug)]
@@ -54,6 +55,10 @@ impl ChannelSettings {
             is_draining: AtomicBool::new(false),
             last_active: LastActive::default(),
         }
+    }
+
+    pub(crate) fn without_idle_timeout(self) -> Self {
+        Self { idle: None, ..self }
     }
 
     pub(crate) fn drain(&self) {

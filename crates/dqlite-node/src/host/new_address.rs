@@ -1,8 +1,8 @@
 //! Gives a node that is alone in its cluster a new address and keeps its data.
 //!
 //! The log has the addresses of all members, and only it is always up to date. So raft first starts
-//! with the old address, without clients. If its log has no other member, it is stopped, and the new
-//! address is appended to the log.
+//! with the old address, without clients. If its log has no other member, it is stopped, and the
+//! new address is appended to the log.
 //!
 //! `info.yaml` keeps the old address until the end. If the process is killed before, the next start
 //! repeats the change.

@@ -110,8 +110,10 @@ impl RunningNode {
                 }
                 Some(reason) = self.verdicts.recv() => {
                     if let HostError::Wedged(verdict) = &reason {
-                        let (verdict, evidence) = (verdict.name.to_owned(), verdict.evidence.clone());
-                        state.emit(FromNode::Watchdog { verdict, evidence });
+                        state.emit(FromNode::Watchdog {
+                            verdict: verdict.name.to_owned(),
+                            evidence: verdict.evidence.clone(),
+                        });
                     }
                     // Raft cannot be stopped any more. Everything it acknowledged is in its log.
                     return Err(reason);

@@ -58,8 +58,8 @@ impl StopPlan {
 
     /// How long a node follows its successor before it stops.
     ///
-    /// Followers do not talk to each other. Until their streams are open, the new leader needs the old
-    /// one for its majority.
+    /// Followers do not talk to each other. Until their streams are open, the new leader needs the
+    /// old one for its majority.
     pub(crate) fn time_as_follower(self, heartbeat: Duration) -> Duration {
         (heartbeat * 3).min(self.drain / 2)
     }
@@ -111,7 +111,7 @@ mod tests {
             (StopPlan::orphaned(), Duration::from_secs(3)),
         ] {
             let follows = plan.time_as_follower(Duration::from_secs(5));
-            assert!(plan.handover.unwrap() + follows + plan.drain + plan.engine < deadline);
+            assert!(plan.handover.unwrap() + follows + plan.drain + plan.raft < deadline);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! All nodes of a new cluster get the same list of addresses. Only the first node of the list may
 //! create the cluster, and only with proof that none of the others has one. Two nodes can both
 //! believe to be the first if their lists differ. So the first node *claims* the cluster after its
-//! proof (its gateway reports the claim) and then probes all others again. If two nodes claim, at
+//! proof (its server reports the claim) and then probes all others again. If two nodes claim, at
 //! least one of them sees the other's claim.
 //!
 //! ```text
@@ -78,7 +78,7 @@ impl BootstrapDecision {
         self.may_bootstrap
     }
 
-    /// Returns true if the gateway must report the claim.
+    /// Returns true if the server must report the claim.
     pub fn is_claiming(&self) -> bool {
         self.claiming
     }

@@ -1,4 +1,4 @@
-//! Transfers leadership, and optionally the role, to other members while the gateway still serves.
+//! Transfers leadership, and optionally the role, to other members while the node still serves.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

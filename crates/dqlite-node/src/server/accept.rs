@@ -36,7 +36,8 @@ pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpO
                 Ok(())
             }),
             accepted = accept_unix(&listeners) => accepted.and_then(|stream| {
-                admit(&shared).map_or(Ok(()), |place| start_plain(&shared, stream.into_std()?, place))
+                let start = |place| start_plain(&shared, stream.into_std()?, place);
+                admit(&shared).map_or(Ok(()), start)
             }),
         };
         if let Err(reason) = started {

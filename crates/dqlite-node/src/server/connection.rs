@@ -19,7 +19,7 @@ use super::{Shared, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
 use crate::counters::RefusalReason;
 use crate::session::failures::{failure, malformed, not_leader, refused};
-use crate::session::{Session, position};
+use crate::session::{Session, check_schema, position};
 
 /// SQLite's recursion is limited to fit into this. Only the used part takes memory.
 const STACK_BYTES: usize = 8 << 20;
@@ -52,7 +52,11 @@ fn serve(
     certificate: Option<&Peer>,
 ) -> Option<()> {
     let version = handshake(shared, &mut socket)?;
-    let channel = Channel::new(socket, Arc::clone(&shared.sessions.channels), place.number).ok()?;
+    let settings = match place.origin {
+        Origin::Own => &shared.own_channels,
+        _ => &shared.sessions.channels,
+    };
+    let channel = Channel::new(socket, Arc::clone(settings), place.number).ok()?;
     let mut request = Request::default();
     channel.receive(&mut request, ClientState::New).ok()?;
     let permission = match place.origin {
@@ -98,7 +102,7 @@ impl Client<'_> {
             }
             match request.kind() {
                 RequestKind::OPEN => self.open(request)?,
-                kind if Session::answers(kind) => self.answer_without_database(kind),
+                kind if Session::answers(kind) => self.answer_without_database(request),
                 _ => self.answer(request)?,
             }
             is_first = false;
@@ -137,11 +141,14 @@ impl Client<'_> {
         }
     }
 
-    fn answer_without_database(&self, kind: RequestKind) {
+    fn answer_without_database(&self, request: &Request) {
         let Some(replica) = self.shared.replica() else {
             return self.fail(no_cluster());
         };
-        match kind {
+        if let Err(why) = check_schema(request) {
+            return self.fail(why);
+        }
+        match request.kind() {
             // A broken connection shows at the next request.
             RequestKind::POSITION => drop(self.channel.send(&position(&replica).to_message())),
             RequestKind::FINALIZE => self.fail(failure(Code::NOTFOUND, outcome::NO_DATABASE)),

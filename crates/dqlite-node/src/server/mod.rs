@@ -29,7 +29,7 @@ use tokio::task::JoinHandle;
 
 use self::listener::Listeners;
 use self::registry::{Origin, Registry};
-use crate::channel::Socket;
+use crate::channel::{ChannelSettings, Socket};
 use crate::config::NodeConfig;
 use crate::counters::Counters;
 use crate::error::HostError;
@@ -60,6 +60,8 @@ pub(crate) enum Backend {
 #[derive(Debug)]
 struct Shared {
     sessions: SessionSettings,
+    /// For the loops of this node, whose requests are not counted as those of clients.
+    own_channels: Arc<ChannelSettings>,
     backend: watch::Receiver<Backend>,
     security: Security,
     authorizer: PeerAuthorizer,
@@ -96,6 +98,7 @@ impl Server {
         let backend = watch::Sender::new(Backend::Bootstrap { claim: None });
         let shared = Arc::new(Shared {
             sessions,
+            own_channels: Arc::new(ChannelSettings::new(config).without_idle_timeout()),
             backend: backend.subscribe(),
             authorizer: PeerAuthorizer::new(security.clone()),
             security,

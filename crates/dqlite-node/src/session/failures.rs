@@ -1,4 +1,4 @@
-//! The failures that clients get, with the codes and texts of an unmodified server where it has any.
+//! The failures that clients get, with an unmodified server's codes and texts where it has any.
 
 use dqlite_proto::{Code, DecodeError, Failure};
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, rusqlite};
@@ -76,7 +76,8 @@ pub(super) fn of_store(error: Error, replica: &Replica) -> Failure {
         Error::NotLeader => not_leader(),
         Error::LeadershipLost => failure(Code::LEADERSHIP_LOST, "leadership lost"),
         Error::TransactionTooLarge => refused(format_args!(
-            "a transaction may write {} MiB at most; use several smaller transactions, or bulk_load",
+            "a transaction may write {} MiB at most; \
+             use several smaller transactions, or bulk_load",
             MAX_TRANSACTION_BYTES >> 20
         )),
         Error::LacksMemory => memory_full(

@@ -86,6 +86,14 @@ impl SessionSettings {
     }
 }
 
+/// Clients tell the class of a server by this failure, also without a database.
+pub(crate) fn check_schema(request: &Request) -> Result<(), Failure> {
+    match request.schema {
+        0 | 1 => Ok(()),
+        _ => Err(failure(Code::ERROR, "unrecognized schema version")),
+    }
+}
+
 /// One open database of one client.
 pub(crate) struct Session<'a> {
     settings: &'a SessionSettings,
@@ -155,9 +163,7 @@ impl<'a> Session<'a> {
         if kind == RequestKind::POSITION {
             return self.position(&mut body);
         }
-        if schema > 1 {
-            return Err(failure(Code::ERROR, "unrecognized schema version"));
-        }
+        check_schema(request)?;
         let (database, id) = self.checked(body.u32().and_then(|it| Ok((it, body.u32()?))))?;
         let has_id = matches!(
             kind,

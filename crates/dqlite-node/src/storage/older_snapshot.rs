@@ -72,7 +72,7 @@ mod tests {
         let mut kept = names(at).unwrap();
         kept.retain(|name| !name.starts_with("snapshot-1-9-"));
         for _ in 0..2 {
-            remove_if_large(at, &at.join("tmp-snapshot-1-11-6")).unwrap();
+            remove_if_large(at).unwrap();
             assert_eq!(names(at).unwrap(), kept);
         }
     }

@@ -11,7 +11,7 @@
 mod restarts;
 mod unresponsive;
 
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Once, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
@@ -65,9 +65,14 @@ fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostErr
     // Raft runs at each heartbeat interval, which may be long.
     let silence = timeout(node.config.watchdog_timeout).map(|it| it.max(replica.times.election));
     let (mut monitor, mut read_at) = (silence.map(ResponseMonitor::new), clock.read_at());
+    let warned = Once::new();
     while wait(INTERVAL) {
         if replica.raft.status().state == dqlite_raft::State::Unavailable {
-            return stopped(node);
+            match stopped(node) {
+                Ok(verdict) => return Some(verdict),
+                Err(text) => warned.call_once(|| node.state.warn("detached", text)),
+            }
+            continue;
         }
         let Some(monitor) = &mut monitor else {
             continue;
@@ -88,22 +93,20 @@ fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostErr
     None
 }
 
-/// Raft never continues after an error of the disk. Returns `None` if a restart does not help.
-fn stopped(node: &NodeContext) -> Option<HostError> {
+/// Raft never continues after an error of the disk. The error says why a restart does not help now.
+fn stopped(node: &NodeContext) -> Result<HostError, String> {
     let evidence = match node.replica.signals.failure.get() {
         Some(damage @ dqlite_raft::Error::Damaged(_)) => {
-            return Some(HostError::start(node.dir.path(), damage));
+            return Ok(HostError::start(node.dir.path(), damage));
         }
         Some(reason) => format!("raft has stopped: {reason}"),
         None => "raft has stopped after an error".to_owned(),
     };
     if !record_restart(node) {
-        node.state
-            .warn("detached", format!("restarts do not help: {evidence}"));
-        return None;
+        return Err(format!("restarts do not help: {evidence}"));
     }
     node.state.enter(State::Detached, &evidence, Vec::new());
-    Some(HostError::Wedged(WatchdogVerdict {
+    Ok(HostError::Wedged(WatchdogVerdict {
         name: "detached",
         evidence,
     }))

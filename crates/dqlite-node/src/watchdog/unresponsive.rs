@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(verdict.name, "mute");
         assert_eq!(
             verdict.evidence,
-            "no answer to LEADER for 1.0 s, in which the engine's loop used 0.00 s of CPU and was \
+            "raft has not run for 1.0 s, in which its thread used 0.00 s of CPU and was \
              at work for 0.0 s"
         );
     }

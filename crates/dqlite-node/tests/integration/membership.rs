@@ -175,7 +175,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// Executes a request like the leader's gateway and engine.
+    /// Executes a request like the leader.
     fn execute(&mut self, request: &Request) -> Result<(), &'static str> {
         if self.leader.is_none() || !self.has_majority() {
             return Err("not leader");

@@ -115,7 +115,7 @@ fn long_names(bed: &mut TestBed) {
     bed.fine("literal of 4072", &answer);
     let mut client = bed.open();
     let answer = client.query(&alias(70_000));
-    bed.refused("alias of 70000", &answer);
+    bed.rows("alias of 70000", &answer, &[&[Value::Integer(1)]]);
     let answer = client.query("SELECT 1");
     bed.rows("afterwards", &answer, &[&[Value::Integer(1)]]);
 }

@@ -74,7 +74,7 @@ impl Graph {
     }
 }
 
-const OURS: [&str; 9] = [
+const OURS: [&str; 12] = [
     "dqlite",
     "dqlite-cli",
     "dqlite-client",
@@ -82,6 +82,9 @@ const OURS: [&str; 9] = [
     "dqlite-node",
     "dqlite-proto",
     "dqlite-python",
+    "dqlite-raft",
+    "dqlite-raft-sys",
+    "dqlite-store",
     "dqlite-testkit",
     "libdqlite-sys",
 ];
@@ -100,6 +103,9 @@ fn crates_depend_on_allowed_crates_only() {
     let allowed = [
         ("dqlite-proto", &[][..]),
         ("libdqlite-sys", &[]),
+        ("dqlite-raft-sys", &[]),
+        ("dqlite-raft", &["dqlite-raft-sys"]),
+        ("dqlite-store", &[]),
         ("dqlite-client", &["dqlite-proto"]),
         ("dqlite-control", &["dqlite-client"]),
         (
@@ -108,7 +114,8 @@ fn crates_depend_on_allowed_crates_only() {
                 "dqlite-client",
                 "dqlite-control",
                 "dqlite-proto",
-                "libdqlite-sys",
+                "dqlite-raft",
+                "dqlite-store",
             ],
         ),
         ("dqlite", &["dqlite-client", "dqlite-control"]),
@@ -120,6 +127,7 @@ fn crates_depend_on_allowed_crates_only() {
                 "dqlite-control",
                 "dqlite-node",
                 "dqlite-proto",
+                "dqlite-store",
             ],
         ),
         (
@@ -197,12 +205,13 @@ fn native_module_has_no_tokio() {
 }
 
 #[test]
-fn no_crate_links_sqlite() {
+fn applications_link_neither_sqlite_nor_raft() {
     let graph = Graph::resolve(&["--all-features"]);
-    for name in OURS {
-        assert!(
-            !graph.tree(name).contains("libsqlite3-sys"),
-            "{name} links a SQLite"
-        );
+    for name in ["dqlite", "dqlite-python"] {
+        let tree = graph.tree(name);
+        assert!(tree.contains("dqlite-proto"), "the tree of {name} was read");
+        for library in ["libsqlite3-sys", "dqlite-raft-sys"] {
+            assert!(!tree.contains(library), "{name} links {library}");
+        }
     }
 }

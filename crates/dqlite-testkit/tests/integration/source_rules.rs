@@ -6,9 +6,9 @@ use std::process::Command;
 
 const MAX_COLUMNS: usize = 100;
 
-struct Source {
-    path: String,
-    text: String,
+pub(crate) struct Source {
+    pub(crate) path: String,
+    pub(crate) text: String,
 }
 
 fn root() -> PathBuf {
@@ -16,7 +16,7 @@ fn root() -> PathBuf {
 }
 
 /// Returns all files with these extensions that are under version control or not ignored.
-fn sources(extensions: &[&str]) -> Vec<Source> {
+pub(crate) fn sources(extensions: &[&str]) -> Vec<Source> {
     let output = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())
@@ -45,7 +45,7 @@ fn is_test(path: &str) -> bool {
     path.contains("/tests/") || path.starts_with("fuzz/")
 }
 
-fn assert_none(problem: &str, places: &[String]) {
+pub(crate) fn assert_none(problem: &str, places: &[String]) {
     assert!(places.is_empty(), "{problem}:\n{}", places.join("\n"));
 }
 
@@ -76,8 +76,9 @@ fn rust_files_begin_with_a_description() {
 fn unsafe_only_in_allowed_files() {
     let allowed = [
         "crates/libdqlite-sys/src/",
-        "crates/dqlite-node/src/engine/",
-        "crates/dqlite-cli/src/exports.rs",
+        "crates/dqlite-raft-sys/src/",
+        "crates/dqlite-raft/src/",
+        "crates/dqlite-store/src/vfs/",
         "crates/dqlite-python/src/arrow/import.rs",
     ];
     let misplaced: Vec<_> = sources(&[".rs"])

@@ -5,7 +5,6 @@ use std::time::Duration;
 use dqlite::blocking::{Admin, Connection};
 use dqlite::control::FromNode;
 use dqlite::{Event, Node, NodeError, Role};
-use dqlite_testkit::engine;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -65,7 +64,6 @@ fn invalid_certificate_is_reported() {
     let start = |cert: &str, key: &str| {
         let node = Node::builder(place.address(0), place.path("bad"))
             .executable(EXECUTABLE)
-            .engine(engine())
             .restart(false)
             .tls(place.path(cert), place.path(key), place.path("ca.pem"))
             .build()
@@ -110,10 +108,10 @@ fn invalid_certificate_is_reported() {
 }
 
 #[test]
-fn lost_disk_is_replaced_by_files_over_tls() {
+fn lost_disk_is_replaced_by_a_snapshot_over_tls() {
     let place = Place::describe(3, |builder| {
         builder
-            .copy_above_bytes(1 << 20)
+            .copy_bytes_per_second(2 << 20)
             .snapshot_threshold(16)
             .snapshot_trailing(64)
     });

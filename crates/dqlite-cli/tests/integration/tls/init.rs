@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use dqlite::blocking::Connection;
 use dqlite::{Config, Node};
 use dqlite_testkit::certificates::Authority;
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::ports;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -61,7 +61,6 @@ fn tls_init_creates_usable_certificates() {
     let at = |name: &str| directory.join(name);
     let node = Node::builder(&address, folder.path().join("n"))
         .executable(EXECUTABLE)
-        .engine(engine())
         .tls(at(&host), at(&format!("{HOST}.key")), at("ca.pem"))
         .build()
         .unwrap();

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use dqlite::{Config, Node, NodeBuilder};
 use dqlite_client::tls::{Files, Tls};
 use dqlite_testkit::certificates::{Authority, Issued};
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::{ports};
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -48,7 +48,6 @@ impl Place {
         let node = |(index, address): (usize, &String)| {
             let builder = Node::builder(address, at(&format!("n{index}")))
                 .executable(EXECUTABLE)
-                .engine(engine())
                 .restart(false)
                 .ready_grace(Duration::ZERO)
                 .option("tls_reload_interval", 1.0)

@@ -10,7 +10,7 @@ use dqlite_client::proto::{Limits, Request, Session};
 use dqlite_client::tls::{Files, Identity, stream};
 use dqlite_client::{Address, AttemptKind};
 use dqlite_testkit::certificates::Authority;
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::ports;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -89,7 +89,6 @@ fn tls_client_detects_plain_server() {
     let plain = ports::free_address().unwrap();
     let node = dqlite::Node::builder(&plain, place.path("plain"))
         .executable(EXECUTABLE)
-        .engine(engine())
         .build()
         .unwrap();
     node.start().unwrap();

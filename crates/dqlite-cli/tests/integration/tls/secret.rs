@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dqlite::blocking::{Admin, Connection};
 use dqlite::{Config, ErrorKind, Node, Role};
-use dqlite_testkit::{engine, ports};
+use dqlite_testkit::ports;
 use tempfile::TempDir;
 
 use super::{EXECUTABLE, TIMEOUT, await_that, replace};
@@ -28,7 +28,6 @@ fn start(folder: &Path, file: &Path) -> Vec<Node> {
         .map(|address| {
             Node::builder(address, folder.join(address))
                 .executable(EXECUTABLE)
-                .engine(engine())
                 .cluster(&addresses)
                 .ready_grace(Duration::ZERO)
                 .secret_file(file)

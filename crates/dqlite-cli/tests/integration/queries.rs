@@ -1,4 +1,4 @@
-//! The leader answers queries from its own memory. Clients notice no difference.
+//! Queries get the replies of an unmodified server, and see whole states in their order.
 
 #![expect(
     clippy::unwrap_used,
@@ -10,54 +10,60 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{Params, ParamsRef, Request, Value, ValueRef};
+use dqlite_proto::{Code, Params, ParamsRef, Request, Value, ValueRef};
 use dqlite_testkit::cluster::Cluster;
-use dqlite_testkit::raw_client::{Answer, RawClient, Reply, query};
+use dqlite_testkit::raw_client::{Answer, RawClient, Reply, exec, query};
+use dqlite_testkit::stock_cluster::{StockCluster, StockOptions};
 use fastrand::Rng;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// After this statement the engine answers all queries of a connection.
-const OWN_STATE: &str = "PRAGMA cache_size = -2000";
 
 fn start(size: usize) -> Cluster {
     Cluster::start(Path::new(EXECUTABLE), size).unwrap()
 }
 
-/// The number of queries that the node has answered itself.
-fn answered(cluster: &Cluster, node: usize) -> u64 {
-    let status = cluster.node(node).status(TIMEOUT).unwrap();
-    status["totals"]["local_reads"].as_u64().unwrap()
-}
-
-/// A connection whose queries the node may answer, and one whose queries the engine answers.
+/// Our node and an unmodified one, with a connection to each.
 struct Pair {
-    local: RawClient,
-    engine: RawClient,
+    ours: RawClient,
+    stock: RawClient,
+    _nodes: (Cluster, StockCluster),
 }
 
 impl Pair {
-    fn open(address: &str) -> Self {
-        let open = || RawClient::open(address, "app").unwrap();
-        let (local, mut engine) = (open(), open());
-        assert!(engine.query(OWN_STATE).is_success());
-        Self { local, engine }
+    fn start() -> Self {
+        let (cluster, stock) = (
+            start(1),
+            StockCluster::start(1, &StockOptions::default()).unwrap(),
+        );
+        let open = |address: &str| RawClient::open(address, "app").unwrap();
+        let mut pair = Self {
+            ours: open(&cluster.address(0)),
+            stock: open(&stock.addresses()[0]),
+            _nodes: (cluster, stock),
+        };
+        assert_eq!(pair.assert_equal(&exec(SCHEMA)).failure(), None);
+        pair
     }
 
+    /// Compares all bytes of replies that fit into one message, and whose blobs need no padding.
     fn assert_equal(&mut self, request: &Request<'_>) -> Reply {
-        let ask = |client: &mut RawClient| {
+        let [ours, stock] = [&mut self.ours, &mut self.stock].map(|client| {
             client.send(std::slice::from_ref(request)).unwrap();
             client.reply().unwrap()
-        };
-        let local = ask(&mut self.local);
-        let engine = ask(&mut self.engine);
-        assert_eq!(local, engine, "{request:?}");
-        local
+        });
+        // An unmodified server leaves the names of the columns in front of a failure.
+        match stock.failure() {
+            None => assert_eq!(ours, stock, "{request:?}"),
+            failure => assert_eq!(ours.failure(), failure, "{request:?}"),
+        }
+        ours
     }
 }
 
 const SCHEMA: &str = "
-    CREATE TABLE t (id INTEGER PRIMARY KEY, a, b BOOLEAN, d DATETIME, t TEXT, r REAL);
+    CREATE TABLE t (id INTEGER PRIMARY KEY, a, b BOOLEAN DEFAULT 1, d DATETIME DEFAULT 0,
+         t TEXT, r REAL);
     CREATE INDEX t_a ON t (a);
     CREATE VIEW v AS SELECT id, b AS yes, d, a || '!' AS loud FROM t;
     CREATE VIRTUAL TABLE f USING fts5(x);";
@@ -78,16 +84,18 @@ fn value(random: &mut Rng) -> String {
 
 fn write(random: &mut Rng) -> String {
     let id = random.u8(0..60);
-    let mut values = || [(); 5].map(|()| value(random)).join(", ");
-    let values = values();
+    // An unmodified server ends if a value does not fit BOOLEAN or DATETIME.
+    let date = ["1767323045", "'2026-01-02 03:04:05'"][random.usize(0..2)];
+    let [a, t, r] = [(); 3].map(|()| value(random));
+    let values = format!("{a}, {}, {date}, {t}, {r}", random.u8(0..3));
     match random.u8(0..12) {
         0 => format!("DELETE FROM t WHERE id = {id}"),
         1 => format!("UPDATE t SET a = {} WHERE id > {id}", value(random)),
         2 => format!("INSERT INTO f VALUES ('word{id} and more')"),
         3 => format!("ALTER TABLE t ADD COLUMN c{}", random.u32(..)),
         4 => format!("CREATE TABLE IF NOT EXISTS t{id} AS SELECT * FROM t"),
-        5 => "INSERT INTO t (a) SELECT randomblob(3000) FROM t LIMIT 40".to_owned(),
-        6 => "DELETE FROM t WHERE length(a) = 3000".to_owned(),
+        5 => "INSERT INTO t (a) SELECT zeroblob(32) FROM t LIMIT 4".to_owned(),
+        6 => "DELETE FROM t WHERE length(a) = 32".to_owned(),
         7 if id < 10 => "VACUUM".to_owned(),
         _ => format!("INSERT OR REPLACE INTO t (id, a, b, d, t, r) VALUES ({id}, {values})"),
     }
@@ -96,67 +104,50 @@ fn write(random: &mut Rng) -> String {
 fn read(random: &mut Rng) -> String {
     let id = random.u8(0..60);
     match random.u8(0..18) {
-        0 => "SELECT * FROM t ORDER BY id".to_owned(),
+        0 => "SELECT * FROM t ORDER BY id LIMIT 5".to_owned(),
         1 => format!("SELECT b, d, t, r FROM t WHERE id = {id}"),
-        2 => format!("SELECT * FROM v WHERE id < {id} ORDER BY id"),
+        2 => format!("SELECT * FROM v WHERE id > {id} ORDER BY id LIMIT 5"),
         3 => format!("SELECT count(*), max(id), total(r) FROM t WHERE id <> {id}"),
         4 => format!("SELECT rowid, x FROM f WHERE f MATCH 'word{id}'"),
-        5 => format!("SELECT * FROM t{id} ORDER BY 1"),
-        6 => "SELECT name, sql FROM sqlite_schema ORDER BY name".to_owned(),
+        5 => format!("SELECT * FROM t{id} ORDER BY 1 LIMIT 3"),
+        6 => "SELECT name, sql FROM sqlite_schema ORDER BY name LIMIT 6".to_owned(),
         7 => "VALUES (1, 'two'), (NULL, x'')".to_owned(),
         8 => "SELECT date('now') > '2026', random() IS NULL, typeof(time())".to_owned(),
         9 => "SELECT abs(-9223372036854775808)".to_owned(),
         10 => "SELECT 1; SELECT 2".to_owned(),
         11 => "SELECT ?, ?2, :name".to_owned(),
-        12 => format!("SELECT zeroblob({id} * 2000), 'x'"),
-        13 => "WITH RECURSIVE s(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM s LIMIT 3000) \
+        12 => format!("SELECT zeroblob({id} * 16), 'x'"),
+        13 => "WITH RECURSIVE s(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM s LIMIT 100) \
                SELECT x FROM s"
             .to_owned(),
         14 => "SELECT json_group_array(id ORDER BY id), upper(max(t)) FROM t".to_owned(),
         15 => "WITH a AS (SELECT 1) INSERT INTO t (nowhere) SELECT * FROM a".to_owned(),
         16 => "/* a */ select id as \"the id\", a is null from t order by 1 limit 3 ;".to_owned(),
         _ => format!(
-            "SELECT id, a FROM t WHERE a >= {} ORDER BY id",
+            "SELECT id, a FROM t WHERE a >= {} ORDER BY id LIMIT 9",
             value(random)
         ),
     }
 }
 
 #[test]
-fn answers_have_bytes_of_engine() {
-    let cluster = start(1);
-    let seed = Rng::new().u64(..);
-    let mut random = Rng::with_seed(seed);
-    let mut pair = Pair::open(&cluster.address(0));
-    assert!(pair.local.exec(SCHEMA).is_success());
-    let before = answered(&cluster, 0);
-    let mut asked = 0;
+fn replies_have_the_bytes_of_an_unmodified_server() {
+    let (mut pair, mut random) = (Pair::start(), Rng::new());
     for _ in 0..400 {
-        let writer = if random.bool() {
-            &mut pair.local
-        } else {
-            &mut pair.engine
-        };
         // Some of them fail, and then nothing has changed.
-        writer.exec(&write(&mut random));
+        pair.assert_equal(&exec(&write(&mut random)));
         for _ in 0..random.u8(0..6) {
             pair.assert_equal(&query(&read(&mut random)));
-            asked += 1;
         }
     }
-    let answered = answered(&cluster, 0) - before;
-    assert!(answered * 3 > asked, "{answered} of {asked}");
 }
 
 #[test]
 fn prepared_queries_take_parameters() {
-    let cluster = start(1);
-    let mut pair = Pair::open(&cluster.address(0));
-    assert!(pair.local.exec(SCHEMA).is_success());
+    let mut pair = Pair::start();
     let sql = "SELECT ?1, typeof(?1), ?2, typeof(?2), ?3";
     let prepared = pair.assert_equal(&Request::Prepare { sql });
     let statement = u32::from_le_bytes(*prepared.body[4..].first_chunk().unwrap());
-    let before = answered(&cluster, 0);
     let values = [
         ValueRef::Null,
         ValueRef::Integer(i64::MIN),
@@ -177,14 +168,26 @@ fn prepared_queries_take_parameters() {
             pair.assert_equal(&Request::QuerySql { sql, params });
         }
     }
-    assert_eq!(answered(&cluster, 0) - before, 2 * 81);
     let four = Params::try_from([ValueRef::Null; 4].as_slice()).unwrap();
     let params = four.as_ref();
-    let refused = pair.assert_equal(&Request::Query { statement, params });
-    assert!(refused.failure().is_some());
+    // An unmodified server reports an I/O error here.
+    pair.ours
+        .send(&[Request::Query { statement, params }])
+        .unwrap();
+    assert_eq!(
+        pair.ours.reply().unwrap().failure().unwrap().message,
+        "bind parameters"
+    );
     pair.assert_equal(&Request::Finalize { statement });
     let params = ParamsRef::NONE;
-    pair.assert_equal(&Request::Query { statement, params });
+    // An unmodified server may not survive this.
+    pair.ours
+        .send(&[Request::Query { statement, params }])
+        .unwrap();
+    assert_eq!(
+        pair.ours.reply().unwrap().failure().unwrap().code,
+        Code::NOTFOUND
+    );
 }
 
 #[test]
@@ -206,42 +209,12 @@ fn connections_see_own_transactions_and_temporary_tables() {
     assert_eq!(one(&mut client, "SELECT sum(a) FROM t"), Value::Integer(3));
     assert!(client.exec("ROLLBACK").is_success());
     assert_eq!(one(&mut client, "SELECT sum(a) FROM t"), Value::Integer(1));
-    assert!(answered(&cluster, 0) >= 2);
     assert!(
         client
             .exec("CREATE TEMP TABLE t AS SELECT 9 AS a")
             .is_success()
     );
     assert_eq!(one(&mut client, "SELECT sum(a) FROM t"), Value::Integer(9));
-}
-
-#[test]
-fn expensive_queries_are_left_to_the_engine() {
-    let cluster = start(1);
-    let mut pair = Pair::open(&cluster.address(0));
-    let large = "CREATE TABLE large AS
-        WITH RECURSIVE i(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM i LIMIT 1000)
-        SELECT zeroblob(3000) FROM i";
-    assert!(pair.local.exec(large).is_success());
-    let before = answered(&cluster, 0);
-    for sql in [
-        "SELECT count(*) FROM large",
-        "SELECT length(printf('%.*c', 100000, 'x'))",
-        "SELECT hex(zeroblob(1000)) LIKE '%' || hex(zeroblob(500)) || '1'",
-    ] {
-        assert_eq!(pair.assert_equal(&query(sql)).failure(), None);
-        assert_eq!(answered(&cluster, 0), before, "{sql}");
-    }
-    pair.assert_equal(&query("SELECT max(rowid) FROM large"));
-    assert_eq!(answered(&cluster, 0), before + 1);
-}
-
-#[test]
-fn option_leaves_all_queries_to_the_engine() {
-    let cluster = Cluster::start_with(Path::new(EXECUTABLE), 1, |node| node.local_reads(false));
-    let cluster = cluster.unwrap();
-    Pair::open(&cluster.address(0)).assert_equal(&query("SELECT 1"));
-    assert_eq!(answered(&cluster, 0), 0);
 }
 
 /// Numbers of the writer's last transaction before and after its reply.
@@ -251,8 +224,7 @@ struct Written {
     done: AtomicI64,
 }
 
-/// Changes rows at random and keeps their sum in a second table, until `end`. The log is emptied
-/// about every 30 transactions.
+/// Changes rows at random and keeps their sum in a second table, until `end`.
 fn write_states(address: &str, written: &Written, end: &AtomicBool) {
     let mut random = Rng::new();
     let mut client = RawClient::open(address, "app").unwrap();
@@ -296,8 +268,7 @@ fn check_states(client: &mut RawClient, written: &Written, end: &AtomicBool) {
     }
 }
 
-/// Lets one client write and several read. The engine answers the first reader, and the node the
-/// others; all see the same order of states.
+/// Lets one client write and several read.
 fn check_leader(address: &str) {
     let mut client = RawClient::open(address, "app").unwrap();
     let schema = "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, n, filler);
@@ -307,11 +278,8 @@ fn check_leader(address: &str) {
     let (written, end) = (Written::default(), AtomicBool::new(false));
     thread::scope(|scope| {
         let mut threads = vec![scope.spawn(|| write_states(address, &written, &end))];
-        for reader in 0..4 {
+        for _ in 0..4 {
             let mut client = RawClient::open(address, "app").unwrap();
-            if reader == 0 {
-                assert!(client.query(OWN_STATE).is_success());
-            }
             let (written, end) = (&written, &end);
             threads.push(scope.spawn(move || check_states(&mut client, written, end)));
         }
@@ -330,17 +298,12 @@ fn check_leader(address: &str) {
 #[test]
 fn readers_see_whole_states_in_order() {
     let cluster = start(3);
-    let mut total = 0;
     for _ in 0..4 {
         let leader = cluster.wait_for_leader().unwrap();
         check_leader(&cluster.address(leader));
-        let count = answered(&cluster, leader);
-        assert!(count > 0, "node {leader} answers nothing itself");
-        total += count;
         // Each node leads again after it has followed, or was restarted.
         cluster.stop_node(leader).unwrap();
         cluster.start_node(leader).unwrap();
         cluster.wait_for_voters(3).unwrap();
     }
-    assert!(total > 500, "{total}");
 }
