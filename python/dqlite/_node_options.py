@@ -44,35 +44,35 @@ class NodeOptions(TypedDict, total=False):
     busy_timeout_ms: integer, 0 to 3600000; default 5000
         How long a write waits while another transaction holds the write lock.
     group_commit: true or false; default true
-        Writes of several clients that arrive while another write is committed are committed
-        together. Each client gets its own result.
+        Transactions that end while a log entry is replicated share the next entry. With
+        `false`, each transaction has its own.
     snapshot_threshold: integer, 1 to 130000; default 1024
         The maximum number of log entries between two snapshots. With 256 MiB of data or more,
         it counts for each 128 MiB, up to 65,000 entries. A snapshot is also taken when the log
         since the last one has a sixth of the size of the data, but at least 32 MiB.
     snapshot_trailing: integer, 4 to 130000; default 8192
-        The number of log entries that remain after a snapshot, for nodes that were away. With a
-        large log or much data, the entries since the snapshot before remain instead. At least
-        `snapshot_threshold`.
+        The maximum number of log entries that remain after a snapshot, for nodes that were
+        away. In memory they take at most a sixth of the size of the data, or 32 MiB if that is
+        more. At least `snapshot_threshold`, and raised with it.
     snapshot_trailing_strategy: static, dynamic; default static
         With `dynamic`, fewer log entries remain if they are larger than the snapshot.
     copy_above_bytes: integer, 65536 to 524288000; default 268435456
-        A node that lacks more data than this copies the files of another member. Less data
-        arrives as one message of the leader, which is busy with it meanwhile.
+        Has no effect: a member fetches every snapshot in pieces.
     copy_bytes_per_second: integer, 0 to 1099511627776; default 0
-        The maximum speed of such a copy; 0 means no limit.
+        The maximum speed at which this node fetches a snapshot from the leader; 0 means no
+        limit.
     memory_limit_bytes: integer, 0 to 1125899906842624
         The memory that the node may use. When it is used up, databases cannot grow any more. By
         default 80 % of the memory of the machine or container; 0 means no limit.
     snapshot_compression: true or false
-        Compresses snapshots. By default the engine decides.
+        Compresses new snapshots, which is the default. Both formats are read.
     block_size_bytes: power of two, 512 to 262144
         The size of writes to the log. By default the node measures which size the disk
         supports.
     auto_recovery: true or false
-        Lets the engine move damaged log segments aside. By default only a single voter does so.
+        Lets raft move damaged log segments aside. By default only a single voter does so.
     worker_threads: integer, 4 to 128; default 16
-        The number of threads that execute statements.
+        Has no effect: each client has a thread of its own.
     on_damage: rejoin, fail; default rejoin
         The reaction to damaged data while the other voters have a leader: `rejoin` moves the
         data aside and joins again, `fail` does not start.
@@ -118,15 +118,15 @@ class NodeOptions(TypedDict, total=False):
         Connections between nodes are opened again after this time, so that certificates are
         checked again; 0 means never.
     watchdog_timeout: seconds, 0 to 3600; default 5
-        The process is ended and started again if the engine does not respond for this long; 0
-        means never. At least two election timeouts.
+        The process is ended and started again if raft's thread is stuck for this long; 0 means
+        never. At least two election timeouts.
     max_connections: integer, 1 to 100000; default 1024
         The maximum number of client connections.
     max_frame_bytes: integer, 65536 to 1073741824; default 134217728
         The maximum size of a request.
     max_reply_bytes: integer, 67108864 to 1073741824; default 1073741824
-        The maximum size of one message of a reply: a row, or a database that is copied. Rounded
-        up to a power of two, and at least `max_frame_bytes`.
+        The maximum size of a row, of a database that is copied, and of all rows that a write
+        returns outside a transaction.
     handshake_timeout: seconds, 0.1 to 3600; default 5
         A new connection is closed if it does not send a valid handshake within this time.
     idle_timeout: seconds, 0 to 604800; default 0

@@ -104,7 +104,7 @@ class LeaderAddress(str):
 
 
 class Client:
-    """Administers a cluster; needs no database and no engine::
+    """Administers a cluster; needs no database and no node of its own::
 
         with dqlite.Client(["10.0.0.1:9001", "10.0.0.2:9001"]) as client:
             print(client.leader())

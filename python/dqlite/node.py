@@ -50,7 +50,7 @@ _running: Final[weakref.WeakSet[Node]] = weakref.WeakSet()
 
 
 class Node:
-    """A dqlite node: raft, engine and data, in a child process that this object supervises.
+    """A dqlite node: raft, SQLite and data, in a child process that this object supervises.
 
     ::
 

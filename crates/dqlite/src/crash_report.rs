@@ -20,7 +20,7 @@ pub struct CrashReport {
     pub ending: String,
     /// Why it was ended, if the supervisor or the watchdog did so.
     pub evidence: Option<String>,
-    /// The statements that its engine was executing, oldest first.
+    /// The statements that it was executing, oldest first.
     pub suspects: Suspects,
     /// The last lines of its log.
     pub log: Vec<String>,
@@ -76,7 +76,7 @@ pub(crate) fn in_flight(suspects: &Suspects) -> String {
     format!("; in flight: {}", texts.join(" | "))
 }
 
-/// The memory in which a node process records the requests that its engine is executing.
+/// The memory in which a node process records the requests that it is executing.
 #[derive(Debug)]
 pub(crate) struct InFlightRecord(File);
 

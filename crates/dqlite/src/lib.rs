@@ -8,8 +8,8 @@
 //! ```text
 //!  your process                          a separate process              other nodes
 //! ┌─────────────────────────┐ JSON lines ┌──────────────────────────┐
-//! │ Node ── supervisor ─────┼───────────►│ dqlite node: gateway and │  raft  ┌───────┐
-//! │                         │ Unix socket│ engine                   │◄──────►│       │
+//! │ Node ── supervisor ─────┼───────────►│ dqlite node: SQLite and  │  raft  ┌───────┐
+//! │                         │ Unix socket│ libdqlite's raft         │◄──────►│       │
 //! │ Connection ─────────────┼───────────►│                          │        └───────┘
 //! └─────────────────────────┘            └──────────────────────────┘
 //! ```
@@ -92,7 +92,7 @@
 //! | [`Node::stop`], or it is dropped | transfers leadership and stops; is killed after a timeout |
 //! | your program ends, for whatever reason | stops within three seconds |
 //!
-//! An engine crash does not affect your program. Its connections fail with an error that says
+//! A node's crash does not affect your program. Its connections fail with an error that says
 //! whether the statement took effect; see [`Outcome`].
 //!
 //! # States

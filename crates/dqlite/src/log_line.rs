@@ -5,7 +5,7 @@ use dqlite_control::options::LogLevel;
 /// A line of a node's log; see [`Event::Log`](crate::Event::Log).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogLine<'a> {
-    /// The level. Lines of the engine have none and count as warnings.
+    /// The level. Lines of C libraries have none and count as warnings.
     pub level: LogLevel,
     /// The message, without time and level.
     pub text: &'a str,

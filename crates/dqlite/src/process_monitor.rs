@@ -45,7 +45,7 @@ pub(crate) struct ExitReport {
     pub(crate) reason: Option<String>,
     pub(crate) fatal: Option<NodeFailure>,
     pub(crate) bye: Option<Bye>,
-    /// The requests that its engine was executing when it ended.
+    /// The requests that it was executing when it ended.
     pub(crate) suspects: Suspects,
 }
 

@@ -30,7 +30,7 @@ pub enum Event {
     Crashed(CrashReport),
 }
 
-/// The leader, as the node's engine reports it.
+/// The leader, as the node's raft reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     /// The leader's id.

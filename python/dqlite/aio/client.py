@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """Administers a cluster; needs no database and no engine::
+    """Administers a cluster; needs no database and no node of its own::
 
         async with dqlite.aio.Client(["10.0.0.1:9001", "10.0.0.2:9001"]) as client:
             print(await client.leader())

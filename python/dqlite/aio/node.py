@@ -22,7 +22,7 @@ from dqlite.node import (
 
 
 class Node:
-    """A dqlite node: raft, engine and data, in a child process that this object supervises.
+    """A dqlite node: raft, SQLite and data, in a child process that this object supervises.
 
     ::
 
@@ -118,7 +118,7 @@ class Node:
 
     @property
     def engine(self) -> Engine | None:
-        """The engine, once it is loaded."""
+        """The engine, once the node process has reported it."""
         return self._sync.engine
 
     @property

@@ -25,7 +25,7 @@ const WEEK: f64 = 604_800.0;
 const YEAR: f64 = 31_536_000.0;
 
 /// *Engine*: one message has room for the headers of 262,000 entries, and a member that was away
-/// gets all missing entries in one message: those behind the last snapshot and those since.
+/// may need all missing entries in one message: those behind the last snapshot and those since.
 const MAX_LOG_ENTRIES: u64 = 130_000;
 
 /// Defines a struct with one field for each option, and the table of their definitions.
@@ -93,36 +93,36 @@ options! {
         network_latency_ms: u32 = 20, Integer(1, HOUR_MS);
         /// How long a write waits while another transaction holds the write lock.
         busy_timeout_ms: u32 = 5000, Integer(0, HOUR_MS);
-        /// Writes of several clients that arrive while another write is committed are committed
-        /// together. Each client gets its own result.
+        /// Transactions that end while a log entry is replicated share the next entry. With
+        /// `false`, each transaction has its own.
         group_commit: bool = true, Bool;
         /// The maximum number of log entries between two snapshots. With 256 MiB of data or more,
         /// it counts for each 128 MiB, up to 65,000 entries. A snapshot is also taken when the log
         /// since the last one has a sixth of the size of the data, but at least 32 MiB.
         snapshot_threshold: u32 = 1024, Integer(1, MAX_LOG_ENTRIES);
-        /// The number of log entries that remain after a snapshot, for nodes that were away. With a
-        /// large log or much data, the entries since the snapshot before remain instead. At least
-        /// `snapshot_threshold`.
+        /// The maximum number of log entries that remain after a snapshot, for nodes that were
+        /// away. In memory they take at most a sixth of the size of the data, or 32 MiB if that is
+        /// more. At least `snapshot_threshold`, and raised with it.
         snapshot_trailing: u32 = 8192, Integer(4, MAX_LOG_ENTRIES);
         /// With `dynamic`, fewer log entries remain if they are larger than the snapshot.
         snapshot_trailing_strategy: TrailingStrategy = TrailingStrategy::Static,
             Keyword(TrailingStrategy::KEYWORDS);
-        /// A node that lacks more data than this copies the files of another member. Less data
-        /// arrives as one message of the leader, which is busy with it meanwhile.
+        /// Has no effect: a member fetches every snapshot in pieces.
         copy_above_bytes: u32 = 256 << 20, Integer(64 * KIB, 500 * MIB);
-        /// The maximum speed of such a copy; 0 means no limit.
+        /// The maximum speed at which this node fetches a snapshot from the leader; 0 means no
+        /// limit.
         copy_bytes_per_second: u64 = 0, Integer(0, 1 << 40);
         /// The memory that the node may use. When it is used up, databases cannot grow any more. By
         /// default 80 % of the memory of the machine or container; 0 means no limit.
         memory_limit_bytes: Option<u64> = None, Integer(0, 1 << 50);
-        /// Compresses snapshots. By default the engine decides.
+        /// Compresses new snapshots, which is the default. Both formats are read.
         snapshot_compression: Option<bool> = None, Bool;
         /// The size of writes to the log. By default the node measures which size the disk
         /// supports.
         block_size_bytes: Option<u32> = None, PowerOfTwo(512, 256 * KIB);
-        /// Lets the engine move damaged log segments aside. By default only a single voter does so.
+        /// Lets raft move damaged log segments aside. By default only a single voter does so.
         auto_recovery: Option<bool> = None, Bool;
-        /// The number of threads that execute statements.
+        /// Has no effect: each client has a thread of its own.
         worker_threads: u32 = 16, Integer(4, 128);
         /// The reaction to damaged data while the other voters have a leader: `rejoin` moves the
         /// data aside and joins again, `fail` does not start.
@@ -168,15 +168,15 @@ options! {
         /// Connections between nodes are opened again after this time, so that certificates are
         /// checked again; 0 means never.
         tls_max_stream_age: f64 = 86_400.0, Seconds(0.0, YEAR);
-        /// The process is ended and started again if the engine does not respond for this long; 0
-        /// means never. At least two election timeouts.
+        /// The process is ended and started again if raft's thread is stuck for this long; 0 means
+        /// never. At least two election timeouts.
         watchdog_timeout: f64 = 5.0, Seconds(0.0, HOUR);
         /// The maximum number of client connections.
         max_connections: u32 = 1024, Integer(1, 100_000);
         /// The maximum size of a request.
         max_frame_bytes: u32 = 128 << 20, Integer(64 * KIB, 1024 * MIB);
-        /// The maximum size of one message of a reply: a row, or a database that is copied. Rounded
-        /// up to a power of two, and at least `max_frame_bytes`.
+        /// The maximum size of a row, of a database that is copied, and of all rows that a write
+        /// returns outside a transaction.
         max_reply_bytes: u32 = 1 << 30, Integer(64 * MIB, 1024 * MIB);
         /// A new connection is closed if it does not send a valid handshake within this time.
         handshake_timeout: f64 = 5.0, Seconds(0.1, HOUR);

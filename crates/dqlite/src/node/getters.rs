@@ -48,7 +48,7 @@ impl Node {
         self.read(false, |node| node.running)
     }
 
-    /// Returns the leader, as this node's engine reports it.
+    /// Returns the leader, as this node's raft reports it.
     pub fn leader(&self) -> Option<Leader> {
         self.read(None, |node| node.leader.clone())
     }

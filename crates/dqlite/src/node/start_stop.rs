@@ -163,7 +163,7 @@ impl Node {
         }
     }
 
-    /// Stops the node: it transfers leadership, lets running requests finish and stops the engine.
+    /// Stops the node: it transfers leadership, lets running requests finish and stops raft.
     /// After the option `stop_timeout` the process is killed.
     ///
     /// This can be called from any thread and more than once. If the node does not run, the result

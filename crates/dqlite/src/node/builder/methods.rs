@@ -106,7 +106,8 @@ impl NodeBuilder {
         self.option("busy_timeout_ms", milliseconds(timeout))
     }
 
-    /// Commit writes of several clients together that arrive while another one is committed.
+    /// Transactions that end while a log entry is replicated share the next entry. With `false`,
+    /// each transaction has its own.
     pub fn group_commit(self, group: bool) -> Self {
         self.option("group_commit", group)
     }
@@ -117,9 +118,9 @@ impl NodeBuilder {
         self.option("snapshot_threshold", entries)
     }
 
-    /// The maximum number of log entries that remain after a snapshot, for nodes that were away. Of
-    /// a large log, only the entries since the snapshot before remain. At least
-    /// [`snapshot_threshold`](Self::snapshot_threshold).
+    /// The maximum number of log entries that remain after a snapshot, for nodes that were away. In
+    /// memory they take at most a sixth of the size of the data, or 32 MiB if that is more. At
+    /// least [`snapshot_threshold`](Self::snapshot_threshold).
     pub fn snapshot_trailing(self, entries: u32) -> Self {
         self.option("snapshot_trailing", entries)
     }
@@ -129,17 +130,17 @@ impl NodeBuilder {
         self.option("snapshot_trailing_strategy", strategy.as_str())
     }
 
-    /// Compresses snapshots. By default the engine decides.
+    /// Compresses new snapshots, which is the default. Both formats are read.
     pub fn snapshot_compression(self, compress: bool) -> Self {
         self.option("snapshot_compression", compress)
     }
 
-    /// A node that lacks more data than this copies the files of another member.
+    /// Has no effect: a member fetches every snapshot in pieces.
     pub fn copy_above_bytes(self, bytes: u32) -> Self {
         self.option("copy_above_bytes", bytes)
     }
 
-    /// The maximum speed of such a copy; 0 means no limit.
+    /// The maximum speed at which this node fetches a snapshot from the leader; 0 means no limit.
     pub fn copy_bytes_per_second(self, bytes: u64) -> Self {
         self.option("copy_bytes_per_second", bytes)
     }
@@ -156,7 +157,7 @@ impl NodeBuilder {
         self.option("block_size_bytes", bytes)
     }
 
-    /// Lets the engine move damaged log segments aside. By default only a single voter does so.
+    /// Lets raft move damaged log segments aside. By default only a single voter does so.
     pub fn auto_recovery(self, recover: bool) -> Self {
         self.option("auto_recovery", recover)
     }
@@ -166,7 +167,7 @@ impl NodeBuilder {
         self.option("on_damage", policy.as_str())
     }
 
-    /// The number of threads that execute statements.
+    /// Has no effect: each client has a thread of its own.
     pub fn worker_threads(self, threads: u32) -> Self {
         self.option("worker_threads", threads)
     }
@@ -247,8 +248,8 @@ impl NodeBuilder {
         self.option("max_frame_bytes", bytes)
     }
 
-    /// The maximum size of one message of a reply: a row, or a database that is copied. Rounded up
-    /// to a power of two.
+    /// The maximum size of a row, of a database that is copied, and of all rows that a write
+    /// returns outside a transaction.
     pub fn max_reply_bytes(self, bytes: u32) -> Self {
         self.option("max_reply_bytes", bytes)
     }
@@ -374,8 +375,8 @@ impl NodeBuilder {
         self.option("restart_limit", pair)
     }
 
-    /// The process is ended and started again if the engine does not respond for this long; zero
-    /// means never.
+    /// The process is ended and started again if raft's thread is stuck for this long; zero means
+    /// never.
     pub fn watchdog_timeout(self, timeout: Duration) -> Self {
         self.seconds("watchdog_timeout", timeout)
     }
