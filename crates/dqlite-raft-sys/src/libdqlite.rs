@@ -30,6 +30,7 @@ pub const RAFT_VOTER: c_int = 1;
 pub const RAFT_SPARE: c_int = 2;
 
 pub const RAFT_COMMAND: u16 = 1;
+pub const RAFT_CHANGE: u16 = 3;
 
 pub const RAFT_IO_APPEND_ENTRIES: u16 = 1;
 pub const RAFT_IO_APPEND_ENTRIES_RESULT: u16 = 2;
@@ -351,10 +352,24 @@ unsafe extern "C" {
         done: unsafe extern "C" fn(*mut raft_request),
     ) -> c_int;
 
-    // These two are not in raft's header. They describe the state after the last applied entry.
+    // The rest is not in raft's header.
+    pub fn configurationDecode(entry: *const raft_buffer, into: *mut raft_configuration) -> c_int;
+    pub fn logClose(log: *mut c_void);
     pub fn logTermOf(log: *mut c_void, index: u64) -> u64;
     pub fn membershipFetchLastCommittedConfiguration(
         raft: *mut raft,
         configuration: *mut raft_configuration,
     ) -> c_int;
+    pub fn uvDecodeMessage(
+        kind: u16,
+        header: *const raft_buffer,
+        into: *mut raft_message,
+        data_bytes: *mut usize,
+    ) -> c_int;
+
+    // Entries of `raft_io`. Only their addresses are used.
+    pub fn UvSend();
+    pub fn UvSnapshotPut();
+    pub fn UvSnapshotGet();
+    pub fn UvTimerStop();
 }

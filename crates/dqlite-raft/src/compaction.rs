@@ -19,7 +19,8 @@ pub struct Compaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailing {
     pub(crate) memory: u32,
-    /// The disk also keeps the entries since the snapshot before, which can then replace this one.
+    /// The disk also keeps the entries since the snapshot before, which can then replace this one,
+    /// unless they have more than twice the size after which a snapshot is due.
     pub(crate) disk: u32,
 }
 
@@ -42,14 +43,21 @@ impl AppliedLog {
         }
     }
 
+    pub(crate) const fn snapshot(&self) -> u64 {
+        self.snapshot
+    }
+
     pub(crate) fn push(&mut self, index: u64, bytes: u64) {
         self.entries.push_back((index, bytes));
         self.bytes_since_snapshot += bytes;
     }
 
+    /// The size of entry `applied` does not count, because a snapshot cannot free its last entry.
     pub(crate) fn is_snapshot_due(&self, applied: u64, limits: Compaction) -> bool {
+        let last = self.entries.back().filter(|(index, _)| *index == applied);
+        let last = last.map_or(0, |(_, bytes)| *bytes);
         applied.saturating_sub(self.snapshot) >= u64::from(limits.after_entries)
-            || self.is_too_large(limits)
+            || self.bytes_since_snapshot.saturating_sub(last) >= limits.after_bytes
     }
 
     pub(crate) fn is_too_large(&self, limits: Compaction) -> bool {
@@ -67,10 +75,16 @@ impl AppliedLog {
             u32::try_from(entries).map_or(limits.keep_entries, |n| n.min(limits.keep_entries))
         };
         let memory = at_most(index - newest_dropped.map_or(0, |(dropped, _)| *dropped));
+        let fits_on_disk = self.bytes_since_snapshot / 2 <= limits.after_bytes;
+        let since_snapshot = if fits_on_disk {
+            index - self.snapshot
+        } else {
+            0
+        };
         Trailing {
             memory,
             // To raft, no entry on the disk means that a snapshot replaces the whole log.
-            disk: at_most(index - self.snapshot).max(memory).max(1),
+            disk: at_most(since_snapshot).max(memory).max(1),
         }
     }
 
@@ -105,7 +119,8 @@ mod tests {
     fn a_snapshot_is_due_by_entries_or_by_bytes() {
         assert!(!log(9, 100).is_snapshot_due(9, LIMITS));
         assert!(log(10, 1).is_snapshot_due(10, LIMITS));
-        assert!(log(2, 500).is_snapshot_due(2, LIMITS));
+        assert!(!log(2, 500).is_snapshot_due(2, LIMITS));
+        assert!(log(2, 500).is_snapshot_due(3, LIMITS));
     }
 
     #[test]
@@ -113,6 +128,7 @@ mod tests {
         let trailing = |memory, disk| Trailing { memory, disk };
         assert_eq!(log(50, 1).trailing(50, LIMITS), trailing(20, 20));
         assert_eq!(log(5, 400).trailing(5, LIMITS), trailing(2, 5));
+        assert_eq!(log(6, 400).trailing(6, LIMITS), trailing(2, 2));
         assert_eq!(log(1, 5000).trailing(1, LIMITS), trailing(0, 1));
     }
 

@@ -18,6 +18,8 @@ const MAX_QUEUED_MESSAGES: u32 = 4096;
 const MIN_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// It gets this many times as long as the transmission took.
 const ANSWER_FACTOR: u32 = 4;
+/// The log is not kept for a follower that gets no further for so long.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Flags in the answers of our followers. Unmodified nodes send none, and ignore them.
 pub(crate) mod features {
@@ -60,8 +62,8 @@ pub(crate) fn confirmed_by_majority(mut others: Vec<Option<Instant>>) -> Option<
 /// What this node knows about another one, besides what raft knows.
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
-    /// The flags of its last answer.
-    pub(crate) features: u64,
+    /// The flags of its last answer. `None` after a broken stream: another program may listen now.
+    pub(crate) features: Option<u64>,
     /// The first message since its last answer was sent then.
     asked: Option<Instant>,
     /// It has followed this leader until then, at least.
@@ -70,6 +72,8 @@ pub(crate) struct Follower {
     queued_bytes: u64,
     queued_large_messages: u32,
     last_large: Option<LargeMessage>,
+    /// While it gets the entries behind its snapshot: the last one that it has, and since when.
+    catch_up: Option<(u64, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +88,27 @@ impl Follower {
     /// Forgets what belongs to an earlier term.
     pub(crate) const fn begin_term(&mut self) {
         (self.asked, self.confirmed, self.last_large) = (None, None, None);
+        (self.catch_up, self.features) = (None, None);
+    }
+
+    /// It has installed a snapshot up to this index. The leader may have taken newer ones
+    /// meanwhile, and only needs a moment to take the next.
+    pub(crate) const fn begin_catch_up(&mut self, index: u64, now: Instant) {
+        self.catch_up = Some((index, now));
+    }
+
+    /// It has stored the log up to this index. Behind the leader's `snapshot` it is like any other.
+    pub(crate) fn catch_up(&mut self, index: u64, snapshot: u64, now: Instant) {
+        self.catch_up = match self.catch_up {
+            _ if index >= snapshot => None,
+            Some((before, _)) if index > before => Some((index, now)),
+            unchanged => unchanged,
+        };
+    }
+
+    pub(crate) fn needs_log_after(&self, now: Instant) -> Option<u64> {
+        let (index, since) = self.catch_up?;
+        (now - since < CATCH_UP_TIMEOUT).then_some(index)
     }
 
     pub(crate) const fn confirmed(&self) -> Option<Instant> {
@@ -140,7 +165,7 @@ impl Follower {
         self.queued_bytes -= bytes;
         self.queued_large_messages -= u32::from(bytes >= LARGE_BYTES);
         if is_lost {
-            self.last_large = None;
+            (self.last_large, self.features) = (None, None);
         } else if let (Some(last), 0) = (&mut self.last_large, self.queued_large_messages) {
             last.written.get_or_insert(now);
         }
@@ -194,6 +219,21 @@ mod tests {
         follower.confirm();
         follower.confirm();
         assert_eq!(follower.confirmed(), Some(start));
+    }
+
+    #[test]
+    fn the_log_stays_until_a_follower_reaches_the_newest_snapshot_or_stalls() {
+        let (mut follower, start) = (Follower::default(), Instant::now());
+        let after = |seconds| start + Duration::from_secs(seconds);
+        follower.catch_up(5, 30, start);
+        assert_eq!(follower.needs_log_after(start), None);
+        follower.begin_catch_up(10, start);
+        follower.catch_up(20, 30, after(20));
+        follower.catch_up(20, 30, after(40));
+        assert_eq!(follower.needs_log_after(after(49)), Some(20));
+        assert_eq!(follower.needs_log_after(after(50)), None);
+        follower.catch_up(30, 30, after(41));
+        assert_eq!(follower.needs_log_after(after(41)), None);
     }
 
     #[test]

@@ -17,19 +17,30 @@ use crate::status::{Peer, Status, View};
 #[derive(Clone, Default)]
 pub struct Raft {
     shared: Arc<Shared>,
-    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+    life: Arc<Mutex<Life>>,
+}
+
+/// A node runs once, because late results of its host must not reach a second run.
+#[derive(Default)]
+enum Life {
+    #[default]
+    New,
+    Running(JoinHandle<()>),
+    Ended,
 }
 
 impl Raft {
-    /// Loads the directory and starts raft's thread. Returns when the newest snapshot is installed.
+    /// Loads the directory and starts raft's thread, once. Returns when the newest snapshot is
+    /// installed.
     pub fn start(
         &self,
         config: Config,
         machine: Arc<dyn StateMachine>,
         host: Arc<dyn Host>,
     ) -> Result<(), Error> {
-        let mut running = self.thread.lock();
-        assert!(running.is_none(), "raft is running already");
+        let mut life = self.life.lock();
+        assert!(matches!(*life, Life::New), "raft was started before");
+        *life = Life::Ended;
         let parts = Parts {
             config,
             machine,
@@ -45,7 +56,7 @@ impl Raft {
             .recv()
             .unwrap_or_else(|_| Err(Error::Other("raft panicked".into())));
         match result {
-            Ok(()) => *running = Some(thread),
+            Ok(()) => *life = Life::Running(thread),
             Err(_) => drop(thread.join()),
         }
         result
@@ -67,7 +78,8 @@ impl Raft {
 
     /// Stops raft, and waits for its writes to the disk.
     pub fn stop(&self) {
-        if let Some(thread) = self.thread.lock().take() {
+        let mut life = self.life.lock();
+        if let Life::Running(thread) = std::mem::replace(&mut *life, Life::Ended) {
             self.shared.post(driver::Call::Stop);
             // The panic has been printed, and nothing is left to stop.
             let _ = thread.join();

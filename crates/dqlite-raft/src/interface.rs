@@ -68,6 +68,7 @@ pub trait StateMachine: Send + Sync {
     /// more are taken before the next `lead`.
     fn follow(&self);
     /// The next entry to propose. Call [`Raft::wake`](crate::Raft::wake) when there is one.
+    /// Its size is a multiple of 8, and not 0.
     fn next_entry(&self) -> Option<Box<dyn Content>>;
     /// Checks an entry from another node before it enters the log.
     fn check(&self, entry: &[u8]) -> io::Result<()>;
@@ -94,7 +95,7 @@ pub struct Ticket {
 pub trait Host: Send + Sync {
     /// The time for raft's timeouts. It never goes back.
     fn now(&self) -> Duration;
-    /// Opens a stream to another node, which gives its end to [`Raft::accept`](crate::Raft::accept).
+    /// Opens a stream to another node. That gives its end to [`accept`](crate::Raft::accept).
     fn connect(&self, address: &str, done: Done<io::Result<OwnedFd>>);
     /// Fetches the snapshot of a ticket from the leader.
     fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>);
@@ -108,8 +109,8 @@ pub trait Host: Send + Sync {
     fn sending_large_message(&self, id: u64, is_sending: bool);
     /// A member that knows no tickets needs a snapshot of this size, which cannot be sent.
     fn cannot_catch_up(&self, member: &Peer, bytes: u64);
-    /// A snapshot is about to be written to the directory. The writing thread calls this, and may wait.
+    /// A snapshot is about to be written. The writing thread calls this, so it may block.
     fn writing_snapshot(&self);
-    /// Raft has stopped for good, because its state is no longer that of its log.
+    /// Raft has stopped for good, after an error of the disk or of the state machine.
     fn failed(&self, reason: crate::Error);
 }

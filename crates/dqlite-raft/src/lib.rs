@@ -33,6 +33,7 @@ mod interface;
 mod memory;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
+mod replaced_log;
 #[expect(unsafe_code, reason = "functions that raft calls instead of its own")]
 mod replacements;
 mod snapshot_file;

@@ -11,6 +11,8 @@ use crate::error::Error;
 use crate::interface::Content;
 use crate::status::{Member, Role};
 
+/// The size of each entry is a multiple of this.
+pub(crate) const ENTRY_ALIGNMENT: usize = 8;
 const GUARD: [u64; 8] = [0xa55a_c33c_0ff0_9669; 8];
 
 /// Zeroed memory that raft may free.
@@ -31,12 +33,11 @@ fn checked<T>(block: *mut T) -> *mut T {
 /// # Safety
 /// `first` points to `count` values that stay unchanged for `'a`.
 pub(crate) const unsafe fn items<'a, T>(first: *const T, count: usize) -> &'a [T] {
-    // SAFETY: the caller's promise.
     if count == 0 {
-        &[]
-    } else {
-        unsafe { slice::from_raw_parts(first, count) }
+        return &[];
     }
+    // SAFETY: the caller's promise.
+    unsafe { slice::from_raw_parts(first, count) }
 }
 
 /// Copies a text of C.
@@ -159,6 +160,16 @@ impl Configuration {
             })?;
         }
         Ok(list)
+    }
+
+    /// The members in an entry of the log.
+    pub(crate) fn decode(entry: &[u8]) -> Result<Self, Error> {
+        let (entry, mut list) = (Buffer::copy_of(entry), Self::EMPTY.into_raw());
+        // SAFETY: a buffer that is only read. Raft fills the list if it succeeds.
+        unsafe {
+            result(sys::configurationDecode(&entry.as_raw(), &raw mut list))?;
+            Ok(Self::from_raw(list))
+        }
     }
 
     /// # Safety

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::frame::HANDSHAKE;
-use dqlite_raft::{Peer, Raft, Snapshot, StateMachine, Ticket};
+use dqlite_raft::{Peer, Raft, Snapshot, State, StateMachine, Ticket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -51,7 +51,7 @@ pub(crate) fn send(raft: &Raft, member: u64, socket: &mut Socket) -> io::Result<
     pieces.flush()
 }
 
-/// Fetches and checks a snapshot. Gives up when another node leads.
+/// Fetches and checks a snapshot. Gives up when another node leads, or raft stops.
 pub(super) fn fetch(
     (dialer, raft, machine): (&Dialer, &Raft, &dyn StateMachine),
     leader: &Peer,
@@ -73,7 +73,9 @@ pub(super) fn fetch(
         stream: None,
         piece: io::Cursor::default(),
     };
-    machine.read_snapshot(&mut download)
+    let snapshot = machine.read_snapshot(&mut download)?;
+    tracing::info!("the snapshot from {} is complete", leader.address);
+    Ok(snapshot)
 }
 
 /// Sends each write as one piece.
@@ -120,12 +122,11 @@ impl Download<'_> {
     fn next_piece(&mut self) -> io::Result<()> {
         let (runtime, begun) = (&self.dialer.network.runtime, Instant::now());
         loop {
-            if self
-                .raft
-                .view()
-                .leader
-                .is_some_and(|leader| leader.id != self.leader.id)
-            {
+            if self.raft.status().state == State::Unavailable {
+                return Err(io::Error::other("raft has stopped"));
+            }
+            let leader = self.raft.view().leader;
+            if leader.is_some_and(|leader| leader.id != self.leader.id) {
                 return Err(io::Error::other("another node leads now"));
             }
             let received = runtime.block_on(async { timeout(STEP_TIMEOUT, self.receive()).await? });

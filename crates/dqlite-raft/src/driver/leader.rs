@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use dqlite_raft_sys as sys;
 
-use super::Driver;
+use super::{Driver, Phase};
 use crate::error::Error;
 use crate::followers::{Follower, PART_BYTES, confirmed_by_majority};
 use crate::interface::{Content, Done};
-use crate::memory::Buffer;
+use crate::memory::{self, Buffer, ENTRY_ALIGNMENT};
 use crate::status::{Role, State};
 
 /// The only voter needs no answers. Its lease is renewed long before this ends.
@@ -115,11 +115,15 @@ impl Driver {
             return None;
         }
         let (members, followers) = (self.members.borrow(), self.followers.borrow());
-        let others: Vec<_> = members
-            .iter()
-            .filter(|member| member.role == Role::Voter && member.id != self.config.own.id)
+        let voters = members.iter().filter(|member| member.role == Role::Voter);
+        let mut others: Vec<_> = (voters.clone())
+            .filter(|voter| voter.id != self.config.own.id)
             .map(|voter| followers.get(&voter.id).and_then(Follower::confirmed))
             .collect();
+        if others.len() == voters.count() {
+            // This node is giving up its vote, so it does not count for the majority.
+            others.push(None);
+        }
         if others.is_empty() {
             return Some(self.leadership.last_active.get() + SOLE_VOTER_LEASE);
         }
@@ -146,6 +150,10 @@ impl Driver {
 
     fn propose(&self, entry: &dyn Content) {
         let (bytes, buffer) = (entry.size(), Buffer::of(entry).into_raw());
+        assert!(
+            bytes > 0 && buffer.len.is_multiple_of(ENTRY_ALIGNMENT),
+            "raft cannot store an entry of {bytes} bytes"
+        );
         self.leadership.uncommitted_bytes.update(|sum| sum + bytes);
         self.leadership.last_entry.set(Instant::now());
         self.request(
@@ -182,8 +190,8 @@ impl Driver {
     }
 }
 
-/// Raft calls this when it becomes follower, candidate or leader.
-pub(super) unsafe extern "C" fn state_changed(raft: *mut sys::raft, old: u16, _new: u16) {
+/// Raft calls this when it becomes follower, candidate or leader, and when it stops.
+pub(super) unsafe extern "C" fn state_changed(raft: *mut sys::raft, old: u16, new: u16) {
     // SAFETY: raft's `data` is the driver, which outlives its callbacks.
     let driver = unsafe { &*(*raft).data.cast::<Driver>() };
     if old == sys::RAFT_LEADER {
@@ -194,5 +202,14 @@ pub(super) unsafe extern "C" fn state_changed(raft: *mut sys::raft, old: u16, _n
             .borrow_mut()
             .values_mut()
             .for_each(Follower::begin_term);
+    }
+    if new == sys::RAFT_UNAVAILABLE && driver.phase.get() == Phase::Running {
+        // SAFETY: raft's table, whose message ends with NUL.
+        let message = unsafe { memory::string((&raw const (*(*raft).io).errmsg).cast()) };
+        driver.fail(Error::Other(if message.is_empty() {
+            "it cannot continue its log".to_owned()
+        } else {
+            format!("the last error of its disk was: {message}")
+        }));
     }
 }

@@ -14,12 +14,14 @@ use super::snapshots::{self, Snapshots};
 use super::transport::{self, Transport};
 use super::{Driver, Parts, Phase, milliseconds, offers, receive, send, time};
 use crate::error::Error;
+use crate::interface::Config;
 use crate::memory::{self, Configuration, Guarded};
+use crate::replaced_log;
 use crate::status::{Member, Role};
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Raft asks for a snapshot again after this time. A member that has its ticket ignores it.
-const SNAPSHOT_REMINDER: Duration = Duration::from_secs(1);
+pub(super) const SNAPSHOT_REMINDER: Duration = Duration::from_secs(1);
 /// A promotion fails after so many rounds, or after a round of this length; as in libdqlite.
 const CATCH_UP_ROUNDS: u32 = 100;
 const CATCH_UP_ROUND_TIMEOUT: Duration = Duration::from_secs(50);
@@ -31,7 +33,7 @@ pub(super) struct Library {
     before_sleep: *mut sys::uv_handle_t,
     pub(super) raft: Guarded<sys::raft>,
     pub(super) io: Guarded<sys::raft_io>,
-    fsm: Guarded<sys::raft_fsm>,
+    pub(super) fsm: Guarded<sys::raft_fsm>,
     pub(super) transport: Guarded<sys::raft_uv_transport>,
     /// The table as libdqlite has filled it.
     original: OnceCell<sys::raft_io>,
@@ -70,6 +72,7 @@ impl Driver {
             host,
             shared,
         } = parts;
+        Self::check_config(&config)?;
         let driver = Self {
             library: Library::new()?,
             phase: Cell::new(Phase::Starting),
@@ -88,7 +91,7 @@ impl Driver {
             shared,
         };
         driver.initialize()?;
-        let result = driver.self_test().and_then(|()| work(&driver));
+        let result = driver.prepare().and_then(|()| work(&driver));
         driver.close();
         driver.run_loop();
         result
@@ -123,19 +126,16 @@ impl Driver {
             (*io).snapshot_get = offers::get;
             (*io).time = time;
             (*raft).data = self.as_data();
-            self.check(sys::raft_init(
-                raft,
-                io,
-                fsm,
-                self.config.own.id,
-                address.as_ptr(),
-            ))?;
+            let code = sys::raft_init(raft, io, fsm, self.config.own.id, address.as_ptr());
+            if code != 0 && !(*raft).log.is_null() {
+                // Raft has freed all else, and must not be closed.
+                sys::logClose((*raft).log);
+            }
+            self.check(code)
         }
-        self.configure();
-        Ok(())
     }
 
-    fn configure(&self) {
+    fn configure(&self) -> Result<(), Error> {
         let (raft, io, config) = (self.raft(), self.library.io.as_ptr(), &self.config);
         // SAFETY: an initialized raft that has not started.
         unsafe {
@@ -149,50 +149,35 @@ impl Driver {
             sys::raft_set_snapshot_threshold(raft, u32::MAX);
             sys::raft_uv_set_connect_retry_delay(io, milliseconds(CONNECT_RETRY_DELAY));
             sys::raft_uv_set_auto_recovery(io, config.auto_recovery);
-            // All snapshots then pass through our replacements, which know both formats.
-            sys::raft_uv_set_snapshot_compression(io, true);
             if let Some(bytes) = config.block_bytes {
                 sys::raft_uv_set_block_size(io, bytes);
             }
+            // All snapshots then pass through our replacements, which know both formats. Raft
+            // itself would write empty ones.
+            memory::result(sys::raft_uv_set_snapshot_compression(io, true))
+                .map_err(|_| Error::Other("libdqlite must be built with LZ4".to_owned()))
         }
     }
 
-    /// Proves that our declarations fit the library that is linked.
-    fn self_test(&self) -> Result<(), Error> {
-        let Library {
-            raft,
-            io,
-            fsm,
-            transport,
-            ..
-        } = &self.library;
-        let original = self.library.original();
-        // SAFETY: an initialized raft, on its thread.
-        let (state, committed, applied) = unsafe {
-            let raft = raft.as_ptr();
-            (
-                sys::raft_state(raft),
-                sys::raft_commit_index(raft),
-                sys::raft_last_applied(raft),
-            )
-        };
-        let fields_fit = self.read(|fields| {
-            (fields.io, fields.fsm, fields.id) == (io.as_ptr(), fsm.as_ptr(), self.config.own.id)
-                && fields.election_timeout == milliseconds(self.config.election_timeout)
-                && fields.install_snapshot_timeout == milliseconds(SNAPSHOT_REMINDER)
-                && (fields.commit_index, fields.last_applied) == (committed, applied)
-                && c_int::from(fields.state) == state
-        });
-        let table_fits = original.version == sys::RAFT_IO_VERSION && !original.timer_stop.is_null();
-        let sizes_fit = raft.is_intact() && io.is_intact() && transport.is_intact();
-        if fields_fit && table_fits && sizes_fit {
+    /// Raft would end the process for these mistakes.
+    fn check_config(config: &Config) -> Result<(), Error> {
+        let heartbeat = milliseconds(config.heartbeat);
+        let mistake = if config.own.id == 0 {
+            "the id of a node must not be 0"
+        } else if !(1..milliseconds(config.election_timeout)).contains(&heartbeat) {
+            "the heartbeat interval must be at least 1 ms, and less than the election timeout"
+        } else {
             return Ok(());
-        }
-        Err(Error::Other(format!(
-            "libdqlite {} has other structures than this program expects; build it with the \
-             locked version",
-            sys::VERSION
-        )))
+        };
+        Err(Error::Other(mistake.to_owned()))
+    }
+
+    /// Does what a start and a recovery have in common.
+    fn prepare(&self) -> Result<(), Error> {
+        self.configure()?;
+        self.self_test()?;
+        replaced_log::remove(&self.config.directory)
+            .map_err(|reason| Error::Other(format!("remove the log before a snapshot: {reason}")))
     }
 
     fn start(&self) -> Result<(), Error> {
@@ -216,7 +201,6 @@ impl Driver {
             return Err(reason);
         }
         self.check(code)?;
-        self.self_test()?;
         self.restore_until.set(self.last_index());
         self.phase.set(Phase::Running);
         self.settle();
@@ -323,6 +307,10 @@ impl Library {
 
 impl Drop for Library {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            // Raft may be running, and would call a driver that is half dropped.
+            std::process::abort();
+        }
         self.close_handles();
         // SAFETY: raft was never initialized or is closed, so only these two handles are left.
         unsafe {

@@ -9,6 +9,7 @@ mod lifecycle;
 mod offers;
 mod receive;
 mod requests;
+mod self_test;
 mod send;
 mod shared;
 mod snapshots;
@@ -72,7 +73,7 @@ type Deferred = Box<dyn FnOnce(&Driver)>;
 enum Phase {
     Starting,
     Running,
-    /// The state machine differs from the log. No message is sent or received any more.
+    /// The disk or the state machine has failed. No message is sent or received any more.
     Failed,
     Closing,
 }
@@ -155,7 +156,7 @@ impl Driver {
             _ if self.phase.get() == Phase::Closing => call.refuse(),
             Call::Stop => self.close(),
             Call::Barrier(done) => self.queue_barrier(done),
-            Call::Change(change, done) => self.change(&change, done),
+            Call::Change(change, done) => self.change(change, done),
             Call::Accept(sender, stream) => self.accept(&sender, stream),
             Call::Connected(attempt, stream) => self.connected(attempt, stream),
             Call::Received(snapshot) => self.snapshot_received(snapshot),

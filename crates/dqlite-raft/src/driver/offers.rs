@@ -36,6 +36,14 @@ pub(super) struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
+    /// Raft believes these numbers.
+    pub(super) fn is_valid(&self) -> bool {
+        (1..=self.term).contains(&self.last_term)
+            && (1..u64::MAX).contains(&self.last_index)
+            && self.members_index > 0
+            && !self.members.is_empty()
+    }
+
     /// The message to or from this node. It borrows the address, the members and the data.
     pub(super) fn message(
         &self,
@@ -122,7 +130,10 @@ impl Driver {
     }
 
     fn renew_offer(&self, member: &Peer) -> Result<(), Error> {
-        let flags = self.with_follower(member.id, |follower| follower.features);
+        // An unmodified node would take a ticket for data. Raft asks again.
+        let Some(flags) = self.with_follower(member.id, |follower| follower.features) else {
+            return Ok(());
+        };
         if !self.shared.offers.lock().contains_key(&member.id) {
             let offer = self.new_offer(member)?;
             self.shared.offers.lock().insert(member.id, offer);
@@ -227,15 +238,28 @@ impl Driver {
     }
 
     /// Keeps the offer of a member that works on it, and ends that of one that has its entries.
-    pub(super) fn update_offer(&self, id: u64, answer: &sys::raft_append_entries_result) {
+    /// A member that is back after a broken stream may have missed the message.
+    pub(super) fn update_offer(
+        &self,
+        id: u64,
+        answer: &sys::raft_append_entries_result,
+        is_back: bool,
+    ) {
+        let (now, stored) = (Instant::now(), answer.last_log_index);
         let mut offers = self.shared.offers.lock();
-        let Some(offer) = offers.get_mut(&id) else {
-            return;
-        };
-        if answer.rejected == 0 && answer.last_log_index >= offer.header.last_index {
-            offers.remove(&id);
-        } else if answer.features & features::RECEIVING_SNAPSHOT != 0 {
-            offer.used = Instant::now();
+        if let Some(offer) = offers.get_mut(&id) {
+            if answer.rejected == 0 && stored >= offer.header.last_index {
+                offers.remove(&id);
+                self.with_follower(id, |follower| follower.begin_catch_up(stored, now));
+            } else if answer.features & features::RECEIVING_SNAPSHOT != 0 {
+                offer.used = now;
+            } else if is_back {
+                offer.sent = None;
+            }
+        }
+        if answer.rejected == 0 {
+            let snapshot = self.snapshots.newest();
+            self.with_follower(id, |follower| follower.catch_up(stored, snapshot, now));
         }
     }
 
@@ -246,13 +270,12 @@ impl Driver {
             .retain(|_, offer| offer.used.elapsed() < OFFER_TIMEOUT);
     }
 
-    /// The last entry of the oldest snapshot that a member is receiving.
-    pub(super) fn oldest_offer(&self) -> Option<u64> {
-        self.shared
-            .offers
-            .lock()
-            .values()
-            .map(|offer| offer.header.last_index)
-            .min()
+    /// The index after which the log must stay for members that get a snapshot, or just got one.
+    pub(super) fn log_needed_after(&self) -> Option<u64> {
+        let (offers, followers) = (self.shared.offers.lock(), self.followers.borrow());
+        let offered = offers.values().map(|offer| offer.header.last_index);
+        let now = Instant::now();
+        let installed = followers.values().filter_map(|it| it.needs_log_after(now));
+        offered.chain(installed).min()
     }
 }

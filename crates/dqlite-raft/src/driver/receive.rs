@@ -16,7 +16,7 @@ use super::send::other_node;
 use super::{Call, Driver, Phase};
 use crate::followers::features;
 use crate::interface::{Done, Snapshot, Ticket};
-use crate::memory::{self, Buffer, Configuration};
+use crate::memory::{self, Buffer, Configuration, ENTRY_ALIGNMENT};
 use crate::status::Peer;
 
 /// The snapshot that this node gets from a leader.
@@ -107,19 +107,24 @@ impl Driver {
         let Incoming::Complete(sender, header, snapshot) = self.incoming.take() else {
             return;
         };
-        let address = memory::c_string(sender.address);
-        let (Ok(address), Ok(members)) = (address, Configuration::of(&header.members)) else {
-            return;
-        };
         self.incoming
             .replace(Incoming::Installing(header.last_index, snapshot));
-        let (members, no_data) = (members.into_raw(), Buffer::EMPTY.into_raw());
-        // SAFETY: a valid message, outside of raft's callbacks. Raft takes the members.
-        unsafe { self.deliver(&mut header.message((sender.id, &address), members, no_data)) };
+        self.deliver_header(&sender, &header);
         if !self.snapshots.is_writing() {
             // Raft has the entries already, or follows a newer leader.
             self.incoming.take();
         }
+    }
+
+    /// Gives raft the message of a snapshot, without data.
+    fn deliver_header(&self, sender: &Peer, header: &SnapshotHeader) {
+        let address = memory::c_string(sender.address.as_str());
+        let (Ok(address), Ok(members)) = (address, Configuration::of(&header.members)) else {
+            return;
+        };
+        let (members, no_data) = (members.into_raw(), Buffer::EMPTY.into_raw());
+        // SAFETY: a valid message, while no function of raft runs. Raft takes the members.
+        unsafe { self.deliver(&mut header.message((sender.id, &address), members, no_data)) };
     }
 
     /// # Safety
@@ -136,13 +141,13 @@ impl Driver {
             return;
         }
         let is_recent = self.notice_pause(Instant::now());
-        self.with_follower(id, |follower| {
-            follower.features = answer.features;
+        let is_back = self.with_follower(id, |follower| {
             if is_recent {
                 follower.confirm();
             }
+            follower.features.replace(answer.features).is_none()
         });
-        self.update_offer(id, answer);
+        self.update_offer(id, answer, is_back);
         if answer.features & features::WANTS_ENTRY != 0 {
             self.want_entry();
         }
@@ -160,7 +165,16 @@ impl Driver {
             let entries = memory::items(body.entries, body.n_entries as usize);
             let check = |entry: &sys::raft_entry| match (entry.kind, entry.buf.len) {
                 (_, 0) => Err(io::Error::other("it is empty")),
+                // Libdqlite has then placed the next entries beyond the end of the block.
+                (_, len) if !len.is_multiple_of(ENTRY_ALIGNMENT) => {
+                    Err(io::Error::other(format!("it has {len} bytes")))
+                }
                 (sys::RAFT_COMMAND, len) => self.machine.check(memory::items(entry.buf.base, len)),
+                (sys::RAFT_CHANGE, len) => {
+                    Configuration::decode(memory::items(entry.buf.base, len))
+                        .map(drop)
+                        .map_err(io::Error::other)
+                }
                 _ => Ok(()),
             };
             let mut numbered = entries
@@ -217,19 +231,36 @@ impl Driver {
             members,
             members_index: body.conf_index,
         };
+        if !header.is_valid() {
+            return tracing::error!("a snapshot from {} is refused: {header:?}", sender.address);
+        }
+        if self.has_entries_of(&header) {
+            // A copy of a message, or a late one. Raft only answers it.
+            return self.deliver_header(&sender, &header);
+        }
         self.incoming
             .replace(Incoming::Reading(sender.clone(), header));
+        let ticket = ticket_bytes(data.bytes()).map(|bytes| Ticket {
+            index: body.last_index,
+            bytes,
+        });
+        self.read_snapshot(&sender, ticket, data);
+    }
+
+    /// Returns true if raft would not install this snapshot.
+    fn has_entries_of(&self, header: &SnapshotHeader) -> bool {
+        let (applied, log) = self.read(|raft| (raft.last_applied, raft.log));
+        // SAFETY: raft's log, on its thread. The index of a valid header is not 0.
+        let term = unsafe { sys::logTermOf(log, header.last_index) };
+        term == header.last_term || (term == 0 && header.last_index <= applied)
+    }
+
+    /// Fetches or decodes the data of a snapshot on another thread.
+    fn read_snapshot(&self, sender: &Peer, ticket: Option<Ticket>, data: Buffer) {
         let shared = Arc::clone(&self.shared);
         let done: Done<_> = Box::new(move |snapshot| shared.post(Call::Received(snapshot)));
-        if let Some(bytes) = ticket_bytes(data.bytes()) {
-            return self.host.fetch(
-                &sender,
-                Ticket {
-                    index: body.last_index,
-                    bytes,
-                },
-                done,
-            );
+        if let Some(ticket) = ticket {
+            return self.host.fetch(sender, ticket, done);
         }
         let machine = Arc::clone(&self.machine);
         let read = move || done(machine.read_snapshot(&mut data.bytes()));

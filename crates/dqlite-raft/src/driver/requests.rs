@@ -1,13 +1,15 @@
 //! Requests to raft that end later, and the changes of members that use them.
 
 use std::ffi::c_int;
+use std::sync::Arc;
 
 use dqlite_raft_sys as sys;
 
-use super::{Driver, Phase};
+use super::{Call, Driver};
 use crate::error::Error;
 use crate::interface::{Change, Done};
 use crate::memory::{self, Guarded};
+use crate::status::{Peer, State};
 
 /// A request that raft has accepted. Its `data` owns this.
 struct Pending {
@@ -43,10 +45,26 @@ impl Driver {
         }
     }
 
-    pub(super) fn change(&self, change: &Change, done: Done<Result<(), Error>>) {
-        if self.phase.get() != Phase::Running {
-            return done(Err(Error::NotLeader));
+    pub(super) fn change(&self, change: Change, done: Done<Result<(), Error>>) {
+        match (self.state(), &change) {
+            (State::Unavailable, _) => done(Err(Error::NotLeader)),
+            (_, Change::Add(Peer { id: 0, .. })) => {
+                done(Err(Error::Other("server ID is not valid".to_owned())));
+            }
+            // A leader must commit an entry of its term before it changes the members. Otherwise
+            // its change and an uncommitted one of a former leader can have separate majorities.
+            (State::Elected, Change::Add(_) | Change::Assign(..) | Change::Remove(_)) => {
+                let shared = Arc::clone(&self.shared);
+                self.queue_barrier(Box::new(move |result| match result {
+                    Ok(()) => shared.post(Call::Change(change, done)),
+                    Err(_) => done(Err(Error::NotLeader)),
+                }));
+            }
+            _ => self.submit_change(&change, done),
         }
+    }
+
+    fn submit_change(&self, change: &Change, done: Done<Result<(), Error>>) {
         let raft = self.raft();
         // Whoever gets the result must find the new members in the view.
         let report = |driver: &Self, result| {

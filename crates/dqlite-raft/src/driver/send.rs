@@ -177,9 +177,9 @@ unsafe extern "C" fn written(request: *mut sys::raft_io_send, code: c_int) {
 /// # Safety
 /// The message has an address.
 pub(super) unsafe fn other_node(message: &sys::raft_message) -> Peer {
-    // SAFETY: the caller's promise.
     Peer {
         id: message.server_id,
+        // SAFETY: the caller's promise.
         address: unsafe { memory::string(message.server_address) },
     }
 }

@@ -29,7 +29,8 @@ pub(super) struct Snapshots {
     log: RefCell<AppliedLog>,
     limits: Cell<Compaction>,
     limits_read: Cell<Instant>,
-    is_writing: Cell<bool>,
+    /// The index of the snapshot that is being written.
+    writing: Cell<Option<u64>>,
     failed_at: Cell<Option<Instant>>,
     /// Why the state machine has refused an entry or a snapshot.
     pub(super) failure: RefCell<Option<Error>>,
@@ -41,14 +42,20 @@ impl Snapshots {
             log: RefCell::default(),
             limits: Cell::new(limits),
             limits_read: Cell::new(Instant::now()),
-            is_writing: Cell::new(false),
+            writing: Cell::new(None),
             failed_at: Cell::new(None),
             failure: RefCell::default(),
         }
     }
 
     pub(super) const fn is_writing(&self) -> bool {
-        self.is_writing.get()
+        self.writing.get().is_some()
+    }
+
+    /// The index of the newest snapshot, which may not be complete yet.
+    pub(super) fn newest(&self) -> u64 {
+        let writing = self.writing.get();
+        writing.unwrap_or_else(|| self.log.borrow().snapshot())
     }
 }
 
@@ -124,11 +131,12 @@ impl Driver {
         unsafe { sys::raft_set_snapshot_threshold(self.raft(), threshold) };
     }
 
-    /// Raises a number of entries behind `index`, so that the log after each offer stays.
-    fn with_offers(&self, index: u64, trailing: u32) -> u32 {
-        let needed = self
-            .oldest_offer()
-            .map_or(0, |offered| index.saturating_sub(offered) + 1);
+    /// Raises a number of entries behind `index` for members that catch up, while memory lasts.
+    /// Without room they need another snapshot, which is better than refusing writes.
+    fn with_needed_log(&self, index: u64, trailing: u32) -> u32 {
+        let needed = (self.log_needed_after())
+            .filter(|_| self.host.has_room(0))
+            .map_or(0, |after| index.saturating_sub(after) + 1);
         trailing.max(u32::try_from(needed).unwrap_or(u32::MAX))
     }
 
@@ -149,7 +157,7 @@ impl Driver {
     fn snapshot_written(&self, index: u64, trailing: Option<Trailing>, code: c_int) {
         match (trailing, memory::result(code)) {
             (Some(trailing), Ok(())) => {
-                let kept = self.with_offers(index, trailing.memory);
+                let kept = self.with_needed_log(index, trailing.memory);
                 self.snapshots.log.borrow_mut().compact(index, kept);
                 // SAFETY: an initialized raft, on its thread. The call only stores the number.
                 unsafe { sys::raft_set_snapshot_trailing(self.raft(), kept) };
@@ -261,9 +269,7 @@ pub(super) unsafe extern "C" fn put(
             .trailing(snapshot.index, limits);
         (driver.machine.snapshot(), Some(trailing))
     };
-    let on_disk = trailing.map_or(0, |trailing| {
-        driver.with_offers(snapshot.index, trailing.disk)
-    });
+    let on_disk = trailing.map_or(0, |trailing| trailing.disk);
     let (host, compress) = (Arc::clone(&driver.host), driver.config.compress_snapshots);
     let put = Box::into_raw(Box::new(Put {
         request: sys::raft_io_snapshot_put {
@@ -282,7 +288,7 @@ pub(super) unsafe extern "C" fn put(
         raft_request,
         raft_done,
     }));
-    driver.snapshots.is_writing.set(true);
+    driver.snapshots.writing.set(Some(snapshot.index));
     // SAFETY: the box stays in place until `written`, which is called once if the original accepts
     // the request. Our replacement for writing the file finds the job through the buffer.
     unsafe {
@@ -292,7 +298,7 @@ pub(super) unsafe extern "C" fn put(
         let code = original(io, on_disk, put.cast(), &raw const (*put).snapshot, written);
         if code != 0 {
             drop(Box::from_raw(put));
-            driver.snapshots.is_writing.set(false);
+            driver.snapshots.writing.set(None);
             driver.snapshot_written(snapshot.index, trailing, code);
         }
         code
@@ -305,7 +311,7 @@ unsafe extern "C" fn written(request: *mut sys::raft_io_snapshot_put, code: c_in
     unsafe {
         let put = Box::from_raw(request.cast::<Put>());
         let driver = &*put.driver;
-        driver.snapshots.is_writing.set(false);
+        driver.snapshots.writing.set(None);
         driver.snapshot_written(put.snapshot.index, put.trailing, code);
         (put.raft_done)(put.raft_request, code);
     }

@@ -1,11 +1,13 @@
-//! Functions of libdqlite that the linker replaces (`--wrap`), because no table gives access to them.
+//! Functions of libdqlite that the linker replaces (`--wrap`), because no table reaches them.
 //!
 //! | function | why | why no entry of `raft_io` serves |
 //! |---|---|---|
-//! | `byteCrc32` | It takes one byte at a time. | `append` and `load` call it in the middle of their work on segments. |
-//! | `UvOsIoDestroy` | Linux takes 30 ms and more for it, after each segment, on raft's thread. | The same. |
-//! | `UvFsMakeCompressedFile` | It fills the system's cache, so that commits wait for the disk. | Only `snapshot_put` can close segments and remove old ones, and it writes the file in between. |
-//! | `UvFsReadCompressedFile` | It reads a snapshot into one block, which doubles the memory at a start. | Only `load` can read segments, and it reads the snapshot first. |
+//! | `byteCrc32` | takes one byte at a time | `append` and `load` call it midway |
+//! | `UvOsIoDestroy` | stops raft's thread for 30 ms after each segment | the same |
+//! | `UvFsMakeCompressedFile` | fills the cache, so commits wait | `snapshot_put` calls it midway |
+//! | `UvFsReadCompressedFile` | doubles the memory at a start | `load` calls it midway |
+//!
+//! These entries cannot be replaced as a whole: only they can write, read and remove segments.
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_uint, c_ulong};
 use std::fs::File;
@@ -34,13 +36,18 @@ pub(crate) struct SnapshotJob {
     pub(crate) compress: bool,
 }
 
-#[unsafe(no_mangle)]
-unsafe extern "C" fn __wrap_byteCrc32(bytes: *const u8, len: usize, initial: u32) -> u32 {
+/// The checksum of raft's files.
+pub(crate) fn checksum(bytes: &[u8], initial: u32) -> u32 {
     static CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_MPEG_2);
     let mut digest = CRC.digest_with_initial(initial);
-    // SAFETY: raft passes so many bytes.
-    digest.update(unsafe { memory::items(bytes, len) });
+    digest.update(bytes);
     digest.finalize()
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_byteCrc32(bytes: *const u8, len: usize, initial: u32) -> u32 {
+    // SAFETY: raft passes so many bytes.
+    checksum(unsafe { memory::items(bytes, len) }, initial)
 }
 
 /// The original would also wait for running writes, but raft calls it after the last one.

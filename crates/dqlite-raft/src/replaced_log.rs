@@ -1,0 +1,104 @@
+//! Finishes an installation of a snapshot that a crash has interrupted.
+//!
+//! Libdqlite writes the leader's snapshot, and then removes the log that it replaces. If both are
+//! there at a start, it fails, or later takes new entries for the continuation of the old log.
+//!
+//! ```text
+//! FIRST-LAST, open-N   u64 format, then batches: u32 checksum of the header, u32 of the data,
+//!                      header: u64 n, n × (u64 term, u32 kind, u32 size), data
+//! ```
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read, Seek as _};
+use std::path::Path;
+
+use crate::replacements::checksum;
+
+const WORD: usize = 8;
+/// Raft takes no longer header from the network.
+const MAX_HEADER_BYTES: u64 = 4 << 20;
+
+/// Removes the log if it does not lead to the newest snapshot.
+pub(crate) fn remove(directory: &Path) -> io::Result<()> {
+    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().display().to_string()));
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    let mut closed: Vec<([u64; 2], _)> = names
+        .iter()
+        .filter_map(|name| Some((numbers(name)?, directory.join(name))))
+        .collect();
+    closed.sort();
+    let (Some([term, index, _]), Some(([_, end], _))) =
+        (newest_snapshot(directory, &names), closed.last())
+    else {
+        return Ok(());
+    };
+    let around = |[first, last]: &[u64; 2]| (*first..=*last).contains(&index);
+    let is_replaced = match closed.iter().find(|(range, _)| around(range)) {
+        Some(([first, _], path)) => term_of(path, index - first).is_some_and(|it| it != term),
+        None => *end < index,
+    };
+    if !is_replaced {
+        return Ok(());
+    }
+    // Nothing is appended during an installation.
+    for name in names.iter().filter(|name| name.starts_with("open-")) {
+        if has_entries(&directory.join(name))? {
+            return Ok(());
+        }
+    }
+    tracing::info!("removes the log that the snapshot up to entry {index} has replaced");
+    // Each step leaves a log that is recognized again: the segment with `index` is the last to go.
+    closed.sort_by_key(|(range, _)| around(range));
+    closed.iter().try_for_each(|(_, it)| fs::remove_file(it))?;
+    File::open(directory)?.sync_all()
+}
+
+/// Term, index and time of the snapshot that raft will load.
+fn newest_snapshot(directory: &Path, names: &[String]) -> Option<[u64; 3]> {
+    let complete = names.iter().filter_map(|name| {
+        let data = name.strip_suffix(".meta")?;
+        let numbers = numbers(data.strip_prefix("snapshot-")?)?;
+        (fs::metadata(directory.join(data)).ok()?.len() > 0).then_some(numbers)
+    });
+    complete.max()
+}
+
+fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
+    let numbers = name.split('-').map(|number| number.parse().ok());
+    numbers.collect::<Option<Vec<_>>>()?.try_into().ok()
+}
+
+fn has_entries(open_segment: &Path) -> io::Result<bool> {
+    let mut start = Vec::new();
+    let file = File::open(open_segment)?;
+    file.take(3 * WORD as u64).read_to_end(&mut start)?;
+    Ok(start.iter().skip(WORD).any(|byte| *byte != 0))
+}
+
+/// The term of the entry behind `skipped` others. `None` for a damaged segment, which raft reports.
+fn term_of(segment: &Path, mut skipped: u64) -> Option<u64> {
+    let mut file = BufReader::new(File::open(segment).ok()?);
+    file.seek(io::SeekFrom::Start(WORD as u64)).ok()?;
+    loop {
+        let mut words = vec![[0; WORD]; 2];
+        file.read_exact(words.as_flattened_mut()).ok()?;
+        let (checksums, count) = (u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1]));
+        if count > MAX_HEADER_BYTES / (2 * WORD as u64) {
+            return None;
+        }
+        words.resize(2 + 2 * usize::try_from(count).ok()?, [0; WORD]);
+        file.read_exact(words[2..].as_flattened_mut()).ok()?;
+        if u64::from(checksum(words[1..].as_flattened(), 0)) != checksums & u64::from(u32::MAX) {
+            return None;
+        }
+        let mut data_bytes = 0;
+        for [term, kind_and_size] in words[2..].as_chunks().0 {
+            if skipped == 0 {
+                return Some(u64::from_le_bytes(*term));
+            }
+            skipped -= 1;
+            data_bytes += (u64::from_le_bytes(*kind_and_size) >> 32).next_multiple_of(WORD as u64);
+        }
+        file.seek_relative(data_bytes.try_into().ok()?).ok()?;
+    }
+}
