@@ -87,19 +87,22 @@ def require(bench: Bench, taken: dict[str, Result]) -> None:
 
 def all_readers(stack: ExitStack, bench: Bench, file: str) -> dict[str, Reader]:
     """Clients with the same table, each on the kind of connection that it uses on one machine."""
-    on, off = (stack.enter_context(Nodes(bench.executable, local_reads=it)) for it in (True, False))
-    for cluster in (on, off):
-        cluster.execute(TABLES)
+    ours = stack.enter_context(Nodes(bench.executable))
+    ours.execute(TABLES)
     readers: dict[str, Reader] = {
-        "Rust": partial(rust, urls=[on.unix_url()]),
-        "Rust, `local_reads` off": partial(rust, urls=[off.unix_url()]),
-        "Rust, three nodes, `local`": partial(rust, urls=on.local_urls()),
-        "asyncio": partial(python, "asyncio", url=on.unix_url()),
-        "asyncio, uvloop": partial(python, "uvloop", url=on.unix_url()),
-        "asyncio, `local_reads` off": partial(python, "asyncio", url=off.unix_url()),
+        "Rust": partial(rust, urls=[ours.unix_url()]),
+        "Rust, TCP": partial(rust, urls=[ours.url()]),
+        "Rust, three nodes, `local`": partial(rust, urls=ours.local_urls()),
+        "asyncio": partial(python, "asyncio", url=ours.unix_url()),
+        "asyncio, uvloop": partial(python, "uvloop", url=ours.unix_url()),
     }
+    for name, path in bench.others.items():
+        other = stack.enter_context(Nodes(path))
+        other.execute(TABLES)
+        readers[f"Rust, {name}"] = partial(rust, urls=[other.unix_url()])
+        readers[f"Rust, TCP, {name}"] = partial(rust, urls=[other.url()])
     if bench.has_packages:
-        url = f"dqlite://{off.leader().address}/{DATABASE}"
+        url = f"dqlite://{ours.leader().address}/{DATABASE}"
         readers["dqlite-client 0.8.0"] = partial(python, "dqlite-client", url=url)
     for name, cluster in hiqlite_nodes(stack, ["interval"]).items():
         cluster.execute(TABLES)
@@ -114,28 +117,19 @@ def all_readers(stack: ExitStack, bench: Bench, file: str) -> dict[str, Reader]:
 
 def beside_reads(bench: Bench) -> None:
     """one writer beside 8 clients that read without a pause"""
-    rates: dict[str, list[float]] = {}
-    with ExitStack() as stack:
-        nodes = {
-            "8 readers, `local_reads` off": stack.enter_context(
-                Nodes(bench.executable, local_reads=False)
-            ),
-            "8 readers": stack.enter_context(Nodes(bench.executable, local_reads=True)),
+    rates: list[float] = []
+    with Nodes(bench.executable) as cluster:
+        cluster.execute(TABLES)
+        sides: dict[str, Measure] = {
+            "no readers": partial(rust, "insert", [cluster.url()], 1, bench.seconds),
+            "8 readers": partial(write_beside, cluster, bench.seconds, rates),
         }
-        sides: dict[str, Measure] = {}
-        for name, cluster in nodes.items():
-            cluster.execute(TABLES)
-            sides["no readers"] = partial(rust, "insert", [cluster.url()], 1, bench.seconds)
-            rates[name] = []
-            sides[name] = partial(write_beside, cluster, bench.seconds, rates[name])
         taken = bench.in_turns("writes beside readers", sides)
-    rows = []
-    for name, one in taken.items():
-        queries = digits(median(rates[name])) if name in rates else "-"
-        rows.append([name, milliseconds(one.median_ms), milliseconds(one.p99_ms), queries])
+    rows = [
+        [name, milliseconds(one.median_ms), milliseconds(one.p99_ms), queries]
+        for (name, one), queries in zip(taken.items(), ["-", digits(median(rates))], strict=True)
+    ]
     bench.table("beside", ["1 writer beside", "median", "99 %", "queries/s"], rows)
-    before, after = (taken[name].median_ms for name in nodes)
-    bench.require("write beside readers, `local_reads`", 1.1, after / before, at_most=True)
 
 
 def write_beside(cluster: Nodes, seconds: float, rates: list[float]) -> Result:

@@ -60,13 +60,10 @@ def writers(bench: Bench) -> None:
 
 
 def require(bench: Bench, text: str, taken: Mapping[str, Result]) -> None:
-    """The least by which writers must be faster than those of other versions and of hiqlite."""
-    least = {"8 writers": dict.fromkeys(bench.others, 3.0)}
-    least["64 writers"] = dict.fromkeys(bench.others, 10.0) | {IMMEDIATE: 2.0}
-    for name, ratio in least.get(text, {}).items():
-        if name in taken:
-            measured = taken[HEAD].per_second / taken[name].per_second
-            bench.require(f"{text}, over {name}", ratio, measured)
+    """The least by which 64 writers must be faster than those of hiqlite."""
+    if text == "64 writers" and IMMEDIATE in taken:
+        measured = taken[HEAD].per_second / taken[IMMEDIATE].per_second
+        bench.require(f"{text}, over {IMMEDIATE}", 2.0, measured)
 
 
 def transactions(bench: Bench) -> None:

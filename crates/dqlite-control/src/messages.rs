@@ -125,7 +125,7 @@ pub enum FromNode {
         #[serde(default)]
         missing: Vec<String>,
     },
-    /// The gateway accepts connections.
+    /// The node accepts connections.
     Serving {
         /// The advertised address.
         address: String,

@@ -158,7 +158,7 @@ impl Served {
         }
     }
 
-    /// Sends requests, and waits until the gateway has them.
+    /// Sends requests, and waits until the node has them.
     fn send(&self, requests: &mut [(&mut Raw, Request<'_>)]) {
         let before = self.counted("requests");
         for (raw, request) in &mut *requests {

@@ -292,7 +292,7 @@ fn closed_connection_with_queued_requests_is_noticed() {
     let served = Served::start();
     let mut raw = served.open();
     let long = format!("SELECT '{}'", "x".repeat(50_000));
-    // More than the buffers of the gateway and the engine hold while the first statement runs.
+    // More than the buffers of the node hold while the first statement runs.
     raw.send(&[exec(ENDLESS_INSERT)]).unwrap();
     raw.send(&[query(&long); 8]).unwrap();
     drop(raw);

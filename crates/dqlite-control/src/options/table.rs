@@ -176,7 +176,8 @@ options! {
         /// The maximum size of a request.
         max_frame_bytes: u32 = 128 << 20, Integer(64 * KIB, 1024 * MIB);
         /// The maximum size of a row, of a database that is copied, and of all rows that a write
-        /// returns outside a transaction.
+        /// returns outside a transaction. Rounded up to a power of two, and at least
+        /// `max_frame_bytes`.
         max_reply_bytes: u32 = 1 << 30, Integer(64 * MIB, 1024 * MIB);
         /// A new connection is closed if it does not send a valid handshake within this time.
         handshake_timeout: f64 = 5.0, Seconds(0.1, HOUR);

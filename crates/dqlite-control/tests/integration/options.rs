@@ -323,7 +323,7 @@ fn go_dqlite_options() -> Vec<(&'static str, Counterpart)> {
     vec![
         ("WithAddress", Option("address", json!(""))),
         ("WithCluster", Option("cluster", json!([]))),
-        ("WithExternalConn", None("the gateway opens all sockets")),
+        ("WithExternalConn", None("the node opens all sockets")),
         ("WithTLS", Option("tls_cert", Value::Null)),
         ("WithTLS", Option("tls_key", Value::Null)),
         ("WithTLS", Option("tls_ca", Value::Null)),

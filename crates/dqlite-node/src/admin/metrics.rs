@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// Metrics with one value: name, type, place in the document, description.
 const SINGLE: &str = "\
-dqlite_process_pause_seconds_max | gauge | /node/pause_max_s | Longest engine pause.
+dqlite_process_pause_seconds_max | gauge | /node/pause_max_s | Longest pause of raft.
 dqlite_leader_changes_total | counter | /node/leader_changes | New leaders.
 dqlite_leaderless_seconds_total | counter | /node/leaderless_s | Time without a leader.
 dqlite_connections | gauge | /connections/clients | Open connections of clients.
@@ -201,7 +201,7 @@ fn add_databases(text: &mut Text, document: &Value) {
 
 fn add_statements(text: &mut Text, statements: &Value) {
     let name = "dqlite_request_duration_seconds";
-    let help = "Duration of statements in the engine.";
+    let help = "Duration of statements.";
     text.head(name, "histogram", help);
     for kind in ["exec", "query"] {
         let histogram = &statements[kind];

@@ -57,10 +57,11 @@ impl SessionSettings {
         live: Arc<RuntimeOptions>,
         in_flight: Option<Arc<InFlight>>,
     ) -> Self {
+        let max_reply_bytes = config.max_reply_bytes.max(config.max_frame_bytes);
         Self {
             channels: Arc::new(ChannelSettings::new(config)),
             runtime: Handle::current(),
-            max_reply_bytes: config.max_reply_bytes as usize,
+            max_reply_bytes: max_reply_bytes.next_power_of_two() as usize,
             live,
             in_flight,
             busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),

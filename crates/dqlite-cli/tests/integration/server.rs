@@ -1,4 +1,4 @@
-//! The gateway with a real engine: refusals, order of replies, limits for clients.
+//! The server of a node: refusals, order of replies, limits for clients.
 
 #![expect(
     clippy::unwrap_used,
