@@ -250,6 +250,7 @@ impl NodeBuilder {
 
     /// The maximum size of a row, of a database that is copied, and of all rows that a write
     /// returns outside a transaction.
+    /// Rounded up to a power of two, and at least `max_frame_bytes`.
     pub fn max_reply_bytes(self, bytes: u32) -> Self {
         self.option("max_reply_bytes", bytes)
     }
