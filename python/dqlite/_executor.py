@@ -342,10 +342,11 @@ class Executor:
             session = self._ready(deadline)
         if self._is_interrupted():
             self._check_interrupt(session, sql)
-        is_linearizable = state.options.consistency == "linearizable"
-        if is_linearizable and _consistency.needs_confirmation(session, sql):
-            _consistency.confirm(session, seconds_left(deadline, monotonic()))
-        return session.run(projection, sql, args, seconds_left(deadline, monotonic()))
+        confirmation = _consistency.confirmation(state.options.consistency, session, sql)
+        if confirmation == "fence":
+            _consistency.write_fence(session, seconds_left(deadline, monotonic()))
+        left = seconds_left(deadline, monotonic())
+        return session.run(projection, sql, args, left, barrier=confirmation == "barrier")
 
     def _perform_logged(
         self,

@@ -410,6 +410,9 @@ class Connection:
     @property
     def in_transaction(self) -> bool: ...
     @property
+    def has_barriers(self) -> bool:
+        """The server can confirm that it leads before a statement: `barrier` may be true."""
+    @property
     def doubtful(self) -> bool:
         """The transaction may have been rolled back; only a ROLLBACK settles it."""
     @property
@@ -417,7 +420,13 @@ class Connection:
     def attach(self, event_loop: _loop.Loop) -> None:
         """Register with the running loop; from then on the connection belongs to it."""
     def submit(
-        self, projection: Projection, sql: str, args: tuple[Any, ...], timeout: float | None
+        self,
+        projection: Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        timeout: float | None,
+        *,
+        barrier: bool = False,
     ) -> Answer | None:
         """Send a statement; None if the session is closed or draining and nothing was sent."""
     def submit_many(
@@ -445,7 +454,13 @@ class Connection:
     def drained(self) -> _loop.Pending:
         """Resolves when no forgotten reply is due any more, or the session is closed."""
     def run(
-        self, projection: Projection, sql: str, args: tuple[Any, ...], timeout: float | None
+        self,
+        projection: Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        timeout: float | None,
+        *,
+        barrier: bool = False,
     ) -> Any:
         """Send a statement and wait for its reply with the GIL released."""
     def run_many(

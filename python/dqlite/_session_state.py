@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from dqlite._connect_options import Options, Types
+    from dqlite._consistency import Consistency
     from dqlite.rows import Shape
 
 
@@ -145,6 +146,20 @@ class SessionState:
         self.session = session
         self.session_number += 1
         self.server_version = None
+
+    @contextlib.contextmanager
+    def linearizable(self) -> Generator[None]:
+        """Run the statements of a block at this level. The session must be one with the leader."""
+        before = self.options.consistency
+        self.set_consistency("linearizable")
+        try:
+            yield
+        finally:
+            self.set_consistency(before)
+
+    def set_consistency(self, level: Consistency) -> None:
+        """Change the level of later statements."""
+        self.options = self.options._replace(consistency=level)
 
     def check(self) -> None:
         """Raise if no statement may be sent."""

@@ -7,6 +7,7 @@ import contextlib
 import gc
 import itertools
 import os
+import re
 import signal
 import socket
 import threading
@@ -23,6 +24,9 @@ from dqlite.testing import Cluster, free_addresses
 
 WAIT_TIMEOUT_S = 45
 """Only a test that fails waits so long."""
+
+_WELCOME = re.compile(rb"(\x98\x3a\0\0)..qd", re.DOTALL)
+"""The body of our nodes' WELCOME: the heartbeat time, the capabilities and their mark."""
 
 _names = itertools.count(1)
 
@@ -112,6 +116,34 @@ class Memory:
         return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0])
 
 
+class Log:
+    """The raft log of a node. Each barrier and each commit is an entry, unless they overlap."""
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self._write("create table if not exists marks(a)")
+        self._end = self._read_end()
+
+    def growth(self) -> int:
+        """Return the number of entries since the last call."""
+        before, self._end = self._end, self._read_end()
+        return self._end - before - 1
+
+    def _write(self, sql: str) -> None:
+        with dqlite.connect(self._address, database="log") as conn:
+            conn.execute(sql)
+
+    def _read_end(self) -> int:
+        # A node reports the position of a write at once, and that of a barrier a little later.
+        self._write("insert into marks values (1)")
+        host, _, port = self._address.rpartition(":")
+        with socket.create_connection((host, int(port)), WAIT_TIMEOUT_S) as node:
+            node.sendall(wire.encode("HANDSHAKE", version=1) + wire.encode("POSITION"))
+            with node.makefile("rb") as replies:
+                (reply,) = wire.decode(replies.read(40), "replies")
+        return reply.fields["index"]
+
+
 class Relay:
     """A Unix socket in front of a node; it records requests and can break connections."""
 
@@ -132,6 +164,8 @@ class Relay:
         """After so many bytes from the node, its client is disconnected."""
         self.swallows = False
         """The next answer is dropped and its client disconnected."""
+        self.hides_capabilities = False
+        """The node greets new clients as an unmodified server does."""
         self._connections: list[socket.socket] = []
         self.flows = threading.Event()
         """While it is not set, requests are not forwarded."""
@@ -204,6 +238,8 @@ class Relay:
         if self.swallows:
             self.swallows = False
             return b"", False
+        if self.hides_capabilities:
+            data = _WELCOME.sub(rb"\g<1>\0\0\0\0", data)
         data, self.left = data[: max(self.left, 0)], self.left - len(data)
         return data, self.left > 0
 
@@ -246,6 +282,18 @@ def busy(server: dqlite.Node) -> Busy:
     """The CPU time of the shared node."""
     assert server.pid is not None
     return Busy(server.pid)
+
+
+@pytest.fixture
+def log_of() -> type[Log]:
+    """Watches the log of the node with an address."""
+    return Log
+
+
+@pytest.fixture
+def log(server: dqlite.Node) -> Log:
+    """The log of the shared node."""
+    return Log(server.address)
 
 
 @pytest.fixture

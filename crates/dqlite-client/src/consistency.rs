@@ -23,8 +23,11 @@ pub enum Consistency {
     /// older data.
     #[default]
     Leader,
-    /// The leader answers, after a majority has confirmed that it leads. The read sees every write
-    /// that was acknowledged before the call.
+    /// The leader answers, after a majority has confirmed that it leads. Each statement sees every
+    /// write that was acknowledged before the call, or before its transaction began.
+    ///
+    /// The confirmation takes one round of replication and no lock. With a server that knows no
+    /// barriers, it is a write to the table `_dqlite_fence`, which is created when needed.
     Linearizable,
     /// Any node answers from its own memory, also without a leader: the one behind a Unix socket if
     /// the configuration has one, else the first that answers. The read sees the writes that were

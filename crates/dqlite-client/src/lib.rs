@@ -38,8 +38,8 @@
 //!
 //! [`Connection::query`](blocking::Connection::query) reads from the leader.
 //! [`query_linearizable`](blocking::Connection::query_linearizable) sees every write that was
-//! acknowledged before the call; it costs a write. [`local_copy`] reads a copy of the database on
-//! this machine, without a request for each query. The copy records its age.
+//! acknowledged before the call; it costs a round of replication. [`local_copy`] reads a copy of
+//! the database on this machine, without a request for each query. The copy records its age.
 //!
 //! # Errors
 //!

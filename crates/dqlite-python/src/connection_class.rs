@@ -9,7 +9,7 @@ use pyo3::types::{PyString, PyTuple};
 use crate::blocking;
 use crate::connection::{Connection, SocketState};
 use crate::event_loop::{self, backpressure, cancellation, executemany};
-use crate::pending_statement::PendingStatement;
+use crate::pending_statement::{PendingStatement, SendOptions};
 use crate::result_shape::ResultShape;
 use crate::row_stream::Stream;
 use crate::statement::{self, Statement};
@@ -47,6 +47,11 @@ impl Connection {
     }
 
     #[getter]
+    const fn has_barriers(&self) -> bool {
+        self.has_barriers
+    }
+
+    #[getter]
     fn doubtful(&self) -> bool {
         self.state().transaction.is_doubtful()
     }
@@ -60,15 +65,18 @@ impl Connection {
         event_loop::attach(slf, event_loop)
     }
 
+    #[pyo3(signature = (projection, sql, args, timeout, *, barrier = false))]
     fn submit<'py>(
         slf: &Bound<'py, Self>,
         projection: &ResultShape,
         sql: &Bound<'py, PyString>,
         args: &Bound<'py, PyTuple>,
         timeout: Option<f64>,
+        barrier: bool,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         let statement = Statement::parse(slf.py(), statement::text(sql)?)?;
-        event_loop::submit(slf, *projection, statement, args, timeout, None, None)
+        let options = SendOptions { timeout, barrier };
+        event_loop::submit(slf, *projection, statement, args, options, None, None)
     }
 
     fn submit_many<'py>(
@@ -141,6 +149,7 @@ impl Connection {
         cancellation::drained(slf)
     }
 
+    #[pyo3(signature = (projection, sql, args, timeout, *, barrier = false))]
     fn run(
         &self,
         py: Python<'_>,
@@ -148,8 +157,10 @@ impl Connection {
         sql: &Bound<'_, PyString>,
         args: &Bound<'_, PyTuple>,
         timeout: Option<f64>,
+        barrier: bool,
     ) -> PyResult<Py<PyAny>> {
-        blocking::run(self, py, *projection, statement::text(sql)?, args, timeout)
+        let options = SendOptions { timeout, barrier };
+        blocking::run(self, py, *projection, statement::text(sql)?, args, options)
     }
 
     fn staleness(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Option<f64>> {

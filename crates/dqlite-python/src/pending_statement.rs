@@ -33,26 +33,40 @@ pub(crate) struct PendingStatement {
     row_id: Option<i64>,
 }
 
+/// How a statement is sent.
+#[derive(Clone, Copy)]
+pub(crate) struct SendOptions {
+    /// In seconds.
+    pub(crate) timeout: Option<f64>,
+    /// True if a majority must confirm the leader first.
+    pub(crate) barrier: bool,
+}
+
 const ROW_ID: &str = "SELECT last_insert_rowid()";
 
 impl PendingStatement {
-    /// Queues the statement behind earlier requests. After an error nothing was queued.
+    /// Queues the statement behind earlier requests, and behind a barrier if that is wanted. After
+    /// an error nothing was queued.
     pub(crate) fn queue(
         session: &mut Session,
         statement: &Statement,
         params: &Params,
         id: Option<u32>,
+        barrier: bool,
     ) -> std::result::Result<Ticket, dqlite_proto::Violation> {
         let (sql, params) = (statement.sql(), params.as_ref());
-        if statement.is_batch() {
-            return session.queue_any(&AnyRequest::Batch { statements: params });
+        let request = match (statement.returns_rows(), id) {
+            _ if statement.is_batch() => AnyRequest::Batch { statements: params },
+            (true, None) => AnyRequest::QuerySql { sql, params },
+            (false, None) => AnyRequest::ExecSql { sql, params },
+            (true, Some(statement)) => AnyRequest::Query { statement, params },
+            (false, Some(statement)) => AnyRequest::Exec { statement, params },
+        };
+        if barrier {
+            session.queue_linearizable(&request)
+        } else {
+            session.queue_any(&request)
         }
-        session.queue(&match (statement.returns_rows(), id) {
-            (true, None) => Request::QuerySql { sql, params },
-            (false, None) => Request::ExecSql { sql, params },
-            (true, Some(statement)) => Request::Query { statement, params },
-            (false, Some(statement)) => Request::Exec { statement, params },
-        })
     }
 
     pub(crate) fn new(

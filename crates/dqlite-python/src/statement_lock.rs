@@ -17,6 +17,7 @@ use pyo3::types::{PyEllipsis, PyString, PyTuple};
 use crate::connection::Connection;
 use crate::event_loop;
 use crate::future::StatementFuture;
+use crate::pending_statement::SendOptions;
 use crate::result_shape::ResultShape;
 use crate::statement::{self, Statement};
 use crate::statement_queue::{StatementLockGuard, StatementQueue};
@@ -184,7 +185,10 @@ impl StatementLock {
             *projection,
             statement,
             args,
-            timeout,
+            SendOptions {
+                timeout,
+                barrier: false,
+            },
             Some(held),
             answer,
         );

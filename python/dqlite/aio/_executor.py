@@ -76,6 +76,11 @@ class Executor(SessionState):
         super().mark(broken=broken)
         self.update_fast_path()
 
+    def set_consistency(self, level: _consistency.Consistency) -> None:
+        """Change the level of later statements."""
+        super().set_consistency(level)
+        self.update_fast_path()
+
     def update_fast_path(self) -> None:
         """Allow the fast path if no state, logger or read level needs `perform`."""
         looks = self.trace is not None or bool(self.loggers)
@@ -218,9 +223,11 @@ class Executor(SessionState):
                     if self.broken and _native.statement_kind(sql) == "rollback":
                         return await self._roll_back(deadline)
                     session = await self.ready(deadline)
-                is_ready = await self._confirm(session, sql, deadline)
-                left = seconds_left(deadline, monotonic())
-                future = session.submit(projection, sql, args, left) if is_ready else None
+                confirmation = _consistency.confirmation(self.options.consistency, session, sql)
+                future = None
+                if confirmation != "fence" or await self._write_fence(session, deadline):
+                    left, barrier = seconds_left(deadline, monotonic()), confirmation == "barrier"
+                    future = session.submit(projection, sql, args, left, barrier=barrier)
                 if future is not None:
                     return await self.answer(session, future, sql)
                 await self.ready(deadline)
@@ -231,15 +238,9 @@ class Executor(SessionState):
                 else:
                     sql, args = replaced, ()
 
-    async def _confirm(self, session: _native.Connection, sql: str, deadline: float | None) -> bool:
-        """Let a majority confirm the leader, if `sql` is a linearizable read.
-
-        Return False if the session cannot send a statement.
-        """
-        is_linearizable = self.options.consistency == "linearizable"
-        if not is_linearizable or not _consistency.needs_confirmation(session, sql):
-            return True
-        write, create = _consistency.CONFIRM
+    async def _write_fence(self, session: _native.Connection, deadline: float | None) -> bool:
+        """Let a majority confirm the leader; return False if the session cannot send."""
+        write, create = _consistency.FENCE
         try:
             try:
                 return await self._run(session, write, deadline)

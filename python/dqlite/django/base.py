@@ -15,7 +15,7 @@ from django.utils.asyncio import async_unsafe
 
 from dqlite import dbapi
 from dqlite._connect_options import options
-from dqlite._consistency import CONFIRM, ReadLevel, connection_for, not_read
+from dqlite._consistency import ReadLevel, confirming, connection_for
 from dqlite._transaction_control import LEGACY_TRANSACTION_CONTROL, WriteTransactionControl
 from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
@@ -228,19 +228,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             self._driver.isolation_level = "IMMEDIATE"
             self._driver.autocommit = False
             return
-        if self.read_level is not None and self.read_level.consistency == "linearizable":
-            self._confirm_leader()
         super()._start_transaction_under_autocommit()
-
-    def _confirm_leader(self) -> None:
-        """Let a majority confirm the node that will answer the reads of the transaction."""
-        wrapped: Any = self.wrap_database_errors
-        with wrapped:
-            try:
-                for statement in reversed(CONFIRM):
-                    self._driver.execute(statement)
-            except dbapi.Error as error:
-                raise not_read(error) from error.__cause__
 
     def _is_before_first_write(self) -> bool:
         driver = self.connection and self._driver
@@ -283,12 +271,13 @@ class CursorWrapper(dbapi.Cursor):
     def execute(self, query: str, params: Any = None, **_: Any) -> Any:
         """Run one statement; without parameters the text is sent unchanged."""
         self._choose_connection(query)
-        if params is None:
-            return super().execute(query)
-        if isinstance(params, Mapping):
-            text = query % {name: f":{name}" for name in params}
-            return super().execute(text, {name: _bindable(v) for name, v in params.items()})
-        return super().execute(_converted(query), [_bindable(value) for value in params])
+        with confirming(self._connection._state, self.read_level):  # noqa: SLF001 - of this package
+            if params is None:
+                return super().execute(query)
+            if isinstance(params, Mapping):
+                text = query % {name: f":{name}" for name in params}
+                return super().execute(text, {name: _bindable(v) for name, v in params.items()})
+            return super().execute(_converted(query), [_bindable(value) for value in params])
 
     def _choose_connection(self, query: str) -> None:
         self._connection, self._own = self._own or self._connection, None
@@ -301,14 +290,15 @@ class CursorWrapper(dbapi.Cursor):
         self._choose_connection(query)
         peeked, sets = tee(iter(param_list))
         first = next(peeked, None)
-        if isinstance(first, Mapping):
-            text = query % {name: f":{name}" for name in first}
+        with confirming(self._connection._state, self.read_level):  # noqa: SLF001 - of this package
+            if isinstance(first, Mapping):
+                text = query % {name: f":{name}" for name in first}
+                return super().executemany(
+                    text, ({name: _bindable(v) for name, v in params.items()} for params in sets)
+                )
             return super().executemany(
-                text, ({name: _bindable(v) for name, v in params.items()} for params in sets)
+                _converted(query), ([_bindable(value) for value in params] for params in sets)
             )
-        return super().executemany(
-            _converted(query), ([_bindable(value) for value in params] for params in sets)
-        )
 
 
 def _converted(query: str) -> str:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
 from typing import Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
-from dqlite._consistency import ReadLevel, connection_for
-from dqlite._sql_text import classify
+from dqlite._consistency import ReadLevel, confirming, connection_for
 from dqlite.sqlalchemy import _foreign_keys, _transactions
 
 
@@ -37,8 +37,10 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             self._take_write_lock()
         elif dialect.protects_child_rows:
             self._protect_child_rows()
-        if self._read_level().consistency == "linearizable":
-            self._confirm_leader()
+
+    def at_level(self) -> AbstractContextManager[None]:
+        """Return the block in which the statement runs, with the BEGIN that may precede it."""
+        return confirming(self._session_state(), self._read_level())
 
     def post_exec(self) -> None:
         """Run after each successful statement."""
@@ -55,20 +57,6 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         if "dqlite_max_staleness" in options:
             level = level._replace(max_staleness=options["dqlite_max_staleness"])
         return level
-
-    def _confirm_leader(self) -> None:
-        """If a linearizable read begins a transaction, send its BEGIN at that level."""
-        if self._driver.in_transaction or not _transactions.begins_at_read(self._driver):
-            return
-        if classify(self.statement or "") not in {("select", False), ("values", False)}:
-            return
-        state = self._session_state()
-        before = state.options.consistency
-        state.options = state.options._replace(consistency="linearizable")
-        try:
-            _foreign_keys.fetch(self._driver, "SELECT 1")
-        finally:
-            state.options = state.options._replace(consistency=before)
 
     def _session_state(self) -> Any:
         return self._driver._state  # noqa: SLF001 - of this package

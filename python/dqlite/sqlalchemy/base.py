@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any, ClassVar, get_args
 
 from sqlalchemy import exc, pool, types
@@ -131,15 +132,24 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
         """Execute a statement with parameters."""
-        if context is not None:
-            context.prepare_connection()
-        cursor.execute(statement, parameters)
+        with nullcontext() if context is None else context.at_level():
+            if context is not None:
+                context.prepare_connection()
+            cursor.execute(statement, parameters)
 
     def do_execute_no_params(self, cursor: Any, statement: Any, context: Any = None) -> None:
         """Execute a statement without parameters."""
-        if context is not None:
-            context.prepare_connection()
-        cursor.execute(statement)
+        with nullcontext() if context is None else context.at_level():
+            if context is not None:
+                context.prepare_connection()
+            cursor.execute(statement)
+
+    def do_executemany(
+        self, cursor: Any, statement: Any, parameters: Any, context: Any = None
+    ) -> None:
+        """Execute a statement with each set of parameters."""
+        with nullcontext() if context is None else context.at_level():
+            cursor.executemany(statement, parameters)
 
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit, and enforce foreign keys again if a DROP TABLE has suspended that."""

@@ -187,7 +187,7 @@ for number in range(1, 31):
     assert ask("SELECT max(a) FROM t") == (number,)
 with reading("linearizable"):
     assert ask("SELECT count(*) FROM t") == (30,)
-assert ask("SELECT n FROM _dqlite_fence") == (0,)
+assert ask("SELECT count(*) FROM sqlite_schema") == (1,)  # a barrier needs no table
 connection.close()
 """
 

@@ -8,6 +8,7 @@ import sys
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -77,5 +78,12 @@ def test_savepoints_and_lost_sessions_keep_the_data_whole(check: Check, mode: st
     check("savepoints", "lost_transaction", "foreign_keys", transaction_mode=mode)
 
 
-def test_linearizable_level_applies_to_atomic(check: Check) -> None:
-    check("linearizable_block")
+@pytest.mark.parametrize("options", [{}, {"transaction_mode": "FIRST_WRITE"}])
+def test_linearizable_level_confirms_statements_and_transactions(
+    check: Check, node: dqlite.Node, log_of: Any, options: dict[str, str]
+) -> None:
+    log = log_of(node.address)
+    check("read_and_change_nothing", **options)
+    usual = log.growth()
+    check("linearizable_block", **options)
+    assert log.growth() == usual + 4

@@ -12,7 +12,6 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from dqlite.sqlalchemy import url as sa_url
 
 COUNT = sa.text("SELECT count(*) FROM t")
-CONFIRMED = sa.text("SELECT n + 1 FROM _dqlite_fence")
 LINEARIZABLE = {"dqlite_consistency": "linearizable"}
 
 
@@ -30,13 +29,26 @@ def scalar(engine: sa.Engine, statement: Any, **options: Any) -> Any:
         return connection.scalar(statement, execution_options=options)
 
 
-def test_statement_and_engine_choose_linearizable_reads(engine: sa.Engine) -> None:
+def test_statement_and_engine_choose_linearizable_reads(engine: sa.Engine, log: Any) -> None:
     assert scalar(engine, COUNT, **LINEARIZABLE) == 0
     assert scalar(engine, COUNT) == 0
-    assert scalar(engine, CONFIRMED) == 1
+    assert log.growth() == 1
     strict = engine.execution_options(**LINEARIZABLE)
     assert scalar(strict, COUNT) == 0
-    assert scalar(engine, CONFIRMED) == 2
+    assert log.growth() == 1
+
+
+@pytest.mark.parametrize("isolation", [{}, {"isolation_level": "AUTOCOMMIT"}])
+def test_writes_without_effect_are_confirmed(
+    engines: Any, engine: sa.Engine, log: Any, isolation: dict[str, str]
+) -> None:
+    update = sa.text("UPDATE t SET a = 0 WHERE a = :a")
+    with engines("consistency=linearizable", **isolation).connect() as connection:
+        for parameters in ({"a": 1}, [{"a": 1}, {"a": 2}]):
+            log.growth()
+            assert connection.execute(update, parameters).rowcount == 0
+            connection.commit()
+            assert log.growth() == 1
 
 
 def test_transaction_reads_what_it_wrote(engine: sa.Engine) -> None:
@@ -67,22 +79,25 @@ def test_engine_reads_locally_and_writes_to_leader(engine: sa.Engine, url: str) 
     local.dispose()
 
 
-async def test_asyncio_engine_reads_locally(engine: sa.Engine, url: str) -> None:
+async def test_asyncio_engine_reads_locally(engine: sa.Engine, url: str, log: Any) -> None:
     local = create_async_engine(f"{sa_url(url, aio=True)}?consistency=local")
     for number in range(1, 31):
         async with local.begin() as connection:
             await connection.execute(sa.text("INSERT INTO t VALUES (1)"))
         async with local.connect() as connection:
             assert await connection.scalar(COUNT) == number
+            log.growth()
             assert await connection.scalar(COUNT, execution_options=LINEARIZABLE) == number
+            assert log.growth() == 1
     await local.dispose()
-    assert scalar(engine, CONFIRMED) == 30
 
 
-def test_serializable_transaction_confirms_the_leader_once(engines: Any, engine: sa.Engine) -> None:
+def test_serializable_transaction_confirms_the_leader_once(
+    engines: Any, engine: sa.Engine, log: Any
+) -> None:
     strict = engines("consistency=linearizable", isolation_level="SERIALIZABLE")
     with strict.connect() as connection:
-        before = scalar(engine, CONFIRMED, **LINEARIZABLE)
+        log.growth()
         assert [connection.scalar(COUNT), connection.scalar(COUNT)] == [0, 0]
         assert connection.connection.dbapi_connection.in_transaction
-    assert scalar(engine, CONFIRMED) == before + 1
+    assert log.growth() == 1

@@ -128,10 +128,11 @@ impl Handshake {
         if self.is_local {
             // All servers that read locally are of this class.
             session.assume(ServerClass::D);
-            self.welcome = Some(session.queue(&Request::Client { id: 0 })?);
         } else if self.goal.database.is_some() && session.class().is_none() {
             session.probe()?;
-            // Servers ignore the client id.
+        }
+        if self.goal.database.is_some() {
+            // Each time, because an upgrade changes the capabilities. Servers ignore the client id.
             self.welcome = Some(session.queue(&Request::Client { id: 0 })?);
         }
         if self.goal.learn_members {

@@ -187,6 +187,8 @@ enum Purpose {
     ProbeQuery(Code),
     /// Requests the position of the statement before it.
     PositionOfStatement,
+    /// Confirms the leader for the request behind it.
+    Barrier,
 }
 
 impl Session {
@@ -243,6 +245,22 @@ impl Session {
         }
         self.follow_statement(request);
         Ok(ticket)
+    }
+
+    /// Returns true if [`queue_linearizable`](Self::queue_linearizable) works in this session.
+    pub const fn has_barriers(&self) -> bool {
+        self.capabilities.has_barriers() && !self.is_local()
+    }
+
+    /// Queues a request behind a BARRIER, so that it sees all that was committed before this call.
+    ///
+    /// The barrier has no event of its own. If it fails, the server does not run the request, and
+    /// answers it with a failure. After an error nothing was queued or changed.
+    pub fn queue_linearizable(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
+        self.check(&AnyRequest::Barrier)?;
+        self.enqueue(&AnyRequest::Barrier, 0, Purpose::Barrier)?;
+        self.queue_any(request)
+            .inspect_err(|_| self.take_back_last())
     }
 
     /// Queues two probes for the class of the server. Their replies are handled internally; before

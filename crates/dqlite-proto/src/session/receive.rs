@@ -99,6 +99,16 @@ impl Session {
             let error = DecodeError { what, at: 4 };
             return Err(ProtocolError::Malformed { kind, error });
         }
+        if let (Purpose::Barrier, Response::Failure(failure)) = (head.purpose, &response)
+            && !matches!(
+                failure.kind(),
+                FailureKind::NotLeader | FailureKind::LeadershipLost
+            )
+        {
+            // The server keeps the session, so it runs the next request without a confirmation.
+            let (request, reply) = (head.kind, kind);
+            return Err(ProtocolError::Unexpected { request, reply });
+        }
         if head.purpose == Purpose::Unwanted {
             self.drained = self.drained.saturating_add(header.body_bytes());
             if self.drained > self.limits.drain_bytes_max {
@@ -149,7 +159,10 @@ impl Session {
             Purpose::ProbeQuery(first) => {
                 self.class = Some(ServerClass::of_probes(first, probe_code(&response)));
             }
-            Purpose::Wanted | Purpose::Unwanted | Purpose::PositionOfStatement => {
+            Purpose::Wanted
+            | Purpose::Unwanted
+            | Purpose::PositionOfStatement
+            | Purpose::Barrier => {
                 self.follow(&head, &response);
             }
         }

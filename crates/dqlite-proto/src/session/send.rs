@@ -41,9 +41,11 @@ impl Session {
             AnyRequest::Batch { .. } if !self.capabilities.runs_batches() => {
                 Err(Violation::Harmful("BATCH"))
             }
-            AnyRequest::ExecSql { .. } | AnyRequest::QuerySql { .. } | AnyRequest::Batch { .. } => {
-                self.check_open()
-            }
+            AnyRequest::Barrier if !self.has_barriers() => Err(Violation::Harmful("BARRIER")),
+            AnyRequest::ExecSql { .. }
+            | AnyRequest::QuerySql { .. }
+            | AnyRequest::Batch { .. }
+            | AnyRequest::Barrier => self.check_open(),
             AnyRequest::Heartbeat { .. } => Err(Violation::Harmful("HEARTBEAT")),
             AnyRequest::Connect { .. } => Err(Violation::Harmful("CONNECT")),
             AnyRequest::Cluster { format: 2.. } | AnyRequest::Describe { format: 1.. } => {
@@ -86,8 +88,12 @@ impl Session {
         }
         let size = bytes.saturating_add(WORD);
         let in_flight = self.bytes_in_flight.saturating_add(size);
-        let full = self.queue.len() >= self.limits.requests_in_flight_max
-            || (in_flight > self.limits.bytes_in_flight_max && !self.queue.is_empty());
+        // A barrier and the request behind it count as one.
+        let is_earlier = |pending: &Pending| pending.purpose != Purpose::Barrier;
+        let last = self.queue.iter().rposition(is_earlier);
+        let earlier = last.map_or(0, |at| at.saturating_add(1));
+        let full = earlier >= self.limits.requests_in_flight_max
+            || (in_flight > self.limits.bytes_in_flight_max && earlier > 0);
         // INTERRUPT, FINALIZE and POSITION must not wait for the requests that they belong to.
         let waits = !matches!(purpose, Purpose::Unwanted | Purpose::PositionOfStatement)
             && !matches!(request, AnyRequest::Interrupt);
@@ -109,5 +115,13 @@ impl Session {
             columns: None,
         });
         Ok(ticket)
+    }
+
+    /// Removes the request that was queued just now.
+    pub(super) fn take_back_last(&mut self) {
+        if let Some(last) = self.queue.pop_back() {
+            self.send_buffer.take_back(last.end, last.size);
+            self.bytes_in_flight = self.bytes_in_flight.saturating_sub(last.size);
+        }
     }
 }

@@ -125,6 +125,7 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
             max_age_ms: number("max_age_ms"),
             timeout_ms: number("timeout_ms"),
         },
+        "BARRIER" => AnyRequest::Barrier,
         other => panic!("message {other}"),
     };
     Some(then(&request))

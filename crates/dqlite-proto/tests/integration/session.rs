@@ -5,9 +5,9 @@ use std::sync::Arc;
 use crate::support::{Block, blocks};
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{
-    Abandoned, Code, Columns, Event, Failure, Header, Limits, Params, ParamsRef, Progress,
-    ProtocolError, Request, RequestKind, Response, RowsFrame, ServerClass, Session, Ticket,
-    ValueRef, Violation,
+    Abandoned, AnyRequest, Capabilities, Code, Columns, Event, Failure, Header, Limits, Params,
+    ParamsRef, Progress, ProtocolError, Request, RequestKind, Response, RowsFrame, ServerClass,
+    Session, Ticket, ValueRef, Violation,
 };
 
 const SELECT: Request<'static> = Request::QuerySql {
@@ -45,6 +45,22 @@ impl Story {
         story.answer(&Response::Db { id: 0 });
         assert!(story.session.is_open());
         story
+    }
+
+    /// Like `open`, with a server that has barriers.
+    fn with_barriers() -> Self {
+        let mut story = Self::open();
+        story
+            .session
+            .assume_capabilities(Capabilities::OURS.with_barriers());
+        story
+    }
+
+    /// Queues a request behind a barrier, and sends both.
+    fn ask_linearizable(&mut self, request: &Request<'_>) -> Ticket {
+        let ticket = self.session.queue_linearizable(&request.to_any());
+        self.send();
+        ticket.unwrap_or_else(|violation| panic!("{violation}"))
     }
 
     fn ask(&mut self, request: &Request<'_>) -> Ticket {
@@ -1005,4 +1021,68 @@ fn golden(name: &str) -> Block {
         .into_iter()
         .find(|block| block.name == name)
         .expect(name)
+}
+
+#[test]
+fn barrier_precedes_its_request_and_has_no_event() {
+    let mut story = Story::with_barriers();
+    let ticket = story.ask_linearizable(&SELECT);
+    assert_eq!(
+        story.seen()[1..],
+        [RequestKind::BARRIER, RequestKind::QUERY_SQL]
+    );
+    assert_eq!(story.answer(&Response::Empty), []);
+    assert_eq!(story.answer(&rows(&[1], true))[0].ticket(), ticket);
+    assert!(story.session.is_idle());
+}
+
+#[test]
+fn failed_barrier_ends_the_session_and_its_request_reports_that() {
+    let mut story = Story::with_barriers();
+    let ticket = story.ask_linearizable(&INSERT);
+    let not_leader = failure(Code::NOT_LEADER.0, "not leader");
+    assert_eq!(story.answer(&not_leader), []);
+    assert!(story.session.is_lost());
+    let events = story.answer(&not_leader);
+    assert!(matches!(events[..], [Event::Failed { ticket: failed, .. }] if failed == ticket));
+}
+
+#[test]
+fn reply_behind_an_unknown_barrier_is_not_believed() {
+    let mut story = Story::with_barriers();
+    story.ask_linearizable(&SELECT);
+    story.reply(&failure(Code::DQLITE_PARSE.0, "unrecognized request type"));
+    story.reply(&rows(&[1], true));
+    assert!(matches!(
+        story.session.event(),
+        Err(ProtocolError::Unexpected { .. })
+    ));
+    assert_eq!(story.session.event(), Err(ProtocolError::Lost));
+}
+
+#[test]
+fn refused_request_leaves_no_barrier() {
+    let mut story = Story::with_barriers();
+    let dead = AnyRequest::Finalize { statement: 7 };
+    assert_eq!(
+        story.session.queue_linearizable(&dead),
+        Err(Violation::DeadStatement(7))
+    );
+    assert!(story.session.is_idle());
+    let mut story = Story::open();
+    let refused = story.session.queue_linearizable(&SELECT.to_any());
+    assert_eq!(refused, Err(Violation::Harmful("BARRIER")));
+    assert!(story.session.is_idle());
+}
+
+#[test]
+fn barrier_does_not_fill_the_window_of_its_request() {
+    let mut story = Story::with_barriers();
+    let sql = &" ".repeat(story.session.limits().bytes_in_flight_max + 1);
+    let params = ParamsRef::NONE;
+    story.ask_linearizable(&Request::ExecSql { sql, params });
+    assert_eq!(
+        story.session.queue_linearizable(&SELECT.to_any()),
+        Err(Violation::WindowFull)
+    );
 }

@@ -24,7 +24,7 @@ use crate::detach::detach;
 use crate::errors::{self, Loss};
 use crate::executemany::{Batch, Step};
 use crate::interrupt::Waker;
-use crate::pending_statement::PendingStatement;
+use crate::pending_statement::{PendingStatement, SendOptions};
 use crate::result_shape::ResultShape;
 use crate::row_stream::{OpenStream, Stream};
 use crate::statement::Statement;
@@ -43,7 +43,7 @@ pub(crate) fn run(
     projection: ResultShape,
     sql: &str,
     args: &Bound<'_, PyTuple>,
-    timeout: Option<f64>,
+    SendOptions { timeout, barrier }: SendOptions,
 ) -> PyResult<Py<PyAny>> {
     let started = Instant::now();
     connection.affinity.check_process(py)?;
@@ -70,7 +70,7 @@ pub(crate) fn run(
         (state.prepared.id(&statement), context)
     };
     let ticket = borrowed.queue(py, |link| {
-        PendingStatement::queue(link.session_mut(), &statement, &params, id)
+        PendingStatement::queue(link.session_mut(), &statement, &params, id, barrier)
     })?;
     let call = PendingStatement::new(Arc::clone(&statement), projection, context).by(id);
     let answer = borrowed.answer(py, call, ticket, until, seconds)?;

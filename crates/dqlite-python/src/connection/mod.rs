@@ -45,6 +45,7 @@ pub(crate) const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct Connection {
     pub(crate) affinity: Affinity,
     pub(crate) address: String,
+    pub(crate) has_barriers: bool,
     pub(crate) circuit_breaker: Arc<CircuitBreaker>,
     pub(crate) limits: ConnectionLimits,
     pub(crate) interrupt_flag: InterruptFlag,
@@ -185,6 +186,7 @@ impl Connection {
     /// Creates the connection for a socket whose database is open.
     pub(crate) fn over(link: Link, config: &Config) -> Self {
         let address = link.address().leads_as().to_owned();
+        let has_barriers = link.session().has_barriers();
         let state = ConnectionState {
             link: SocketState::Available(Box::new(link)),
             waiting: VecDeque::new(),
@@ -204,6 +206,7 @@ impl Connection {
         Self {
             affinity: Affinity::new("Connection"),
             address,
+            has_barriers,
             circuit_breaker: Arc::clone(&config.circuit_breaker),
             limits: config.limits,
             interrupt_flag: InterruptFlag::default(),

@@ -20,7 +20,7 @@ use pyo3::types::PyTuple;
 use crate::connection::{Connection, PendingReply, PyConnection, SocketState};
 use crate::errors::{self, Loss};
 use crate::future::{StatementFuture, in_callback, resolve};
-use crate::pending_statement::PendingStatement;
+use crate::pending_statement::{PendingStatement, SendOptions};
 use crate::result_shape::ResultShape;
 use crate::row_stream::{OpenStream, Stream};
 use crate::statement::Statement;
@@ -61,7 +61,7 @@ pub(crate) fn submit<'py>(
     projection: ResultShape,
     statement: Arc<Statement>,
     args: &Bound<'py, PyTuple>,
-    timeout: Option<f64>,
+    SendOptions { timeout, barrier }: SendOptions,
     held: Option<StatementLockGuard>,
     answer: Option<Bound<'py, StatementFuture>>,
 ) -> PyResult<Option<Bound<'py, PyAny>>> {
@@ -95,24 +95,24 @@ pub(crate) fn submit<'py>(
             return Ok(None);
         }
         let id = state.prepared.id(&statement);
-        let queued =
-            PendingStatement::queue(link.session_mut(), &statement, &params, id).map(|ticket| {
-                let context = state.transaction.context(&statement);
-                let call = PendingStatement::new(statement, projection, context).by(id);
-                let row_id = call.queue_row_id(link.session_mut());
-                let future = future.clone().unbind();
-                state.waiting.push_back(PendingReply {
-                    ticket,
-                    row_id,
-                    is_complete: false,
-                    call: Some(call),
-                    future,
-                    sent,
-                    deadline,
-                    ending: None,
-                    held,
-                });
+        let queued = PendingStatement::queue(link.session_mut(), &statement, &params, id, barrier);
+        let queued = queued.map(|ticket| {
+            let context = state.transaction.context(&statement);
+            let call = PendingStatement::new(statement, projection, context).by(id);
+            let row_id = call.queue_row_id(link.session_mut());
+            let future = future.clone().unbind();
+            state.waiting.push_back(PendingReply {
+                ticket,
+                row_id,
+                is_complete: false,
+                call: Some(call),
+                future,
+                sent,
+                deadline,
+                ending: None,
+                held,
             });
+        });
         (queued, state.timer.as_ref().map(|timer| timer.at))
     };
     match queued {

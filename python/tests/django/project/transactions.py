@@ -228,16 +228,22 @@ def lost_transaction() -> None:
     assert list(Item.objects.values_list("name", "n")) == [("first", 0)]
 
 
-def linearizable_block() -> None:
-    """A majority confirms the leader before a transaction at this level, and only there."""
-    with reading("linearizable"), transaction.atomic():
-        Item.objects.get()
-    before = ask("SELECT n FROM _dqlite_fence")
+def read_and_change_nothing() -> None:
+    """Send four statements or transactions that commit nothing."""
+    Item.objects.get()
+    Item.objects.filter(name="absent").update(n=1)
+    with connection.cursor() as cursor:
+        cursor.executemany("DELETE FROM shop_item WHERE n = %s", [[1], [2]])
     with transaction.atomic():
+        Item.objects.filter(name="absent").update(n=1)
         Item.objects.get()
-    with reading("linearizable"), transaction.atomic():
-        Item.objects.get()
-    assert ask("SELECT n FROM _dqlite_fence") == before + 1
+
+
+def linearizable_block() -> None:
+    """Do the same at this level, and then once more at the default level."""
+    with reading("linearizable"):
+        read_and_change_nothing()
+    read_and_change_nothing()
 
 
 if __name__ == "__main__":

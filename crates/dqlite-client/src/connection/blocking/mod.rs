@@ -171,7 +171,9 @@ impl Connection {
     }
 
     /// Runs a read that sees every write acknowledged before the call, even if the leader has
-    /// changed. It costs a write to the table `_dqlite_fence`, which is created when needed.
+    /// changed. It costs one round of replication; see [`Consistency::Linearizable`].
+    ///
+    /// [`Consistency::Linearizable`]: crate::Consistency::Linearizable
     pub fn query_linearizable(&mut self, sql: &str, params: impl Params) -> Result<Vec<Row>> {
         let plan = self.core.plan_read(sql, params)?;
         poll_ready(self.core.query_linearizable(&plan))

@@ -1,7 +1,7 @@
-//! Linearizable reads: a majority confirms the leader before it answers.
+//! The consistency level `linearizable`: a majority confirms the leader before it answers.
 //!
-//! The confirmation is a write that only the leader can commit. A read that follows it in the same
-//! session sees every write that was acknowledged before it.
+//! Our nodes get a barrier in front of the statement. Servers without barriers get a fence: a write
+//! that only the leader can commit.
 
 use std::time::Instant;
 
@@ -20,10 +20,11 @@ use crate::transaction::retry_policy::{AttemptError, Policy, RetryState};
 use crate::transaction::state::TransactionState;
 use crate::types::row::Row;
 
-const CONFIRM: &str =
+const FENCE: &str =
     "INSERT INTO _dqlite_fence VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET n = n + 1";
-const CREATE: &str =
-    "CREATE TABLE IF NOT EXISTS _dqlite_fence (id INTEGER PRIMARY KEY CHECK (id = 1), n INTEGER)";
+/// Without row ids, so that the fence leaves `last_insert_rowid()` alone.
+const CREATE_FENCE: &str = "CREATE TABLE IF NOT EXISTS _dqlite_fence \
+                            (id INTEGER PRIMARY KEY CHECK (id = 1), n INTEGER) WITHOUT ROWID";
 
 impl<D: Driver> ConnectionCore<D> {
     /// Plans a statement that must not write.
@@ -68,36 +69,44 @@ impl<D: Driver> ConnectionCore<D> {
         }
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
-        self.confirm_leader(deadline).await?;
-        Ok(self.run_traced(read.clone(), deadline).await?.rows)
+        let mut read = read.clone();
+        self.confirm(&mut read, deadline).await?;
+        Ok(self.run_traced(read, deadline).await?.rows)
     }
 
     /// Lets a majority confirm the leader before a statement, if the configuration asks for that. A
-    /// transaction is confirmed before its BEGIN, and writes by their commit.
+    /// transaction is confirmed once, before its BEGIN.
     pub(super) async fn confirm_before(
         &mut self,
-        plan: &Plan<'_>,
+        plan: &mut Plan<'_>,
         deadline: Instant,
     ) -> Result<()> {
         let is_linearizable = self.config.consistency() == Consistency::Linearizable;
         if !is_linearizable || self.state != TransactionState::None {
             return Ok(());
         }
-        // Others read no table, such as `SELECT changes()`.
-        let reads = plan.effect() == Effect::Read && contains_from(plan.sql());
-        if reads || plan.begins() {
-            self.confirm_leader(deadline).await?;
+        if self.driver.session().has_barriers() || needs_fence(plan) {
+            self.confirm(plan, deadline).await?;
         }
         Ok(())
     }
 
-    /// Lets a majority confirm that the node of this session leads.
-    async fn confirm_leader(&mut self, deadline: Instant) -> Result<()> {
-        let confirmed = match self.send_internal(CONFIRM, deadline).await {
-            Err(error) if error.is_no_table() => match self.send_internal(CREATE, deadline).await {
-                Ok(()) => self.send_internal(CONFIRM, deadline).await,
-                failed => failed,
-            },
+    async fn confirm(&mut self, plan: &mut Plan<'_>, deadline: Instant) -> Result<()> {
+        if self.driver.session().has_barriers() {
+            plan.add_barrier();
+            return Ok(());
+        }
+        self.write_fence(deadline).await
+    }
+
+    async fn write_fence(&mut self, deadline: Instant) -> Result<()> {
+        let confirmed = match self.send_internal(FENCE, deadline).await {
+            Err(error) if error.is_no_table() => {
+                match self.send_internal(CREATE_FENCE, deadline).await {
+                    Ok(()) => self.send_internal(FENCE, deadline).await,
+                    failed => failed,
+                }
+            }
             done => done,
         };
         // The read was not sent, and it does not matter whether this write took effect.
@@ -116,7 +125,10 @@ impl<D: Driver> ConnectionCore<D> {
     }
 }
 
-fn contains_from(sql: &str) -> bool {
-    let mut words = sql.as_bytes().windows(4);
-    words.any(|word| word.eq_ignore_ascii_case(b"from"))
+/// A write relies on its commit. A query without a table may ask for `changes()`, which a fence
+/// would falsify.
+fn needs_fence(plan: &Plan<'_>) -> bool {
+    let mut words = plan.sql().as_bytes().windows(4);
+    let is_read = plan.effect() == Effect::Read;
+    plan.begins() || is_read && words.any(|word| word.eq_ignore_ascii_case(b"from"))
 }

@@ -157,11 +157,11 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     /// Runs a statement of the caller.
-    pub(crate) async fn run(&mut self, plan: Plan<'_>) -> Result<StatementResult> {
+    pub(crate) async fn run(&mut self, mut plan: Plan<'_>) -> Result<StatementResult> {
         let deadline = self.deadline();
         self.has_begun |= plan.begins();
         self.roll_back_dropped(deadline).await?;
-        self.confirm_before(&plan, deadline).await?;
+        self.confirm_before(&mut plan, deadline).await?;
         let span = tracing::debug_span!(
             target: "dqlite",
             "statement",
@@ -229,11 +229,11 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     /// Starts a statement whose rows are read one by one.
-    pub(crate) async fn stream(&mut self, plan: Plan<'_>) -> Result<Stream> {
+    pub(crate) async fn stream(&mut self, mut plan: Plan<'_>) -> Result<Stream> {
         let deadline = self.deadline();
         self.has_begun |= plan.begins();
         self.roll_back_dropped(deadline).await?;
-        self.confirm_before(&plan, deadline).await?;
+        self.confirm_before(&mut plan, deadline).await?;
         let plan = plan.into_owned();
         if plan.effect() != Effect::Read {
             self.last_row_id = None;

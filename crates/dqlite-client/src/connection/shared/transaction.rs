@@ -27,8 +27,8 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) async fn begin(&mut self, behavior: Behavior) -> Result<()> {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
-        let plan = self.internal_plan(behavior.sql(), ())?;
-        self.confirm_before(&plan, deadline).await?;
+        let mut plan = self.internal_plan(behavior.sql(), ())?;
+        self.confirm_before(&mut plan, deadline).await?;
         (self.last_error, self.rolls_back_if_dropped) = (None, false);
         let begun = self
             .send_as(plan, TransactionState::Dropped, deadline)

@@ -243,8 +243,8 @@ impl Connection {
     /// changed.
     ///
     /// A normal query reads the leader's memory. A leader that has been replaced but does not know
-    /// it yet may return slightly old data. This function excludes that with a write to the table
-    /// `_dqlite_fence`, which is created when needed. It costs one round of replication.
+    /// it yet may return slightly old data. This function excludes that. It costs one round of
+    /// replication; see [`Consistency::Linearizable`](crate::Consistency::Linearizable).
     pub fn query_linearizable(
         &mut self,
         sql: &str,

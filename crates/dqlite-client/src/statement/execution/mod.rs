@@ -10,6 +10,7 @@ use dqlite_proto::{
     Session, Ticket,
 };
 
+use crate::consistency::Consistency;
 use crate::error::{Error, ErrorKind, Loss, Result};
 use crate::statement::circuit_breaker::Fingerprint;
 use crate::statement::params::Params;
@@ -65,6 +66,8 @@ pub(crate) struct Plan<'s> {
     /// True for `ON CONFLICT .. DO UPDATE`, which may update a row instead of inserting one.
     is_upsert: bool,
     is_cacheable: bool,
+    /// `Linearizable` if a barrier precedes the first request.
+    consistency: Consistency,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,6 +132,7 @@ impl<'s> Plan<'s> {
             is_upsert: statement.kind == StatementKind::Insert && is_upsert(text),
             is_cacheable: (statement.kind == StatementKind::Select || statement.kind.counts_rows())
                 && statement.has_fixed_columns(),
+            consistency: Consistency::Leader,
         })
     }
 
@@ -148,6 +152,7 @@ impl<'s> Plan<'s> {
             rolls_back: false,
             is_upsert: false,
             is_cacheable: false,
+            consistency: Consistency::Leader,
         }
     }
 
@@ -164,6 +169,11 @@ impl<'s> Plan<'s> {
         };
         self.call.one_query &= self.route == Route::Query;
         self
+    }
+
+    /// Sends a barrier in front of the first request. A PREPARE needs it, too: it reads the schema.
+    pub(crate) const fn add_barrier(&mut self) {
+        self.consistency = Consistency::Linearizable;
     }
 
     /// Copies the SQL text.
@@ -238,13 +248,17 @@ impl<'s> Plan<'s> {
         address: &str,
     ) -> Result<RunningStatement<'s>> {
         let (sql, params) = (&*self.sql, self.params.as_ref());
-        let ticket = session.queue_any(&match self.route {
+        let request = match self.route {
             Route::Exec => AnyRequest::ExecSql { sql, params },
             Route::Query => AnyRequest::QuerySql { sql, params },
             Route::Prepare { .. } => AnyRequest::Prepare { sql },
             Route::Run { rows, id } => run(rows, id, params).to_any(),
             Route::Batch => AnyRequest::Batch { statements: params },
-        })?;
+        };
+        let ticket = match self.consistency {
+            Consistency::Linearizable => session.queue_linearizable(&request),
+            _ => session.queue_any(&request),
+        }?;
         Ok(RunningStatement {
             preparing: matches!(self.route, Route::Prepare { .. }),
             prepared: None,

@@ -693,7 +693,7 @@ fn crashing_statement_is_blocked() {
 }
 
 #[test]
-fn linearizable_read_writes_fence() {
+fn linearizable_read_without_barriers_writes_fence() {
     let server = server(|_| None);
     let mut connection = open(&server);
     let rows = connection
@@ -737,6 +737,65 @@ fn linearizable_connection_confirms_reads_and_transactions() {
     let sent: Vec<&str> = first_words.skip_while(|word| *word != "INSERT").collect();
     let expected = "INSERT SELECT SELECT DELETE INSERT BEGIN SELECT COMMIT";
     assert_eq!(sent.join(" "), expected);
+}
+
+/// A leader with barriers. It loses its leadership at the barrier of each of the first `failures`
+/// connections.
+fn server_with_barriers(failures: usize) -> FakeServer {
+    let not_leader = || Act::failure(Code::NOT_LEADER, "not leader");
+    let server = server(move |call| match call.request {
+        Request::Client { .. } => Some(Act::reply(&Response::Welcome {
+            heartbeat_timeout_ms: Capabilities::OURS.with_barriers().to_welcome(),
+        })),
+        Request::QuerySql { .. } if call.connection < failures => Some(not_leader()),
+        _ => None,
+    });
+    server.on_extension(move |connection, _| {
+        if connection < failures {
+            not_leader()
+        } else {
+            Act::reply(&Response::Empty)
+        }
+    });
+    server
+}
+
+/// The first words of the requests after OPEN.
+fn verbs(server: &FakeServer) -> String {
+    let requests = requests(server);
+    let first_words = requests.iter().map(|sql| sql.split(' ').next().unwrap());
+    let sent: Vec<&str> = first_words.skip_while(|word| *word != "OPEN").collect();
+    sent[1..].join(" ")
+}
+
+#[test]
+fn barrier_precedes_each_statement_outside_a_transaction() {
+    let server = server_with_barriers(0);
+    let config = config(&[server.address()]).with_consistency(Consistency::Linearizable);
+    let mut connection = Connection::open(&config).unwrap();
+    connection.query("SELECT 1 IN t", ()).unwrap();
+    connection.execute("DELETE FROM t", ()).unwrap();
+    let mut transaction = connection.transaction().unwrap();
+    transaction.query("SELECT m FROM t", ()).unwrap();
+    transaction.commit().unwrap();
+    for _ in 0..2 {
+        connection.query("SELECT 1 IN t", ()).unwrap();
+    }
+    // The last statement is prepared behind its barrier, and then runs by its id.
+    let expected = "BARRIER SELECT BARRIER DELETE BARRIER BEGIN SELECT COMMIT \
+                    BARRIER SELECT QUERY BARRIER QUERY";
+    assert_eq!(verbs(&server), expected);
+}
+
+#[test]
+fn linearizable_read_is_repeated_after_a_failed_barrier() {
+    let server = server_with_barriers(1);
+    let mut connection = open(&server);
+    let rows = connection.query_linearizable("SELECT n FROM t", ());
+    assert_eq!(rows.unwrap().len(), 1);
+    connection.query("SELECT m FROM t", ()).unwrap();
+    assert_eq!(verbs(&server), "BARRIER SELECT SELECT");
+    assert_eq!(server.count(RequestKind::BARRIER), 2);
 }
 
 #[test]
