@@ -11,6 +11,7 @@ import pytest
 
 import dqlite
 import dqlite.aio
+from dqlite.testing import Cluster
 
 pytestmark = pytest.mark.cluster
 
@@ -173,3 +174,39 @@ async def test_local_reads_work_without_foreign_keys(target):
     async with dqlite.aio.connect(target, foreign_keys=False) as conn:
         await conn.execute(INSERT, 2)
         assert await conn.with_consistency("local").fetchval(STORED) == 2
+
+
+def test_local_integrity_check_finds_no_damage(target):
+    with dqlite.connect(target) as conn:
+        conn.execute("insert into t(a) values (1)")
+        assert conn.with_consistency("local").fetch("pragma integrity_check") == [("ok",)]
+
+
+def test_restarted_node_without_leader_does_not_go_back_in_time(own_trio):
+    node = own_trio.leader()
+    with node.connect("app") as conn:
+        conn.execute("create table t as select 7 as a")
+        assert conn.with_consistency("local").fetchval("select a from t") == 7
+    for other in own_trio.nodes:
+        if other is not node:
+            other.stop()
+    node.stop()
+    node.start()
+    with (
+        pytest.raises(dqlite.ClusterError, match="has restarted, and needs a leader"),
+        node.connect("app", consistency="local", connect_timeout=3) as local,
+    ):
+        local.fetchval("select a from t")
+
+
+def test_stand_by_knows_its_staleness_and_answers_itself(tmp_path, until):
+    with Cluster(tmp_path, size=4) as cluster:
+        node = until(lambda: next((n for n in cluster.nodes if str(n.role) == "stand-by"), None))
+        with dqlite.connect(cluster.url("app")) as conn:
+            conn.execute("create table t as select 7 as a")
+        with node.connect("app", consistency="local") as local:
+            until(lambda: local.fetchval("select a from t") == 7 and local.address == node.address)
+            until(lambda: local.staleness() is not None)
+        with node.connect("app", consistency="local", max_staleness=60) as local:
+            assert local.fetchval("select a from t") == 7
+            assert local.address == node.address
