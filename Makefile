@@ -28,6 +28,9 @@ BUILD_EXECUTABLE := cargo build $(TESTED) --profile $(PROFILE) --bin dqlite --ex
 STAGE := tools/stage
 # The last commit that counts as released.
 RELEASED := c9ceebe
+# Its executable and its engine, for the tests of upgrades. They are built unless these name them.
+export DQLITE_RELEASED_EXECUTABLE ?= $(CURDIR)/target/released/$(RELEASED)/dqlite
+export DQLITE_RELEASED_ENGINE ?= $(CURDIR)/target/released/$(RELEASED)/engine
 
 # Cargo would look for the job server of this make.
 unexport MAKEFLAGS MFLAGS
@@ -56,9 +59,9 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 	cargo nextest run $(TESTED) --cargo-profile $(PROFILE) --run-ignored all --no-capture $(NAME)
 
 .PHONY: test-all
-test-all: test-tools build-tests build ## every check: those of `make ci`, and the slow ones
+test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
-	$(MAKE) verify test-wheel test-install chaos simulate bench-counts
+	$(MAKE) verify test-valgrind test-wheel test-install chaos simulate bench-counts
 	$(MAKE) test-sqlalchemy ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 
@@ -69,6 +72,32 @@ ci: ## what a submission must pass, from a fresh clone
 	$(MAKE) --jobs=2 verify-rust verify-python verify-api
 	$(MAKE) --jobs=2 test-wheel test-django test-sqlalchemy
 	$(MAKE) chaos
+
+.PHONY: test-valgrind
+VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \
+  --show-leak-kinds=definite --errors-for-leak-kinds=definite --suppressions=tests/valgrind.supp
+test-valgrind: ## the tests of the raft crates under valgrind: no errors, no leaks
+	command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) valgrind; }
+	$(STAGE) valgrind cargo test --locked -p dqlite-raft --tests \
+	  --config 'target."cfg(unix)".runner = "$(VALGRIND)"' -- --test-threads 4
+
+.PHONY: test-mixed
+test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots and directories in both directions
+	cargo nextest run $(TESTED) --status-level pass -E 'test(/^versions::mixed::/)'
+
+.PHONY: test-upgrade
+test-upgrade: build-tests $(DQLITE_RELEASED_ENGINE) ## upgrades clusters of the released commit one node at a time, under writes
+	cargo nextest run $(TESTED) --status-level pass --run-ignored all -E 'test(/^versions::upgrade::/)'
+
+$(DQLITE_RELEASED_EXECUTABLE):
+	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; \
+	git archive $(RELEASED) | tar -x -C "$$source"; \
+	$(STAGE) "build of $(RELEASED)" cargo build --locked --manifest-path "$$source/Cargo.toml" \
+	  --target-dir "$$source/target" -p dqlite-cli --bin dqlite; \
+	install -D -m 755 "$$source/target/debug/dqlite" $@
+
+$(DQLITE_RELEASED_ENGINE): | $(DQLITE_RELEASED_EXECUTABLE)
+	$(STAGE) "engine of $(RELEASED)" $(DQLITE_RELEASED_EXECUTABLE) engine install $@
 
 .PHONY: test-sqlalchemy
 test-sqlalchemy: build $(SUITES)/sqlalchemy-2.0 $(SUITES)/sqlalchemy-2.1 ## SQLAlchemy's dialect suite, 2.0 and 2.1, each with two of the four drivers; ALL=1 with all

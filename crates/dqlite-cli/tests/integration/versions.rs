@@ -1,0 +1,116 @@
+//! Our nodes in one cluster with unmodified ones, and with those of the released commit.
+
+use crate::trio::{Program, Trio};
+
+const BALLAST: usize = 10;
+
+/// Gives each directory to another program, one node at a time, while a client writes.
+fn replace_all(trio: &mut Trio, program: Program, leader_first: bool) {
+    let writer = trio.writer();
+    let [leader, one, other] = trio.by_role();
+    let order = if leader_first {
+        [leader, one, other]
+    } else {
+        [one, other, leader]
+    };
+    for index in order {
+        // Then the directory has a snapshot and entries of the former program.
+        trio.await_new_log();
+        if index == leader || !leader_first {
+            trio.make_leader(leader);
+        }
+        trio.stop(index);
+        writer.await_writes(5);
+        trio.start(index, program);
+        // In between, each program leads the other.
+        trio.make_leader(index);
+        writer.await_writes(20);
+    }
+    let acknowledged = writer.finish();
+    (0..3).for_each(|index| trio.assert_has(index, BALLAST, &acknowledged));
+    trio.assert_same_members();
+}
+
+/// A member of one program misses more than the log of a leader of the other. The third node is of
+/// the leader's program, and is dead when the member returns.
+fn send_snapshot(founder: Program, leads: Program, follows: Program) {
+    let mut trio = Trio::new(founder, BALLAST);
+    for (index, program) in [leads, leads, follows].into_iter().enumerate() {
+        if program != founder {
+            trio.stop(index);
+            trio.start(index, program);
+        }
+        trio.make_leader(index);
+    }
+    trio.make_leader(0);
+    let writer = trio.writer();
+    trio.stop(2);
+    trio.await_new_log();
+    let mut acknowledged = writer.finish();
+    trio.make_leader(0);
+    trio.stop(1);
+
+    trio.start(2, follows);
+    let writer = trio.writer();
+    writer.await_writes(20);
+    acknowledged.extend(writer.finish());
+    trio.assert_has(2, BALLAST, &acknowledged);
+    // It starts from the files that it has made of the snapshot.
+    trio.make_leader(0);
+    trio.stop(2);
+    trio.start(2, follows);
+    trio.assert_has(2, BALLAST, &acknowledged);
+    trio.assert_same_members();
+}
+
+mod mixed {
+    use super::*;
+
+    #[test]
+    fn directories_go_to_unmodified_nodes_and_back_under_writes() {
+        let mut trio = Trio::new(Program::Ours, BALLAST);
+        replace_all(&mut trio, Program::Unmodified, false);
+        replace_all(&mut trio, Program::Ours, true);
+    }
+
+    #[test]
+    fn an_unmodified_member_gets_our_snapshot() {
+        send_snapshot(Program::Ours, Program::Ours, Program::Unmodified);
+    }
+
+    #[test]
+    fn our_member_gets_the_snapshot_of_an_unmodified_leader() {
+        send_snapshot(Program::Ours, Program::Unmodified, Program::Ours);
+    }
+}
+
+mod upgrade {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_leader_first() {
+        let mut trio = Trio::new(Program::Released, BALLAST);
+        replace_all(&mut trio, Program::Ours, true);
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_leader_last_and_back() {
+        let mut trio = Trio::new(Program::Released, BALLAST);
+        replace_all(&mut trio, Program::Ours, false);
+        replace_all(&mut trio, Program::Released, false);
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_released_member_gets_our_snapshot() {
+        send_snapshot(Program::Released, Program::Ours, Program::Released);
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_our_member_gets_the_snapshot_of_a_released_leader() {
+        send_snapshot(Program::Released, Program::Released, Program::Ours);
+    }
+}
