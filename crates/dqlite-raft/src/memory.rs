@@ -104,8 +104,8 @@ impl Buffer {
             // SAFETY: the new block has room for the part, as just checked.
             unsafe {
                 base.add(filled)
-                    .copy_from_nonoverlapping(part.as_ptr(), part.len())
-            };
+                    .copy_from_nonoverlapping(part.as_ptr(), part.len());
+            }
             filled += part.len();
         }
         assert_eq!(filled, len, "the parts are smaller than their size");

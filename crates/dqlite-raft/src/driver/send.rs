@@ -113,7 +113,7 @@ impl Driver {
         }
         let recipient = message.server_id;
         self.with_follower(recipient, |it| {
-            it.queue(previous_index, bytes, Instant::now())
+            it.queue(previous_index, bytes, Instant::now());
         });
         if bytes >= LARGE_BYTES {
             self.host.sending_large_message(recipient, true);

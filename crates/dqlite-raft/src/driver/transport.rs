@@ -54,8 +54,8 @@ impl Driver {
                     sender.id,
                     address.as_ptr(),
                     stream,
-                )
-            };
+                );
+            }
         }
     }
 
@@ -160,8 +160,8 @@ const unsafe extern "C" fn no_buffer(
         buffer.write(sys::uv_buf_t {
             base: ptr::null_mut(),
             len: 0,
-        })
-    };
+        });
+    }
 }
 
 /// An outgoing stream becomes readable only when it ends. The next write would still succeed, and

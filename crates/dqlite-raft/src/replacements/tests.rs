@@ -41,7 +41,7 @@ impl Content for Bytes {
 /// Several blocks of LZ4, of which some can be compressed.
 fn sample() -> Bytes {
     let byte = |at: usize| {
-        if at / 100_000 % 2 == 0 {
+        if (at / 100_000).is_multiple_of(2) {
             fastrand::u8(..)
         } else {
             7

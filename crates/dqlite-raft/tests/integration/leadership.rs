@@ -14,7 +14,7 @@ fn all_nodes_apply_the_proposals_in_order() {
     let cluster = Cluster::new(3, KEEP_ALL);
     (0..100).for_each(|number| cluster.node(1).propose(&[number]));
     // Large enough to count as a large message.
-    cluster.node(1).propose(&Vec::from_iter(100..140_000));
+    cluster.node(1).propose(&(100..140_000).collect::<Vec<_>>());
     for id in 1..=3 {
         cluster.node(id).await_numbers(0..140_000);
         assert_eq!(cluster.node(id).raft.view().leader, Some(peer(1)));
@@ -63,7 +63,9 @@ fn barriers_share_an_entry_but_not_one_that_began_before_them() {
 
     cluster.network.heal();
     first.wait().unwrap();
-    others.into_iter().for_each(|it| it.wait().unwrap());
+    for other in others {
+        other.wait().unwrap();
+    }
     until("status", || leader.raft.status().applied >= before + 2);
     assert_eq!(leader.raft.status().log_end(), before + 2);
 }

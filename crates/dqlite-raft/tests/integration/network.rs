@@ -60,13 +60,13 @@ impl Network {
         let ((sending, input), (output, receiving)) = (UnixStream::pair()?, UnixStream::pair()?);
         recipient.accept(peer(from), receiving.into());
         let network = Arc::clone(self);
-        thread::spawn(move || network.forward((from, to), input, output));
+        thread::spawn(move || network.forward((from, to), &input, output));
         Ok(sending.into())
     }
 
-    fn forward(&self, ends: (u64, u64), input: UnixStream, mut out: UnixStream) -> io::Result<()> {
+    fn forward(&self, ends: (u64, u64), input: &UnixStream, mut out: UnixStream) -> io::Result<()> {
         loop {
-            let message = Message::read(ends, &input)?;
+            let message = Message::read(ends, input)?;
             let arriving = match &mut *self.filter.lock() {
                 Some(filter) => filter(message),
                 None => vec![message],

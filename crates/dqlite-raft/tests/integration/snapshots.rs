@@ -81,7 +81,7 @@ fn idle_nodes_take_a_snapshot_after_a_large_entry() {
     let cluster = Cluster::new(2, limits);
     cluster.node(1).write(0..5);
     assert_eq!(snapshot_index(&cluster, 1), 0);
-    cluster.node(1).propose(&Vec::from_iter(5..200));
+    cluster.node(1).propose(&(5..200).collect::<Vec<_>>());
     for id in 1..=2 {
         until("snapshot", || snapshot_index(&cluster, id) > 0);
     }

@@ -10,6 +10,8 @@ use crate::cluster::{Cluster, Node, until};
 use crate::machine::{KEEP_ALL, KEEP_FEW};
 use crate::snapshots::outrun;
 
+type Mistake = fn(&mut Config);
+
 fn refusal(cluster: &mut Cluster, change: impl FnOnce(&Node, &mut Config)) -> Error {
     cluster.start_with(1, change).map(drop).unwrap_err()
 }
@@ -61,7 +63,7 @@ fn a_survivor_is_recovered_as_the_only_member() {
 #[test]
 fn wrong_settings_are_refused() {
     let mut cluster = Cluster::new(0, KEEP_ALL);
-    let mistakes: [(fn(&mut Config), &str); 6] = [
+    let mistakes: [(Mistake, &str); 6] = [
         (|config| config.directory.push("missing"), "does not exist"),
         (|config| config.directory.push("x".repeat(2000)), "too long"),
         (|config| config.own.address.push('\0'), "NUL"),
