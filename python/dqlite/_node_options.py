@@ -126,7 +126,8 @@ class NodeOptions(TypedDict, total=False):
         The maximum size of a request.
     max_reply_bytes: integer, 67108864 to 1073741824; default 1073741824
         The maximum size of a row, of a database that is copied, and of all rows that a write
-        returns outside a transaction.
+        returns outside a transaction. Rounded up to a power of two, and at least
+        `max_frame_bytes`.
     handshake_timeout: seconds, 0.1 to 3600; default 5
         A new connection is closed if it does not send a valid handshake within this time.
     idle_timeout: seconds, 0 to 604800; default 0
