@@ -298,7 +298,12 @@ impl Search {
             ProbeAnswer::NoLeader(members) => self.no_leader(id, members),
             ProbeAnswer::Redirect(to) => self.redirect(id, to),
         };
-        if let Some(candidate) = self.candidates.get_mut(id.0) {
+        // A probe that the end of the search has cut off says less than the one before it.
+        let is_cut_off = kind == AttemptKind::Timeout
+            && self.bounds.deadline.is_some_and(|deadline| now >= deadline);
+        if let Some(candidate) = self.candidates.get_mut(id.0)
+            && !(is_cut_off && candidate.last.is_some())
+        {
             candidate.last = Some((kind, text, elapsed));
         }
     }

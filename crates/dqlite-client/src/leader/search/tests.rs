@@ -59,6 +59,22 @@ impl Stage {
 }
 
 #[test]
+fn probe_cut_off_by_the_deadline_keeps_the_earlier_answer() {
+    let mut stage = Stage::new(None, &[], &["h1:1"]);
+    for (kind, seconds) in [(Kind::Rejected, 0), (Kind::Timeout, 10)] {
+        let probe = loop {
+            match stage.asked().pop() {
+                Some(probe) => break probe,
+                None => stage.now += Duration::from_millis(100),
+            }
+        };
+        stage.now += Duration::from_secs(seconds);
+        stage.answer(probe.id, ProbeAnswer::Failed(kind, String::new()));
+    }
+    assert_eq!(stage.search.attempts(stage.now)[0].kind, Kind::Rejected);
+}
+
+#[test]
 fn tls_failures_end_search_immediately() {
     let bad = || ProbeAnswer::Failed(Kind::Tls, "tls: certificate expired 2 days ago".to_owned());
     let mut stage = Stage::new(Some("h1:1"), &[], &["h1:1", "h2:1"]);

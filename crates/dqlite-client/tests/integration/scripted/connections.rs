@@ -763,7 +763,7 @@ fn server_with_barriers(failures: usize) -> FakeServer {
 /// The first words of the requests after OPEN.
 fn verbs(server: &FakeServer) -> String {
     let requests = requests(server);
-    let first_words = requests.iter().map(|sql| sql.split(' ').next().unwrap());
+    let first_words = requests.iter().filter_map(|sql| sql.split(' ').next());
     let sent: Vec<&str> = first_words.skip_while(|word| *word != "OPEN").collect();
     sent[1..].join(" ")
 }
