@@ -197,6 +197,26 @@ fn dropping_the_store_ends_the_waits() {
 }
 
 #[test]
+fn a_panic_in_a_statement_rolls_its_transaction_back_and_frees_the_lock() {
+    let node = Node::with_script(TABLE);
+    let client = node.writer();
+    let session = std::thread::spawn(move || {
+        client.script("BEGIN; INSERT INTO t VALUES (1)");
+        let mut insert = client
+            .connection
+            .sqlite()
+            .prepare("INSERT INTO t VALUES (2) RETURNING 1");
+        let mut rows = insert.as_mut().unwrap().raw_query();
+        assert!(rows.next().unwrap().is_some());
+        panic!("a fault of the session");
+    });
+    let fault = session.join().unwrap_err();
+    assert_eq!(fault.downcast_ref(), Some(&"a fault of the session"));
+    node.impatient_writer().script("INSERT INTO t VALUES (3)");
+    assert_eq!(node.reader().value(ALL), "3");
+}
+
+#[test]
 fn writers_get_the_lock_in_the_order_of_their_arrival() {
     let node = Node::with_script(TABLE);
     let holder = node.writer();
