@@ -23,11 +23,11 @@ use dqlite_proto::{Limits, name};
 
 use crate::address::Address;
 use crate::consistency::{Consistency, ReadLevel};
+use crate::discovery::cache::LeaderCache;
+use crate::discovery::node_store::{self, NodeStore};
+use crate::discovery::search::RedirectPolicy;
 use crate::environment::variable;
 use crate::error::{Error, Result};
-use crate::leader::cache::LeaderCache;
-use crate::leader::node_store::{self, NodeStore};
-use crate::leader::search::RedirectPolicy;
 use crate::transport::security::Security;
 #[cfg(feature = "tls")]
 use crate::transport::tls::{Options, SecretOptions, Tls};

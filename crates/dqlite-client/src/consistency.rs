@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::leader::cache::LeaderCache;
+use crate::discovery::cache::LeaderCache;
 
 /// Which node answers a read, and which writes it sees.
 ///

@@ -67,10 +67,14 @@ pub mod address;
 pub mod admin;
 #[doc(hidden)]
 pub mod backoff;
+pub mod blocking;
+#[doc(hidden)]
+pub mod circuit_breaker;
 mod clock;
 pub mod config;
 mod connection;
 mod consistency;
+mod discovery;
 mod environment;
 pub mod error;
 mod integrations;
@@ -79,12 +83,12 @@ pub mod local_copy;
 pub mod pool;
 mod statement;
 pub mod transaction;
+mod transaction_state;
 mod transport;
 mod types;
 
 pub use address::Address;
 pub use config::Config;
-pub use connection::blocking;
 #[cfg(feature = "stream")]
 pub use connection::tokio::RowStream;
 #[cfg(feature = "tokio")]
@@ -92,6 +96,7 @@ pub use connection::tokio::{
     Connection, GenericClient, Rows, Transaction, TransactionFuture, connect, connect_with,
 };
 pub use consistency::Consistency;
+pub use discovery::node_store;
 #[cfg(feature = "derive")]
 pub use dqlite_derive::{FromRow, FromValue, ToParam};
 pub use dqlite_proto as proto;
@@ -101,7 +106,6 @@ pub use error::{Attempt, AttemptKind, Error, ErrorKind, Result};
 pub use integrations::deadpool;
 #[cfg(feature = "refinery")]
 pub use integrations::refinery;
-pub use leader::node_store;
 #[cfg(feature = "tokio")]
 pub use local_copy::tokio::LocalCopies;
 pub use local_copy::{Lag, LocalCopy, Stamp};
@@ -127,9 +131,9 @@ pub use types::row::{self, Row};
 #[doc(hidden)]
 pub use admin as cluster;
 #[doc(hidden)]
-pub use leader::search;
+pub use circuit_breaker as breaker;
 #[doc(hidden)]
-pub use statement::circuit_breaker as breaker;
+pub use discovery::search;
 #[doc(hidden)]
 pub use transaction::retry_policy as rerun;
 

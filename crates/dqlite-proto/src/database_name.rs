@@ -1,7 +1,7 @@
 //! Checks database names before they are sent to a server.
 
-use crate::error::Violation;
 use crate::framing::Limits;
+use crate::violation::Violation;
 
 /// Returns an error for names that make servers close the connection, open something else, or
 /// crash.

@@ -8,7 +8,7 @@
 //!
 //! Reading never allocates, and a length is compared with the available bytes before it is used.
 
-use crate::error::DecodeError;
+use crate::decode_error::DecodeError;
 
 /// Bytes of one word.
 pub const WORD: usize = 8;

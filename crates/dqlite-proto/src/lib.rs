@@ -102,6 +102,7 @@ pub mod capability;
 pub mod capture;
 pub mod capture_text;
 pub mod database_name;
+mod decode_error;
 pub mod encoding;
 pub mod error;
 pub mod framing;
@@ -113,9 +114,7 @@ pub mod message;
 pub mod outcome;
 pub mod params;
 pub mod params_check;
-pub mod reply_matching;
 pub mod reply_queue;
-pub mod response;
 pub mod result_code;
 pub mod rows;
 mod send_buffer;
@@ -123,6 +122,7 @@ pub mod server_class;
 pub mod session;
 pub mod sql;
 pub mod value;
+mod violation;
 
 pub use bytes::{Bytes, BytesMut};
 
@@ -131,7 +131,9 @@ pub use error::{DecodeError, Failure, ProtocolError, Violation};
 pub use framing::{Header, Limits};
 pub use log_position::LogPosition;
 pub use membership::{File, Metadata, NodeInfo, Role};
-pub use message::{AnyRequest, Request, RequestKind, Response, ResponseKind};
+pub use message::{
+    AnyRequest, Request, RequestKind, Response, ResponseKind, reply_matching, response,
+};
 pub use outcome::{FailureKind, Outcome, Retry};
 pub use params::{Params, ParamsRef};
 pub use result_code::Code;

@@ -4,11 +4,53 @@
 //! These are pure functions: [`of_failure`] for a failure of the server, [`of_loss`] for a reply
 //! that did not arrive.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
-use crate::error::Failure;
 use crate::result_code::Code;
-use crate::session::Progress;
+
+/// A failure that the server reported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// SQLite's extended result code, or one of dqlite's own codes.
+    pub code: Code,
+    /// The server's text, unchanged. [`Display`](fmt::Display) escapes control characters.
+    pub message: String,
+}
+
+impl Failure {
+    /// Returns the kind of failure, which follows from code and text.
+    pub fn kind(&self) -> FailureKind {
+        FailureKind::of(self)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for c in self.message.chars() {
+            if c.is_control() {
+                write!(f, "{}", c.escape_default())?;
+            } else {
+                f.write_char(c)?;
+            }
+        }
+        write!(f, " ({})", self.code)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+/// The progress of a request when the connection was lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Progress {
+    /// No byte was passed to the kernel.
+    Unsent,
+    /// Some bytes were, but not the last one. A server drops incomplete requests.
+    Partial,
+    /// All bytes were.
+    Sent,
+    /// All bytes were, and rows have arrived.
+    Streaming,
+}
 
 /// The effect of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

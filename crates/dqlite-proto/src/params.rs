@@ -8,9 +8,10 @@
 //! Tags and values are stored separately until the tuple is sent, so that the version can be chosen
 //! late. Without parameters there is no tuple.
 
+use crate::decode_error::DecodeError;
 use crate::encoding::{Reader, padded, put_u32};
-use crate::error::{DecodeError, Violation};
 use crate::value::{ValueRef, tag};
+use crate::violation::Violation;
 
 /// The largest number of parameters in version 0.
 pub const PARAMS_V0_MAX: usize = 255;

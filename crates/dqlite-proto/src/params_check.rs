@@ -1,7 +1,7 @@
 //! Checks a parameter tuple of any size while it is forwarded. Only its tags are stored.
 
+use crate::decode_error::DecodeError;
 use crate::encoding::{WORD, padded, zero_bytes};
-use crate::error::DecodeError;
 use crate::params::PARAMS_MAX;
 use crate::value::tag;
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader, WORD, padded};
-use crate::error::DecodeError;
 use crate::framing::Limits;
 use crate::value::ValueRef;
 

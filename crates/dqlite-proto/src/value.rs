@@ -1,7 +1,7 @@
 //! Values and their tags.
 
+use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader};
-use crate::error::DecodeError;
 
 /// The tag bytes (parameters) or nibbles (rows) in front of values.
 pub(crate) mod tag {

@@ -33,10 +33,12 @@ pub mod file_system;
 mod library;
 pub mod sqlite;
 mod symbols;
+mod version;
 
 pub use elf::is_of_this_program;
-pub use library::{ALLOW_OLD_ENGINE, LOST_BEFORE_FLOOR, Library, LoadError, Version};
+pub use library::{ALLOW_OLD_ENGINE, LOST_BEFORE_FLOOR, Library, LoadError};
 pub use sqlite::{Sqlite, Stmt};
 pub use symbols::{
     ConnectFn, Entry, MemberInfo, Node, NodeId, SNAPSHOT_TRAILING_DYNAMIC, Symbols, TABLE,
 };
+pub use version::Version;

@@ -2,7 +2,6 @@
 
 use std::error::Error as _;
 use std::ffi::{CStr, c_char, c_void};
-use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +10,7 @@ use libloading::os::unix;
 use crate::elf;
 use crate::sqlite::Sqlite;
 use crate::symbols::{Symbols, TABLE};
+use crate::version::Version;
 
 /// The environment variable that allows a 1.18 older than [`Version::FLOOR`].
 pub const ALLOW_OLD_ENGINE: &str = "DQLITE_ALLOW_OLD_ENGINE";
@@ -19,35 +19,6 @@ pub const ALLOW_OLD_ENGINE: &str = "DQLITE_ALLOW_OLD_ENGINE";
 pub const LOST_BEFORE_FLOOR: &str = "a long query blocks the whole node, RETURNING fails and stops \
      later writes, VACUUM fails, writers get BUSY at once (no busy timeout), snapshots cannot be \
      kept small";
-
-/// A release of the engine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(u32);
-
-impl Version {
-    /// The oldest release with the interface that a node needs.
-    pub const OLDEST: Self = Self::new(1, 18, 0);
-    /// The oldest release that is accepted by default. It queues writers fairly, RETURNING works,
-    /// and long queries do not block the node.
-    pub const FLOOR: Self = Self::new(1, 18, 2);
-
-    /// The release `major.minor.release`.
-    pub const fn new(major: u32, minor: u32, release: u32) -> Self {
-        Self(major * 10_000 + minor * 100 + release)
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}.{}.{}",
-            self.0 / 10_000,
-            self.0 / 100 % 100,
-            self.0 % 100
-        )
-    }
-}
 
 /// The reason why a library is refused.
 #[derive(Debug, thiserror::Error)]

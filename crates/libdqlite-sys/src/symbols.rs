@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::marker::{PhantomData, PhantomPinned};
 
-use crate::library::Version;
+use crate::version::Version;
 
 /// A node of the engine, used only through pointers.
 #[repr(C)]

@@ -2,17 +2,15 @@
 
 use std::time::Instant;
 
-use nix::poll::PollFd;
-
 use crate::address::Address;
 use crate::config::Config;
+use crate::discovery::cache::single_flight::{SearchPermit, SharedSearch, Unpark, lock};
+use crate::discovery::search::{ProbeAnswer, ProbeId, Step};
 use crate::error::{Error, Result};
-use crate::leader::cache::single_flight::{SearchPermit, SharedSearch, Unpark, lock};
 use crate::leader::handshake::HandshakeGoal;
-use crate::leader::nonblocking_probe::{ProbeAttempt, ProbeEnd};
-use crate::leader::search::{ProbeAnswer, ProbeId, Step};
-use crate::transport::nonblocking::poll::{INTERRUPT_PERIOD, Interrupt, poll, readiness};
-use crate::transport::nonblocking::{Link, Ready};
+use crate::leader::nonblocking_probe::{ProbeAttempt, ProbeEnd, wait_for};
+use crate::transport::nonblocking::Link;
+use crate::transport::nonblocking::poll::{INTERRUPT_PERIOD, Interrupt};
 
 /// Finds the leader, or a node for local reads, connects and opens the database.
 ///
@@ -177,19 +175,4 @@ fn answer(end: ProbeEnd) -> Result<ProbeAnswer> {
         // Unreachable: the callers return the link before they call this.
         ProbeEnd::Ready(link) => Err(link.closed()),
     }
-}
-
-/// Waits, and returns the readiness of each attempt in order.
-pub(super) fn wait_for(
-    attempts: &[(ProbeId, ProbeAttempt)],
-    until: Option<Instant>,
-    interrupt: Interrupt<'_>,
-) -> Result<Vec<Ready>> {
-    let interests = attempts.iter().map(|(_, attempt)| attempt.interest());
-    let fds = interests
-        .flatten()
-        .map(|(fd, flags)| PollFd::new(fd, flags));
-    let mut fds: Vec<PollFd<'_>> = fds.collect();
-    poll(&mut fds, until, interrupt)?;
-    Ok(fds.iter().map(readiness).collect())
 }

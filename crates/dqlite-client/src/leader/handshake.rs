@@ -12,8 +12,8 @@ use dqlite_proto::outcome::{self, Call, Effect};
 use dqlite_proto::{Event, NodeInfo, ParamsRef, Request, Response, ServerClass, Session, Ticket};
 
 use crate::address::Address;
+use crate::discovery::search::ProbeAnswer;
 use crate::error::{AttemptKind, Error, Result};
-use crate::leader::search::ProbeAnswer;
 use crate::transport::exchange::{Exchange, unexpected};
 use crate::transport::security;
 

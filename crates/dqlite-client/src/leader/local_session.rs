@@ -1,7 +1,7 @@
 //! Sessions that read the memory of one node.
 //!
 //! They are found like the leader, but every node will do. So a configuration for local reads has a
-//! [`LeaderCache`](crate::leader::cache::LeaderCache) of its own, which remembers the node that
+//! [`LeaderCache`](crate::discovery::cache::LeaderCache) of its own, which remembers the node that
 //! answered last instead of the leader.
 
 use std::sync::Arc;

@@ -8,16 +8,16 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::Instant;
 
 use dqlite_proto::Event;
-use nix::poll::PollFlags;
+use nix::poll::{PollFd, PollFlags};
 use socket2::{SockRef, Socket};
 
 use crate::address::{Address, Endpoint};
 use crate::config::Config;
+use crate::discovery::search::{ProbeAnswer, ProbeId};
 use crate::error::{AttemptKind, Error, ErrorKind, Result};
 use crate::leader::handshake::{self, Handshake, HandshakeGoal, HandshakeResult};
-use crate::leader::search::ProbeAnswer;
 use crate::transport::exchange::Exchange;
-use crate::transport::nonblocking::poll::{Ready, interest};
+use crate::transport::nonblocking::poll::{Interrupt, Ready, interest, poll, readiness};
 use crate::transport::nonblocking::{Filled, Link};
 use crate::transport::security;
 use crate::transport::socket::{self, Targets};
@@ -264,4 +264,19 @@ fn connection_failed(error: Error) -> ProbeEnd {
         ErrorKind::Lost => handshake::closed(&error),
         _ => return ProbeEnd::Fatal(error),
     })
+}
+
+/// Waits, and returns the readiness of each attempt in order.
+pub(super) fn wait_for(
+    attempts: &[(ProbeId, ProbeAttempt)],
+    until: Option<Instant>,
+    interrupt: Interrupt<'_>,
+) -> Result<Vec<Ready>> {
+    let interests = attempts.iter().map(|(_, attempt)| attempt.interest());
+    let fds = interests
+        .flatten()
+        .map(|(fd, flags)| PollFd::new(fd, flags));
+    let mut fds: Vec<PollFd<'_>> = fds.collect();
+    poll(&mut fds, until, interrupt)?;
+    Ok(fds.iter().map(readiness).collect())
 }

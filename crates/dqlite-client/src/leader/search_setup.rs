@@ -8,9 +8,9 @@ use dqlite_proto::{NodeInfo, Session};
 use crate::address::Address;
 use crate::clock;
 use crate::config::Config;
-use crate::leader::cache::single_flight::{SearchPermit, SharedSearch, lock};
+use crate::discovery::cache::single_flight::{SearchPermit, SharedSearch, lock};
+use crate::discovery::search::{Bounds, Search};
 use crate::leader::handshake::HandshakeGoal;
-use crate::leader::search::{Bounds, Search};
 
 impl Config {
     /// Creates a leader search over all known addresses. `leader` is asked first.

@@ -8,8 +8,8 @@
 //! | a local copy | this machine | what one node had applied when the copy was taken |
 //!
 //! A copy contains the whole database. Use it for reports, searches and pages that may be seconds
-//! old, not for each query of a large database. The copied node stops for about 0.4 ms per MB, so
-//! followers are preferred. Databases of more than 1 GiB are read from the leader page by page.
+//! old, not for each query of a large database. Followers are asked first.
+//! Databases of more than 1 GiB are read from the leader page by page.
 //! ```no_run
 //! use std::time::Duration;
 //! use dqlite_client::{Config, blocking::LocalCopies};
@@ -41,7 +41,6 @@ mod acknowledged;
 pub mod blocking;
 mod database_file;
 mod fetch;
-mod pages;
 #[cfg(feature = "tokio")]
 pub mod tokio;
 mod wal;

@@ -11,11 +11,11 @@ use super::{Options, Status};
 use crate::address::Address;
 use crate::clock;
 use crate::config::Config;
-use crate::connection::blocking::{ConnectFunction, Connection, Transaction};
+use crate::connection::blocking::{ConnectFunction, Connection, Transaction, generic_client};
 use crate::connection::shared::driver::poll_ready;
 use crate::connection::shared::{ConnectionCore, ConnectionHandle, OwnedConnection};
+use crate::discovery::cache::single_flight::Unpark;
 use crate::error::{Error, Result};
-use crate::leader::cache::single_flight::Unpark;
 use crate::pool::shared::{
     AcquireResult, CHECK_TIMEOUT, Checkout, MAINTENANCE_INTERVAL, OpenPermit, PoolCore,
     PooledConnection, RESET_TIMEOUT, Turn,
@@ -25,7 +25,7 @@ use crate::statement::execution::ExecResult;
 use crate::statement::params::Params;
 use crate::transaction::batch::{Batch, QueryResult};
 use crate::transaction::idempotency_token::Token;
-use crate::transaction::state::Behavior;
+use crate::transaction_state::Behavior;
 use crate::transport::nonblocking::Link;
 use crate::types::from_row::FromRow;
 use crate::types::row::Row;
@@ -402,3 +402,5 @@ fn run_maintenance(core: &Weak<PoolCore<Connection>>) {
         park_timeout(MAINTENANCE_INTERVAL);
     }
 }
+
+generic_client!(Guard, Connection);

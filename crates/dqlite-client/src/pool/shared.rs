@@ -11,8 +11,8 @@ use crate::clock;
 use crate::config::Config;
 use crate::connection::shared::driver::Driver;
 use crate::connection::shared::{ConnectHook, ConnectionCore};
+use crate::discovery::cache::ConnectionValidity;
 use crate::error::{Error, ErrorKind, Result};
-use crate::leader::cache::ConnectionValidity;
 use crate::pool::state::{AcquireStep, Grant, PendingActions, PoolState, Slot, Status, WaiterId};
 use dqlite_proto::{Outcome, Retry};
 

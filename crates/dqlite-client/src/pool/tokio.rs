@@ -29,7 +29,7 @@ use crate::statement::params::{EncodedParams, Params};
 use crate::transaction::batch::{Batch, QueryResult};
 use crate::transaction::idempotency_token::Token;
 use crate::transaction::retry_policy::Policy;
-use crate::transaction::state::Behavior;
+use crate::transaction_state::Behavior;
 use crate::transport::tokio::TokioLink;
 use crate::types::from_row::FromRow;
 use crate::types::row::Row;

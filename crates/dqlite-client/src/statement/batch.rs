@@ -20,7 +20,7 @@ use crate::statement::execution::check_server_support;
 use crate::statement::params::Params;
 use crate::statement::parse::only_statement;
 use crate::statement::prepared_cache::{Advice, Cache};
-use crate::transaction::state::TransactionState;
+use crate::transaction_state::TransactionState;
 use crate::transport::exchange::{Exchange, unexpected};
 
 /// The total result of many executions.

@@ -1,7 +1,6 @@
 //! Statements: parameters, execution, batches, and the cache of prepared statements.
 
 pub(crate) mod batch;
-pub mod circuit_breaker;
 pub(crate) mod execution;
 pub mod params;
 pub(crate) mod parse;

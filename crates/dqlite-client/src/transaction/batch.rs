@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::statement::execution::is_upsert;
 use crate::statement::params::{EncodedParams, Params};
 use crate::statement::parse::only_statement;
-use crate::transaction::state::Behavior;
+use crate::transaction_state::Behavior;
 use crate::types::row::{Pages, Row};
 
 /// The statements of a transaction that are known in advance; see

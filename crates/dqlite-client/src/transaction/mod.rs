@@ -3,6 +3,5 @@
 pub(crate) mod batch;
 pub mod idempotency_token;
 pub mod retry_policy;
-pub(crate) mod state;
 
-pub use state::Behavior;
+pub use crate::transaction_state::Behavior;

@@ -1,10 +1,11 @@
 //! The fields of requests: their types, their names, their bytes.
 
 use super::{AnyRequest, RequestKind};
+use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader, WORD};
-use crate::error::{DecodeError, Violation};
 use crate::membership::Role;
 use crate::params::ParamsRef;
+use crate::violation::Violation;
 
 /// The type of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,26 +6,28 @@
 //!
 //! Programs match [`Request`] and [`Response`] exhaustively, so these get no more variants. A new
 //! request is a row under `extensions`, and a new reply is a type of its own.
-//!
-//! [`response`]: crate::response
 
 mod field;
 #[macro_use]
 mod macros;
+pub(crate) mod protocol_error;
+pub mod reply_matching;
+pub mod response;
 
 use std::fmt;
 
 use self::field::{Database, DatabaseHalf, Field, Part, Unused};
 use crate::capability::LOCAL_SESSION;
+use crate::decode_error::DecodeError;
 use crate::encoding::{Reader, WORD};
-use crate::error::{DecodeError, Violation};
 use crate::framing::{FrameError, Header, Limits};
 use crate::membership::Role;
 use crate::params::{PARAMS_V0_MAX, ParamsRef};
 use crate::server_class::ServerClass;
+use crate::violation::Violation;
 
 pub use self::field::{FieldType, FieldValue, RequestField, RequestForm};
-pub use crate::response::{Asked, DecodeContext, Response};
+pub use self::response::{Asked, DecodeContext, Response};
 
 /// The effect of a request on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -40,6 +40,8 @@ use crate::result_code::Code;
 use crate::rows::{Columns, RowsFrame};
 use crate::send_buffer::SendBuffer;
 use crate::server_class::ServerClass;
+
+pub use crate::outcome::Progress;
 use positions::LocalReads;
 
 pub use positions::{LONGEST_AGE_MS, LocalNeeds, Positions};
@@ -85,19 +87,6 @@ impl Event {
             | Self::Failed { ticket, .. } => *ticket,
         }
     }
-}
-
-/// The progress of a request when the connection was lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Progress {
-    /// No byte was passed to the kernel.
-    Unsent,
-    /// Some bytes were, but not the last one. A server drops incomplete requests.
-    Partial,
-    /// All bytes were.
-    Sent,
-    /// All bytes were, and rows have arrived.
-    Streaming,
 }
 
 /// The result of abandoning a request.

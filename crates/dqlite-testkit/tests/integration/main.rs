@@ -2,4 +2,5 @@
 
 mod dependency_rules;
 mod fake_server;
+mod import_rules;
 mod source_rules;

@@ -1,13 +1,13 @@
 //! Carries out the steps that are left, on one connection.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dqlite_client::FailureKind;
 use dqlite_client::blocking::{Connection, Transaction};
 
 use super::steps::{Position, Step};
 use super::target::stored_position;
-use super::{ClusterCopy, Existing};
+use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT};
 use crate::transfer::batch::Batch;
 use crate::transfer::compare;
 use crate::transfer::failure::{Failure, Result};
@@ -15,8 +15,6 @@ use crate::transfer::progress::Progress;
 use crate::transfer::schema::{STATE_TABLE, Table, quoted};
 use crate::transfer::text::Appended;
 
-/// Creating the index of a large table takes one statement.
-pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_mins(10);
 /// The lines that are added to an existing table by one statement.
 const APPENDED_LINES: i64 = 1 << 20;
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::{Behavior, Config};
 
-use self::attempt::{Attempt, STATEMENT_TIMEOUT};
+use self::attempt::Attempt;
 use self::steps::{Step, steps};
 use self::target::{drop_objects, objects, stored_position};
 use super::database::Database;
@@ -29,6 +29,8 @@ use super::text::Appended;
 
 pub(super) use self::target::is_unfinished;
 
+/// Creating the index of a large table takes one statement.
+const STATEMENT_TIMEOUT: Duration = Duration::from_mins(10);
 /// The pause before another attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

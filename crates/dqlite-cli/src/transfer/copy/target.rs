@@ -2,7 +2,7 @@
 
 use dqlite_client::blocking::{Connection, Transaction};
 
-use super::attempt::STATEMENT_TIMEOUT;
+use super::STATEMENT_TIMEOUT;
 use super::steps::Position;
 use crate::transfer::failure::Result;
 use crate::transfer::schema::{OWN_TABLES, STATE_TABLE, literal, quoted};

@@ -1,6 +1,6 @@
 //! One trait for blocking connections, pooled connections and transactions.
 
-use super::{Connection, Guard, Transaction};
+use super::{Connection, Transaction};
 use crate::error::Result;
 use crate::statement::batch::BatchResult;
 use crate::statement::execution::ExecResult;
@@ -9,8 +9,8 @@ use crate::types::from_row::FromRow;
 use crate::types::row::Row;
 use crate::types::value::FromValue;
 
-/// A [`Connection`], a connection from a [`Pool`](super::Pool), or a [`Transaction`]: for functions
-/// that work with all of them.
+/// A [`Connection`], a connection from a [`Pool`](crate::blocking::Pool), or a [`Transaction`]:
+/// for functions that work with all of them.
 ///
 /// ```no_run
 /// use dqlite_client::{Result, blocking::{GenericClient, Pool}};
@@ -64,7 +64,7 @@ pub trait GenericClient: sealed::Sealed {
     fn transaction(&mut self) -> Result<Transaction<'_>>;
 }
 
-mod sealed {
+pub(crate) mod sealed {
     /// Only types of this crate implement the trait, so that it can grow.
     #[expect(unnameable_types, reason = "other crates must not implement it")]
     pub trait Sealed {}
@@ -73,9 +73,9 @@ mod sealed {
 /// Implements the trait by the methods of `$inner`, to which `$client` is or dereferences.
 macro_rules! generic_client {
     ($client:ty, $inner:ty) => {
-        impl sealed::Sealed for $client {}
+        impl $crate::connection::blocking::sealed::Sealed for $client {}
 
-        impl GenericClient for $client {
+        impl $crate::connection::blocking::GenericClient for $client {
             generic_client! { $inner;
                 execute() -> ExecResult;
                 query() -> Vec<Row>;
@@ -109,7 +109,7 @@ macro_rules! generic_client {
         }
     )*};
 }
+pub(crate) use generic_client;
 
 generic_client!(Connection, Connection);
-generic_client!(Guard, Connection);
 generic_client!(Transaction<'_>, Transaction<'_>);

@@ -1,19 +1,4 @@
-//! Blocking API, for programs without an async runtime. Every call has a deadline.
-//!
-//! ```no_run
-//! use dqlite_client::{Config, blocking::Connection, params};
-//!
-//! # fn main() -> dqlite_client::Result<()> {
-//! let config = Config::parse("dqlite://h1:9001,h2:9001/app?timeout=5s")?;
-//! let mut connection = Connection::open(&config)?;
-//! connection.execute("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, name TEXT)", ())?;
-//! connection.execute("INSERT INTO t (name) VALUES (?)", params!["one"])?;
-//! for row in connection.query("SELECT id, name FROM t", ())? {
-//!     println!("{} {}", row.get::<i64>("id")?, row.get::<String>("name")?);
-//! }
-//! # Ok(())
-//! # }
-//! ```
+//! A connection with blocking calls.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,7 +17,7 @@ use crate::statement::params::Params;
 use crate::transaction::batch::{Batch, QueryResult};
 use crate::transaction::idempotency_token::Token;
 use crate::transaction::retry_policy::Policy;
-use crate::transaction::state::Behavior;
+use crate::transaction_state::Behavior;
 use crate::transport::exchange::Exchange;
 use crate::transport::nonblocking::{self, Link, never};
 use crate::types::from_row::FromRow;
@@ -43,11 +28,8 @@ mod generic_client;
 mod rows;
 mod transaction;
 
-pub use crate::admin::blocking::{Admin, probe};
-pub use crate::local_copy::blocking::LocalCopies;
-pub use crate::pool::blocking::{Guard, Pool};
-pub use crate::pool::retrying::blocking::RetryingPool;
 pub use generic_client::GenericClient;
+pub(crate) use generic_client::{generic_client, sealed};
 pub use rows::Rows;
 pub use transaction::Transaction;
 

@@ -10,7 +10,7 @@ use crate::statement::batch::BatchResult;
 use crate::statement::execution::{ExecResult, only_row, typed};
 use crate::statement::params::Params;
 use crate::transaction::batch::{Batch, QueryResult};
-use crate::transaction::state::Behavior;
+use crate::transaction_state::Behavior;
 use crate::transport::nonblocking::Link;
 use crate::types::from_row::FromRow;
 use crate::types::row::Row;

@@ -5,13 +5,13 @@ use std::time::Instant;
 use dqlite_proto::outcome::Effect;
 
 use super::{ConnectionCore, PendingStatement, RollbackOutcome};
+use crate::circuit_breaker::Fingerprint;
 use crate::clock;
 use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Result};
 use crate::statement::batch::{BatchError, BatchExecution, BatchResult};
-use crate::statement::circuit_breaker::Fingerprint;
 use crate::statement::params::Params;
-use crate::transaction::state::{self, Behavior, TransactionState};
+use crate::transaction_state::{self as state, Behavior, TransactionState};
 
 impl<D: Driver> ConnectionCore<D> {
     /// Runs all executions or none: in a transaction of its own, or in a savepoint.

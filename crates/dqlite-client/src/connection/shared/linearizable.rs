@@ -17,7 +17,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::statement::execution::Plan;
 use crate::statement::params::Params;
 use crate::transaction::retry_policy::{AttemptError, Policy, RetryState};
-use crate::transaction::state::TransactionState;
+use crate::transaction_state::TransactionState;
 use crate::types::row::Row;
 
 const FENCE: &str =

@@ -19,16 +19,16 @@ use dqlite_proto::outcome::Effect;
 use dqlite_proto::{Outcome, Request, Retry};
 use tracing::Instrument as _;
 
+use crate::circuit_breaker::Fingerprint;
 use crate::clock;
 use crate::config::Config;
 use crate::error::{Error, ErrorKind, Result};
-use crate::statement::circuit_breaker::Fingerprint;
 use crate::statement::execution::{
     Chunk, Plan, RunningStatement, StatementResult, StreamingStatement,
 };
 use crate::statement::params::Params;
 use crate::statement::prepared_cache::{Cache, MAX_PREPARED};
-use crate::transaction::state::TransactionState;
+use crate::transaction_state::TransactionState;
 use connect_hook::SessionSetup;
 use driver::Driver;
 

@@ -14,7 +14,7 @@ use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Loss, Result};
 use crate::statement::execution::Plan;
 use crate::transaction::batch::{Batch, BatchStatement, QueryResult};
-use crate::transaction::state::TransactionState;
+use crate::transaction_state::TransactionState;
 
 impl<D: Driver> ConnectionCore<D> {
     /// Runs all statements or none: in a transaction of their own, or in a savepoint.

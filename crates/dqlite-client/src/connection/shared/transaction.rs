@@ -7,8 +7,8 @@ use crate::connection::shared::driver::Driver;
 use crate::error::Result;
 use crate::statement::execution::{Plan, StatementResult};
 use crate::statement::params::Params;
-use crate::transaction::state::{
-    self, Behavior, TransactionState, commit_backoff, must_retry_commit,
+use crate::transaction_state::{
+    self as state, Behavior, TransactionState, commit_backoff, must_retry_commit,
 };
 
 /// The result of a rollback.

@@ -8,8 +8,6 @@ mod monitor;
 
 use std::time::Duration;
 
-pub(crate) use monitor::SilenceMonitor;
-
 use crate::address::Address;
 
 /// The time for all answers once one server has answered. A frozen server never does.

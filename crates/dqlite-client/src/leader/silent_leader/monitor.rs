@@ -3,18 +3,16 @@
 //! All clones of a configuration share one thread, whatever the number of their silent connections.
 //! It ends when no connection is silent any more.
 
-use std::process;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{LeaderClaim, Silence, answer_timeout, assess, assess_node};
 use crate::address::Address;
 use crate::config::Config;
-use crate::leader::blocking::wait_for;
+use crate::discovery::search::{ProbeAnswer, ProbeId};
 use crate::leader::handshake::HandshakeGoal;
-use crate::leader::nonblocking_probe::{ProbeAttempt, ProbeEnd};
-use crate::leader::search::{ProbeAnswer, ProbeId};
+use crate::leader::nonblocking_probe::{ProbeAttempt, ProbeEnd, wait_for};
 use crate::transport::nonblocking::never;
 use crate::transport::silence::{SilenceObserver, SilentConnection};
 
@@ -26,68 +24,18 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 const MIN_PAUSE_OF_HEALTHY_LEADER: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(4);
 
-/// The silent connections of all clones of a configuration.
-#[derive(Debug, Default)]
-pub(crate) struct SilenceMonitor {
-    state: Mutex<MonitorState>,
-    added: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct MonitorState {
-    connections: Vec<Weak<SilentConnection>>,
-    has_new: bool,
-    /// The process in which the thread runs. A forked process has no copy of the thread.
-    process: Option<u32>,
-}
-
 impl SilenceObserver for Config {
     fn observe(&self, connection: &Arc<SilentConnection>) {
-        let mut state = self.leader_cache.silence_monitor.state();
-        state.connections.push(Arc::downgrade(connection));
-        state.has_new = true;
-        self.leader_cache.silence_monitor.added.notify_one();
-        if state.process == Some(process::id()) {
-            return;
-        }
-        let config = self.clone();
-        let thread = thread::Builder::new().name("dqlite-silence".to_owned());
-        match thread.spawn(move || ask_while_silent(&config)) {
-            Ok(_) => state.process = Some(process::id()),
-            // The call then waits until its deadline.
-            Err(error) => tracing::warn!(target: "dqlite", %error, "no thread for a silent server"),
-        }
-    }
-}
-
-impl SilenceMonitor {
-    fn state(&self) -> MutexGuard<'_, MonitorState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The connections that are still silent. If there are none, the thread must end.
-    fn silent_connections(&self) -> Option<Vec<Weak<SilentConnection>>> {
-        let (mut state, now) = (self.state(), Instant::now());
-        state.has_new = false;
-        state.connections.retain(|connection| {
-            let connection = connection.upgrade();
-            connection.is_some_and(|connection| connection.is_observed(now))
+        self.leader_cache.silence_monitor.add(connection, || {
+            let config = self.clone();
+            let thread = thread::Builder::new().name("dqlite-silence".to_owned());
+            let started = thread.spawn(move || ask_while_silent(&config));
+            if let Err(error) = &started {
+                // The call then waits until its deadline.
+                tracing::warn!(target: "dqlite", %error, "no thread for a silent server");
+            }
+            started.is_ok()
         });
-        if state.connections.is_empty() {
-            state.process = None;
-            return None;
-        }
-        Some(state.connections.clone())
-    }
-
-    /// Waits for `min`, then until `max` or a new silent connection. Returns true if there is one.
-    fn pause(&self, min: Duration, max: Duration) -> bool {
-        thread::sleep(min);
-        let rest = max.saturating_sub(min);
-        let waited = self
-            .added
-            .wait_timeout_while(self.state(), rest, |state| !state.has_new);
-        waited.unwrap_or_else(PoisonError::into_inner).0.has_new
     }
 }
 

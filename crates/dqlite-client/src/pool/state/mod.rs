@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use crate::leader::cache::ConnectionValidity;
+use crate::discovery::cache::ConnectionValidity;
 
 /// The limits of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

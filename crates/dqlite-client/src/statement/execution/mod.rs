@@ -10,13 +10,13 @@ use dqlite_proto::{
     Session, Ticket,
 };
 
+use crate::circuit_breaker::Fingerprint;
 use crate::consistency::Consistency;
 use crate::error::{Error, ErrorKind, Loss, Result};
-use crate::statement::circuit_breaker::Fingerprint;
 use crate::statement::params::Params;
 use crate::statement::parse::only_statement;
 use crate::statement::prepared_cache::{Advice, Cache};
-use crate::transaction::state::TransactionState;
+use crate::transaction_state::TransactionState;
 use crate::transport::exchange::{Exchange, unexpected};
 use crate::types::from_row::FromRow;
 use crate::types::row::{Pages, Row};

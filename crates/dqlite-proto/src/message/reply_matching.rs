@@ -1,9 +1,10 @@
 //! Which replies answer which request, and the failure that comes behind half a reply.
 
+use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader, WORD, zero_bytes};
-use crate::error::{DecodeError, Failure};
 use crate::framing::Header;
 use crate::message::{RequestKind, ResponseKind};
+use crate::outcome::Failure;
 use crate::result_code::Code;
 
 /// The reply that answers a request when nothing goes wrong; `None` for requests without a reply.

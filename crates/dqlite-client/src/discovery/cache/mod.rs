@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{Capabilities, ServerClass};
 
 use crate::address::Address;
-use crate::leader::silent_leader::SilenceMonitor;
-use crate::statement::circuit_breaker::{Breaker, Fingerprint};
+use crate::circuit_breaker::{Breaker, Fingerprint};
+use crate::discovery::silence_monitor::SilenceMonitor;
 use single_flight::SearchSlot;
 
 /// The leader is asked for the members again after this time.

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::reply_matching;
+use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader, WORD};
-use crate::error::{DecodeError, Failure, ProtocolError};
 use crate::framing::{FrameError, Header, Limits};
 use crate::membership::{File, Metadata, NodeInfo, Role};
 use crate::message::ResponseKind;
-use crate::reply_matching;
+use crate::message::protocol_error::ProtocolError;
+use crate::outcome::Failure;
 use crate::rows::{Columns, RowsError, RowsFrame};
 
 /// A reply of the standard protocol. Our nodes also send a [`LogPosition`](crate::LogPosition).

@@ -1,5 +1,7 @@
 //! Making a copy: the choice of the node, and the dialogue with it.
 
+mod pages;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
@@ -10,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use dqlite_proto::{NodeInfo, Outcome, Request, Retry, Role};
 
 use super::acknowledged::Acknowledged;
-use super::{Lag, LocalCopy, Stamp, TemporaryFile, pages};
+use super::{Lag, LocalCopy, Stamp, TemporaryFile};
 use crate::address::Address;
 use crate::admin::{self, Dump, NodeView, Piece, SingleRequest};
 use crate::clock;

@@ -1,4 +1,4 @@
-//! Copies a database that is too large for a dump, which a node builds in memory as a whole.
+//! Copies a database that is too large for a dump.
 //!
 //! One query returns the pages of one state of the database. Only the leader answers queries. Until
 //! the query ends, the leader also keeps what has changed since.
@@ -7,12 +7,12 @@ use std::io;
 
 use dqlite_proto::Code;
 
-use super::TemporaryFile;
-use super::database_file::DatabaseFileWriter;
-use super::fetch::CopyRequest;
+use super::CopyRequest;
 use crate::admin::Piece;
 use crate::connection::blocking::Connection;
 use crate::error::{Error, ErrorKind, Result};
+use crate::local_copy::TemporaryFile;
+use crate::local_copy::database_file::DatabaseFileWriter;
 use crate::transport::nonblocking::Interrupt;
 
 const SIZE: &str = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";

@@ -16,7 +16,7 @@ use std::thread::Thread;
 
 use super::LeaderCache;
 use crate::address::Address;
-use crate::leader::search::Search;
+use crate::discovery::search::Search;
 
 /// A search that several callers can inspect.
 pub(crate) type SharedSearch = Arc<Mutex<Search>>;
