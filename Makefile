@@ -71,7 +71,7 @@ ci: ## what a submission must pass, from a fresh clone
 	$(MAKE) test
 	$(MAKE) --jobs=2 verify-rust verify-python verify-api
 	$(MAKE) --jobs=2 test-wheel test-django test-sqlalchemy
-	$(MAKE) chaos
+	$(MAKE) test-valgrind chaos
 
 .PHONY: test-valgrind
 VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \

@@ -41,8 +41,8 @@ pub(crate) enum Program {
 }
 
 enum Process {
-    Supervised(Node),
-    Unmodified(StockNode),
+    Supervised(Box<Node>),
+    Unmodified(Box<StockNode>),
 }
 
 pub(crate) struct Trio {
@@ -108,7 +108,7 @@ impl Trio {
             .option("network_latency_ms", LATENCY_MS)
             .option("snapshot_threshold", SNAPSHOTS.0)
             .option("snapshot_trailing", SNAPSHOTS.1);
-        let node = Process::Supervised(options(builder).build().unwrap());
+        let node = Process::Supervised(options(builder).build().unwrap().into());
         assert!(self.processes[index].replace(node).is_none());
         self.node(index)
     }
@@ -132,7 +132,7 @@ impl Trio {
                     busy_timeout_ms: 10_000,
                     ..StockOptions::default()
                 });
-                self.processes[index] = Some(Process::Unmodified(node.unwrap()));
+                self.processes[index] = Some(Process::Unmodified(node.unwrap().into()));
             }
         }
     }

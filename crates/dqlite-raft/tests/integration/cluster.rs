@@ -271,9 +271,16 @@ impl Cluster {
 
     /// Lets these nodes time out in turns, until one of them leads.
     pub(crate) fn elect(&self, ids: &[u64]) -> Arc<Node> {
-        let winner = self.win(ids);
-        winner.await_state(State::Leader);
-        winner
+        // A clock that has skipped during the election can make the winner step down again.
+        for _ in 0..10 {
+            let winner = self.win(ids);
+            let state = || winner.raft.status().state;
+            until("first commit", || state() != State::Elected);
+            if state() == State::Leader {
+                return winner;
+            }
+        }
+        panic!("none of {ids:?} stays leader");
     }
 
     /// The same, without waiting until the winner has committed an entry.
