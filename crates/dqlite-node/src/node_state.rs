@@ -1,11 +1,11 @@
 //! The current state of the node. Every change is also sent as an event.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_control::{FromNode, Missing, Refusal, RoleChange, State};
 use dqlite_proto::{Metadata, NodeInfo, Role};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
 
@@ -112,10 +112,7 @@ impl NodeState {
     /// Sends an event. If the reader is too slow, the event is dropped instead of delaying the
     /// node.
     pub(crate) fn emit(&self, event: FromNode) {
-        let history = self.history.lock();
-        history
-            .unwrap_or_else(PoisonError::into_inner)
-            .record(&event);
+        self.history.lock().record(&event);
         if self.events.try_send(event).is_err() {
             tracing::debug!("an event was dropped: nobody reads them");
         }
@@ -138,7 +135,7 @@ impl NodeState {
 
     /// Enters a state. A draining or removed node does not return to another state.
     pub(crate) fn enter(&self, to: State, why: &str, missing: Vec<Missing>) {
-        let mut fields = self.fields();
+        let mut fields = self.fields.lock();
         match (&mut fields.after_copy, to) {
             (None, _) | (_, State::Draining | State::Removed | State::Detached) => {
                 self.change_state(fields, (to, why), missing);
@@ -184,13 +181,13 @@ impl NodeState {
     }
 
     pub(crate) fn current(&self) -> State {
-        self.fields().state
+        self.fields.lock().state
     }
 
     /// Records that the node accepts connections, with the addresses in `serving`.
     pub(crate) fn set_serving(&self, serving: FromNode) {
         if let FromNode::Serving { bind, unix, .. } = &serving {
-            let mut fields = self.fields();
+            let mut fields = self.fields.lock();
             fields.bind = Some(bind.clone());
             fields.unix.clone_from(unix);
         }
@@ -199,25 +196,22 @@ impl NodeState {
 
     /// The last events after the one with this number.
     pub(crate) fn events_after(&self, number: u64) -> Value {
-        let history = self.history.lock();
-        history
-            .unwrap_or_else(PoisonError::into_inner)
-            .after(number)
+        self.history.lock().after(number)
     }
 
     /// Stores the URL of the admin listener.
     pub(crate) fn set_admin_url(&self, url: String) {
-        self.fields().admin = Some(url);
+        self.fields.lock().admin = Some(url);
     }
 
     pub(crate) fn admin_url(&self) -> Option<String> {
-        self.fields().admin.clone()
+        self.fields.lock().admin.clone()
     }
 
     /// Stores how far the copy of the leader's data is, in words and figures, or that it has ended.
     /// The node counts as joining meanwhile.
     pub(crate) fn set_copy(&self, progress: Option<(String, Value)>) {
-        let mut fields = self.fields();
+        let mut fields = self.fields.lock();
         let Some((text, figures)) = progress else {
             fields.copy = Value::Null;
             if let Some((state, why, missing)) = fields.after_copy.take() {
@@ -233,16 +227,16 @@ impl NodeState {
 
     /// Stores the last contact with each member.
     pub(crate) fn set_member_contacts(&self, health: HashMap<u64, LastContact>) {
-        self.fields().health = health;
+        self.fields.lock().health = health;
     }
 
     /// The id of this node; 0 before it is known.
     pub(crate) fn id(&self) -> u64 {
-        self.fields().id
+        self.fields.lock().id
     }
 
     pub(crate) fn set_identity(&self, id: u64, address: &str, bootstrapped: bool) {
-        self.fields().id = id;
+        self.fields.lock().id = id;
         self.emit(FromNode::Identity {
             id,
             address: address.to_owned(),
@@ -253,7 +247,11 @@ impl NodeState {
 
     /// Stores the leader that the own raft reports. Only a voter knows the leader.
     pub(crate) fn set_engine_leader(&self, leader: Option<(u64, String)>) {
-        let knows = self.fields().role.is_none_or(|role| role == Role::Voter);
+        let knows = self
+            .fields
+            .lock()
+            .role
+            .is_none_or(|role| role == Role::Voter);
         if leader.is_some() || knows {
             self.set_leader(leader);
         }
@@ -261,7 +259,7 @@ impl NodeState {
 
     /// Stores the confirmed leader, or that no leader was found.
     pub(crate) fn set_leader(&self, leader: Option<(u64, String)>) {
-        let mut fields = self.fields();
+        let mut fields = self.fields.lock();
         let now = Instant::now();
         let since = if fields.leader.is_none() {
             now - fields.leader_seen
@@ -289,12 +287,12 @@ impl NodeState {
     }
 
     pub(crate) fn leader(&self) -> Option<(u64, String)> {
-        self.fields().leader.clone()
+        self.fields.lock().leader.clone()
     }
 
     /// Stores the members that the leader reported. Returns true if they have changed.
     pub(crate) fn set_members(&self, list: &[NodeInfo], by: &str) -> bool {
-        let mut fields = self.fields();
+        let mut fields = self.fields.lock();
         let known = std::mem::replace(&mut fields.members, list.to_vec());
         let own = list
             .iter()
@@ -325,11 +323,11 @@ impl NodeState {
     }
 
     pub(crate) fn members(&self) -> Vec<NodeInfo> {
-        self.fields().members.clone()
+        self.fields.lock().members.clone()
     }
 
     pub(crate) fn record_role_changes(&self, changes: Vec<RoleChange>, failed: Vec<Missing>) {
-        let mut fields = self.fields();
+        let mut fields = self.fields.lock();
         for change in &changes {
             tracing::info!("roles: {}: {}", change.rule, change.why);
             fields
@@ -344,23 +342,23 @@ impl NodeState {
 
     /// Stores the findings of role decisions; see [`explain`](crate::membership::explain).
     pub(crate) fn set_role_findings(&self, grounds: Value) {
-        self.fields().grounds = grounds;
+        self.fields.lock().grounds = grounds;
     }
 
     /// The last role decisions of this node, oldest first, and the current findings.
     pub(crate) fn decisions(&self) -> Value {
-        let fields = self.fields();
+        let fields = self.fields.lock();
         json!({ "last": fields.decisions, "now": fields.grounds })
     }
 
     /// Records how long raft's thread has not run.
     pub(crate) fn record_engine_pause(&self, pause: Duration) {
-        let mut fields = self.fields();
+        let mut fields = self.fields.lock();
         fields.pause_max = fields.pause_max.max(pause);
     }
 
     pub(crate) fn emit_beat(&self, connections: u64) {
-        let mut fields = self.fields();
+        let mut fields = self.fields.lock();
         let pause_max = std::mem::take(&mut fields.pause_max);
         fields.last_beat = Some((pause_max, Instant::now()));
         drop(fields);
@@ -375,13 +373,13 @@ impl NodeState {
 
     /// How long ago the node's own loop has sent a sign of life; `None` before the first one.
     pub(crate) fn since_beat(&self) -> Option<Duration> {
-        let beat = self.fields().last_beat;
+        let beat = self.fields.lock().last_beat;
         beat.map(|(_, sent)| sent.elapsed())
     }
 
     /// How long there has been no leader; `None` while there is one.
     pub(crate) fn leaderless(&self) -> Option<Duration> {
-        let fields = self.fields();
+        let fields = self.fields.lock();
         fields
             .leader
             .is_none()
@@ -390,7 +388,7 @@ impl NodeState {
 
     /// The state, with the names of the status document.
     pub(crate) fn to_json(&self) -> Map<String, Value> {
-        let fields = self.fields();
+        let fields = self.fields.lock();
         let sight = |member: &NodeInfo| fields.health.get(&member.id);
         let members = fields.members.iter();
         let members: Vec<Value> = members.map(|one| member(one, sight(one))).collect();
@@ -427,10 +425,6 @@ impl NodeState {
         );
         known.insert("members".to_owned(), members.into());
         known
-    }
-
-    fn fields(&self) -> MutexGuard<'_, StateFields> {
-        self.fields.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,8 +5,12 @@ use std::fmt::Write;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDate, PyDateTime, PyDelta, PyTime, PyTzInfo};
+use time::{Date, Month, OffsetDateTime, Time};
 
 use crate::errors;
+
+/// The Julian day of 1970-01-01.
+const EPOCH: i32 = 2_440_588;
 
 /// Returns the text of a `date`, `time` or `datetime`, as clients in Go, C and Python write it.
 ///
@@ -34,15 +38,12 @@ pub(crate) fn to_text<'py>(value: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'
 
 /// Converts seconds since 1970 to a `datetime` in UTC; `None` outside the years 1 to 9999.
 pub(crate) fn from_seconds(py: Python<'_>, seconds: i64) -> PyResult<Option<Bound<'_, PyAny>>> {
-    const FIRST: i64 = -62_135_596_800;
-    const LAST: i64 = 253_402_300_799;
-    if !(FIRST..=LAST).contains(&seconds) {
+    let moment = OffsetDateTime::from_unix_timestamp(seconds).ok();
+    let Some(moment) = moment.filter(|moment| is_known_to_python(&moment.date())) else {
         return Ok(None);
-    }
-    let date = Date::of_epoch_day(seconds.div_euclid(86_400));
-    let time = Time::of_second(seconds.rem_euclid(86_400));
+    };
     let utc = PyTzInfo::utc(py)?.to_owned();
-    date_time(py, &date, &time, Some(&utc)).map(Some)
+    date_time(py, moment.date(), moment.time(), Some(&utc)).map(Some)
 }
 
 /// Converts the text of a DATE, DATETIME or TIMESTAMP column to a `date`, `datetime` or `time`. A
@@ -52,7 +53,7 @@ pub(crate) fn from_text<'py>(py: Python<'py>, text: &str) -> PyResult<Option<Bou
     let date = scan.date();
     if date.is_some() && scan.0.is_empty() {
         return date
-            .map(|d| Ok(PyDate::new(py, d.year, d.month, d.day)?.into_any()))
+            .map(|d| Ok(PyDate::new(py, d.year(), d.month().into(), d.day())?.into_any()))
             .transpose();
     }
     if date.is_some() && !(scan.eat(b' ') || scan.eat(b'T')) {
@@ -73,14 +74,9 @@ pub(crate) fn from_text<'py>(py: Python<'py>, text: &str) -> PyResult<Option<Bou
         }
     };
     if let Some(date) = date {
-        return date_time(py, &date, &time, zone.as_ref()).map(Some);
+        return date_time(py, date, time, zone.as_ref()).map(Some);
     }
-    let Time {
-        hour,
-        minute,
-        second,
-        micros,
-    } = time;
+    let (hour, minute, second, micros) = time.as_hms_micro();
     let time = PyTime::new(py, hour, minute, second, micros, zone.as_ref())?;
     Ok(Some(time.into_any()))
 }
@@ -99,7 +95,7 @@ pub(crate) enum Moment {
 /// for any other text.
 pub(crate) fn moment(text: &str) -> Option<Moment> {
     let mut scan = Scan(text.as_bytes());
-    let day = scan.date()?.epoch_day();
+    let day = i64::from(scan.date()?.to_julian_day() - EPOCH);
     if scan.0.is_empty() {
         return Some(Moment::Day(day));
     }
@@ -107,9 +103,10 @@ pub(crate) fn moment(text: &str) -> Option<Moment> {
         return None;
     }
     let time = scan.time()?;
-    let minutes = i64::from(time.hour) * 60 + i64::from(time.minute);
-    let seconds = (day * 1_440 + minutes) * 60 + i64::from(time.second);
-    let at = |offset: i32| (seconds - i64::from(offset)) * 1_000_000 + i64::from(time.micros);
+    let minutes = i64::from(time.hour()) * 60 + i64::from(time.minute());
+    let seconds = (day * 1_440 + minutes) * 60 + i64::from(time.second());
+    let at =
+        |offset: i32| (seconds - i64::from(offset)) * 1_000_000 + i64::from(time.microsecond());
     Some(match scan.offset()? {
         Offset::None => Moment::Naive(at(0)),
         Offset::Utc => Moment::Utc(at(0)),
@@ -119,100 +116,32 @@ pub(crate) fn moment(text: &str) -> Option<Moment> {
 
 /// Appends the text of a day, counted from 1970. Returns `None` outside the years 1 to 9999.
 pub(crate) fn write_day(out: &mut String, day: i64) -> Option<()> {
-    const FIRST: i64 = -719_162;
-    const LAST: i64 = 2_932_896;
-    if !(FIRST..=LAST).contains(&day) {
-        return None;
-    }
-    let Date { year, month, day } = Date::of_epoch_day(day);
-    write!(out, "{year:04}-{month:02}-{day:02}").ok()
+    let (year, month, day) = date_of(day)?.to_calendar_date();
+    write!(out, "{year:04}-{:02}-{day:02}", u8::from(month)).ok()
 }
 
 fn date_time<'py>(
     py: Python<'py>,
-    date: &Date,
-    time: &Time,
+    date: Date,
+    time: Time,
     zone: Option<&Bound<'py, PyTzInfo>>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let Date { year, month, day } = *date;
-    let Time {
-        hour,
-        minute,
-        second,
-        micros,
-    } = *time;
+    let (year, month, day) = (date.year(), date.month().into(), date.day());
+    let (hour, minute, second, micros) = time.as_hms_micro();
     Ok(PyDateTime::new(py, year, month, day, hour, minute, second, micros, zone)?.into_any())
 }
 
-struct Date {
-    year: i32,
-    month: u8,
-    day: u8,
+/// The date of a day, counted from 1970; `None` outside the years 1 to 9999, which Python has.
+fn date_of(day: i64) -> Option<Date> {
+    let julian_day = i32::try_from(day).ok()?.checked_add(EPOCH)?;
+    Date::from_julian_day(julian_day)
+        .ok()
+        .filter(is_known_to_python)
 }
 
-impl Date {
-    /// Howard Hinnant's `civil_from_days`.
-    fn of_epoch_day(day: i64) -> Self {
-        let shifted = day + 719_468;
-        let era = shifted.div_euclid(146_097);
-        let of_era = shifted.rem_euclid(146_097);
-        let year_of_era =
-            (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096).div_euclid(365);
-        let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let march = (5 * of_year + 2) / 153;
-        let month = if march < 10 { march + 3 } else { march - 9 };
-        let year = year_of_era + era * 400 + i64::from(month <= 2);
-        Self {
-            year: i32::try_from(year).unwrap_or(i32::MAX),
-            month: small(month),
-            day: small(of_year - (153 * march + 2) / 5 + 1),
-        }
-    }
-
-    /// Howard Hinnant's `days_from_civil`.
-    fn epoch_day(&self) -> i64 {
-        let year = i64::from(self.year) - i64::from(self.month <= 2);
-        let era = year.div_euclid(400);
-        let march = (i64::from(self.month) + 9) % 12;
-        let of_year = (153 * march + 2) / 5 + i64::from(self.day) - 1;
-        let year_of_era = year.rem_euclid(400);
-        let of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + of_year;
-        era * 146_097 + of_era - 719_468
-    }
-
-    fn exists(&self) -> bool {
-        let leap = self.year % 4 == 0 && (self.year % 100 != 0 || self.year % 400 == 0);
-        let days = match self.month {
-            2 if leap => 29,
-            2 => 28,
-            4 | 6 | 9 | 11 => 30,
-            1..=12 => 31,
-            _ => return false,
-        };
-        self.year >= 1 && (1..=days).contains(&self.day)
-    }
-}
-
-struct Time {
-    hour: u8,
-    minute: u8,
-    second: u8,
-    micros: u32,
-}
-
-impl Time {
-    fn of_second(second: i64) -> Self {
-        Self {
-            hour: small(second / 3_600),
-            minute: small(second / 60 % 60),
-            second: small(second % 60),
-            micros: 0,
-        }
-    }
-}
-
-fn small(number: i64) -> u8 {
-    u8::try_from(number).unwrap_or(u8::MAX)
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "it is a filter")]
+fn is_known_to_python(date: &Date) -> bool {
+    (1..=9999).contains(&date.year())
 }
 
 enum Offset {
@@ -255,7 +184,7 @@ impl Scan<'_> {
     /// Parses `YYYY-MM-DD`. Consumes nothing if there is no date.
     fn date(&mut self) -> Option<Date> {
         let before = self.0;
-        let date = self.date_parts().filter(Date::exists);
+        let date = self.date_parts().filter(is_known_to_python);
         if date.is_none() {
             self.0 = before;
         }
@@ -266,7 +195,7 @@ impl Scan<'_> {
         let year = i32::try_from(self.digits(4)?).ok()?;
         let month = self.eat(b'-').then(|| self.pair(13))??;
         let day = self.eat(b'-').then(|| self.pair(32))??;
-        Some(Date { year, month, day })
+        Date::from_calendar_date(year, Month::try_from(month).ok()?, day).ok()
     }
 
     /// Parses `HH:MM[:SS[.fraction]]`. Digits after the microseconds are dropped.
@@ -288,12 +217,7 @@ impl Scan<'_> {
             micros = self.digits(kept)? * 10_u32.pow(u32::try_from(6 - kept).ok()?);
             self.0 = &self.0[digits - kept..];
         }
-        Some(Time {
-            hour,
-            minute,
-            second,
-            micros,
-        })
+        Time::from_hms_micro(hour, minute, second, micros).ok()
     }
 
     /// Parses the end of a time: nothing, `Z`, or `±HH:MM[:SS]`.

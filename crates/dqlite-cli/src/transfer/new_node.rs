@@ -7,7 +7,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use dqlite_node::HostError;
-use dqlite_node::host::offline_restore::{NewDirectory, PAGE_BYTES, snapshot_head};
+use dqlite_node::host::offline_restore::{NewDirectory, snapshot_head};
+use dqlite_store::PAGE_BYTES;
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use serde_json::json;
 

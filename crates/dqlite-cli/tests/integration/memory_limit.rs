@@ -12,7 +12,7 @@ use std::time::Duration;
 use dqlite::blocking::{Connection, LocalCopies};
 use dqlite::control::FromNode;
 use dqlite::{Config, Consistency, Event, NodeBuilder, Outcome};
-use dqlite_proto::{Code, Request};
+use dqlite_proto::Request;
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::raw_client::RawClient;
 use dqlite_testkit::{Cluster, sqlite_reader};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
 use dqlite::control::{FromNode, State};
-use dqlite::{Changes, Event, LogLevel, Node, NodeError};
+use dqlite::{Changes, Event, Node, NodeError};
 use dqlite_testkit::{Cluster, ports};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use serde_json::Value;

@@ -9,14 +9,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use dqlite::control::{FromNode, Stage, State};
 use dqlite::{Event, Node, NodeBuilder, NodeError};
-use dqlite_testkit::engine::unpack;
 use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -229,17 +228,6 @@ fn unwritable_directory_is_reported() {
         let error = start_error(builder(&path));
         assert_stage(&error, Stage::DataDir, &[path.to_str().unwrap()]);
     }
-}
-
-/// The old engine is downloaded once. Later runs need no network.
-fn libraries_of_1_11() -> PathBuf {
-    let kept = Path::new(env!("CARGO_TARGET_TMPDIR")).join("engine-1.11");
-    if !kept.exists() {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let libraries = unpack(&["libdqlite0", "libraft2", "libuv1"], dir.path()).unwrap();
-        fs::rename(libraries, &kept).unwrap();
-    }
-    kept
 }
 
 #[test]

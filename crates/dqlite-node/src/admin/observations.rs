@@ -1,11 +1,12 @@
 //! Facts that take a request or a file access, refreshed every few seconds.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_control::State;
 use dqlite_proto::NodeInfo;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::MissedTickBehavior;
@@ -38,13 +39,13 @@ struct Contact {
 
 impl Observations {
     pub(super) fn set_traffic(&self, mut counters: Map<String, Value>) {
-        let mut facts = self.facts();
+        let mut facts = self.0.lock();
         facts.parts.append(&mut counters);
     }
 
     /// Adds everything to the status document.
     pub(super) fn complete(&self, document: &mut Map<String, Value>) {
-        let facts = self.facts();
+        let facts = self.0.lock();
         document.extend(facts.parts.clone());
         let members = document.get_mut("members").and_then(Value::as_array_mut);
         for member in members.into_iter().flatten() {
@@ -65,7 +66,7 @@ impl Observations {
     }
 
     fn set_members(&self, answers: Vec<(u64, Option<Duration>)>) {
-        let mut facts = self.facts();
+        let mut facts = self.0.lock();
         let known = std::mem::take(&mut facts.members);
         let now = Instant::now();
         let contact = |(id, latency): (u64, Option<Duration>)| {
@@ -74,10 +75,6 @@ impl Observations {
             (id, Contact { latency, answered })
         };
         facts.members = answers.into_iter().map(contact).collect();
-    }
-
-    fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -93,7 +90,7 @@ pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>)
             ask_members(&node),
         );
         observations.set_members(members);
-        let mut facts = observations.facts();
+        let mut facts = observations.0.lock();
         facts
             .parts
             .insert("databases".to_owned(), status::databases(&node.replica));

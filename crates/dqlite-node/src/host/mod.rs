@@ -35,7 +35,7 @@ use crate::node_state::NodeState;
 use crate::server::{Backend, Server};
 use crate::session::SessionSettings;
 use crate::storage::data_dir::{self, ConfiguredIdentity, DataDir, StartPlan};
-use crate::storage::{interrupted_copy, read_ahead};
+use crate::storage::interrupted_copy;
 use crate::tls::{CertificateReloader, Security};
 
 /// Resources of the process that the node uses.
@@ -168,8 +168,6 @@ async fn open(config: &NodeConfig) -> Result<(DataDir, StartPlan), HostError> {
         let dir = DataDir::open(&path, &address)?;
         interrupted_copy::finish(dir.path())
             .map_err(|reason| HostError::data_dir(&path, &reason))?;
-        // If it fails, raft reads the files more slowly, or reports what is wrong.
-        let _ = read_ahead::begin(dir.path());
         Ok::<_, HostError>(dir)
     });
     let opened = opened.await;

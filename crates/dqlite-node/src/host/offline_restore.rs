@@ -19,12 +19,9 @@ use dqlite_proto::{NodeInfo, Role};
 use crate::error::HostError;
 use crate::host::offline_recovery::new_identity;
 use crate::storage::data_dir::{DataDir, DirectoryContents};
-use crate::storage::integrity::sum;
+use crate::storage::raft_files::sum;
 use crate::storage::raft_log;
 use crate::time::unix_ms;
-
-/// The size of the engine's pages.
-pub const PAGE_BYTES: u64 = 4096;
 
 /// The begin of a snapshot with one database. The pages follow it.
 pub fn snapshot_head(database: &str, bytes: u64) -> Vec<u8> {

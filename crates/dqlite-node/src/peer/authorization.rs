@@ -12,11 +12,11 @@
 //!
 //! This protects against mistakes. Certificates protect against attackers.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::NodeInfo;
 use dqlite_raft::Peer;
+use parking_lot::Mutex;
 
 use super::ClusterView;
 use super::client::PeerClient;
@@ -92,13 +92,12 @@ impl PeerAuthorizer {
             .await
             .map_err(failed)?;
         let members = peer.members().await.map_err(failed)?;
-        *self.leader.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((Instant::now(), members.clone()));
+        *self.leader.lock() = Some((Instant::now(), members.clone()));
         Ok(members)
     }
 
     fn fresh(&self) -> Option<Vec<NodeInfo>> {
-        let known = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.leader.lock();
         let fresh = known
             .as_ref()
             .filter(|(at, _)| at.elapsed() < MEMBERS_LIFETIME);

@@ -114,22 +114,27 @@ impl Client<'_> {
     fn open(&self, request: &mut Request) -> Result<(), Closed> {
         let (name, access) = match database_of(&request.body) {
             Ok(database) => database,
-            Err(why) => return Ok(self.channel.refuse(RefusalReason::DatabaseName, why)),
+            Err(why) => {
+                self.channel.refuse(RefusalReason::DatabaseName, why);
+                return Ok(());
+            }
         };
         let (settings, database) = (&self.shared.sessions, (name.as_str(), access));
-        let Some(replica) = self.shared.replica() else {
-            return Ok(self.fail(no_cluster()));
-        };
-        let connection = match settings.connect(&replica, &self.channel, database) {
-            Ok(connection) => connection,
-            Err(why) => return Ok(self.fail(why)),
+        let replica = self.shared.replica().ok_or_else(no_cluster);
+        let opened =
+            replica.and_then(|it| Ok((settings.connect(&it, &self.channel, database)?, it)));
+        let Ok((connection, replica)) = opened.map_err(|why| self.fail(why)) else {
+            return Ok(());
         };
         self.channel.reply(&Response::Db { id: 0 });
         let mut session = Session::new(settings, (&replica, &self.channel, &connection), database);
         loop {
             self.channel.receive(request, session.client_state())?;
             match request.kind() {
-                RequestKind::OPEN if connection.is_over() => return Ok(self.fail(not_leader())),
+                RequestKind::OPEN if connection.is_over() => {
+                    self.fail(not_leader());
+                    return Ok(());
+                }
                 RequestKind::OPEN => {
                     let why = failure(Code::BUSY, outcome::ALREADY_OPEN);
                     self.channel.refuse(RefusalReason::SecondOpen, why);

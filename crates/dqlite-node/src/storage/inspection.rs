@@ -14,6 +14,7 @@ use crate::storage::data_dir::{ConfiguredIdentity, DirectoryContents, StartPlan,
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::integrity::{self, Damage};
 use crate::storage::lock::LockHolder;
+use crate::storage::raft_files;
 use crate::storage::raft_log::RaftLog;
 
 /// The engine prepares three segments of 8 MiB.
@@ -130,7 +131,7 @@ impl Inspection {
         }
         for entry in fs::read_dir(&self.path)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
-            contents.raft |= integrity::closed(&name).is_some()
+            contents.raft |= raft_files::closed(&name).is_some()
                 || name.starts_with("metadata")
                 || name.starts_with("snapshot-");
         }

@@ -7,6 +7,5 @@ pub mod integrity;
 pub(crate) mod interrupted_copy;
 pub(crate) mod lock;
 pub(crate) mod older_snapshot;
+pub(crate) mod raft_files;
 pub mod raft_log;
-pub(crate) mod read_ahead;
-pub(crate) mod snapshot_file;

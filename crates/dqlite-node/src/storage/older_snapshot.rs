@@ -9,8 +9,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::integrity::names;
-use super::snapshot_file::{content_bytes, newest};
+use super::raft_files::{content_bytes, names, newest};
 
 /// Smaller snapshots stay.
 const MIN_BYTES: u64 = 256 << 20;

@@ -200,7 +200,7 @@ fn dropping_the_store_ends_the_waits() {
 fn a_panic_in_a_statement_rolls_its_transaction_back_and_frees_the_lock() {
     let node = Node::with_script(TABLE);
     let client = node.writer();
-    let session = std::thread::spawn(move || {
+    let session = thread::spawn(move || {
         client.script("BEGIN; INSERT INTO t VALUES (1)");
         let mut insert = client
             .connection

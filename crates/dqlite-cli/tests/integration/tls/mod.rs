@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use dqlite::{Config, Node, NodeBuilder};
 use dqlite_client::tls::{Files, Tls};
 use dqlite_testkit::certificates::{Authority, Issued};
-use dqlite_testkit::{ports};
+use dqlite_testkit::ports;
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");

@@ -1,23 +1,11 @@
 //! Reads certificate fields for messages: subject, issuer, names, dates.
-//!
-//! This code makes no security decisions; the verifier does. It stops at the first field that it
-//! does not understand.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const SEQUENCE: u8 = 0x30;
-const OID: u8 = 0x06;
-const OCTETS: u8 = 0x04;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-const NAME_DNS: u8 = 0x82;
-const NAME_IP: u8 = 0x87;
+use x509_parser::prelude::{GeneralName, X509Name, parse_x509_certificate};
 
-const OID_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 /// X.520 attributes by the last number of their object identifier, 2.5.4.x.
 const ATTRIBUTES: [(u8, &str); 6] = [
     (3, "CN"),
@@ -45,12 +33,20 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Reads a certificate in DER. Fields that cannot be parsed stay empty.
+    /// Reads a certificate in DER. The fields stay empty if it cannot be parsed.
     pub fn read(der: &[u8]) -> Self {
-        let mut facts = Self::default();
-        // Fields that were read before the first error are kept.
-        let _ = facts.fill(der);
-        facts
+        let Ok((_, certificate)) = parse_x509_certificate(der) else {
+            return Self::default();
+        };
+        let names = certificate.subject_alternative_name().ok().flatten();
+        let names = names.iter().flat_map(|names| &names.value.general_names);
+        Self {
+            subject: name(certificate.subject()),
+            issuer: name(certificate.issuer()),
+            names: names.filter_map(host).collect(),
+            not_before: certificate.validity().not_before.timestamp(),
+            not_after: certificate.validity().not_after.timestamp(),
+        }
     }
 
     /// The names as one line: `a, b`.
@@ -87,26 +83,6 @@ impl Facts {
             .ok()
             .map(Duration::from_secs)
     }
-
-    fn fill(&mut self, der: &[u8]) -> Option<()> {
-        let mut certificate = Der(Der(der).expect(SEQUENCE)?);
-        let mut fields = Der(certificate.expect(SEQUENCE)?);
-        if fields.0.first() == Some(&VERSION) {
-            fields.next()?;
-        }
-        let (_serial, _algorithm) = (fields.next()?, fields.next()?);
-        self.issuer = name(fields.expect(SEQUENCE)?);
-        let mut validity = Der(fields.expect(SEQUENCE)?);
-        self.not_before = time(validity.next()?)?;
-        self.not_after = time(validity.next()?)?;
-        self.subject = name(fields.expect(SEQUENCE)?);
-        while let Some((tag, content)) = fields.next() {
-            if tag == EXTENSIONS {
-                self.names = names(content).unwrap_or_default();
-            }
-        }
-        Some(())
-    }
 }
 
 /// A time span, displayed in its largest whole unit.
@@ -130,123 +106,28 @@ fn unix(time: SystemTime) -> i64 {
         .unwrap_or_default()
 }
 
-/// A reader for DER elements.
-struct Der<'a>(&'a [u8]);
+fn name(name: &X509Name<'_>) -> String {
+    let parts = name.iter_attributes().filter_map(|attribute| {
+        let oid = attribute.attr_type().as_bytes();
+        let (_, label) = ATTRIBUTES
+            .iter()
+            .find(|(last, _)| oid == [0x55, 0x04, *last])?;
+        let value = String::from_utf8_lossy(attribute.as_slice()).replace(char::is_control, "?");
+        Some(format!("{label}={value}"))
+    });
+    parts.collect::<Vec<_>>().join(", ")
+}
 
-impl<'a> Der<'a> {
-    fn next(&mut self) -> Option<(u8, &'a [u8])> {
-        let (&tag, rest) = self.0.split_first()?;
-        let (&first, mut rest) = rest.split_first()?;
-        let mut length = usize::from(first);
-        if first >= 0x80 {
-            let digits = usize::from(first & 0x7f);
-            if !(1..=3).contains(&digits) {
-                return None;
-            }
-            let (digits, after) = rest.split_at_checked(digits)?;
-            length = digits
-                .iter()
-                .fold(0, |sum, digit| sum << 8 | usize::from(*digit));
-            rest = after;
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let ip = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            ip.ok().map(|ip| ip.to_string())
         }
-        let (content, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some((tag, content))
+        _ => None,
     }
-
-    fn expect(&mut self, tag: u8) -> Option<&'a [u8]> {
-        self.next()
-            .filter(|(found, _)| *found == tag)
-            .map(|(_, content)| content)
-    }
-}
-
-fn name(content: &[u8]) -> String {
-    let mut sets = Der(content);
-    let mut parts = Vec::new();
-    while let Some((_, set)) = sets.next() {
-        if let Some(part) = attribute(set) {
-            parts.push(part);
-        }
-    }
-    parts.join(", ")
-}
-
-fn attribute(set: &[u8]) -> Option<String> {
-    let mut pair = Der(Der(set).expect(SEQUENCE)?);
-    let oid = pair.expect(OID)?;
-    let (_, value) = pair.next()?;
-    let &[0x55, 0x04, last] = oid else {
-        return None;
-    };
-    let (_, label) = ATTRIBUTES.iter().find(|(number, _)| *number == last)?;
-    let value: String = String::from_utf8_lossy(value)
-        .chars()
-        .map(|c| if c.is_control() { '?' } else { c })
-        .collect();
-    Some(format!("{label}={value}"))
-}
-
-fn names(extensions: &[u8]) -> Option<Vec<String>> {
-    let mut list = Der(Der(extensions).expect(SEQUENCE)?);
-    while let Some((_, extension)) = list.next() {
-        let mut extension = Der(extension);
-        if extension.expect(OID)? != OID_NAMES {
-            continue;
-        }
-        while let Some((tag, content)) = extension.next() {
-            if tag == OCTETS {
-                return Some(general_names(Der(content).expect(SEQUENCE)?));
-            }
-        }
-    }
-    None
-}
-
-fn general_names(content: &[u8]) -> Vec<String> {
-    let mut list = Der(content);
-    let mut names = Vec::new();
-    while let Some((tag, content)) = list.next() {
-        match tag {
-            NAME_DNS => names.push(String::from_utf8_lossy(content).into_owned()),
-            NAME_IP => names.extend(ip(content).map(|ip| ip.to_string())),
-            _ => {}
-        }
-    }
-    names
-}
-
-fn ip(content: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(content)
-        .map(IpAddr::from)
-        .or_else(|_| <[u8; 16]>::try_from(content).map(IpAddr::from))
-        .ok()
-}
-
-/// Parses `YYMMDDHHMMSSZ`, or the form with a four-digit year.
-fn time((tag, content): (u8, &[u8])) -> Option<i64> {
-    let text = std::str::from_utf8(content).ok()?;
-    let digits = match tag {
-        UTC_TIME => 2,
-        GENERALIZED_TIME => 4,
-        _ => return None,
-    };
-    let (year, rest) = text.split_at_checked(digits)?;
-    let mut year: i64 = year.parse().ok()?;
-    if tag == UTC_TIME {
-        year += if year < 50 { 2000 } else { 1900 };
-    }
-    let part = |at: usize| rest.get(at..at + 2)?.parse::<i64>().ok();
-    let days = days_since_1970(year, part(0)?, part(2)?);
-    Some(days * 86_400 + part(4)? * 3_600 + part(6)? * 60 + part(8)?)
-}
-
-/// Counts years from March, so that the leap day is the last day of a year.
-fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let (era, of_era) = (year.div_euclid(400), year.rem_euclid(400));
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
 }
 
 #[cfg(test)]
@@ -256,23 +137,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_match_the_calendar() {
-        for (date, days) in [
-            ((1970, 1, 1), 0),
-            ((2000, 2, 29), 11_016),
-            ((2026, 11, 21), 20_778),
-            ((2100, 3, 1), 47_541),
-        ] {
-            assert_eq!(days_since_1970(date.0, date.1, date.2), days, "{date:?}");
-        }
-    }
-
-    #[test]
-    fn both_asn1_time_formats_are_parsed() {
-        let utc = time((UTC_TIME, b"261121083000Z"));
-        let general = time((GENERALIZED_TIME, b"20261121083000Z"));
-        assert_eq!(utc, Some(20_778 * 86_400 + 8 * 3_600 + 30 * 60));
-        assert_eq!(utc, general);
+    fn fields_are_read() {
+        let mut params = rcgen::CertificateParams::new(["db1".into(), "::1".into()]).unwrap();
+        params.distinguished_name.push(
+            rcgen::DnType::CommonName,
+            "d
+b",
+        );
+        // The two dates have different formats in a certificate.
+        params.not_before = rcgen::date_time_ymd(2000, 2, 29);
+        params.not_after = rcgen::date_time_ymd(2100, 3, 1);
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+        let facts = Facts::read(certificate.unwrap().der());
+        assert_eq!(
+            [&facts.subject, &facts.names_text()],
+            ["CN=d?b", "db1, ::1"]
+        );
+        assert_eq!(
+            [facts.not_before, facts.not_after],
+            [11_016 * 86_400, 47_541 * 86_400]
+        );
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::replica::{Replica, Setup};
 use crate::storage::data_dir::{DataDir, is_bootstrap};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::inspection::{Inspection, claim, free};
-use crate::storage::integrity::is_of_raft;
+use crate::storage::raft_files::is_of_raft;
 use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.

@@ -1,24 +1,14 @@
 //! Checks the engine's files without the engine.
-//!
-//! ```text
-//! metadata1, metadata2   u64 format 1, version, term, voted_for; the higher version counts
-//! FIRST-LAST             u64 format 1, then batches: u32 crc of header, u32 crc of data,
-//!                        u64 n, n × (u64 term, u8 type, 3 × 0, u32 size), data
-//! snapshot-T-I-MS.meta   u64 format 1, u64 crc of the rest, ...
-//! snapshot-T-I-MS        an LZ4 frame, or u64 format 1 and the pages
-//! ```
-//!
-//! All numbers are little-endian. Checksums are CRC-32 with the highest bit first and without
-//! inversion. [`examine`] reads a directory; the other functions are mostly pure.
 
-pub(crate) mod silent;
+mod silent;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
 
-pub(crate) use self::silent::snapshot_numbers;
+use super::raft_files::{FORMAT, LZ4_MAGIC, METADATA, closed, names, sum, word};
+
 pub use self::silent::{half_snapshot, of_open_segments, of_snapshots, open_segment};
 
 /// A damaged file.
@@ -36,10 +26,7 @@ impl std::fmt::Display for Damage {
     }
 }
 
-const METADATA: [&str; 2] = ["metadata1", "metadata2"];
 const METADATA_BYTES: usize = 32;
-const FORMAT: u64 = 1;
-const LZ4_MAGIC: u32 = 0x184d_2204;
 /// The engine gives damaged segments a name with this prefix.
 const ASIDE: &str = "corrupt-";
 
@@ -209,35 +196,15 @@ pub fn snapshot_meta(bytes: &[u8]) -> Result<(), String> {
 /// Checks the start and the end of a snapshot. The engine checks its pages.
 pub fn snapshot(bytes: &[u8]) -> Result<(), String> {
     let first = word(bytes, 0).ok_or("cut off")?;
-    let is_frame = first & 0xffff_ffff == u64::from(LZ4_MAGIC);
-    match (first == FORMAT, is_frame) {
+    // A frame ends with a mark, and with the checksum of its content if its flags say so.
+    let has_checksum = bytes[4] & 0b100 != 0;
+    let mark = bytes.len() - if has_checksum { 8 } else { 4 };
+    match (first == FORMAT, bytes.starts_with(&LZ4_MAGIC)) {
         (true, _) => Ok(()),
-        (_, true) if bytes.ends_with(&[0; 4]) || content_sum(bytes).is_some() => Ok(()),
+        (_, true) if bytes[mark..].starts_with(&[0; 4]) => Ok(()),
         (_, true) => Err("cut off".to_owned()),
         _ => Err("neither a snapshot nor a compressed one".to_owned()),
     }
-}
-
-/// The checksum of the content, if this is an LZ4 frame that ends with one. The first and the last
-/// eight bytes are enough.
-pub(crate) fn content_sum(frame: &[u8]) -> Option<[u8; 4]> {
-    let is_frame = frame.starts_with(&LZ4_MAGIC.to_le_bytes());
-    let flagged = frame.get(4).is_some_and(|flags| flags & 0b100 != 0);
-    let (_, end) = frame.split_last_chunk::<8>()?;
-    let [0, 0, 0, 0, sum @ ..] = *end else {
-        return None;
-    };
-    (is_frame && flagged).then_some(sum)
-}
-
-/// The first and last index in the name of a closed segment.
-pub(crate) fn closed(name: &str) -> Option<(u64, u64)> {
-    let (first, last) = name.split_once('-')?;
-    let number = |text: &str| {
-        let digits = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_digit());
-        digits.then(|| text.parse().ok()).flatten()
-    };
-    Some((number(first)?, number(last)?))
 }
 
 fn gap(name: &str, first: u64, wanted: Option<u64>) -> Option<Damage> {
@@ -253,51 +220,4 @@ fn wrong(file: &str, checked: Result<(), String>) -> Option<Damage> {
         file: file.to_owned(),
         what,
     })
-}
-
-pub(crate) fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
-    let mut names = BTreeSet::new();
-    for entry in fs::read_dir(directory)? {
-        names.extend(entry?.file_name().into_string());
-    }
-    Ok(names)
-}
-
-pub(in crate::storage) fn word(bytes: &[u8], at: usize) -> Option<u64> {
-    let bytes = bytes.get(at..at.checked_add(8)?)?;
-    Some(u64::from_le_bytes(bytes.try_into().ok()?))
-}
-
-const TABLE: [u32; 256] = table();
-
-const fn table() -> [u32; 256] {
-    let mut table = [0; 256];
-    let mut byte: u32 = 0;
-    while byte < 256 {
-        let mut sum = byte << 24;
-        let mut bit = 0;
-        while bit < 8 {
-            let carry = sum & 0x8000_0000 != 0;
-            sum <<= 1;
-            if carry {
-                sum ^= 0x04c1_1db7;
-            }
-            bit += 1;
-        }
-        table[byte as usize] = sum;
-        byte += 1;
-    }
-    table
-}
-
-pub(crate) fn sum(bytes: &[u8]) -> u32 {
-    bytes.iter().fold(0, |sum, byte| {
-        (sum << 8) ^ TABLE[usize::from((sum >> 24) as u8 ^ byte)]
-    })
-}
-
-/// Returns true if raft keeps its log, its snapshots or its term in a file of this name.
-pub(crate) fn is_of_raft(name: &str) -> bool {
-    let prefixes = ["metadata", "snapshot-", "open-"];
-    closed(name).is_some() || prefixes.iter().any(|prefix| name.starts_with(prefix))
 }

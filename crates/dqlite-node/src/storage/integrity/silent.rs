@@ -10,7 +10,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::{Damage, FORMAT, batch, closed, names, word};
+use super::{Damage, batch};
+use crate::storage::raft_files::{
+    FORMAT, closed, names, open_segments, snapshot_numbers, used, word,
+};
 
 /// More entries than any batch has.
 const MAX_ENTRIES: u64 = 65_536;
@@ -19,19 +22,11 @@ const TYPES: std::ops::RangeInclusive<u64> = 1..=3;
 
 /// Finds open segments that would lose completely written entries.
 pub fn of_open_segments(directory: &Path) -> io::Result<Vec<Damage>> {
-    let numbered = |name: &String| {
-        Some((
-            name.strip_prefix("open-")?.parse::<u64>().ok()?,
-            name.clone(),
-        ))
-    };
-    let mut open: Vec<(u64, String)> = names(directory)?.iter().filter_map(numbered).collect();
-    open.sort_unstable();
     let mut found = Vec::new();
     let mut unfinished: Option<Damage> = None;
-    for (_, file) in open {
+    for file in open_segments(&names(directory)?) {
         let bytes = fs::read(directory.join(&file))?;
-        if bytes.iter().any(|byte| *byte != 0)
+        if used(&bytes) > 0
             && let Some(Damage {
                 file: earlier,
                 what,
@@ -93,21 +88,10 @@ pub fn half_snapshot(names: &BTreeSet<String>) -> Option<Damage> {
     })
 }
 
-/// Term, last index and time in the name of a snapshot.
-pub(crate) fn snapshot_numbers(name: &str) -> Option<(u64, u64, u64)> {
-    let mut numbers = name.strip_prefix("snapshot-")?.split('-');
-    let mut next = || numbers.next()?.parse::<u64>().ok();
-    let found = (next()?, next()?, next()?);
-    numbers.next().is_none().then_some(found)
-}
-
 /// The problem at the end of an open segment, if it has one. It is an error if complete batches
 /// follow.
 pub fn open_segment(bytes: &[u8]) -> Result<Option<String>, String> {
-    let used = bytes
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |last| last + 1);
+    let used = used(bytes);
     let mut at = 8;
     let unfinished = match word(bytes, 0) {
         _ if used == 0 => return Ok(None),

@@ -2,7 +2,7 @@
 
 use dqlite_proto::{NodeInfo, Role};
 
-use crate::storage::integrity::word;
+use crate::storage::raft_files::word;
 
 /// More members than any cluster has.
 const MAX_MEMBERS: u64 = 10_000;

@@ -15,12 +15,11 @@ use std::path::Path;
 
 use dqlite_proto::NodeInfo;
 
-use super::integrity::{self, closed, names, word};
+use super::integrity;
+use super::raft_files::{METADATA, closed, names, open_segments, snapshot_numbers, word};
 pub(crate) use configuration::encode;
 pub use configuration::{Configuration, decode};
 pub use segment::{Entry, Segment};
-
-const METADATA: [&str; 2] = ["metadata1", "metadata2"];
 
 /// The end of a log. A later term is more advanced, then a higher index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -203,13 +202,8 @@ fn segments(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Segmen
             next = last.saturating_add(1);
         }
     }
-    let number = |name: &str| name.strip_prefix("open-")?.parse::<u64>().ok();
-    let open: BTreeMap<u64, &String> = names
-        .iter()
-        .filter_map(|name| Some((number(name)?, name)))
-        .collect();
-    for name in open.into_values() {
-        let segment = Segment::open(name, next, &read(name)?);
+    for name in open_segments(names) {
+        let segment = Segment::open(&name, next, &read(&name)?);
         next = segment.end();
         segments.push(segment);
     }
@@ -247,10 +241,7 @@ fn snapshots(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Snaps
 
 /// Term and index in the name `snapshot-TERM-INDEX-MILLISECONDS`.
 fn snapshot_end(name: &str) -> Option<Position> {
-    let mut numbers = name.strip_prefix("snapshot-")?.split('-');
-    let mut next = || numbers.next()?.parse::<u64>().ok();
-    let (term, index, _) = (next()?, next()?, next()?);
-    numbers.next().is_none().then_some(Position { term, index })
+    snapshot_numbers(name).map(|(term, index, _)| Position { term, index })
 }
 
 /// The term in the newer metadata file.

@@ -6,9 +6,9 @@ use dqlite_proto::NodeInfo;
 
 use super::UsableFile;
 use super::configuration::decode;
-use crate::storage::integrity::{batch, word};
+use crate::storage::integrity::batch;
+use crate::storage::raft_files::{FORMAT, used, word};
 
-const FORMAT: u64 = 1;
 /// The type of an entry that changes the members.
 const CHANGE: u64 = 3;
 const HEADER_BYTES: usize = 8;
@@ -50,11 +50,7 @@ impl Segment {
 
     /// Reads an open segment, which ends with zeros.
     pub(super) fn open(file: &str, first: u64, bytes: &[u8]) -> Self {
-        let used = bytes
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |last| last + 1);
-        Self::read(file, first, bytes, used)
+        Self::read(file, first, bytes, used(bytes))
     }
 
     fn read(file: &str, first: u64, bytes: &[u8], used: usize) -> Self {

@@ -1,0 +1,102 @@
+//! The names and formats of raft's files.
+//!
+//! ```text
+//! metadata1, metadata2   u64 format 1, version, term, voted_for; the higher version counts
+//! FIRST-LAST             u64 format 1, then batches: u32 crc of header, u32 crc of data,
+//!                        u64 n, n × (u64 term, u8 type, 3 × 0, u32 size), data
+//! snapshot-T-I-MS.meta   u64 format 1, u64 crc of the rest, ...
+//! snapshot-T-I-MS        an LZ4 frame, or u64 format 1 and the pages
+//! ```
+//!
+//! All numbers are little-endian. Checksums are CRC-32 with the highest bit first and without
+//! inversion.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use crc::{CRC_32_MPEG_2, Crc};
+
+pub(super) const METADATA: [&str; 2] = ["metadata1", "metadata2"];
+pub(super) const FORMAT: u64 = 1;
+pub(super) const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
+
+pub(super) fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for entry in fs::read_dir(directory)? {
+        names.extend(entry?.file_name().into_string());
+    }
+    Ok(names)
+}
+
+/// Returns true if raft keeps its log, its snapshots or its term in a file of this name.
+pub(crate) fn is_of_raft(name: &str) -> bool {
+    let prefixes = ["metadata", "snapshot-", "open-"];
+    closed(name).is_some() || prefixes.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The first and last index in the name of a closed segment.
+pub(crate) fn closed(name: &str) -> Option<(u64, u64)> {
+    let (first, last) = name.split_once('-')?;
+    let number = |text: &str| {
+        let digits = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_digit());
+        digits.then(|| text.parse().ok()).flatten()
+    };
+    Some((number(first)?, number(last)?))
+}
+
+/// The open segments among these names, in the order of their entries.
+pub(super) fn open_segments(names: &BTreeSet<String>) -> impl Iterator<Item = String> + use<> {
+    let numbered = |name: &String| Some((name.strip_prefix("open-")?.parse().ok()?, name.clone()));
+    let open: BTreeMap<u64, String> = names.iter().filter_map(numbered).collect();
+    open.into_values()
+}
+
+/// The size of an open segment without the zeros at its end.
+pub(super) fn used(bytes: &[u8]) -> usize {
+    let last = bytes.iter().rposition(|byte| *byte != 0);
+    last.map_or(0, |last| last + 1)
+}
+
+/// Term, last index and time in the name of a snapshot.
+pub(crate) fn snapshot_numbers(name: &str) -> Option<(u64, u64, u64)> {
+    let mut numbers = name.strip_prefix("snapshot-")?.split('-');
+    let mut next = || numbers.next()?.parse::<u64>().ok();
+    let found = (next()?, next()?, next()?);
+    numbers.next().is_none().then_some(found)
+}
+
+/// The newest complete snapshot among these file names.
+pub(crate) fn newest(names: &BTreeSet<String>) -> Option<&str> {
+    let complete = names
+        .iter()
+        .filter(|name| names.contains(&format!("{name}.meta")));
+    let newest = complete.filter_map(|name| Some((snapshot_numbers(name)?, name)));
+    newest.max().map(|(_, name)| name.as_str())
+}
+
+/// The size of the content that the header of an LZ4 frame announces; `None` for other files.
+pub(crate) fn content_bytes(file: &File) -> io::Result<Option<u64>> {
+    const HAS_SIZE: u8 = 0b1000;
+    let mut head = [0; 14];
+    if file.metadata()?.len() < head.len() as u64 {
+        return Ok(None);
+    }
+    file.read_exact_at(&mut head, 0)?;
+    let [_, _, _, _, flags, _, size @ ..] = head;
+    let is_known = head.starts_with(&LZ4_MAGIC) && flags & HAS_SIZE != 0;
+    Ok(is_known.then(|| u64::from_le_bytes(size)))
+}
+
+pub(super) fn word(bytes: &[u8], at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+pub(crate) fn sum(bytes: &[u8]) -> u32 {
+    static CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_MPEG_2);
+    let mut digest = CRC.digest_with_initial(0);
+    digest.update(bytes);
+    digest.finalize()
+}
