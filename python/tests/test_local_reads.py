@@ -204,8 +204,16 @@ def test_stand_by_knows_its_staleness_and_answers_itself(tmp_path, until):
         node = until(lambda: next((n for n in cluster.nodes if str(n.role) == "stand-by"), None))
         with dqlite.connect(cluster.url("app")) as conn:
             conn.execute("create table t as select 7 as a")
+
+        def answers_itself():
+            # A session that begins before the node has data stays with another node.
+            with node.connect("app", consistency="local") as local:
+                return local.fetchval("select a from t") == 7 and local.address == node.address
+
+        until(answers_itself)
         with node.connect("app", consistency="local") as local:
-            until(lambda: local.fetchval("select a from t") == 7 and local.address == node.address)
+            assert local.fetchval("select a from t") == 7
+            assert local.address == node.address
             until(lambda: local.staleness() is not None)
         with node.connect("app", consistency="local", max_staleness=60) as local:
             assert local.fetchval("select a from t") == 7

@@ -182,7 +182,7 @@ pub enum State {
     Ready,
     /// The node was ready and knows no leader now.
     NoLeader,
-    /// Other nodes have a leader, but this node's engine does not see it.
+    /// The raft of this node has stopped after an error, mostly of the disk.
     Detached,
     /// The node is stopping.
     Draining,

@@ -217,7 +217,7 @@ pub enum FromNode {
     },
     /// The watchdog ends the process next.
     Watchdog {
-        /// The reason: `mute`, `writers-stuck` or `detached`.
+        /// The reason: `mute` or `detached`.
         verdict: String,
         /// The observation behind it.
         evidence: String,
