@@ -238,11 +238,11 @@ fn first_page_with_size_zero_deletes_the_database() {
 fn names_that_are_not_utf8_stay_apart() {
     let first = first_page(&Node::with_script(SCRIPT).file(), 1);
     let node = Node::follower();
-    for name in [b"caf\xe8", b"caf\xe9"] {
+    for name in [b"bad\xe8", b"bad\xe9"] {
         node.commit(&entry(name, &[(1, &first)]));
     }
     let bytes = snapshot_bytes(&node.store.snapshot());
-    assert!(bytes.windows(5).any(|name| name == b"caf\xe9\0"));
+    assert!(bytes.windows(5).any(|name| name == b"bad\xe9\0"));
     assert_eq!(restored(&bytes).store.sizes().len(), 2);
 }
 

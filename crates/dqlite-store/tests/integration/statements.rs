@@ -260,10 +260,10 @@ fn encoding_can_be_chosen_for_a_new_database() {
 
 #[test]
 fn columns_whose_names_are_not_utf8_stay_usable() {
-    let mut entry = Node::with_script("CREATE TABLE t (a, caf_)")
+    let mut entry = Node::with_script("CREATE TABLE t (a, bad_)")
         .log()
         .remove(0);
-    let at = entry.windows(4).position(|bytes| bytes == b"caf_").unwrap();
+    let at = entry.windows(4).position(|bytes| bytes == b"bad_").unwrap();
     entry[at + 3] = 0xe9;
     let node = Node::follower();
     node.commit(&entry);
