@@ -4,15 +4,16 @@ use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader};
 
 /// The tag bytes (parameters) or nibbles (rows) in front of values.
-pub(crate) mod tag {
-    pub(crate) const INTEGER: u8 = 1;
-    pub(crate) const FLOAT: u8 = 2;
-    pub(crate) const TEXT: u8 = 3;
-    pub(crate) const BLOB: u8 = 4;
-    pub(crate) const NULL: u8 = 5;
-    pub(crate) const UNIX_TIME: u8 = 9;
-    pub(crate) const ISO8601: u8 = 10;
-    pub(crate) const BOOLEAN: u8 = 11;
+#[doc(hidden)]
+pub mod tag {
+    pub const INTEGER: u8 = 1;
+    pub const FLOAT: u8 = 2;
+    pub const TEXT: u8 = 3;
+    pub const BLOB: u8 = 4;
+    pub const NULL: u8 = 5;
+    pub const UNIX_TIME: u8 = 9;
+    pub const ISO8601: u8 = 10;
+    pub const BOOLEAN: u8 = 11;
 }
 
 /// A value that owns its bytes.

@@ -1,6 +1,7 @@
 //! Encodes the rows of a statement as messages.
 
 use dqlite_proto::encoding::{WORD, padded, put_blob, put_text, put_u64};
+use dqlite_proto::value::tag::{BLOB, BOOLEAN, FLOAT, INTEGER, ISO8601, NULL, TEXT, UNIX_TIME};
 use dqlite_proto::{Code, Failure, Header, ResponseKind, rows};
 use dqlite_store::rusqlite::types::ValueRef;
 use dqlite_store::rusqlite::{Row, Statement};
@@ -9,15 +10,6 @@ use super::failures::{failure, of_sqlite};
 
 /// A message ends after the row with which it reaches this size.
 const MESSAGE_BYTES: usize = (64 << 10) - WORD;
-
-const INTEGER: u8 = 1;
-const FLOAT: u8 = 2;
-const TEXT: u8 = 3;
-const BLOB: u8 = 4;
-const NULL: u8 = 5;
-const UNIX_TIME: u8 = 9;
-const ISO8601: u8 = 10;
-const BOOLEAN: u8 = 11;
 
 /// The tags of the integers and texts of a column. They follow from its declared type.
 #[derive(Clone, Copy)]
