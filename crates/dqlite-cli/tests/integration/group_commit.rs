@@ -476,7 +476,8 @@ fn transactions_of_several_clients_share_a_commit() {
         (largest >= 2).then_some(()).ok_or(largest)
     })
     .unwrap();
-    assert!(served.counted("grouped_statements") >= 2 * served.counted("groups"));
+    let groups = served.counted("groups");
+    assert!(groups >= 1 && served.counted("grouped_statements") >= 2 * groups);
     let orphans = "SELECT 1 FROM children WHERE parent NOT IN (SELECT id FROM parents)";
     let orphans = holder.ask(&query(orphans)).unwrap();
     assert!(matches!(orphans.decode().unwrap(), Response::Rows(frame) if frame.is_empty()));
