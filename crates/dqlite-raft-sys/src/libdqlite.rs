@@ -43,6 +43,8 @@ pub const RAFT_ERRMSG_BUF_SIZE: usize = 256;
 type Unused = *const c_void;
 
 pub type raft_io_send_cb = unsafe extern "C" fn(*mut raft_io_send, c_int);
+pub type raft_io_append_cb = unsafe extern "C" fn(*mut raft_io_append, c_int);
+pub type raft_io_close_cb = unsafe extern "C" fn(*mut raft_io);
 pub type raft_io_recv_cb = unsafe extern "C" fn(*mut raft_io, *mut raft_message);
 pub type raft_io_tick_cb = unsafe extern "C" fn(*mut raft_io);
 pub type raft_io_snapshot_put_cb = unsafe extern "C" fn(*mut raft_io_snapshot_put, c_int);
@@ -152,6 +154,12 @@ pub struct raft_io_send {
     pub cb: Option<raft_io_send_cb>,
 }
 
+/// Only the first field. Raft allocates it.
+#[repr(C)]
+pub struct raft_io_append {
+    pub data: *mut c_void,
+}
+
 #[repr(C)]
 pub struct raft_io_snapshot_put {
     pub data: *mut c_void,
@@ -172,22 +180,38 @@ pub struct raft_io {
     pub data: *mut raft,
     pub implementation: *mut c_void,
     pub errmsg: [c_char; RAFT_ERRMSG_BUF_SIZE],
-    pub init: Unused,
-    pub close: Unused,
-    pub load: Unused,
+    pub init: unsafe extern "C" fn(*mut Self, u64, *const c_char) -> c_int,
+    pub close: unsafe extern "C" fn(*mut Self, raft_io_close_cb),
+    /// Returns term, vote, snapshot, the index of the first entry, the entries and their number.
+    pub load: unsafe extern "C" fn(
+        *mut Self,
+        *mut u64,
+        *mut u64,
+        *mut *mut raft_snapshot,
+        *mut u64,
+        *mut *mut raft_entry,
+        *mut usize,
+    ) -> c_int,
     pub start: unsafe extern "C" fn(*mut Self, c_uint, raft_io_tick_cb, raft_io_recv_cb) -> c_int,
-    pub bootstrap: Unused,
+    pub bootstrap: unsafe extern "C" fn(*mut Self, *const raft_configuration) -> c_int,
     pub recover: Unused,
-    pub set_term: Unused,
-    pub set_vote: Unused,
+    pub set_term: unsafe extern "C" fn(*mut Self, u64) -> c_int,
+    pub set_vote: unsafe extern "C" fn(*mut Self, u64) -> c_int,
     pub send: unsafe extern "C" fn(
         *mut Self,
         *mut raft_io_send,
         *const raft_message,
         raft_io_send_cb,
     ) -> c_int,
-    pub append: Unused,
-    pub truncate: Unused,
+    pub append: unsafe extern "C" fn(
+        *mut Self,
+        *mut raft_io_append,
+        *const raft_entry,
+        c_uint,
+        raft_io_append_cb,
+    ) -> c_int,
+    /// Takes the request, and frees it later.
+    pub truncate: unsafe extern "C" fn(*mut Self, *mut c_void, u64) -> c_int,
     pub snapshot_put: unsafe extern "C" fn(
         *mut Self,
         c_uint,
@@ -198,7 +222,7 @@ pub struct raft_io {
     pub snapshot_get:
         unsafe extern "C" fn(*mut Self, *mut c_void, raft_io_snapshot_get_cb) -> c_int,
     pub time: unsafe extern "C" fn(*mut Self) -> u64,
-    pub random: Unused,
+    pub random: unsafe extern "C" fn(*mut Self, c_int, c_int) -> c_int,
     pub async_work: Unused,
     pub timer_start: Unused,
     pub timer_stop: Unused,
@@ -269,6 +293,10 @@ unsafe extern "C" {
         id: u64,
         address: *const c_char,
         role: c_int,
+    ) -> c_int;
+    pub fn raft_configuration_encode(
+        configuration: *const raft_configuration,
+        entry: *mut raft_buffer,
     ) -> c_int;
     pub fn raft_configuration_close(configuration: *mut raft_configuration);
 
@@ -369,6 +397,7 @@ unsafe extern "C" {
 
     // Entries of `raft_io`. Only their addresses are used.
     pub fn UvSend();
+    pub fn UvAppend();
     pub fn UvSnapshotPut();
     pub fn UvSnapshotGet();
     pub fn UvTimerStop();

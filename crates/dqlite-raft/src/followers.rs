@@ -135,10 +135,13 @@ impl Follower {
     /// Returns true if large entries after this index are on their way, and the follower may still
     /// answer. Until it does, raft repeats them with every heartbeat.
     pub(crate) fn awaits(&self, previous_index: u64, now: Instant) -> bool {
-        let same = self
-            .last_large
-            .filter(|last| last.previous_index == previous_index);
-        same.is_some_and(|last| {
+        let is_same = |last: LargeMessage| last.previous_index == previous_index;
+        self.last_large.is_some_and(is_same) && self.awaits_large_message(now)
+    }
+
+    /// The same for any large message.
+    pub(crate) fn awaits_large_message(&self, now: Instant) -> bool {
+        self.last_large.is_some_and(|last| {
             last.written.is_none_or(|written| {
                 now - written < MIN_ANSWER_TIME.max((written - last.queued) * ANSWER_FACTOR)
             })

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::compaction::Compaction;
 use crate::status::{Peer, Role, View};
@@ -95,8 +95,12 @@ pub struct Ticket {
 pub trait Host: Send + Sync {
     /// The time for raft's timeouts. It never goes back.
     fn now(&self) -> Duration;
+    /// The time for the lease, and for all else. Only a simulation has another than the system's.
+    fn instant(&self) -> Instant {
+        Instant::now()
+    }
     /// Opens a stream to another node. That gives its end to [`accept`](crate::Raft::accept).
-    fn connect(&self, address: &str, done: Done<io::Result<OwnedFd>>);
+    fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>);
     /// Fetches the snapshot of a ticket from the leader.
     fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>);
     /// Returns true if the process may use so many more bytes for a moment.

@@ -260,6 +260,12 @@ impl<T> Guarded<T> {
     }
 }
 
+impl<T> Default for Guarded<T> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<T> Drop for Guarded<T> {
     fn drop(&mut self) {
         // SAFETY: the box from `new`, which is freed once.

@@ -28,9 +28,9 @@ impl Host for Environment {
         self.signals.clock.read()
     }
 
-    fn connect(&self, address: &str, done: Done<io::Result<OwnedFd>>) {
+    fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
         match &self.dialer {
-            Some(dialer) => dialer.connect(address, done),
+            Some(dialer) => dialer.connect(&recipient.address, done),
             None => done(Err(io::ErrorKind::NotConnected.into())),
         }
     }

@@ -24,6 +24,8 @@ pub(super) struct Leadership {
     is_established: Cell<bool>,
     /// Raft refuses entries during a transfer, so they wait for its end.
     pub(super) is_transferring: Cell<bool>,
+    /// The member that catches up to become a voter, and the time of its last answer.
+    pub(super) promotion: Cell<Option<(u64, Duration)>>,
     uncommitted_bytes: Cell<u64>,
     /// Those who wait for the next barrier. The running one may have begun before they came.
     waiters: RefCell<Vec<Waiter>>,
@@ -35,11 +37,12 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    pub(super) fn new() -> Self {
-        let now = Cell::new(Instant::now());
+    pub(super) fn new(now: Instant) -> Self {
+        let now = Cell::new(now);
         Self {
             is_established: Cell::new(false),
             is_transferring: Cell::new(false),
+            promotion: Cell::new(None),
             uncommitted_bytes: Cell::new(0),
             waiters: RefCell::default(),
             has_barrier: Cell::new(false),
@@ -104,8 +107,9 @@ impl Driver {
             waiters,
             ..
         } = &self.leadership;
-        if self.may_propose() && last_entry.get().elapsed() >= EMPTY_ENTRY_INTERVAL {
-            last_entry.set(Instant::now());
+        let now = self.host.instant();
+        if self.may_propose() && now - last_entry.get() >= EMPTY_ENTRY_INTERVAL {
+            last_entry.set(now);
             waiters.borrow_mut().push(Box::new(drop));
         }
     }
@@ -155,7 +159,7 @@ impl Driver {
             "raft cannot store an entry of {bytes} bytes"
         );
         self.leadership.uncommitted_bytes.update(|sum| sum + bytes);
-        self.leadership.last_entry.set(Instant::now());
+        self.leadership.last_entry.set(self.host.instant());
         self.request(
             // SAFETY: a leading raft, outside of its callbacks. Its log takes the buffer.
             |request, cb| unsafe {

@@ -4,9 +4,11 @@
 //! take `&self`, and hold no borrow of a cell while they call raft. They only record what has
 //! happened. [`Driver::settle`] acts on it, each time before the event loop sleeps.
 
+mod event_loop;
 mod leader;
 mod lifecycle;
 mod offers;
+mod promotion;
 mod receive;
 mod requests;
 mod self_test;
@@ -19,13 +21,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ptr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlite_raft_sys as sys;
 
-pub(crate) use self::lifecycle::{recover_alone, run};
+pub(crate) use self::event_loop::{recover_alone, run};
 pub(crate) use self::shared::{Call, Shared};
 
+use self::event_loop::EventLoop;
 use self::leader::Leadership;
 use self::lifecycle::Library;
 use self::receive::Incoming;
@@ -47,6 +50,8 @@ pub(crate) struct Parts {
 
 /// The state of raft's thread. It does not move while raft has its address.
 struct Driver {
+    /// `None` in a simulation. It is dropped first.
+    events: Option<EventLoop>,
     config: Config,
     machine: Arc<dyn StateMachine>,
     host: Arc<dyn Host>,
@@ -135,7 +140,7 @@ impl Driver {
     fn settle(&self) {
         // Raft reads the clock only as a voter, and the host tells by it that this thread runs.
         self.host.now();
-        self.notice_pause(Instant::now());
+        self.notice_pause(self.host.instant());
         self.publish_view();
         for call in self.shared.take_calls() {
             self.answer(call);
@@ -144,6 +149,7 @@ impl Driver {
             self.deliver_snapshot();
             self.schedule_snapshot();
             self.lead();
+            self.limit_promotion();
             self.expire_offers();
         }
         self.run_deferred();

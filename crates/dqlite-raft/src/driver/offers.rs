@@ -143,11 +143,12 @@ impl Driver {
             return Ok(());
         };
         let knows_tickets = flags & features::TICKETS != 0;
-        let is_due = |sent: Instant| knows_tickets && sent.elapsed() >= TICKET_INTERVAL;
+        let now = self.host.instant();
+        let is_due = |sent: Instant| knows_tickets && now - sent >= TICKET_INTERVAL;
         if flags & features::RECEIVING_SNAPSHOT != 0 || !offer.sent.is_none_or(is_due) {
             return Ok(());
         }
-        offer.sent = Some(Instant::now());
+        offer.sent = Some(now);
         let (index, snapshot) = (offer.header.last_index, Arc::clone(&offer.snapshot));
         drop(offers);
         if knows_tickets {
@@ -196,7 +197,7 @@ impl Driver {
                 members_index,
             },
             member: member.clone(),
-            used: Instant::now(),
+            used: self.host.instant(),
             sent: None,
         })
     }
@@ -245,7 +246,7 @@ impl Driver {
         answer: &sys::raft_append_entries_result,
         is_back: bool,
     ) {
-        let (now, stored) = (Instant::now(), answer.last_log_index);
+        let (now, stored) = (self.host.instant(), answer.last_log_index);
         let mut offers = self.shared.offers.lock();
         if let Some(offer) = offers.get_mut(&id) {
             if answer.rejected == 0 && stored >= offer.header.last_index {
@@ -267,14 +268,14 @@ impl Driver {
         self.shared
             .offers
             .lock()
-            .retain(|_, offer| offer.used.elapsed() < OFFER_TIMEOUT);
+            .retain(|_, offer| self.host.instant() - offer.used < OFFER_TIMEOUT);
     }
 
     /// The index after which the log must stay for members that get a snapshot, or just got one.
     pub(super) fn log_needed_after(&self) -> Option<u64> {
         let (offers, followers) = (self.shared.offers.lock(), self.followers.borrow());
         let offered = offers.values().map(|offer| offer.header.last_index);
-        let now = Instant::now();
+        let now = self.host.instant();
         let installed = followers.values().filter_map(|it| it.needs_log_after(now));
         offered.chain(installed).min()
     }

@@ -7,7 +7,6 @@ use std::ffi::{c_int, c_uint};
 use std::io;
 use std::sync::Arc;
 use std::thread;
-use std::time::Instant;
 
 use dqlite_raft_sys as sys;
 
@@ -140,13 +139,14 @@ impl Driver {
         if self.read(|raft| (raft.state, raft.current_term)) != (sys::RAFT_LEADER, answer.term) {
             return;
         }
-        let is_recent = self.notice_pause(Instant::now());
+        let is_recent = self.notice_pause(self.host.instant());
         let is_back = self.with_follower(id, |follower| {
             if is_recent {
                 follower.confirm();
             }
             follower.features.replace(answer.features).is_none()
         });
+        self.continue_promotion(id);
         self.update_offer(id, answer, is_back);
         if answer.features & features::WANTS_ENTRY != 0 {
             self.want_entry();

@@ -9,7 +9,7 @@ use super::{Call, Driver};
 use crate::error::Error;
 use crate::interface::{Change, Done};
 use crate::memory::{self, Guarded};
-use crate::status::{Peer, State};
+use crate::status::{Peer, Role, State};
 
 /// A request that raft has accepted. Its `data` owns this.
 struct Pending {
@@ -84,6 +84,7 @@ impl Driver {
                     ),
                     Err(error) => report(self, Err(error)),
                 },
+                Change::Assign(id, Role::Voter) => self.promote(id, report),
                 Change::Assign(id, role) => {
                     let role = memory::role_number(role);
                     self.request(

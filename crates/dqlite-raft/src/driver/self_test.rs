@@ -17,7 +17,7 @@ impl Driver {
     pub(super) fn self_test(&self) -> Result<(), Error> {
         let library = &self.library;
         let sizes_fit =
-            library.raft.is_intact() && library.io.is_intact() && library.transport.is_intact();
+            library.raft.is_intact() && library.io.is_intact() && self.transport.table.is_intact();
         let misfit = match () {
             () if !sizes_fit => "larger structures",
             () if !table_fits(library.original()) => "another `raft_io`",
@@ -72,6 +72,7 @@ impl Driver {
 fn table_fits(table: &sys::raft_io) -> bool {
     let entries = [
         (table.send as *const (), sys::UvSend as *const ()),
+        (table.append as _, sys::UvAppend as _),
         (table.snapshot_put as _, sys::UvSnapshotPut as _),
         (table.snapshot_get as _, sys::UvSnapshotGet as _),
         (table.timer_stop.cast(), sys::UvTimerStop as _),

@@ -5,7 +5,6 @@
 
 use std::ffi::{CStr, CString, c_int};
 use std::ptr;
-use std::time::Instant;
 
 use dqlite_raft_sys as sys;
 
@@ -60,7 +59,7 @@ impl Driver {
     /// # Safety
     /// The message has entries, which stay valid until `done` is called.
     unsafe fn send_entries(&self, mut message: sys::raft_message, done: Deferred) {
-        let (id, now) = (message.server_id, Instant::now());
+        let (id, now) = (message.server_id, self.host.instant());
         // SAFETY: the caller's promise.
         let (mut body, entries) = unsafe {
             let body = message.body.append_entries;
@@ -113,7 +112,7 @@ impl Driver {
         }
         let recipient = message.server_id;
         self.with_follower(recipient, |it| {
-            it.queue(previous_index, bytes, Instant::now());
+            it.queue(previous_index, bytes, self.host.instant());
         });
         if bytes >= LARGE_BYTES {
             self.host.sending_large_message(recipient, true);
@@ -153,7 +152,7 @@ unsafe extern "C" fn written(request: *mut sys::raft_io_send, code: c_int) {
         (outgoing, driver)
     };
     let is_sending = driver.with_follower(outgoing.recipient, |follower| {
-        follower.dequeue(outgoing.bytes, code != 0, Instant::now());
+        follower.dequeue(outgoing.bytes, code != 0, driver.host.instant());
         follower.has_large_message_queued()
     });
     if outgoing.bytes >= LARGE_BYTES {

@@ -50,9 +50,10 @@ pub(crate) struct Shared {
 
 #[derive(Default)]
 struct Inbox {
+    /// `None` while raft does not run.
+    calls: Option<Vec<Call>>,
     /// `None` while no event loop runs.
     waker: Option<Waker>,
-    calls: Vec<Call>,
 }
 
 struct Waker(*mut sys::uv_handle_t);
@@ -63,11 +64,11 @@ unsafe impl Send for Waker {}
 impl Shared {
     pub(crate) fn post(&self, call: Call) {
         let mut inbox = self.inbox.lock();
-        if inbox.waker.is_none() {
+        let Some(calls) = &mut inbox.calls else {
             drop(inbox);
             return call.refuse();
-        }
-        inbox.calls.push(call);
+        };
+        calls.push(call);
         drop(inbox);
         self.wake();
     }
@@ -110,20 +111,24 @@ impl Shared {
     ///
     /// # Safety
     /// `waker` is a handle of the kind async, and stays open until [`close`](Self::close).
-    pub(super) unsafe fn open(&self, waker: *mut sys::uv_handle_t) {
-        self.inbox.lock().waker = Some(Waker(waker));
+    pub(super) unsafe fn open(&self, waker: Option<*mut sys::uv_handle_t>) {
+        *self.inbox.lock() = Inbox {
+            calls: Some(Vec::new()),
+            waker: waker.map(Waker),
+        };
     }
 
     /// Refuses all waiting and later calls.
     pub(super) fn close(&self) {
-        self.inbox.lock().waker = None;
-        self.take_calls().into_iter().for_each(Call::refuse);
+        let Inbox { calls, .. } = std::mem::take(&mut *self.inbox.lock());
+        calls.into_iter().flatten().for_each(Call::refuse);
         self.offers.lock().clear();
         self.set_view(View::default());
     }
 
     pub(super) fn take_calls(&self) -> Vec<Call> {
-        std::mem::take(&mut self.inbox.lock().calls)
+        let mut inbox = self.inbox.lock();
+        inbox.calls.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut Status)) {

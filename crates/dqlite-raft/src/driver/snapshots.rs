@@ -16,6 +16,7 @@ use super::receive::Incoming;
 use super::{Driver, Phase};
 use crate::compaction::{AppliedLog, Compaction, Trailing};
 use crate::error::Error;
+use crate::interface::Snapshot;
 use crate::memory::{self, Buffer};
 use crate::replacements::SnapshotJob;
 use crate::snapshot_file;
@@ -37,11 +38,11 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    pub(super) fn new(limits: Compaction) -> Self {
+    pub(super) fn new(limits: Compaction, now: Instant) -> Self {
         Self {
             log: RefCell::default(),
             limits: Cell::new(limits),
-            limits_read: Cell::new(Instant::now()),
+            limits_read: Cell::new(now),
             writing: Cell::new(None),
             failed_at: Cell::new(None),
             failure: RefCell::default(),
@@ -88,9 +89,10 @@ impl Driver {
             limits_read,
             ..
         } = &self.snapshots;
-        if limits_read.get().elapsed() >= LIMITS_INTERVAL {
+        let now = self.host.instant();
+        if now - limits_read.get() >= LIMITS_INTERVAL {
             limits.set(self.machine.compaction());
-            limits_read.set(Instant::now());
+            limits_read.set(now);
         }
         self.set_threshold(self.read(|raft| raft.last_applied) + 1);
         if self.waits_for_entry() {
@@ -112,7 +114,7 @@ impl Driver {
             .snapshots
             .failed_at
             .get()
-            .is_some_and(|at| at.elapsed() < RETRY_DELAY);
+            .is_some_and(|at| self.host.instant() - at < RETRY_DELAY);
         !has_failed && !self.snapshots.is_writing() && !self.is_receiving_snapshot()
     }
 
@@ -146,12 +148,16 @@ impl Driver {
             .update(|status| status.committed = status.committed.max(index));
     }
 
-    fn restore_file(&self, path: &Path) -> Result<(), Error> {
+    /// Reads the snapshot of a start. `loaded` is its path; a simulation has the data itself.
+    fn read_loaded(&self, mut loaded: &[u8]) -> Result<Arc<dyn Snapshot>, Error> {
+        if self.events.is_none() {
+            let read = self.machine.read_snapshot(&mut loaded);
+            return read.map_err(|reason| Error::Damaged(reason.to_string()));
+        }
+        let path = Path::new(OsStr::from_bytes(loaded));
         let read = snapshot_file::open(path).and_then(|mut it| self.machine.read_snapshot(&mut it));
         let name = path.file_name().unwrap_or_default().display();
-        read.map_err(|reason| Error::Damaged(format!("{name}: {reason}")))?
-            .install();
-        Ok(())
+        read.map_err(|reason| Error::Damaged(format!("{name}: {reason}")))
     }
 
     fn snapshot_written(&self, index: u64, trailing: Option<Trailing>, code: c_int) {
@@ -162,7 +168,7 @@ impl Driver {
                 // SAFETY: an initialized raft, on its thread. The call only stores the number.
                 unsafe { sys::raft_set_snapshot_trailing(self.raft(), kept) };
             }
-            (Some(_), Err(_)) => self.snapshots.failed_at.set(Some(Instant::now())),
+            (Some(_), Err(_)) => self.snapshots.failed_at.set(Some(self.host.instant())),
             (None, Ok(())) => {}
             // Raft has dropped its log already, and would claim to have the snapshot.
             (None, Err(reason)) => {
@@ -229,7 +235,7 @@ unsafe extern "C" fn snapshot(
 
 unsafe extern "C" fn restore(fsm: *mut sys::raft_fsm, data: *mut sys::raft_buffer) -> c_int {
     // SAFETY: raft passes our table, and a buffer that is ours if this succeeds.
-    let (driver, path) = unsafe {
+    let (driver, loaded) = unsafe {
         (
             &*(*fsm).data.cast::<Driver>(),
             memory::items((*data).base, (*data).len),
@@ -239,7 +245,7 @@ unsafe extern "C" fn restore(fsm: *mut sys::raft_fsm, data: *mut sys::raft_buffe
         driver.publish_commit(index);
         snapshot.install();
         driver.snapshots.log.replace(AppliedLog::after(index));
-    } else if let Err(reason) = driver.restore_file(Path::new(OsStr::from_bytes(path))) {
+    } else if let Err(reason) = driver.read_loaded(loaded).map(|it| it.install()) {
         driver.fail(reason);
         return sys::RAFT_MALFORMED;
     }

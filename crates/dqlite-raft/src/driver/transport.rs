@@ -11,11 +11,12 @@ use std::sync::Arc;
 use dqlite_raft_sys as sys;
 
 use super::{Call, Driver};
-use crate::memory;
+use crate::memory::{self, Guarded};
 use crate::status::Peer;
 
 #[derive(Default)]
 pub(super) struct Transport {
+    pub(super) table: Guarded<sys::raft_uv_transport>,
     /// Libdqlite's function for an incoming stream, and raft's for a message.
     accept: Cell<Option<sys::raft_uv_accept_cb>>,
     pub(super) deliver: Cell<Option<sys::raft_io_recv_cb>>,
@@ -50,7 +51,7 @@ impl Driver {
             // SAFETY: libdqlite's own function and table. It takes the stream and copies the text.
             unsafe {
                 accept(
-                    self.library.transport.as_ptr(),
+                    self.transport.table.as_ptr(),
                     sender.id,
                     address.as_ptr(),
                     stream,
@@ -80,11 +81,12 @@ impl Driver {
             // SAFETY: libuv has closed the handle.
             unsafe { sys::raft_free(handle.cast()) };
         }
+        let events = self.events.as_ref()?.as_ptr();
         let stream = memory::allocate(sys::uv_handle_size(sys::UV_NAMED_PIPE));
         // SAFETY: a running loop, and memory of the size of a pipe, which takes any stream socket.
         // It owns the descriptor if it could open it.
         unsafe {
-            sys::uv_pipe_init(self.library.events, stream, 0);
+            sys::uv_pipe_init(events, stream, 0);
             if sys::uv_pipe_open(stream, socket.as_raw_fd()) != 0 {
                 sys::uv_close(stream, Some(free));
                 return None;
@@ -118,7 +120,7 @@ unsafe extern "C" fn listen(
 unsafe extern "C" fn connect(
     table: *mut sys::raft_uv_transport,
     request: *mut c_void,
-    _id: u64,
+    id: u64,
     address: *const c_char,
     done: sys::raft_uv_connect_cb,
 ) -> c_int {
@@ -133,7 +135,9 @@ unsafe extern "C" fn connect(
     attempts.borrow_mut().insert(attempt, (request, done));
     let shared = Arc::clone(&driver.shared);
     let connected = move |socket| shared.post(Call::Connected(attempt, socket));
-    driver.host.connect(&address, Box::new(connected));
+    driver
+        .host
+        .connect(&Peer { id, address }, Box::new(connected));
     0
 }
 

@@ -97,8 +97,8 @@ impl Host for Node {
         ELECTION_TIMEOUT + self.begun.elapsed() + self.record.lock().skipped
     }
 
-    fn connect(&self, address: &str, done: Done<io::Result<OwnedFd>>) {
-        done(self.network.connect(self.id, address.parse().unwrap()));
+    fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
+        done(self.network.connect(self.id, recipient.id));
     }
 
     fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
