@@ -34,6 +34,8 @@ pub const RAFT_CHANGE: u16 = 3;
 
 pub const RAFT_IO_APPEND_ENTRIES: u16 = 1;
 pub const RAFT_IO_APPEND_ENTRIES_RESULT: u16 = 2;
+pub const RAFT_IO_REQUEST_VOTE: u16 = 3;
+pub const RAFT_IO_REQUEST_VOTE_RESULT: u16 = 4;
 pub const RAFT_IO_INSTALL_SNAPSHOT: u16 = 5;
 
 pub const RAFT_IO_VERSION: c_int = 3;

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::driver::simulation::{Disk, Random, Simulation};
 use crate::driver::{self, Parts, Shared};
 use crate::error::Error;
 use crate::interface::{Change, Config, Done, Host, Snapshot, StateMachine, Ticket};
@@ -39,14 +40,7 @@ impl Raft {
         host: Arc<dyn Host>,
     ) -> Result<(), Error> {
         let mut life = self.life.lock();
-        assert!(matches!(*life, Life::New), "raft was started before");
-        *life = Life::Ended;
-        let parts = Parts {
-            config,
-            machine,
-            host,
-            shared: Arc::clone(&self.shared),
-        };
+        let parts = self.begin(&mut life, config, machine, host);
         let (started, result) = mpsc::channel();
         let thread = thread::Builder::new()
             .name("dqlite-raft".to_owned())
@@ -60,6 +54,36 @@ impl Raft {
             Err(_) => drop(thread.join()),
         }
         result
+    }
+
+    /// Starts on a simulated disk, without a thread.
+    pub fn simulate(
+        &self,
+        config: Config,
+        machine: Arc<dyn StateMachine>,
+        host: Arc<dyn Host>,
+        disk: Disk,
+        random: Random,
+    ) -> Result<Simulation, Error> {
+        let parts = self.begin(&mut self.life.lock(), config, machine, host);
+        Simulation::start(parts, disk, random)
+    }
+
+    fn begin(
+        &self,
+        life: &mut Life,
+        config: Config,
+        machine: Arc<dyn StateMachine>,
+        host: Arc<dyn Host>,
+    ) -> Parts {
+        assert!(matches!(life, Life::New), "raft was started before");
+        *life = Life::Ended;
+        Parts {
+            config,
+            machine,
+            host,
+            shared: Arc::clone(&self.shared),
+        }
     }
 
     /// Makes this node the only member in the log of a directory that no node uses.

@@ -20,7 +20,8 @@
 //! | `snapshot_get` | `driver::offers` | offers the newest state by a ticket |
 //! | `snapshot_put` | `driver::snapshots` | writes a snapshot without a copy of it |
 //!
-//! The module `replacements` lists the few functions that no table gives access to.
+//! The module `replacements` lists the few functions that no table gives access to. A
+//! [`Simulation`] takes the place of libdqlite's entries, so that a test decides what happens when.
 
 mod compaction;
 #[expect(unsafe_code, reason = "the C interface of raft")]
@@ -41,6 +42,7 @@ mod status;
 
 pub use compaction::Compaction;
 pub use dqlite_raft_sys::VERSION;
+pub use driver::simulation::{Disk, Message, Random, Simulation};
 pub use error::Error;
 pub use handle::Raft;
 pub use interface::{Change, Config, Content, Done, Host, Snapshot, StateMachine, Ticket};

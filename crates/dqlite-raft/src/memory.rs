@@ -92,7 +92,7 @@ impl Buffer {
         Self::join(len, content.parts())
     }
 
-    fn join<'a>(len: usize, parts: impl Iterator<Item = &'a [u8]>) -> Self {
+    pub(crate) fn join<'a>(len: usize, parts: impl Iterator<Item = &'a [u8]>) -> Self {
         // SAFETY: any size may be asked for.
         let base = checked(unsafe { sys::raft_malloc(len.max(1)) }.cast::<u8>());
         let mut filled = 0;

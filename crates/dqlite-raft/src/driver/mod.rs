@@ -14,6 +14,7 @@ mod requests;
 mod self_test;
 mod send;
 mod shared;
+pub(crate) mod simulation;
 mod snapshots;
 mod transport;
 
