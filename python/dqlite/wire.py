@@ -28,7 +28,7 @@ Requests and their fields (those with a value may be left out)::
     EXEC_SQL    sql, params=[]                  DESCRIBE    format
     QUERY_SQL   sql, params=[]                  WEIGHT      weight
     POSITION    index=0, max_age_ms=0, timeout_ms=0
-    BARRIER     -
+    BARRIER     -                               STATUS      commit_timeout_ms=0
 
 Replies and their fields::
 

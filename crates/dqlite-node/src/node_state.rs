@@ -37,6 +37,8 @@ pub(crate) struct NodeState {
     started_ms: u64,
     fields: Mutex<StateFields>,
     history: Mutex<EventHistory>,
+    /// The last measurement of the data directory; null before the first.
+    disk_usage: Mutex<Value>,
 }
 
 #[derive(Debug)]
@@ -106,6 +108,7 @@ impl NodeState {
             started_ms: unix_ms().saturating_sub(milliseconds(started.elapsed())),
             fields: Mutex::new(fields),
             history: Mutex::default(),
+            disk_usage: Mutex::default(),
         }
     }
 
@@ -223,6 +226,14 @@ impl NodeState {
         fields.after_copy.get_or_insert(before);
         fields.copy = figures;
         self.change_state(fields, (State::Joining, &text), Vec::new());
+    }
+
+    pub(crate) fn set_disk_usage(&self, usage: Value) {
+        *self.disk_usage.lock() = usage;
+    }
+
+    pub(crate) fn disk_usage(&self) -> Value {
+        self.disk_usage.lock().clone()
     }
 
     /// Stores the last contact with each member.

@@ -2,9 +2,13 @@
 //!
 //! Fields are only added within a `schema`. Ids are strings, because many JSON readers lose
 //! integers above 2^53.
+//!
+//! [`document`] is the part that every reader gets. It comes from memory, so a node tells its status
+//! while raft's thread or the disk hangs. The application and the admin listener add the rest.
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,11 +16,13 @@ use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::statvfs::statvfs;
 use nix::sys::time::{TimeVal, TimeValLike as _};
 use serde_json::{Map, Value, json};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
+use crate::counters::Counters;
 use crate::memory_budget::resident_bytes;
 use crate::node_state::{NodeState, open_fds};
 use crate::replica::Replica;
-use crate::server::Server;
 use crate::time::unix_ms;
 use crate::tls::Security;
 
@@ -26,17 +32,68 @@ const MAX_NAMES: usize = 256;
 const MAX_NAME_CHARS: usize = 128;
 /// Nodes of earlier versions wrote to this database of their own.
 const HIDDEN_DATABASE: &str = "dqlite-internal";
+const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
+/// What a client without administration rights sees, besides [`PUBLIC_FIELDS`]. Other requests tell
+/// it most of this. It gets no paths, no certificates, and no texts that may name them.
+const PUBLIC_PARTS: [&str; 5] = ["schema", "now_ms", "leader", "members", "raft"];
+const PUBLIC_FIELDS: [(&str, &[&str]); 3] = [
+    (
+        "node",
+        &[
+            "id",
+            "cluster_id",
+            "address",
+            "version",
+            "state",
+            "since_s",
+            "role",
+        ],
+    ),
+    ("disk", &["state", "free_bytes"]),
+    ("process", &["rss", "memory_limit"]),
+];
 
-/// The parts that exist before the node has a cluster.
-pub(crate) fn general(state: &NodeState, security: &Security) -> Map<String, Value> {
+/// The status of a node. `raft` is null until it has a replica, and `disk` until it is measured.
+pub(crate) fn document(
+    state: &NodeState,
+    security: &Security,
+    replica: Option<&Replica>,
+) -> Map<String, Value> {
     let mut all = Map::new();
     all.insert("schema".to_owned(), SCHEMA.into());
     all.insert("now_ms".to_owned(), unix_ms().into());
     all.append(&mut state.to_json());
     all.insert("tls".to_owned(), security.described());
     all.insert("exposed".to_owned(), security.is_exposed().into());
-    all.insert("process".to_owned(), process());
+    all.insert("process".to_owned(), process(replica));
+    all.insert("raft".to_owned(), replica.map(raft).into());
+    all.insert("disk".to_owned(), state.disk_usage());
     all
+}
+
+/// The part of a document that every client may see.
+pub(crate) fn public_part(document: &Map<String, Value>) -> Map<String, Value> {
+    fn only(object: &Map<String, Value>, names: &[&str]) -> Map<String, Value> {
+        let entry = |name: &&str| Some(((*name).to_owned(), object.get(*name)?.clone()));
+        names.iter().filter_map(entry).collect()
+    }
+    let mut public = only(document, &PUBLIC_PARTS);
+    for (name, fields) in PUBLIC_FIELDS {
+        let part = document.get(name).and_then(Value::as_object);
+        public.insert(name.to_owned(), part.map(|part| only(part, fields)).into());
+    }
+    public
+}
+
+fn raft(replica: &Replica) -> Value {
+    let status = replica.raft.status();
+    json!({
+        "term": status.term,
+        "committed": status.committed,
+        "applied": status.applied,
+        "stored": status.stored,
+        "wanted_voters": replica.wanted_voters,
+    })
 }
 
 /// The names and sizes of the databases on this node.
@@ -54,11 +111,11 @@ pub(crate) fn databases(replica: &Replica) -> Value {
 }
 
 /// The counters of connections, requests and commits.
-pub(crate) fn traffic(server: &Server, replica: &Replica) -> Map<String, Value> {
+pub(crate) fn traffic(counters: &Counters, clients: u64, replica: &Replica) -> Map<String, Value> {
     fn object(numbers: impl Iterator<Item = (&'static str, u64)>) -> Value {
         numbers.collect()
     }
-    let (counters, commits) = (server.counters(), replica.store.statistics());
+    let commits = replica.store.statistics();
     let groups = [
         ("groups", commits.groups),
         ("grouped_statements", commits.grouped_transactions),
@@ -73,7 +130,7 @@ pub(crate) fn traffic(server: &Server, replica: &Replica) -> Map<String, Value> 
         ),
         (
             "connections",
-            json!({ "clients": server.connections(), "accepted": accepted }),
+            json!({ "clients": clients, "accepted": accepted }),
         ),
     ];
     parts
@@ -82,8 +139,19 @@ pub(crate) fn traffic(server: &Server, replica: &Replica) -> Map<String, Value> 
         .collect()
 }
 
-/// The disk usage of the data directory.
-pub(crate) fn disk(data_dir: &Path) -> Value {
+/// Measures the data directory for as long as the node runs.
+pub(crate) async fn watch_disk_usage(data_dir: Arc<Path>, state: Arc<NodeState>) {
+    loop {
+        let data_dir = Arc::clone(&data_dir);
+        if let Ok(usage) = spawn_blocking(move || disk_usage(&data_dir)).await {
+            state.set_disk_usage(usage);
+        }
+        sleep(DISK_USAGE_INTERVAL).await;
+    }
+}
+
+/// Measures the data directory. This waits for the disk.
+pub(crate) fn disk_usage(data_dir: &Path) -> Value {
     let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
     let (mut bytes, mut segments, mut snapshots) = (0, 0_u64, 0_u64);
     for entry in entries {
@@ -107,7 +175,7 @@ pub(crate) fn disk(data_dir: &Path) -> Value {
     })
 }
 
-fn process() -> Value {
+fn process(replica: Option<&Replica>) -> Value {
     let used = getrusage(UsageWho::RUSAGE_SELF).ok();
     let seconds = |time: TimeVal| {
         let microseconds = u64::try_from(time.num_microseconds()).unwrap_or(0);
@@ -116,6 +184,7 @@ fn process() -> Value {
     json!({
         "cpu_s": used.map(|used| seconds(used.user_time() + used.system_time())),
         "rss": resident_bytes(),
+        "memory_limit": replica.and_then(|replica| replica.memory.limit()),
         "fds": open_fds(),
         "fd_limit": getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft),
         "threads": fs::read_dir("/proc/self/task").map_or(0, Iterator::count),

@@ -22,6 +22,7 @@ const FILES: u16 = 2;
 const BATCHES: u16 = 4;
 const LOCAL_READS: u16 = 8;
 const BARRIERS: u16 = 16;
+const STATUS: u16 = 32;
 
 /// The features of a server beyond the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -68,6 +69,17 @@ impl Capabilities {
     /// Returns true if the server answers BARRIER requests.
     pub const fn has_barriers(self) -> bool {
         self.0 & BARRIERS != 0
+    }
+
+    /// The same features, and STATUS requests.
+    #[must_use]
+    pub const fn with_status(self) -> Self {
+        Self(self.0 | STATUS)
+    }
+
+    /// Returns true if the server answers STATUS requests.
+    pub const fn has_status(self) -> bool {
+        self.0 & STATUS != 0
     }
 
     /// The number for a WELCOME.

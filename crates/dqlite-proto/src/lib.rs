@@ -121,6 +121,7 @@ mod send_buffer;
 pub mod server_class;
 pub mod session;
 pub mod sql;
+pub mod status_reply;
 pub mod value;
 mod violation;
 

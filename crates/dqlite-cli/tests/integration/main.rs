@@ -34,6 +34,7 @@ mod server;
 mod snapshots;
 mod start_stop;
 mod statements;
+mod status_request;
 mod tls;
 mod transfer;
 mod trio;

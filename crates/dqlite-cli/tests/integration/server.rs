@@ -153,6 +153,7 @@ fn handshake_reports_capabilities() {
             .without_files()
             .with_local_reads()
             .with_barriers()
+            .with_status()
     );
 }
 

@@ -114,6 +114,16 @@ impl Admin {
         super::metadata(&self.ask_node(address, &Request::describe())?, address)
     }
 
+    /// The status document of a node as JSON, whether or not it has a cluster; `None` if the node
+    /// is unmodified or too old to send one.
+    pub fn status(&self, address: &str) -> Result<Option<String>> {
+        let deadline = Instant::now() + TIMEOUT;
+        let interrupt = &mut || is_interrupted(&self.interrupt);
+        let node = Address::parse(address)?;
+        let mut link = leader::blocking::connect(&self.config, &node, deadline, interrupt)?;
+        status(&mut link, Duration::ZERO, deadline, interrupt)
+    }
+
     /// Sets the weight of a node until its restart.
     pub fn weight(&self, address: &str, weight: u64) -> Result<()> {
         super::empty(
@@ -265,13 +275,61 @@ fn reaches(config: &Config, node: &str, deadline: Instant) -> bool {
 
 /// Asks one node, leader or not, for the leader and the members.
 pub fn probe(config: &Config, address: &Address, deadline: Instant) -> Result<NodeView> {
-    let mut link = leader::blocking::connect(config, address, deadline, &mut never)?;
-    let leader = ask(&mut link, &Request::Leader, deadline, &mut never)?;
-    let members = ask(&mut link, &Request::cluster(), deadline, &mut never)?;
-    Ok(NodeView {
-        leader: super::leader(leader, address.as_str())?,
-        members: super::members(members, address.as_str())?,
-    })
+    NodeConnection::open(config, address, deadline)?.view(deadline)
+}
+
+/// A connection to one node, leader or not, for several questions about it.
+#[derive(Debug)]
+pub struct NodeConnection(Link);
+
+impl NodeConnection {
+    /// Connects to the node. If that fails, [`attempts`](crate::Error::attempts) may tell how.
+    pub fn open(config: &Config, address: &Address, deadline: Instant) -> Result<Self> {
+        leader::blocking::connect(config, address, deadline, &mut never).map(Self)
+    }
+
+    /// The leader and the members, as the node knows them.
+    pub fn view(&mut self, deadline: Instant) -> Result<NodeView> {
+        let leader = ask(&mut self.0, &Request::Leader, deadline, &mut never)?;
+        let members = ask(&mut self.0, &Request::cluster(), deadline, &mut never)?;
+        let address = self.0.address().as_str();
+        Ok(NodeView {
+            leader: super::leader(leader, address)?,
+            members: super::members(members, address)?,
+        })
+    }
+
+    /// The metadata of the node.
+    pub fn describe(&mut self, deadline: Instant) -> Result<Metadata> {
+        let response = ask(&mut self.0, &Request::describe(), deadline, &mut never)?;
+        super::metadata(&response, self.0.address().as_str())
+    }
+
+    /// Like [`Admin::status`]. Unless `commit_timeout` is zero, a leader first commits an empty
+    /// entry, waits at most so long for it, and reports the result under `commit`.
+    pub fn status(
+        &mut self,
+        commit_timeout: Duration,
+        deadline: Instant,
+    ) -> Result<Option<String>> {
+        status(&mut self.0, commit_timeout, deadline, &mut never)
+    }
+}
+
+fn status(
+    link: &mut Link,
+    commit_timeout: Duration,
+    deadline: Instant,
+    interrupt: Interrupt<'_>,
+) -> Result<Option<String>> {
+    let address = link.address().to_string();
+    ask(link, &Request::Client { id: 0 }, deadline, &mut *interrupt)?;
+    let request = SingleRequest::status(link.session_mut(), commit_timeout, &address)?;
+    let Some(mut request) = request else {
+        return Ok(None);
+    };
+    let response = nonblocking::run(link, &mut request, deadline, interrupt)?;
+    super::status(&response, &address).map(Some)
 }
 
 fn ask(

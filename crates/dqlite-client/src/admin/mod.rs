@@ -13,7 +13,9 @@ pub mod tokio;
 use std::time::Duration;
 
 use dqlite_proto::outcome::{self, Call, Effect};
-use dqlite_proto::{Event, File, Metadata, NodeInfo, Request, Response, Session, Ticket};
+use dqlite_proto::{
+    AnyRequest, Event, File, Metadata, NodeInfo, Request, Response, Session, Ticket, status_reply,
+};
 
 use crate::error::{Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
@@ -81,6 +83,20 @@ impl SingleRequest {
         ))
     }
 
+    /// Queues a STATUS, after CLIENT was answered. Returns `None` if the server does not know it.
+    pub(crate) fn status(
+        session: &mut Session,
+        commit_timeout: Duration,
+        address: &str,
+    ) -> Result<Option<Self>> {
+        if !session.capabilities().has_status() {
+            return Ok(None);
+        }
+        let commit_timeout_ms = u64::try_from(commit_timeout.as_millis()).unwrap_or(u64::MAX);
+        let ticket = session.queue_any(&AnyRequest::Status { commit_timeout_ms })?;
+        Ok(Some(Self::queued(ticket, Effect::Read, address)))
+    }
+
     fn queued(ticket: Ticket, effect: Effect, address: &str) -> Self {
         Self {
             ticket,
@@ -144,6 +160,11 @@ pub(crate) fn metadata(response: &Response, address: &str) -> Result<Metadata> {
         Response::Metadata(metadata) => Ok(*metadata),
         _ => Err(unexpected(address)),
     }
+}
+
+pub(crate) fn status(response: &Response, address: &str) -> Result<String> {
+    let document = status_reply::decode(response).ok_or_else(|| unexpected(address))?;
+    Ok(document.to_owned())
 }
 
 pub(crate) fn files(response: Response, address: &str) -> Result<Vec<File>> {

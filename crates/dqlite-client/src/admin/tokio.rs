@@ -96,6 +96,20 @@ impl Admin {
         )
     }
 
+    /// The status document of a node as JSON, whether or not it has a cluster; `None` if the node
+    /// is unmodified or too old to send one.
+    pub async fn status(&self, address: &str) -> Result<Option<String>> {
+        let deadline = clock::now() + TIMEOUT;
+        let node = Address::parse(address)?;
+        let mut link = leader::tokio::connect(&self.config, &node, deadline).await?;
+        ask(&mut link, &Request::Client { id: 0 }, deadline).await?;
+        let request = SingleRequest::status(link.session_mut(), Duration::ZERO, address)?;
+        let Some(mut request) = request else {
+            return Ok(None);
+        };
+        super::status(&link.run(&mut request, deadline).await?, address).map(Some)
+    }
+
     /// Sets the weight of a node until its restart.
     pub async fn weight(&self, address: &str, weight: u64) -> Result<()> {
         super::empty(

@@ -6,7 +6,7 @@ use crate::address::Address;
 use crate::config::Config;
 use crate::discovery::cache::single_flight::{SearchPermit, SharedSearch, Unpark, lock};
 use crate::discovery::search::{ProbeAnswer, ProbeId, Step};
-use crate::error::{Error, Result};
+use crate::error::{Attempt, Error, Result};
 use crate::leader::handshake::HandshakeGoal;
 use crate::leader::nonblocking_probe::{ProbeAttempt, ProbeEnd, wait_for};
 use crate::transport::nonblocking::Link;
@@ -146,10 +146,17 @@ pub(crate) fn connect(
         read_only: false,
         max_age_ms: None,
     };
+    let begun = Instant::now();
     let failed = |end| match end {
         ProbeEnd::Ready(link) => Ok(*link),
-        ProbeEnd::Answered(ProbeAnswer::Failed(_, text)) => {
-            Err(Error::connect(address.as_str(), text))
+        ProbeEnd::Answered(ProbeAnswer::Failed(kind, text)) => {
+            let error = Error::connect(address.as_str(), &text);
+            Err(error.with_attempts(vec![Attempt {
+                address: address.to_string(),
+                kind,
+                text,
+                elapsed: begun.elapsed(),
+            }]))
         }
         ProbeEnd::Answered(_) => Err(Error::connect(address.as_str(), "no usable answer")),
         ProbeEnd::Fatal(error) => Err(error),

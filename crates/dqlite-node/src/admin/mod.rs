@@ -22,6 +22,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
 
+use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
 use self::access::Access;
@@ -32,9 +33,6 @@ use crate::config::runtime::RuntimeOptions;
 use crate::error::HostError;
 use crate::node_context::NodeContext;
 use crate::node_state::NodeState;
-use crate::replica::Replica;
-use crate::server::Server;
-use crate::status;
 use crate::tls::Security;
 
 /// The running listener. It ends when this is dropped.
@@ -77,12 +75,11 @@ impl AdminListener {
     }
 
     /// Stores the present counters.
-    pub(crate) fn update(&self, server: &Server, replica: &Replica) {
-        self.observations
-            .set_traffic(status::traffic(server, replica));
+    pub(crate) fn update(&self, traffic: Map<String, Value>) {
+        self.observations.set_traffic(traffic);
     }
 
-    /// Watches the members, the databases and the disk until the node stops.
+    /// Watches the members and the databases until the node stops.
     pub(crate) fn observe(&self, node: Arc<NodeContext>) {
         tokio::spawn(observations::run(node, Arc::clone(&self.observations)));
     }

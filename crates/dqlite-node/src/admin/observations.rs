@@ -1,4 +1,4 @@
-//! Facts that take a request or a file access, refreshed every few seconds.
+//! Facts that take a request or a lock, refreshed every few seconds.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,11 +8,12 @@ use dqlite_control::State;
 use dqlite_proto::NodeInfo;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use crate::node_context::NodeContext;
 use crate::peer::client::PeerClient;
+use crate::replica::Replica;
 use crate::status;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -24,6 +25,7 @@ pub(super) struct Observations(Mutex<Facts>);
 
 #[derive(Debug, Default)]
 struct Facts {
+    replica: Option<Arc<Replica>>,
     /// Parts of the status document.
     parts: Map<String, Value>,
     members: HashMap<u64, Contact>,
@@ -38,6 +40,10 @@ struct Contact {
 }
 
 impl Observations {
+    pub(super) fn replica(&self) -> Option<Arc<Replica>> {
+        self.0.lock().replica.clone()
+    }
+
     pub(super) fn set_traffic(&self, mut counters: Map<String, Value>) {
         let mut facts = self.0.lock();
         facts.parts.append(&mut counters);
@@ -80,23 +86,16 @@ impl Observations {
 
 /// Refreshes the observations until the node stops.
 pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>) {
+    observations.0.lock().replica = Some(Arc::clone(&node.replica));
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while node.state.current() != State::Draining {
         interval.tick().await;
-        let directory = node.dir.path().to_owned();
-        let (disk, members) = tokio::join!(
-            spawn_blocking(move || status::disk(&directory)),
-            ask_members(&node),
-        );
-        observations.set_members(members);
+        observations.set_members(ask_members(&node).await);
         let mut facts = observations.0.lock();
         facts
             .parts
             .insert("databases".to_owned(), status::databases(&node.replica));
-        if let Ok(disk) = disk {
-            facts.parts.insert("disk".to_owned(), disk);
-        }
     }
 }
 

@@ -133,7 +133,8 @@ impl Pages {
     }
 
     fn document(&self) -> Value {
-        let mut all = status::general(&self.state, &self.security);
+        let replica = self.observations.replica();
+        let mut all = status::document(&self.state, &self.security, replica.as_deref());
         self.observations.complete(&mut all);
         if let Some(times) = self.live.statement_times() {
             all.insert("statements".to_owned(), times.to_json());

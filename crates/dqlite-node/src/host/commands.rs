@@ -8,6 +8,7 @@ use crate::command::Command;
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
 use crate::node_state::NodeState;
+use crate::replica::Replica;
 use crate::status;
 use crate::tls::{self, Security};
 
@@ -50,9 +51,9 @@ impl CommandHandler {
         None
     }
 
-    /// The status document without the parts of a running node.
-    pub(crate) fn status(&self) -> Value {
-        let mut document = Value::Object(status::general(&self.state, &self.security));
+    /// The status document with the settings.
+    pub(crate) fn status(&self, replica: Option<&Replica>) -> Value {
+        let mut document = Value::Object(status::document(&self.state, &self.security, replica));
         document["settings"] = self.live.to_json();
         document
     }

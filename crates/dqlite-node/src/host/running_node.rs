@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_control::{FromNode, State};
 use dqlite_proto::NodeInfo;
+use serde_json::{Map, Value};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout;
@@ -48,6 +49,8 @@ impl RunningNode {
         tasks.spawn(leader_watch::run(Arc::clone(&node), views));
         tasks.spawn(failure_detector::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(freshness::run(Arc::clone(&node)));
+        let state = Arc::clone(&node.state);
+        tasks.spawn(status::watch_disk_usage(node.dir.path().into(), state));
         tasks.spawn(async move { memory_limit::run(&own.replica.memory, &own.state).await });
         let membership =
             tokio::spawn(MembershipLoop::new(Arc::clone(&node), seen, known).run(joining));
@@ -74,14 +77,24 @@ impl RunningNode {
     }
 
     fn send_status(&self, n: u32) {
-        let (replica, mut document) = (&self.node.replica, self.handler.status());
-        for (name, part) in status::traffic(&self.server, replica) {
+        let NodeContext {
+            dir,
+            state,
+            replica,
+            ..
+        } = &*self.node;
+        state.set_disk_usage(status::disk_usage(dir.path()));
+        let mut document = self.handler.status(Some(replica));
+        for (name, part) in self.traffic() {
             document[name] = part;
         }
-        document["disk"] = status::disk(self.node.dir.path());
         document["databases"] = status::databases(replica);
-        document["process"]["memory_limit"] = replica.memory.limit().into();
         self.handler.reply(n, document);
+    }
+
+    fn traffic(&self) -> Map<String, Value> {
+        let server = &self.server;
+        status::traffic(server.counters(), server.connections(), &self.node.replica)
     }
 
     pub(super) async fn run_until_stopped(
@@ -121,7 +134,7 @@ impl RunningNode {
                 _ = beats.tick() => {
                     state.emit_beat(self.server.connections());
                     if let Some(admin) = &self.admin {
-                        admin.update(&self.server, &self.node.replica);
+                        admin.update(self.traffic());
                     }
                 }
             }

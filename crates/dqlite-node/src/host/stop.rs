@@ -40,7 +40,7 @@ impl StopPlan {
                 Some(Command::Handover { n, .. } | Command::Leave { n, .. }) => {
                     handler.refuse(n, "not_running", "the node has no cluster yet");
                 }
-                Some(Command::Status { n }) => handler.reply(n, handler.status()),
+                Some(Command::Status { n }) => handler.reply(n, handler.status(None)),
                 // All other commands were answered.
                 Some(_) | None => {}
             }

@@ -6,12 +6,14 @@ use std::time::Duration;
 use dqlite_client::tls::TlsError;
 use dqlite_proto::{
     AnyRequest, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError, Request,
-    Response, Session, Violation,
+    Response, Session, Violation, status_reply,
 };
+use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::command::milliseconds;
 use crate::config::address;
 use crate::tls::Security;
 
@@ -156,6 +158,27 @@ impl PeerClient {
             Response::Servers(members) => Ok(members),
             _ => Ok(Vec::new()),
         }
+    }
+
+    /// The status document of the node; `None` if it is unmodified or too old to send one. Unless
+    /// `commit_timeout` is zero, a leader first tries so long to commit an empty entry.
+    #[expect(dead_code, reason = "the loops of the node do not use it yet")]
+    pub(crate) async fn status(
+        &mut self,
+        commit_timeout: Duration,
+    ) -> Result<Option<Value>, PeerError> {
+        if !self.session.capabilities().has_status() {
+            self.call(&Request::Client { id: 0 }).await?;
+        }
+        if !self.session.capabilities().has_status() {
+            return Ok(None);
+        }
+        let commit_timeout_ms = milliseconds(commit_timeout);
+        self.session
+            .queue_any(&AnyRequest::Status { commit_timeout_ms })?;
+        let reply = self.reply_within(self.limit + commit_timeout).await?;
+        let json = status_reply::decode(&reply).unwrap_or_default();
+        Ok(Some(serde_json::from_str(json).map_err(io::Error::from)?))
     }
 
     /// The metadata of the node.

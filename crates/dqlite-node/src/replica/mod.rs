@@ -79,6 +79,8 @@ pub(crate) struct Replica {
     pub(crate) times: RaftTimes,
     pub(crate) failure_domain: u64,
     pub(crate) weight: AtomicU64,
+    /// The option `voters`.
+    pub(crate) wanted_voters: u32,
 }
 
 impl Replica {
@@ -126,6 +128,7 @@ impl Replica {
             times,
             failure_domain: config.failure_domain.0,
             weight: AtomicU64::new(config.weight.into()),
+            wanted_voters: config.voters,
         };
         let environment = Environment {
             raft: replica.raft.clone(),
@@ -182,13 +185,17 @@ impl Replica {
 
     /// Waits until a majority has confirmed that this node leads.
     pub(crate) fn barrier(&self) -> Result<(), Error> {
+        self.barrier_within(BARRIER_TIMEOUT)
+            .unwrap_or(Err(Error::LeadershipLost))
+    }
+
+    /// The same with a time limit. Returns `None` if raft has not decided by then.
+    pub(crate) fn barrier_within(&self, timeout: Duration) -> Option<Result<(), Error>> {
         let (done, result) = mpsc::sync_channel(1);
         // The caller may have stopped waiting.
         self.raft
             .barrier(Box::new(move |confirmed| drop(done.send(confirmed))));
-        result
-            .recv_timeout(BARRIER_TIMEOUT)
-            .unwrap_or(Err(Error::LeadershipLost))
+        result.recv_timeout(timeout).ok()
     }
 
     pub(crate) async fn change(&self, change: Change) -> Result<(), Error> {

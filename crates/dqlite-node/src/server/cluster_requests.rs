@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use dqlite_proto::frame::HANDSHAKE_LEGACY;
 use dqlite_proto::message::{RequestEffect, RequestError};
@@ -9,7 +10,7 @@ use dqlite_proto::{
     AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
 };
 
-use super::{Backend, Shared, dump, membership_changes};
+use super::{Backend, Shared, dump, membership_changes, status_request};
 use crate::channel::{Channel, Closed, Request};
 use crate::counters::RefusalReason;
 use crate::replica::Replica;
@@ -58,6 +59,11 @@ impl Client<'_> {
             (AnyRequest::Interrupt, _) => Response::Empty,
             (AnyRequest::Leader, replica) => self.leader(replica.and_then(|it| it.known_leader())),
             (AnyRequest::Cluster { format }, _) => self.members(format),
+            (AnyRequest::Status { commit_timeout_ms }, replica) => {
+                let is_public = self.permission == Permission::Statements;
+                let commit_timeout = Duration::from_millis(commit_timeout_ms);
+                status_request::answer(self.shared, replica.as_deref(), commit_timeout, is_public)
+            }
             (_, None) => Response::Failure(no_cluster()),
             (AnyRequest::Dump { name }, Some(replica)) => {
                 return dump::send(
@@ -110,7 +116,8 @@ impl Client<'_> {
         let all = Capabilities::OURS
             .without_files()
             .with_local_reads()
-            .with_barriers();
+            .with_barriers()
+            .with_status();
         let ours = if self.shared.runs_batches {
             all
         } else {

@@ -14,6 +14,7 @@ mod listener;
 mod membership_changes;
 mod peer_streams;
 mod registry;
+mod status_request;
 
 use std::io;
 use std::sync::Arc;
@@ -63,6 +64,7 @@ struct Shared {
     /// For the loops of this node, whose requests are not counted as those of clients.
     own_channels: Arc<ChannelSettings>,
     backend: watch::Receiver<Backend>,
+    state: Arc<NodeState>,
     security: Security,
     authorizer: PeerAuthorizer,
     registry: Registry,
@@ -78,7 +80,6 @@ struct Shared {
 pub(crate) struct Server {
     pub(crate) backend: watch::Sender<Backend>,
     shared: Arc<Shared>,
-    state: Arc<NodeState>,
     listeners: Option<Listeners>,
     accepting: Option<JoinHandle<()>>,
 }
@@ -106,11 +107,11 @@ impl Server {
             known_members: Mutex::default(),
             handshake_timeout: Duration::from_secs_f64(config.handshake_timeout),
             runs_batches: config.group_commit,
+            state,
         });
         Ok(Self {
             backend,
             shared,
-            state,
             listeners,
             accepting: None,
         })
@@ -129,7 +130,7 @@ impl Server {
             unix: listeners
                 .unix_path()
                 .map(|path| path.to_string_lossy().into_owned()),
-            admin: self.state.admin_url(),
+            admin: self.shared.state.admin_url(),
         };
         let options = listener::TcpOptions::new(config);
         self.accepting = Some(tokio::spawn(accept::run(
@@ -137,7 +138,7 @@ impl Server {
             listeners,
             options,
         )));
-        self.state.set_serving(serving);
+        self.shared.state.set_serving(serving);
     }
 
     pub(crate) fn local(&self) -> LocalConnector {

@@ -163,6 +163,13 @@ requests! {
         /// closed, so that they fail, too. Only servers that
         /// [announce it](crate::Capabilities::has_barriers) know it.
         22 BARRIER Barrier [Database] -> EMPTY, Read
+        /// Requests the status document of the node; see [`status_reply`](crate::status_reply).
+        /// Only servers that [announce it](crate::Capabilities::has_status) know it.
+        23 STATUS Status -> FILES, Read {
+            /// 0: the node answers at once. Otherwise a leader first commits an empty entry, waits
+            /// at most so long for it, and reports the result.
+            commit_timeout_ms: u64 = 0,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.

@@ -37,8 +37,9 @@ impl Session {
         };
         let header = Header::decode(*word);
         self.check_header(header)?;
-        let max = match ResponseKind(header.kind) {
-            ResponseKind::FILES => self.limits.dump_bytes_max,
+        let request = self.queue.front().map(|head| head.kind);
+        let max = match (request, ResponseKind(header.kind)) {
+            (Some(RequestKind::DUMP), ResponseKind::FILES) => self.limits.dump_bytes_max,
             _ => self.limits.reply_bytes_max,
         };
         header.check(max as u64)?;

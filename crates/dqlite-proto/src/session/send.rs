@@ -42,6 +42,9 @@ impl Session {
                 Err(Violation::Harmful("BATCH"))
             }
             AnyRequest::Barrier if !self.has_barriers() => Err(Violation::Harmful("BARRIER")),
+            AnyRequest::Status { .. } if !self.capabilities.has_status() => {
+                Err(Violation::Harmful("STATUS"))
+            }
             AnyRequest::ExecSql { .. }
             | AnyRequest::QuerySql { .. }
             | AnyRequest::Batch { .. }

@@ -126,6 +126,9 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
             timeout_ms: number("timeout_ms"),
         },
         "BARRIER" => AnyRequest::Barrier,
+        "STATUS" => AnyRequest::Status {
+            commit_timeout_ms: number("commit_timeout_ms"),
+        },
         other => panic!("message {other}"),
     };
     Some(then(&request))

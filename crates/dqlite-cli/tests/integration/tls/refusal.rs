@@ -220,8 +220,22 @@ fn tls_admin_restricts_administration() {
     let error = dumped.unwrap_err().to_string();
     assert!(error.contains("not authorized"), "{error}");
     let operator = place.issue("operator", &place.signer.issue(&["a.ops.example"]));
-    let files = dqlite::blocking::Admin::new(&place.client(operator)).dump("app");
-    assert!(!files.unwrap().is_empty());
+    let mut operator = dqlite::blocking::Admin::new(&place.client(operator));
+    assert!(!operator.dump("app").unwrap().is_empty());
+
+    let address = operator.leader().unwrap().address;
+    let status = |admin: &dqlite::blocking::Admin| -> serde_json::Value {
+        serde_json::from_str(&admin.status(&address).unwrap().unwrap()).unwrap()
+    };
+    let (public, whole) = (
+        status(&dqlite::blocking::Admin::new(&config)),
+        status(&operator),
+    );
+    assert!(public["raft"]["applied"].as_u64() > Some(1), "{public}");
+    for private in ["/tls", "/engine/path", "/node/unix_socket", "/node/pid"] {
+        assert!(whole.pointer(private).is_some(), "{private}");
+        assert_eq!(public.pointer(private), None);
+    }
 }
 
 /// Forwards the bytes in both directions in pieces of one to seven.

@@ -1,0 +1,42 @@
+//! Answers STATUS.
+
+use std::time::{Duration, Instant};
+
+use dqlite_proto::{Response, status_reply};
+use serde_json::{Value, json};
+
+use super::Shared;
+use crate::replica::Replica;
+use crate::status;
+
+/// A client cannot keep its thread waiting for longer.
+const MAX_COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The status document, or its public part. Unless `commit_timeout` is zero, a leader first tries to
+/// commit.
+pub(super) fn answer(
+    shared: &Shared,
+    replica: Option<&Replica>,
+    commit_timeout: Duration,
+    is_public: bool,
+) -> Response {
+    let commit = replica
+        .filter(|replica| !commit_timeout.is_zero() && replica.raft.status().is_elected())
+        .map(|replica| commit(replica, commit_timeout.min(MAX_COMMIT_TIMEOUT)));
+    let mut document = status::document(&shared.state, &shared.security, replica);
+    if is_public {
+        document = status::public_part(&document);
+    }
+    document.extend(commit.map(|commit| ("commit".to_owned(), commit)));
+    status_reply::encode(Value::Object(document).to_string())
+}
+
+/// Commits an empty entry, and describes the result.
+fn commit(replica: &Replica, timeout: Duration) -> Value {
+    let begun = Instant::now();
+    let error = match replica.barrier_within(timeout) {
+        Some(result) => result.err().map(|error| error.to_string()),
+        None => Some(format!("no commit within {} ms", timeout.as_millis())),
+    };
+    json!({ "took_ms": begun.elapsed().as_secs_f64() * 1e3, "error": error })
+}
