@@ -106,12 +106,12 @@ def all_readers(stack: ExitStack, bench: Bench, file: str) -> dict[str, Reader]:
         readers["dqlite-client 0.8.0"] = partial(python, "dqlite-client", url=url)
     for name, cluster in hiqlite_nodes(stack, ["interval"]).items():
         cluster.execute(TABLES)
-        readers[f"{name}, in its process"] = partial(embedded, cluster)
+        readers[f"{name}, in-process"] = partial(embedded, cluster)
         readers[f"{name}, three nodes"] = partial(embedded, cluster, everywhere=True)
     with sqlite3.connect(file) as connection:
         for sql in TABLES:
             connection.execute(sql)
-    readers["`sqlite3`, in its process"] = partial(python, "sqlite3", url=file)
+    readers["`sqlite3`, in-process"] = partial(python, "sqlite3", url=file)
     return readers
 
 
@@ -129,7 +129,7 @@ def beside_reads(bench: Bench) -> None:
         [name, milliseconds(one.median_ms), milliseconds(one.p99_ms), queries]
         for (name, one), queries in zip(taken.items(), ["-", digits(median(rates))], strict=True)
     ]
-    bench.table("beside", ["1 writer beside", "median", "99 %", "queries/s"], rows)
+    bench.table("beside", ["1 writer, with", "median", "p99", "queries/s"], rows)
 
 
 def write_beside(cluster: Nodes, seconds: float, rates: list[float]) -> Result:

@@ -35,10 +35,10 @@ ORDERS = [
 
 
 def writers(bench: Bench) -> None:
-    """single inserts by 1, 8 and 64 clients, beside an unmodified engine and hiqlite"""
+    """single inserts by 1, 8 and 64 clients, compared with upstream and hiqlite"""
     with ExitStack() as stack:
         nodes = our_nodes(stack, bench)
-        nodes["unmodified engine"] = stack.enter_context(UnmodifiedNodes())
+        nodes["upstream"] = stack.enter_context(UnmodifiedNodes())
         others = hiqlite_nodes(stack)
         for cluster in others.values():
             cluster.execute(ROWS)
@@ -72,7 +72,7 @@ def transactions(bench: Bench) -> None:
         nodes: dict[str, DqliteCluster] = {HEAD: stack.enter_context(Nodes(bench.executable))}
         for name, path in bench.others.items():
             nodes[name] = stack.enter_context(Nodes(path))
-        nodes["unmodified engine"] = stack.enter_context(UnmodifiedNodes())
+        nodes["upstream"] = stack.enter_context(UnmodifiedNodes())
         sides: dict[str, Measure] = {
             f"{name}, BEGIN to COMMIT": partial(
                 rust, "transaction", [cluster.url()], 64, bench.seconds
@@ -90,16 +90,16 @@ def transactions(bench: Bench) -> None:
         for name, one in taken.items()
     ]
     bench.table(
-        "transactions", ["64 clients, two rows each", "transactions/s", "median", "99 %"], rows
+        "transactions", ["64 clients, two rows each", "transactions/s", "median", "p99"], rows
     )
 
 
 def clients(bench: Bench) -> None:
-    """64 writers through Rust, a Python pool and SQLAlchemy"""
+    """throughput of 64 writers through a Python pool and SQLAlchemy, relative to Rust"""
     kinds = {"Python, pool": "pool", "SQLAlchemy, `AUTOCOMMIT`": "sqlalchemy"}
     with ExitStack() as stack:
         nodes = our_nodes(stack, bench)
-        rows = []
+        taken = {}
         for text in ("Rust", *kinds):
             sides: dict[str, Measure] = {}
             for name, cluster in nodes.items():
@@ -108,27 +108,34 @@ def clients(bench: Bench) -> None:
                 else:
                     arguments = (kinds[text], "insert", cluster.url(), 64, bench.seconds)
                     sides[name] = partial(python, *arguments)
-            taken = bench.in_turns(f"64 writers, {text}", sides)
-            rows.append([text, *(commits(taken[name]) for name in nodes)])
+            taken[text] = bench.in_turns(f"64 writers, {text}", sides)
+    rows = [
+        [text, *(share(taken[text][name], taken["Rust"][name]) for name in nodes)] for text in kinds
+    ]
     bench.table("clients", ["64 writers", *nodes], rows)
 
 
+def share(result: Result, baseline: Result) -> str:
+    """The throughput in percent of that of the baseline."""
+    return f"{100 * result.per_second / baseline.per_second:.0f} %"
+
+
 def idle(bench: Bench) -> None:
-    """CPU of idle nodes, and 64 writers of a cluster with an unmodified node"""
+    """CPU of idle nodes, and 64 writers of a cluster with an upstream node"""
     executables = {HEAD: bench.executable, **bench.others}
     with ExitStack() as stack:
         nodes: dict[str, Nodes] = {}
         for name, path in executables.items():
             nodes[name] = stack.enter_context(Nodes(path))
-            nodes[f"{name}, one node unmodified"] = stack.enter_context(MixedNodes(path))
+            nodes[f"{name}, one upstream node"] = stack.enter_context(MixedNodes(path))
         cpu = idle_cpu({name: one.processes for name, one in nodes.items()}, 5 * bench.seconds)
         sides = {
             name: partial(rust, "insert", [cluster.url()], 64, bench.seconds)
             for name, cluster in nodes.items()
         }
         taken = bench.in_turns("mixed clusters", sides)
-    rows = [[name, f"{cpu[name]:.1f} %", commits(taken[name])] for name in nodes]
-    bench.table("idle", ["three nodes", "CPU while idle", "64 writers"], rows)
+    rows = [[name, f"{cpu[name]:.1f} %", share(taken[name], taken[HEAD])] for name in nodes]
+    bench.table("idle", ["three nodes", "idle CPU", "relative throughput, 64 writers"], rows)
 
 
 def idle_cpu(processes: Mapping[str, Sequence[int]], seconds: float) -> dict[str, float]:
