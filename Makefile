@@ -182,6 +182,11 @@ verify-api: lint-tools
 	$(STAGE) "Python API" $(BIN)/python tools/check-python-api $(RELEASED)
 	$(STAGE) "Rust API" tools/check-rust-api $(RELEASED)
 
+.PHONY: docs
+docs: build $(BIN)/.docs-tools ## the manual and the Python API reference as a site with search: target/docs/index.html
+	$(STAGE) docs $(BIN)/sphinx-build --fail-on-warning --fresh-env -c tools/site -d target/doctrees . target/docs
+	cp target/docs/README.html target/docs/index.html
+
 .PHONY: fix
 fix: lint-tools ## rewrite files: formats and what the linters can repair
 	cargo fmt --all
@@ -232,12 +237,12 @@ build-tests:
 	command -v cargo-nextest >/dev/null || $(STAGE) nextest cargo install --locked cargo-nextest
 	$(STAGE) "build of the tests" cargo build $(TESTED) --bins --tests
 
-# The shell is compared with sqlite3, and a browser opens the console.
+# The shell is compared with sqlite3, a browser opens the console, and the tutorial uses curl.
 .PHONY: test-tools
 test-tools: $(BIN)/.test-tools
 	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
-	{ command -v sqlite3 && command -v chromedriver && command -v ip; } >/dev/null || \
-	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2
+	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl; } >/dev/null || \
+	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl
 
 .PHONY: lint-tools
 lint-tools: $(BIN)/.lint-tools
@@ -257,6 +262,11 @@ $(BIN)/.test-tools: $(BIN)/.tools
 # The type checkers read the packages that the tests use.
 $(BIN)/.lint-tools: $(BIN)/.test-tools
 	$(STAGE) "Python linters" $(BIN)/pip install --group lint
+	touch $@
+
+# The API reference imports SQLAlchemy and Django.
+$(BIN)/.docs-tools: $(BIN)/.test-tools
+	$(STAGE) Sphinx $(BIN)/pip install --group docs
 	touch $@
 
 $(SUITES)/sqlalchemy-%: | $(BIN)/.test-tools

@@ -1,0 +1,53 @@
+"""Sphinx configuration of `make docs`: the Markdown files of the repository as a static site.
+
+The sources stay readable without Sphinx, so they contain no `toctree`. The navigation is made from
+their tables of contents instead.
+"""
+
+import re
+from typing import Any
+
+from sphinx.application import Sphinx
+
+import dqlite
+
+project = "dqlite"
+release = dqlite.__version__
+
+root_doc = "README"
+include_patterns = ["*.md", "docs", "docs/**", "bench", "bench/README.md"]
+exclude_patterns = [".*", "target"]
+extensions = ["myst_parser", "sphinx.ext.autodoc"]
+myst_heading_anchors = 3
+smartquotes = False  # would turn --option into a dash
+
+# Docstrings write `name` for code, which becomes a link if the reference has that name.
+default_role = "py:obj"
+autodoc_default_options = {"members": True, "member-order": "bysource"}
+autodoc_preserve_defaults = True
+python_maximum_signature_line_length = 88
+toc_object_entries_show_parents = "hide"
+
+html_theme = "furo"
+html_title = f"dqlite {release}"
+html_copy_source = False
+html_show_copyright = False
+
+CONTENTS_PAGES = {"README", "docs/api/index"}
+CONTENTS_TABLE = re.compile(r"^\| (.+?) \|.*\n\|[-|]+\n((?:\| \[.*\n)+)", re.MULTILINE)
+CONTENTS_ROW = re.compile(r"^\| \[(.+?)\]\((.+?)\.md\)", re.MULTILINE)
+
+
+def add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
+    """Add a hidden `toctree` for each table whose rows begin with a link to a page."""
+    if page not in CONTENTS_PAGES:
+        return
+    for caption, rows in CONTENTS_TABLE.findall(source[0]):
+        entries = "".join(f"{title} <{path}>\n" for title, path in CONTENTS_ROW.findall(rows))
+        source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n"
+
+
+def setup(app: Sphinx) -> dict[str, Any]:
+    """Register the hooks. Sphinx calls this."""
+    app.connect("source-read", add_navigation)
+    return {"parallel_read_safe": True}
