@@ -98,7 +98,7 @@ def _lines(connection: HasFiles, options: dict[str, Any]) -> Iterator[str]:
 
 @contextmanager
 def _folder(parent: Path | None = None) -> Generator[Path]:
-    """Create a folder for copies, which only this user can read."""
+    """Create a directory for copies, which only this user can read."""
     with tempfile.TemporaryDirectory(prefix=".dqlite-", dir=parent) as folder:
         yield Path(folder)
 

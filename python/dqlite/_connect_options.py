@@ -108,7 +108,7 @@ class Options(NamedTuple):
     consistency: Consistency = "leader"
 
     def at_level(self, level: ReadLevel) -> Options:
-        """Return the options of a connection for reads with another level."""
+        """Return these options with another consistency level."""
         config = level.applied(self.config)
         return self._replace(config=config, consistency=config.consistency, reconnect=True)
 

@@ -47,7 +47,7 @@ class ConnectionBase(Unsupported, Executor):
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction is open, according to the last answer of the server."""
+        """Whether a transaction is open, according to the server's last response."""
         return self._state.in_transaction
 
     @property
@@ -75,14 +75,14 @@ class ConnectionBase(Unsupported, Executor):
 
     @property
     def consistency(self) -> Consistency:
-        """The level of reads; see `with_consistency`."""
+        """The consistency level; see `with_consistency`."""
         return self._state.options.consistency
 
     def staleness(self, timeout: Timeout = ...) -> float | None:
-        """Return how old the answer to the next read may be, in seconds.
+        """Return the maximum staleness of the next read, in seconds.
 
-        Writes that were committed earlier are in it. None if the node does not know it, because it
-        has lost the leader.
+        The read includes all writes older than that. Returns None if the node cannot tell, because
+        it has lost contact with the leader.
         """
         seconds = self._seconds(timeout)
         deadline = None if seconds is None else monotonic() + seconds

@@ -1,4 +1,4 @@
-"""Read levels: which node answers a read, and which writes it sees."""
+"""Consistency levels: which node serves a read, and which writes it sees."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ any node, from its own memory.
 
 
 class ReadLevel(NamedTuple):
-    """A read level and its options."""
+    """A consistency level and its options."""
 
     consistency: Consistency
     max_staleness: float | None

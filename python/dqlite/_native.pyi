@@ -187,7 +187,7 @@ class Config:
         max_staleness: float | None = None,
         leader_fallback: bool = False,
     ) -> Config:
-        """Return the same with another read level. Both share the position of the last write."""
+        """Return the same with another consistency level. Both share the log position."""
     @property
     def consistency(self) -> Literal["leader", "linearizable", "local"]: ...
     @property

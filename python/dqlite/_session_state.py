@@ -135,7 +135,7 @@ class SessionState:
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction is open, according to the last answer of the server."""
+        """Whether a transaction is open, according to the server's last response."""
         session = self.session
         if self.broken or session is None or session.closed:
             return self.broken

@@ -112,7 +112,7 @@ class Client:
                 print(node.id, node.address, node.role_name)
 
     Each call finds the leader, sends one request and disconnects; the constructor does no I/O.
-    Membership changes are idempotent, so they can be repeated after any error. Threads and forked
+    Membership changes are idempotent, so they can be retried after any error. Threads and forked
     processes may share a client. Errors: NoLeaderError if no node leads, ClusterError if a change
     is refused.
     """
@@ -213,7 +213,7 @@ class Client:
         self._open().set_weight(_whole("weight", weight), address)
 
     def dump(self, database: str, *, address: str | None = None) -> dict[str, bytes]:
-        """Return the files of a database by name. The leader serves no requests while it copies.
+        """Return the files of a database by name. An upstream leader blocks while it copies.
 
         With `address`, the files come from that node, whose copy may be older.
         """
@@ -221,7 +221,7 @@ class Client:
         return fetch(self._config, self._timeout, database, address)
 
     def forget_tokens(self, database: str, older_than: float) -> int:
-        """Delete tokens of `run_transaction` that are older, in seconds; return their number."""
+        """Delete idempotency tokens older than `older_than` seconds; return their number."""
         given: Any = older_than
         if not isinstance(given, (int, float)):
             text = f"older_than must be a number of seconds, not {given!r}"

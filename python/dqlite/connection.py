@@ -36,8 +36,8 @@ class Connection(ConnectionBase):
     """A connection to the leader of a cluster; threads may share it.
 
     Threads run their statements one after the other. If the session is lost outside a transaction,
-    the next call opens another one and repeats a read. A write that may have taken effect is never
-    repeated; it raises OutcomeUnknownError.
+    the next call opens another one and retries a read. A write that may have taken effect is never
+    retried; it raises OutcomeUnknownError.
 
     Statements commit on their own, unless a `transaction` groups them. `timeout` limits a whole
     call, in seconds; None means no limit, and the default is the timeout of the connection.
@@ -211,12 +211,12 @@ class Connection(ConnectionBase):
         max_staleness: float | None = None,
         leader_fallback: bool = False,
     ) -> Connection:
-        """Return a connection like this one whose reads have another level::
+        """Return a connection like this one with another consistency level::
 
             conn.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
 
-        It has a session of its own, so it takes no part in the transactions of this connection. It
-        is the same object in each call, and closes with this connection.
+        It has a separate session, so it is not part of this connection's transactions. It is cached
+        for later calls, and closed with this connection.
         """
         self._state.check()
         level = ReadLevel(consistency, max_staleness, leader_fallback)
@@ -306,14 +306,14 @@ class Connection(ConnectionBase):
     ) -> T:
         """Run ``fn(connection, *args)`` in a transaction and return its result.
 
-        `fn` may run several times, so it should change nothing but the database. It runs again
-        after BUSY, a lost leader or a lost session: at most `attempts` times, and within `timeout`
-        seconds.
+        `fn` may run several times, so it must have no side effects outside the database. It is
+        retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
+        `timeout` seconds.
 
-        If the answer to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass a
-        unique `token` (see `dqlite.new_token`): the transaction then runs again if necessary and
-        takes effect exactly once. If the token was used by an earlier call, the result is
-        `if_applied`, or AlreadyAppliedError without it.
+        If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
+        a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
+        necessary, and applied exactly once. If an earlier call has used the token, this returns
+        `if_applied`, or raises AlreadyAppliedError if that is not given.
         """
         done: T = _transaction_retry.run_transaction(
             self,
@@ -334,7 +334,7 @@ class Connection(ConnectionBase):
     def commit(self) -> None:
         """Commit the open transaction; nothing happens without one.
 
-        AmbiguousCommitError if the answer is lost.
+        Raises AmbiguousCommitError if the response is lost.
         """
         if self._has_own_transaction():
             self._end("COMMIT")
@@ -352,7 +352,7 @@ class Connection(ConnectionBase):
         self._begun = False
 
     def ping(self, timeout: Timeout = ...) -> bool:
-        """Return whether the node of this connection answers and leads; False after `close`."""
+        """Return whether the node of this connection is the live leader; False after `close`."""
         if self.closed:
             return False
         try:
@@ -513,8 +513,8 @@ def connect(
     (5). `autocommit` and `isolation_level` are those of `dqlite.dbapi.connect`. `row_factory` sets
     the type of rows. Without `reconnect`, the connection ends with its first session. `on_connect`
     is called with a temporary connection for each new session, before other statements. Foreign
-    keys are enforced, unless `foreign_keys` is off. `consistency` says
-    who answers reads: ``"leader"``, ``"linearizable"`` or ``"local"``; `max_staleness` and
+    keys are enforced, unless `foreign_keys` is off. `consistency` is the
+    consistency level: ``"leader"``, ``"linearizable"`` or ``"local"``; `max_staleness` and
     `leader_fallback` are options of the last one.
 
     Statements that are used repeatedly stay prepared, up to `statement_cache_size` per session. A
@@ -522,7 +522,7 @@ def connect(
     a ProtocolError and ends the session. If another statement needs the connection, an unread
     result is buffered; more than `max_buffered_bytes` are an OperationalError.
 
-    NoLeaderError if no node leads, ProgrammingError for a wrong argument.
+    Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """
     connection = Connection(
         options(

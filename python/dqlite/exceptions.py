@@ -22,9 +22,9 @@
             │   └── PoolTimeoutError            also a TimeoutError
             ├── ClusterError                    membership request refused, target unreachable
             │   ├── NoLeaderError               .attempts: one reason per node asked
-            │   ├── NotLeaderError              the node asked does not lead
+            │   ├── NotLeaderError              the node is not the leader
             │   └── ClusterPolicyError          a redirect that the caller's rule forbids
-            ├── BusyError                       the write lock was not to be had, or a stale read
+            ├── BusyError                       the database is locked, or a read was stale
             ├── PoisonStatementError            sessions died under this statement; not sent
             ├── OutcomeUnknownError             sent, and no answer that can be trusted
             │   ├── ConnectionLostError         also a ConnectionFailedError
@@ -213,7 +213,7 @@ class Error(sqlite3.Error):
 
     @property
     def retryable(self) -> bool:
-        """Whether the work can be repeated without taking effect twice."""
+        """Whether the work can be retried without taking effect twice."""
         return self.retry != "no" and self.outcome is not Outcome.UNKNOWN
 
     def __str__(self) -> str:
@@ -238,7 +238,7 @@ def _restore(cls: type[Error], args: tuple[Any, ...], state: dict[str, Any]) -> 
 
 
 class InterfaceError(Error, sqlite3.InterfaceError):
-    """Wrong use: closed, another event loop or thread, after a fork, returned to the pool."""
+    """Misuse: closed, another event loop or thread, after a fork, returned to the pool."""
 
 
 class ClosedError(InterfaceError, sqlite3.ProgrammingError):
@@ -297,7 +297,7 @@ class AlreadyAppliedError(IntegrityError):
 
 
 class InternalError(DatabaseError, sqlite3.InternalError):
-    """The database itself is damaged or inconsistent."""
+    """The database is corrupt or inconsistent."""
 
 
 class ProtocolError(InternalError):
@@ -360,7 +360,7 @@ class NoLeaderError(ClusterError):
 
 
 class NotLeaderError(ClusterError):
-    """The node does not lead; it refused the request."""
+    """The node is not the leader; it refused the request."""
 
     outcome = Outcome.REFUSED
     retry: Retry = "elsewhere"
@@ -373,7 +373,7 @@ class ClusterPolicyError(ClusterError):
 
 
 class BusyError(OperationalError):
-    """The write lock was not free in time, or a transaction had read outdated data."""
+    """The wait for the write lock timed out, or a transaction had read stale data."""
 
     outcome = Outcome.REFUSED
     retry: Retry = "here"
@@ -405,7 +405,7 @@ class StatementTimeoutError(OutcomeUnknownError, _TimeoutError):
 
 
 class AmbiguousCommitError(OutcomeUnknownError):
-    """The answer to a COMMIT was lost; `__cause__` has the reason."""
+    """The response to a COMMIT was lost; `__cause__` has the reason."""
 
 
 class NodeError(OperationalError):
@@ -427,7 +427,7 @@ class NodeStartError(NodeError):
 
 
 class EngineNotFoundError(NodeStartError):
-    """The executable, which contains the engine, does not answer."""
+    """The ``dqlite`` executable is missing or cannot be run."""
 
     tried: list[tuple[str, str]] = []  # noqa: RUF012 - a default that is never modified
     """One ``(path, reason)`` for each place that was searched."""

@@ -62,8 +62,8 @@ class Node:
         node.stop()
 
     For a cluster, pass the addresses of all nodes as `cluster`, in the same order on each node. The
-    first node of the list creates the cluster and the others join; the order of starting does not
-    matter. A crashed process is restarted. The node ends when this process ends, for whatever
+    first node in the list bootstraps the cluster and the others join; start them in any
+    order. A crashed process is restarted. The node ends when this process ends, for whatever
     reason. Threads may share a node.
     """
 
@@ -192,7 +192,7 @@ class Node:
 
     @property
     def engine(self) -> Engine | None:
-        """The engine, once the node process has reported it."""
+        """The version and path of libdqlite, once the node process has reported them."""
         engine = self.native.engine
         return None if engine is None else Engine(*engine)
 
@@ -249,7 +249,7 @@ class Node:
             time.sleep(PROMOTION_PAUSE_S)
 
     def stop(self, timeout: float | None = None) -> Stopped:
-        """Hand leadership over, close connections, and stop the process.
+        """Transfer leadership, close connections, and stop the process.
 
         After `timeout` seconds (default: the option `stop_timeout`, 10) the process is killed; no
         committed write is lost. Idempotent; any thread may call it.

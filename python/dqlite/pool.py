@@ -117,7 +117,7 @@ class ConnectionPool:
 
     @staticmethod
     def check_ping(connection: Connection) -> None:
-        """Raise ConnectionFailedError unless the connection's node still answers and leads."""
+        """Raise ConnectionFailedError unless the connection's node is still the leader."""
         if not connection.ping():
             text = f"the session with {connection.address} does not answer"
             raise exceptions.ConnectionFailedError(text, stage="lost")
@@ -125,7 +125,7 @@ class ConnectionPool:
     def acquire(self, timeout: Timeout = ...) -> Connection:
         """Borrow a connection: ``with pool.acquire() as conn``, or return it with `release`.
 
-        PoolTimeoutError if none becomes free within `timeout` seconds (default: the pool's).
+        Raises PoolTimeoutError if none is free within `timeout` seconds (default: the pool's).
         """
         sessions = self._known()
         started = monotonic()
@@ -156,12 +156,12 @@ class ConnectionPool:
         max_staleness: float | None = None,
         leader_fallback: bool = False,
     ) -> ConnectionPool:
-        """Return a pool like this one whose reads have another level::
+        """Return a pool like this one with another consistency level::
 
             pool.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
 
-        It opens up to `max_size` connections of its own when they are needed. It is the same object
-        in each call, and closes with this pool.
+        It opens up to `max_size` separate connections on demand. It is cached for later calls, and
+        closed with this pool.
         """
         sessions = self._known()
         if sessions.closed:

@@ -48,7 +48,7 @@ class Transaction:
 
     The end of the block commits; an exception rolls back and is raised again. Inside another block
     of the same connection, this is a savepoint. Other threads wait until the block ends. If the
-    answer to COMMIT is lost, the error is an AmbiguousCommitError.
+    response to COMMIT is lost, the error is an AmbiguousCommitError.
     """
 
     def __init__(

@@ -25,7 +25,7 @@ Path: TypeAlias = str | os.PathLike[str]
 
 
 class Progress(NamedTuple):
-    """How far a transfer is."""
+    """The progress of a transfer."""
 
     phase: str
     """What is being done, such as ``"copying"``."""
@@ -108,7 +108,7 @@ def import_file(
 ) -> Imported:
     """Copy a file into a database: SQLite, SQL text, CSV or JSON lines.
 
-    An interrupted import of the same file continues. `options` are those of ``dqlite import``, for
+    An interrupted import of the same file resumes. `options` are those of ``dqlite import``, for
     example ``table="people"``, ``on_bad_row="skip"`` or ``no_header=True``.
     """
     return _result(Imported, _run(["import", file, target], options, progress))

@@ -93,14 +93,14 @@ class UnixTime:
 
 @dataclass(frozen=True, slots=True)
 class Iso8601:
-    """A time as text, from the same types of columns; unmodified servers send "" for NULL."""
+    """A time as text, from the same types of columns; upstream servers send "" for NULL."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Boolean:
-    """The integer of a BOOLEAN column; unmodified servers send 0 for NULL."""
+    """The integer of a BOOLEAN column; upstream servers send 0 for NULL."""
 
     number: int
 
@@ -152,7 +152,7 @@ def encode(message: str, /, *, schema: int | None = None, **fields: Any) -> byte
     Without `schema`, the message has the simplest form that can carry the fields. ProgrammingError
     for an unknown message, or a missing, unknown or wrongly typed field; DataError for a
     value that the protocol cannot carry. Rules of servers are not checked: some messages crash an
-    unmodified server.
+    upstream server.
 
     >>> encode("LEADER").hex(" ", 8)
     '0100000000000000 0000000000000000'

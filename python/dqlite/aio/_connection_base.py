@@ -91,7 +91,7 @@ class ConnectionBase(Unsupported):
         return self._core.in_transaction
 
     def is_in_transaction(self) -> bool:
-        """Return whether a transaction is open, according to the last answer of the server."""
+        """Return whether a transaction is open, according to the server's last response."""
         return self._core.in_transaction
 
     @property
@@ -148,13 +148,13 @@ class ConnectionBase(Unsupported):
 
     @property
     def consistency(self) -> Consistency:
-        """The level of reads; see `with_consistency`."""
+        """The consistency level; see `with_consistency`."""
         return self._core.options.consistency
 
     async def staleness(self, timeout: Timeout = ...) -> float | None:
-        """Return how old the answer to a read may be; see `dqlite.Connection.staleness`.
+        """Return the maximum staleness of a read; see `dqlite.Connection.staleness`.
 
-        This asks through a short session of its own.
+        This uses a separate, short-lived session.
         """
         options = self._core.options
         given = options.timeout if timeout is ... else timeout
@@ -176,7 +176,7 @@ class ConnectionBase(Unsupported):
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one.
 
-        AmbiguousCommitError if the answer is lost.
+        Raises AmbiguousCommitError if the response is lost.
         """
         if self._core.in_transaction:
             await self._core.perform(_RUN, "COMMIT", ())
@@ -193,7 +193,7 @@ class ConnectionBase(Unsupported):
                 raise
 
     async def ping(self, timeout: Timeout = ...) -> bool:
-        """Return whether the node of this connection answers and leads; False after `close`."""
+        """Return whether the node of this connection is the live leader; False after `close`."""
         if self.is_closed():
             return False
         try:

@@ -82,7 +82,7 @@ class Executor(SessionState):
         self.update_fast_path()
 
     def update_fast_path(self) -> None:
-        """Allow the fast path if no state, logger or read level needs `perform`."""
+        """Allow the fast path if no state, logger or consistency level needs `perform`."""
         looks = self.trace is not None or bool(self.loggers)
         is_limited = self.readonly > 0 or self._deadline is not None
         confirms = self.options.consistency == "linearizable"

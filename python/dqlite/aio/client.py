@@ -116,7 +116,7 @@ class Client:
         return await in_thread(lambda: self._sync.dump(database, address=address))
 
     async def forget_tokens(self, database: str, older_than: float) -> int:
-        """Delete tokens of `run_transaction` that are older, in seconds; return their number."""
+        """Delete idempotency tokens older than `older_than` seconds; return their number."""
         return await in_thread(lambda: self._sync.forget_tokens(database, older_than))
 
     def connect(self, database: str | None = None, **options: Any) -> Connecting:

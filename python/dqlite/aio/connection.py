@@ -41,8 +41,8 @@ class Connection(ConnectionBase):
     """A connection to the leader of a cluster, for the tasks of one event loop or trio run.
 
     Statements run one after the other in the order of their calls; use a pool for parallel work. If
-    the session is lost outside a transaction, the next call opens another one and repeats a read. A
-    write that may have taken effect is never repeated; it raises OutcomeUnknownError.
+    the session is lost outside a transaction, the next call opens another one and retries a read. A
+    write that may have taken effect is never retried; it raises OutcomeUnknownError.
 
     Parameters: ``fetch(sql, 1, 2)``, ``fetch(sql, [1, 2])`` or ``fetch(sql, {"id": 1})``. `timeout`
     limits a whole call, in seconds; None means no limit, and the default is the timeout of the
@@ -243,12 +243,12 @@ class Connection(ConnectionBase):
         max_staleness: float | None = None,
         leader_fallback: bool = False,
     ) -> Connection:
-        """Return a connection like this one whose reads have another level::
+        """Return a connection like this one with another consistency level::
 
             await conn.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
 
-        It has a session of its own, so it takes no part in the transactions of this connection. It
-        is the same object in each call, and closes with this connection.
+        It has a separate session, so it is not part of this connection's transactions. It is cached
+        for later calls, and closed with this connection.
         """
         core = self._core
         core.check()
@@ -327,14 +327,14 @@ class Connection(ConnectionBase):
     ) -> Any:
         """Run ``await fn(connection, *args)`` in a transaction and return its result.
 
-        `fn` may run several times, so it should change nothing but the database. It runs again
-        after BUSY, a lost leader or a lost session: at most `attempts` times, and within `timeout`
-        seconds.
+        `fn` may run several times, so it must have no side effects outside the database. It is
+        retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
+        `timeout` seconds.
 
-        If the answer to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass a
-        unique `token` (see `dqlite.new_token`): the transaction then runs again if necessary and
-        takes effect exactly once. If the token was used by an earlier call, the result is
-        `if_applied`, or AlreadyAppliedError without it.
+        If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
+        a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
+        necessary, and applied exactly once. If an earlier call has used the token, this returns
+        `if_applied`, or raises AlreadyAppliedError if that is not given.
         """
         return await run_transaction(
             self,
@@ -455,8 +455,8 @@ def connect(
     supports others. `row_factory` sets the type of rows. Without `reconnect`, the connection ends
     with its first session. `on_connect` is a function or coroutine function; it is called with a
     temporary connection for each new session, before other statements. Foreign keys are enforced,
-    unless `foreign_keys` is off. `consistency` says
-    who answers reads: ``"leader"``, ``"linearizable"`` or ``"local"``; `max_staleness` and
+    unless `foreign_keys` is off. `consistency` is the
+    consistency level: ``"leader"``, ``"linearizable"`` or ``"local"``; `max_staleness` and
     `leader_fallback` are options of the last one.
 
     Statements that are used repeatedly stay prepared, up to `statement_cache_size` per session. A
@@ -464,7 +464,7 @@ def connect(
     a ProtocolError and ends the session. If another statement needs the connection, an unread
     result is buffered; more than `max_buffered_bytes` are an OperationalError.
 
-    NoLeaderError if no node leads, ProgrammingError for a wrong argument.
+    Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """
     check_control(autocommit, isolation_level)
     checked = options(

@@ -142,7 +142,7 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction is open, according to the last answer of the server."""
+        """Whether a transaction is open, according to the server's last response."""
         return self._core.in_transaction and not self._owes_commit
 
     @property
@@ -188,7 +188,7 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
 
     @property
     def consistency(self) -> Consistency:
-        """The level of reads; see `with_consistency`."""
+        """The consistency level; see `with_consistency`."""
         return self._core.options.consistency
 
     def with_consistency(
@@ -198,7 +198,7 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
         max_staleness: float | None = None,
         leader_fallback: bool = False,
     ) -> Connection:
-        """Return a connection whose reads have another level, as `dqlite.Connection` does."""
+        """Return a connection with another consistency level, as `dqlite.Connection` does."""
         self._check_open()
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
@@ -272,7 +272,7 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
         await self._in_turn(self._end, "ROLLBACK")
 
     async def ping(self) -> bool:
-        """Return whether the node of this connection answers and leads."""
+        """Return whether the node of this connection is the live leader."""
         try:
             return bool(await self._native.fetchval("SELECT 1") == 1)
         except (exceptions.OperationalError, exceptions.ProtocolError):

@@ -118,7 +118,7 @@ class Node:
 
     @property
     def engine(self) -> Engine | None:
-        """The engine, once the node process has reported it."""
+        """The version and path of libdqlite, once the node process has reported them."""
         return self._sync.engine
 
     @property
@@ -140,7 +140,7 @@ class Node:
         await in_thread(lambda: self._sync.wait_ready(timeout, survives=survives))
 
     async def stop(self, timeout: float | None = None) -> Stopped:
-        """Hand leadership over, close connections, and stop the process. Idempotent."""
+        """Transfer leadership, close connections, and stop the process. Idempotent."""
         return await in_thread(lambda: self._sync.stop(timeout))
 
     async def handover(self, timeout: float = HANDOVER_TIMEOUT_S, *, roles: bool = False) -> None:

@@ -68,7 +68,7 @@ class Pool:
     def acquire(self, *, timeout: Timeout = ...) -> Acquisition:
         """Borrow a connection: ``async with pool.acquire() as conn``, or ``await`` and `release`.
 
-        PoolTimeoutError if none becomes free within `timeout` seconds (default: the pool's).
+        Raises PoolTimeoutError if none is free within `timeout` seconds (default: the pool's).
         """
         seconds = self._acquire_timeout if timeout is ... else timeout
         return Acquisition(self._lender, seconds, self._row_factory)
@@ -88,12 +88,12 @@ class Pool:
         max_staleness: float | None = None,
         leader_fallback: bool = False,
     ) -> Pool:
-        """Return a pool like this one whose reads have another level::
+        """Return a pool like this one with another consistency level::
 
             await pool.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
 
-        It opens up to `max_size` connections of its own when they are needed. It is the same object
-        in each call, and closes with this pool.
+        It opens up to `max_size` separate connections on demand. It is cached for later calls, and
+        closed with this pool.
         """
         lender = self._lender
         lender.check_open()

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 RUN: Final = _native.Projection("result")
 ROLLBACK_MAX: Final = 5.0
-"""The time limit for a rollback in a cancelled scope, in seconds."""
+"""The timeout of a rollback in a cancelled scope, in seconds."""
 
 
 class Transaction:
@@ -27,7 +27,7 @@ class Transaction:
 
     The end of the block commits; an exception rolls back and is raised again. Inside another block
     of the same connection, this is a savepoint. Tasks outside the block wait until it ends. If the
-    answer to COMMIT is lost, the error is an AmbiguousCommitError.
+    response to COMMIT is lost, the error is an AmbiguousCommitError.
     """
 
     def __init__(

@@ -1,10 +1,10 @@
 # pyright: basic
-"""Chooses who answers the queries of a block::
+"""Sets the consistency level of the queries in a block::
 
     with reading("local", max_staleness=2):
         articles = list(Article.objects.order_by("-published")[:10])
 
-The level concerns reads outside transactions. Writes always go to the leader.
+The consistency level applies to reads outside transactions. Writes always go to the leader.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ def reading(
     max_staleness: float | None = None,
     leader_fallback: bool = False,
 ) -> Generator[None]:
-    """Give the reads of this thread another level until the end of the block.
+    """Set the consistency level of this thread's reads until the end of the block.
 
-    The levels are those of the option ``consistency``. `using` is the alias of the database.
+    The values are those of the ``consistency`` option. `using` is the database alias.
     """
     wrapper = cast("DatabaseWrapper", connections[DEFAULT_DB_ALIAS if using is None else using])
     outer = wrapper.read_level

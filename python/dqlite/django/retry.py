@@ -1,5 +1,5 @@
 # pyright: basic
-"""Repeats a unit of work with Django's ORM until it has taken effect once.
+"""Retries a unit of work with Django's ORM, and applies it once.
 
 ::
 

@@ -11,7 +11,7 @@ declares Date, DateTime and Boolean columns as ``DATE_CHAR``, ``DATETIME_CHAR`` 
 
 A transaction begins with the first write, as with ``sqlite3``. Reads before it are not part of it.
 With ``isolation_level="SERIALIZABLE"`` they are. A session that reads a row in order to change it
-can also lock first, with ``with_for_update()``, or use `run_transaction`, which repeats the work
+can also lock first, with ``with_for_update()``, or use `run_transaction`, which retries the work
 after a failover.
 """
 

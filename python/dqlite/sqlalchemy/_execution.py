@@ -21,7 +21,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         return self.answering_connection().cursor()
 
     def answering_connection(self) -> Any:
-        """Return the connection, or the one for its read level if the statement reads."""
+        """Return the connection, or the one for its consistency level if the statement reads."""
         level = self._read_level()
         if level.consistency == "leader" or _transactions.begins_at_read(self._driver):
             return self._dbapi_connection

@@ -138,11 +138,11 @@ class AdaptedConnection(_AiosqliteAdapter, AsyncAdapt_terminate):
 
     @property
     def consistency(self) -> Any:
-        """The level of reads."""
+        """The consistency level."""
         return self._connection.consistency
 
     def with_consistency(self, consistency: Any, **options: Any) -> AdaptedConnection:
-        """Return a connection whose reads have another level."""
+        """Return a connection with another consistency level."""
         return type(self)(self.dbapi, self._connection.with_consistency(consistency, **options))
 
     def ping(self) -> bool:

@@ -35,7 +35,7 @@ class DqliteTypeCompiler(sqlite.SQLiteTypeCompiler):
     """SQLite's column types, with names that are safe on every server.
 
     The engine converts values of columns declared BOOLEAN, DATE, DATETIME or TIMESTAMP. Released
-    engines return wrong values for NULL in them, and an unmodified node can crash on a value of
+    engines return wrong values for NULL in them, and an upstream node can crash on a value of
     another type.
     """
 

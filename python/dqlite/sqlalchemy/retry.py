@@ -1,4 +1,4 @@
-"""Repeats a unit of work of an ORM session until it has taken effect once.
+"""Retries a unit of work of an ORM session, and applies it once.
 
 ::
 
