@@ -1,0 +1,158 @@
+"""The names, commands and tests that the manual mentions exist in the product."""
+
+from __future__ import annotations
+
+import pkgutil
+import re
+import subprocess
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+import dqlite
+import dqlite.aio
+from dqlite._diagnostics import executable
+
+ROOT = Path(__file__).parents[2]
+PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").glob("*.md"))]
+each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+
+FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
+RECEIVERS = {
+    "conn": [dqlite.Connection, dqlite.aio.Connection],
+    "connection": [dqlite.Connection, dqlite.aio.Connection],
+    "pool": [dqlite.ConnectionPool, dqlite.Pool],
+    "node": [dqlite.Node],
+    "client": [dqlite.Client],
+}
+ALSO_IN_RUST = {"conn", "connection", "node", "pool"}
+# Names that belong to other projects, and that no source file mentions.
+FOREIGN = {"delete_rows", "enable_counts", "execute_if", "non_atomic_requests", "register_function"}
+
+
+def spans(page):
+    """The inline code of a page."""
+    return re.findall(r"`([^`\n]+)`", FENCED.sub("", page.read_text()))
+
+
+def command_lines(page):
+    """The inline code, and the commands in the shell blocks."""
+    blocks = [code for kind, code in FENCED.findall(page.read_text()) if kind in {"sh", "console"}]
+    lines = "".join(blocks).replace("\\\n", "").splitlines()
+    return [*spans(page), *(line.strip().removeprefix("$ ").partition(" # ")[0] for line in lines)]
+
+
+@cache
+def sources(*patterns):
+    files = (file for pattern in patterns for file in ROOT.glob(pattern))
+    return "\n".join(file.read_text() for file in files if not file.name.startswith("test_manual"))
+
+
+@cache
+def words_of_the_code():
+    code = sources("crates/*/*/**/*.rs", "python/**/*.py", "examples/python/*.py", "Makefile")
+    return set(re.findall(r"\w+", code))
+
+
+@cache
+def help_of(*command):
+    run = subprocess.run([executable(), *command, "--help"], capture_output=True, check=True)
+    return run.stdout.decode()
+
+
+def subcommands(*command):
+    listing = re.search(r"^Commands:\n(.*?)^$", help_of(*command), re.DOTALL | re.MULTILINE)
+    return set(re.findall(r"^  (\w\S*)", listing[1], re.MULTILINE)) - {"help"} if listing else set()
+
+
+def flags(text):
+    return set(re.findall(r"(?<![\w-])--?[a-z][\w-]*", re.sub(r"\"[^\"\n]*\"", "", text)))
+
+
+def all_flags(*command):
+    return flags(help_of(*command)).union(*(all_flags(*command, s) for s in subcommands(*command)))
+
+
+@each_page
+def test_qualified_python_names_exist(page):
+    for span in spans(page):
+        for name in re.findall(r"(?<![\w/.+\"])dqlite(?:\.\w+)+", span):
+            if name not in {"dqlite.node", "dqlite.service"}:  # a logger, a unit of systemd
+                pkgutil.resolve_name(name)
+
+
+@each_page
+def test_methods_exist_in_python_or_rust(page):
+    rust = sources("crates/dqlite/src/**/*.rs", "crates/dqlite-client/src/**/*.rs")
+    methods = set(re.findall(r"pub (?:const |async )?fn (\w+)", rust))
+    for span in spans(page):
+        call = re.match(r"(\w+)\.([a-z_]+)(\(|$)", span)
+        if call and call[1].lower() in RECEIVERS and call[2] not in {"pem", "key", "sock", "toml"}:
+            in_python = any(hasattr(kind, call[2]) for kind in RECEIVERS[call[1].lower()])
+            assert in_python or (call[1] in ALSO_IN_RUST and call[2] in methods), span
+
+
+@each_page
+def test_options_metrics_and_variables_are_in_the_code(page):
+    text = re.sub(r"\S+\.py\b|NAME=\w+", "", " ".join(spans(page)))  # files, parts of test names
+    names = re.findall(r"\b(?:[a-z]+|DQLITE)(?:_[A-Za-z0-9]+)+\b", text)
+    assert set(names) - words_of_the_code() - FOREIGN == set()
+
+
+@each_page
+def test_commands_and_their_flags_exist(page):
+    for line in command_lines(page):
+        if not re.match(r"dqlite [a-z]", line):
+            continue
+        command = []
+        for word in line.split()[1:]:
+            if not subcommands(*command) or not re.fullmatch(r"[a-z]+", word):
+                break
+            assert word in subcommands(*command), line
+            command.append(word)
+        assert flags(re.split(r"[|>;]", line)[0]) <= flags(help_of(*command)), line
+
+
+@each_page
+def test_flags_without_a_command_exist(page):
+    named = flags(" ".join(span for span in spans(page) if span.startswith("--")))
+    assert named <= all_flags()
+
+
+def test_every_command_is_documented():
+    listed = re.findall(r"`dqlite ([a-z]+)`", (ROOT / "docs/commands.md").read_text())
+    assert set(listed) == subcommands()
+
+
+def test_dot_commands_exist(server):
+    command = [executable(), "shell", server.address, "-e", ".help"]
+    listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    named = re.findall(r"`(\.[a-z]+)", (ROOT / "docs/shell.md").read_text())
+    assert set(named) <= set(re.findall(r"\.[a-z]+", listing))
+
+
+@pytest.mark.parametrize("page", [*PAGES, ROOT / "CONTRIBUTING.md"], ids=lambda page: page.stem)
+def test_make_targets_exist(page):
+    targets = set(re.findall(r"^([\w-]+):", sources("Makefile"), re.MULTILINE))
+    named = re.findall(r"(?:^| )make ([a-z][\w-]*)", "\n".join(command_lines(page)), re.MULTILINE)
+    assert set(named) <= targets
+
+
+def test_each_guarantee_names_tests_that_exist():
+    code = sources("crates/*/*/**/*.rs", "python/tests/**/*.py")
+    defined = set(re.findall(r"(?:fn|def) (\w+)\(", code))
+    text = (ROOT / "docs/guarantees.md").read_text()
+    tables = re.findall(r"^\| guarantee .*\n.*\n((?:\|.*\n)+)", text, re.MULTILINE)
+    assert tables
+    for row in "".join(tables).splitlines():
+        tests = set(re.findall(r"`(\w+)`", row.split("|")[-2]))
+        assert tests, row
+        assert tests <= defined, row
+
+
+def test_figures_of_the_readme_are_those_of_the_benchmarks():
+    table = re.search(r"^\| measurement .*\n.*\n((?:\|.*\n)+)", PAGES[0].read_text(), re.MULTILINE)
+    measured = re.findall(r"\d+(?:[.,]\d+)?", (ROOT / "docs/performance.md").read_text())
+    for row in table[1].splitlines():
+        assert row.split("|")[2].split()[0] in measured, row
