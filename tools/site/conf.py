@@ -23,7 +23,8 @@ smartquotes = False  # would turn --option into a dash
 
 # Docstrings write `name` for code, which becomes a link if the reference has that name.
 default_role = "py:obj"
-autodoc_default_options = {"members": True, "member-order": "bysource"}
+suppress_warnings = ["ref.python"]  # a type such as `bytes` is also the name of attributes
+autodoc_default_options = {"member-order": "bysource"}
 autodoc_preserve_defaults = True
 python_maximum_signature_line_length = 88
 toc_object_entries_show_parents = "hide"
@@ -36,6 +37,11 @@ html_show_copyright = False
 CONTENTS_PAGES = {"README", "docs/api/index"}
 CONTENTS_TABLE = re.compile(r"^\| (.+?) \|.*\n\|[-|]+\n((?:\| \[.*\n)+)", re.MULTILINE)
 CONTENTS_ROW = re.compile(r"^\| \[(.+?)\]\((.+?)\.md\)", re.MULTILINE)
+FOR_THE_PACKAGE = re.compile(r"\. (For (cursors|scripts|`[\w.]+`)|Private)\.$")
+INTERNAL = {
+    *("after_fork", "close_others", "connection_targets", "connection_tls", "count_changes"),
+    *("gathered", "give_back", "of", "send", "throw"),
+}
 
 
 def add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
@@ -47,7 +53,23 @@ def add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
         source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n"
 
 
+def mend_docstring(_app: Sphinx, *arguments: Any) -> None:
+    """Turn the lines of a docstring into valid reStructuredText."""
+    lines: list[str] = arguments[-1]
+    # Python strips the indentation of an example if no text follows it.
+    if len(lines) > 1 and lines[0].endswith("::") and not "".join(lines[1:]).startswith(" "):
+        lines[1:] = [f"    {line}" if line else line for line in lines[1:]]
+    lines[:] = [line.replace(" *.", r" \*.") for line in lines]
+
+
+def skip_internal(_app: Sphinx, _kind: str, name: str, member: object, *_: object) -> bool | None:
+    """Leave out the members that only the package's own classes use."""
+    return True if name in INTERNAL or FOR_THE_PACKAGE.search(member.__doc__ or "") else None
+
+
 def setup(app: Sphinx) -> dict[str, Any]:
     """Register the hooks. Sphinx calls this."""
     app.connect("source-read", add_navigation)
+    app.connect("autodoc-process-docstring", mend_docstring)
+    app.connect("autodoc-skip-member", skip_internal)
     return {"parallel_read_safe": True}
