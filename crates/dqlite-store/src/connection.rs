@@ -12,7 +12,7 @@ use crate::readers::Access;
 use crate::store::Store;
 use crate::sync::lock;
 use crate::vfs;
-use crate::view::View;
+use crate::view::{Ending, View};
 use crate::write_lock::WriteLock;
 
 /// The largest value or row. A message between nodes is limited to 500 MiB.
@@ -112,8 +112,18 @@ impl Connection {
     /// Unless a write transaction is still open, the write lock passes on, and the call waits until
     /// all that the connection has seen is committed. An error replaces the statement's own result.
     pub fn finish_statement(&self, succeeded: bool) -> Result<(), Error> {
+        self.wait(self.end_statement(succeeded))
+    }
+
+    /// The first half of [`Self::finish_statement`], which never blocks. Call [`Self::wait`] next.
+    pub fn end_statement(&self, succeeded: bool) -> Ending {
+        lock(&self.view).end_statement(succeeded)
+    }
+
+    /// The second half of [`Self::finish_statement`].
+    pub fn wait(&self, ending: Ending) -> Result<(), Error> {
         let mut view = lock(&self.view);
-        let result = view.finish_statement(succeeded);
+        let result = view.wait(ending);
         let has_stale_schema = view.take_stale_schema();
         drop(view);
         // The outcome of a commit matters more than a failure to clean up after it.

@@ -84,6 +84,10 @@ impl Commit {
         }
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.0.get().is_some()
+    }
+
     fn end(&self, outcome: Outcome) {
         let is_first = self.0.set(outcome).is_ok();
         debug_assert!(is_first, "a batch has one outcome");

@@ -47,6 +47,7 @@ pub use crate::state::{PAGE_BYTES, State};
 pub use crate::store::{Settings, Statistics, Store};
 pub use crate::temp_directory::set_fallback_temp_directory;
 pub use crate::transaction::MAX_TRANSACTION_BYTES;
+pub use crate::view::Ending;
 
 /// The version of the linked SQLite, such as `3.53.4`.
 pub fn sqlite_version() -> &'static str {

@@ -66,6 +66,27 @@ pub(crate) struct View {
     failure: Option<Error>,
 }
 
+/// A statement that has ended, and whose result may depend on raft.
+#[must_use]
+pub struct Ending(Awaited);
+
+enum Awaited {
+    /// Its own changes, and the write lock if it is kept until they are committed.
+    Published(Commit, Option<Ticket>),
+    /// The uncommitted state that it has seen, and its own failure.
+    Seen(Option<Commit>, Option<Error>),
+}
+
+impl Ending {
+    /// Returns true if [`Connection::wait`](crate::Connection::wait) returns at once.
+    pub fn is_decided(&self) -> bool {
+        match &self.0 {
+            Awaited::Published(commit, _) | Awaited::Seen(Some(commit), _) => commit.has_ended(),
+            Awaited::Seen(None, _) => true,
+        }
+    }
+}
+
 /// What SQLite remembers between transactions.
 struct Cache {
     /// The number of the state in the page cache, apart from staged changes.
@@ -117,28 +138,41 @@ impl View {
         self.ticket.is_some()
     }
 
-    /// Ends a statement; see [`Connection::finish_statement`](crate::Connection::finish_statement).
-    pub(crate) fn finish_statement(&mut self, succeeded: bool) -> Result<(), Error> {
+    /// Does the part of the end of a statement that does not wait.
+    pub(crate) fn end_statement(&mut self, succeeded: bool) -> Ending {
         let failure = self.failure.take();
         let succeeded = succeeded && failure.is_none();
         if matches!(self.activity, Activity::Reading) {
             self.activity = Activity::ReadTransaction;
         }
         match self.staged.take() {
-            Some(changes) if succeeded => return self.publish(changes),
+            Some(changes) if succeeded => {
+                let refused = |error| Awaited::Seen(None, Some(error));
+                return Ending(self.publish(changes).unwrap_or_else(refused));
+            }
             Some(_) => self.forget_cache(),
             None => {}
         }
         let is_open = matches!(self.activity, Activity::Writing(_));
         if self.is_over() && (is_open || !succeeded) {
             self.ticket = None;
-            return Err(Error::NotLeader);
+            return Ending(Awaited::Seen(None, Some(Error::NotLeader)));
         }
-        if !is_open {
-            self.ticket = None;
-            self.seen.take().as_ref().map_or(Ok(()), Commit::wait)?;
+        self.ticket.take_if(|_| !is_open);
+        Ending(Awaited::Seen(self.seen.take_if(|_| !is_open), failure))
+    }
+
+    /// Waits for raft, and returns the result of the statement.
+    pub(crate) fn wait(&mut self, Ending(awaited): Ending) -> Result<(), Error> {
+        match awaited {
+            Awaited::Published(commit, _ticket) => {
+                commit.wait().inspect_err(|_| self.forget_cache())
+            }
+            Awaited::Seen(commit, failure) => {
+                commit.as_ref().map_or(Ok(()), Commit::wait)?;
+                failure.map_or(Ok(()), Err)
+            }
         }
-        failure.map_or(Ok(()), Err)
     }
 
     /// Returns true once if SQLite must forget its schema.
@@ -296,8 +330,8 @@ impl View {
         }
     }
 
-    /// Moves the tip, passes the write lock on, and waits for raft.
-    fn publish(&mut self, changes: Changes) -> Result<(), Error> {
+    /// Moves the tip, and passes the write lock on if another writer may follow at once.
+    fn publish(&mut self, changes: Changes) -> Result<Awaited, Error> {
         let is_open = matches!(self.activity, Activity::Writing(_));
         let ticket = self.ticket.take_if(|_| !is_open);
         let write_lock = self.write_lock.as_deref().ok_or(Error::NotLeader);
@@ -305,13 +339,11 @@ impl View {
         let published = published.inspect_err(|_| self.forget_cache())?;
         self.cache.number = Some(published.number);
         self.seen = None;
-        if self.store.settings.group_commit && !published.has_backlog {
-            drop(ticket);
-        }
+        let ticket = ticket.filter(|_| !self.store.settings.group_commit || published.has_backlog);
         if published.became_ready {
             self.store.announce(&self.database);
         }
-        published.commit.wait().inspect_err(|_| self.forget_cache())
+        Ok(Awaited::Published(published.commit, ticket))
     }
 
     /// Call this if SQLite has seen a state that will never be committed.
