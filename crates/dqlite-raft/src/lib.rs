@@ -37,7 +37,7 @@ mod process;
 mod replaced_log;
 #[expect(unsafe_code, reason = "functions that raft calls instead of its own")]
 mod replacements;
-mod snapshot_file;
+pub mod snapshot_file;
 mod status;
 
 pub use compaction::Compaction;

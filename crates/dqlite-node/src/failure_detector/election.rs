@@ -1,4 +1,4 @@
-//! Brings the election of a new leader forward.
+//! Brings the election of a new leader forward. PURE.
 //!
 //! A voter supports a candidate only after its own timeout. A candidate first asks whether it would
 //! win (a pre-vote), and only then begins a new term. The question changes nothing, so the voters
@@ -7,109 +7,90 @@
 //!
 //! If the new term brings no leader, the votes were split. Then the voters try in turns.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_proto::{NodeInfo, Role};
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
-
-use super::evidence::election_delay;
-use crate::node_context::NodeContext;
-use crate::replica::clock::RaftTimes;
-use crate::time::process_time;
+use super::evidence::{Observation, election_delay};
 
 /// If this many rounds of turns bring no new leader, the normal timeouts decide.
 const ROUNDS: u32 = 4;
 
-/// The elections that this node brings forward, one at a time.
-#[derive(Debug)]
-pub(super) struct Elections {
-    node: Arc<NodeContext>,
-    times: RaftTimes,
-    running: Mutex<()>,
+/// The replacement of one leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Election {
+    lost: u64,
+    /// A message of the lost leader after this time means that it is back.
+    silent_from: Duration,
+    phase: Phase,
+    /// The time of the next step.
+    pub(super) due: Duration,
 }
 
-impl Elections {
-    pub(super) fn new(node: Arc<NodeContext>) -> Self {
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    /// All voters skip their timeouts while this term lasts, but not beyond the deadline.
+    Together {
+        term: u64,
+        deadline: Duration,
+    },
+    InTurns {
+        begun: Duration,
+        round: u32,
+    },
+}
+
+/// What a step asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Wait,
+    SkipTimeout,
+    End,
+}
+
+impl Election {
+    pub(super) fn new(lost: u64, silent_from: Duration, observed: &Observation<'_>) -> Self {
         Self {
-            times: node.replica.times,
-            node,
-            running: Mutex::default(),
+            lost,
+            silent_from,
+            phase: Phase::Together {
+                term: observed.term,
+                deadline: observed.now + observed.times.election,
+            },
+            due: observed.now,
         }
     }
 
-    /// Has a successor of the leader `lost` elected. `reason` is for the log.
-    pub(super) async fn replace(&self, lost: u64, members: &[NodeInfo], reason: &str) {
-        let Ok(_running) = self.running.try_lock() else {
-            return;
-        };
-        tracing::info!("leader {lost} {reason}: starting an election");
-        let lost = LostLeader {
-            id: lost,
-            // Its last messages may still be on their way.
-            silent_from: process_time() + self.times.heartbeat,
-        };
-        self.skip_until_new_term(lost).await;
-        self.take_turns(lost, members).await;
-    }
-
-    /// Returns true if this node follows this node.
-    pub(super) fn follows(&self, id: u64) -> bool {
-        self.leader() == Some(id)
-    }
-
-    async fn skip_until_new_term(&self, lost: LostLeader) {
-        let term = || self.node.replica.raft.status().term;
-        let (first, deadline) = (term(), Instant::now() + self.times.election);
-        while Instant::now() < deadline && self.lacks_leader(lost) && term() == first {
-            self.skip_timeout();
-            sleep(self.times.heartbeat / 2).await;
-        }
-    }
-
-    async fn take_turns(&self, lost: LostLeader, members: &[NodeInfo]) {
-        let voters: Vec<u64> = members
-            .iter()
-            .filter(|member| member.role == Role::Voter)
-            .map(|member| member.id)
-            .collect();
-        let begun = Instant::now();
-        for round in 0..ROUNDS {
-            let delay = election_delay(self.node.id, lost.id, &voters, round, self.times.heartbeat);
-            sleep_until(begun + delay).await;
-            if !self.lacks_leader(lost) {
-                return;
+    pub(super) fn step(&mut self, observed: &Observation<'_>) -> Step {
+        let now = observed.now;
+        match self.phase {
+            _ if now < self.due => Step::Wait,
+            Phase::Together { term, deadline } => {
+                if now < deadline && observed.term == term && self.lacks_leader(observed) {
+                    self.due = now + observed.times.heartbeat / 2;
+                    return Step::SkipTimeout;
+                }
+                self.wait_for_turn(now, 0, observed);
+                Step::Wait
             }
-            tracing::info!("no leader was elected: starting another election");
-            self.skip_timeout();
+            Phase::InTurns { begun, round } if round < ROUNDS && self.lacks_leader(observed) => {
+                self.wait_for_turn(begun, round + 1, observed);
+                Step::SkipTimeout
+            }
+            Phase::InTurns { .. } => Step::End,
         }
     }
 
-    fn skip_timeout(&self) {
-        self.node
-            .replica
-            .signals
-            .clock
-            .skip(self.times.election * 2);
+    fn wait_for_turn(&mut self, begun: Duration, round: u32, observed: &Observation<'_>) {
+        let (own, heartbeat) = (observed.own, observed.times.heartbeat);
+        let others = observed.voters.iter().map(|voter| voter.id);
+        let voters: Vec<u64> = others.chain([own]).collect();
+        self.phase = Phase::InTurns { begun, round };
+        self.due = begun + election_delay(own, self.lost, &voters, round, heartbeat);
     }
 
     /// Returns true if this node knows no leader, or only the lost one, which is not back.
-    fn lacks_leader(&self, lost: LostLeader) -> bool {
-        let is_back =
-            self.node.replica.signals.traffic.last_message(lost.id) > Some(lost.silent_from);
-        self.leader().is_none_or(|id| id == lost.id && !is_back)
+    fn lacks_leader(&self, observed: &Observation<'_>) -> bool {
+        let lost = observed.voters.iter().find(|voter| voter.id == self.lost);
+        let is_back = lost.is_some_and(|lost| lost.message > Some(self.silent_from));
+        observed.leader.is_none_or(|id| id == self.lost && !is_back)
     }
-
-    fn leader(&self) -> Option<u64> {
-        self.node.replica.raft.view().leader.map(|leader| leader.id)
-    }
-}
-
-/// The leader that is replaced.
-#[derive(Clone, Copy, Debug)]
-struct LostLeader {
-    id: u64,
-    /// A message after this time means that it is back.
-    silent_from: Duration,
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::replica::clock::RaftTimes;
+
 /// Raft is silent after this many heartbeat intervals without a message.
 const SILENT_INTERVALS: u32 = 2;
 
@@ -19,8 +21,9 @@ pub(crate) struct VoterEvidence {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Observation<'a> {
     pub(crate) now: Duration,
-    pub(crate) heartbeat: Duration,
+    pub(crate) times: RaftTimes,
     pub(crate) own: u64,
+    pub(crate) term: u64,
     pub(crate) leader: Option<u64>,
     /// Since when the own raft has been too busy to read messages.
     pub(crate) busy_since: Option<Duration>,
@@ -55,7 +58,7 @@ pub(crate) fn assess(observed: &Observation<'_>) -> Option<Silence> {
         1
     };
     let heard = nth_latest(needed.iter().map(|voter| voter.message), count)?;
-    let silent = observed.now.saturating_sub(heard) > observed.heartbeat * SILENT_INTERVALS;
+    let silent = observed.now.saturating_sub(heard) > observed.times.heartbeat * SILENT_INTERVALS;
     let since = match observed.busy_since {
         Some(busy) => busy.min(heard),
         None if silent => heard,
@@ -128,7 +131,8 @@ mod tests {
     ) -> Option<(u64, u64)> {
         let silence = assess(&Observation {
             now: ms(now),
-            heartbeat: HEARTBEAT,
+            times: RaftTimes::new(20),
+            term: 1,
             own: 1,
             leader,
             busy_since: busy_since.map(ms),

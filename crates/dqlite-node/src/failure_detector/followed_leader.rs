@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_is_replaced_after_engine_gave_it_up() {
+    fn leader_is_replaced_after_raft_gave_it_up() {
         let mut followed = FollowedLeader::default();
         followed.set(Some(LEADER), OWN);
         followed.set(None, OWN);

@@ -13,7 +13,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{interval, sleep, timeout};
 
-use super::election::Elections;
 use crate::node_context::NodeContext;
 use crate::peer::ClusterView;
 use crate::peer::client::{PeerClient, PeerError, Stream};
@@ -54,10 +53,11 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Opens the link, and opens it again when it ends.
+    /// Opens the link, and opens it again when it ends. `ends` gets the id of the other node if its
+    /// process ends while it leads.
     pub(super) fn open(
         node: &Arc<NodeContext>,
-        elections: &Arc<Elections>,
+        ends: mpsc::Sender<u64>,
         other: NodeInfo,
         views: watch::Receiver<ClusterView>,
     ) -> Self {
@@ -65,7 +65,7 @@ impl Link {
         let excused = Arc::new(AtomicU64::new(0));
         let task = Task {
             node: Arc::clone(node),
-            elections: Arc::clone(elections),
+            ends,
             other,
             views,
             excused: Arc::clone(&excused),
@@ -105,7 +105,7 @@ impl Drop for Link {
 
 struct Task {
     node: Arc<NodeContext>,
-    elections: Arc<Elections>,
+    ends: mpsc::Sender<u64>,
     other: NodeInfo,
     views: watch::Receiver<ClusterView>,
     excused: Arc<AtomicU64>,
@@ -220,17 +220,14 @@ impl Task {
         }
     }
 
-    /// Has a successor elected if the other node was the leader and its process has ended.
+    /// Tells the detector if the other node was the leader and its process has ended.
     async fn check_leader(&self) {
-        let view = self.views.borrow().clone();
-        let led = view.leader.is_some_and(|(id, _)| id == self.other.id);
+        let seen = self.views.borrow().leader.as_ref().map(|(id, _)| *id);
         // The view may be older than the last election.
-        let led = led || self.elections.follows(self.other.id);
-        if led && has_ended(&self.other.address).await {
-            let ended = "has ended";
-            self.elections
-                .replace(self.other.id, &view.members, ended)
-                .await;
+        let newest = self.node.replica.raft.view().leader.map(|it| it.id);
+        if [seen, newest].contains(&Some(self.other.id)) && has_ended(&self.other.address).await {
+            // The detector ends with the node.
+            let _ = self.ends.send(self.other.id).await;
         }
     }
 }

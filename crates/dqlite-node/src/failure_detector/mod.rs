@@ -20,6 +20,7 @@
 //!
 //! An unmodified node has no such link, so nothing explains its silence.
 
+pub(crate) mod detector;
 mod election;
 pub(crate) mod evidence;
 mod followed_leader;
@@ -27,15 +28,13 @@ mod link;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dqlite_proto::{NodeInfo, Role};
-use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
 
-use self::election::Elections;
-use self::evidence::{Observation, VoterEvidence, assess};
-use self::followed_leader::FollowedLeader;
+use self::detector::{Decision, Detector};
+use self::evidence::{Observation, VoterEvidence};
 use self::link::Link;
 use crate::node_context::NodeContext;
 use crate::peer::ClusterView;
@@ -44,37 +43,25 @@ use crate::time::process_time;
 
 /// Runs until the view ends.
 pub(crate) async fn run(node: Arc<NodeContext>, mut views: watch::Receiver<ClusterView>) {
-    let times = node.replica.times;
-    let elections = Arc::new(Elections::new(Arc::clone(&node)));
-    let mut followed = FollowedLeader::default();
+    let mut detector = Detector::default();
     let mut links: HashMap<u64, Link> = HashMap::new();
-    let mut ticks = interval(times.heartbeat.max(Duration::from_millis(10)));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (report_end, mut ends) = mpsc::channel(1);
+    let mut ended = None;
     loop {
-        let view = views.borrow_and_update().clone();
-        let others = other_voters(&view.members, node.id);
+        let members = views.borrow_and_update().members.clone();
+        let others = other_voters(&members, node.id);
         links.retain(|id, link| others.iter().any(|other| link.leads_to(*id, other)));
         for other in others {
-            let link = || Link::open(&node, &elections, other.clone(), views.clone());
+            let link = || Link::open(&node, report_end.clone(), other.clone(), views.clone());
             links.entry(other.id).or_insert_with(link);
         }
-        let leader = view.leader.as_ref().map(|(id, _)| *id);
-        followed.set(leader, node.id);
-        loop {
-            tokio::select! {
-                changed = views.changed() => match changed {
-                    Ok(()) => break,
-                    Err(_) => return,
-                },
-                _ = ticks.tick(), if !links.is_empty() => {}
-            }
-            let voters = watch_silence(&node, leader, &links);
-            let now = process_time();
-            if let Some(lost) = followed.take_lost(now, times.election, &voters) {
-                let (elections, members) = (Arc::clone(&elections), view.members.clone());
-                let election = async move { elections.replace(lost, &members, "is silent").await };
-                tokio::spawn(election);
-            }
+        let decision = look(&node, &mut detector, &links, ended.take());
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() {
+                return;
+            },
+            id = ends.recv() => ended = id,
+            () = sleep(decision.next.saturating_sub(process_time())), if !links.is_empty() => {}
         }
     }
 }
@@ -92,14 +79,16 @@ fn other_voters(members: &[NodeInfo], own: u64) -> Vec<&NodeInfo> {
         .collect()
 }
 
-/// Asks the silent voters whether they are alive, and slows the clock for the time that their
-/// answers explain. Returns the last signs of all voters.
-fn watch_silence(
+/// Sets raft's clock, and asks the silent voters whether they are alive. `ended` is a leader whose
+/// process has just ended.
+fn look(
     node: &NodeContext,
-    leader: Option<u64>,
+    detector: &mut Detector,
     links: &HashMap<u64, Link>,
-) -> Vec<VoterEvidence> {
-    let (Signals { clock, traffic, .. }, times) = (&*node.replica.signals, node.replica.times);
+    ended: Option<u64>,
+) -> Decision {
+    let (replica, times) = (&node.replica, node.replica.times);
+    let Signals { clock, traffic, .. } = &*replica.signals;
     let sending = traffic.is_sending_any_large_message().then(process_time);
     let busy_since = clock.busy_since(times.heartbeat).or(sending);
     let voters: Vec<VoterEvidence> = links
@@ -110,24 +99,22 @@ fn watch_silence(
             excused: link.excused_until(),
         })
         .collect();
-    let assessed = assess(&Observation {
+    let observed = Observation {
         now: process_time(),
-        heartbeat: times.heartbeat,
+        times,
         own: node.id,
-        leader,
+        term: replica.raft.status().term,
+        leader: replica.raft.view().leader.map(|leader| leader.id),
         busy_since,
         voters: &voters,
-    });
-    let Some(silence) = assessed else {
-        return voters;
     };
-    if silence.explained_until > silence.since {
-        clock.excuse(silence.since, silence.explained_until);
+    if let Some(id) = ended {
+        detector.leader_ended(id, &observed);
     }
-    for id in silence.ask {
-        if let Some(link) = links.get(&id) {
-            link.ask(busy_since.is_some());
-        }
+    let decision = detector.look(&observed);
+    clock.adjust(|clock| decision.apply(clock));
+    for link in decision.ask.iter().filter_map(|id| links.get(id)) {
+        link.ask(busy_since.is_some());
     }
-    voters
+    decision
 }

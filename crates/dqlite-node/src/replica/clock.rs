@@ -87,19 +87,14 @@ impl Clock {
         self.time.lock().read(now)
     }
 
-    /// Slows the clock for the silence between these times, which a busy node explains.
-    pub(crate) fn excuse(&self, from: Duration, until: Duration) {
-        self.time.lock().excuse(from, until);
+    /// Slows the clock, or lets it skip.
+    pub(crate) fn adjust(&self, change: impl FnOnce(&mut RaftClock)) {
+        change(&mut self.time.lock());
     }
 
     /// A large message is on its way, so the silence may last longer.
     pub(crate) fn record_progress(&self) {
         self.time.lock().record_progress();
-    }
-
-    /// Lets the clock skip some time at once.
-    pub(crate) fn skip(&self, time: Duration) {
-        self.time.lock().skip(time);
     }
 
     /// When raft's thread last read the clock.
@@ -172,7 +167,7 @@ impl BusyPeriod {
 
 /// A clock that can run slowly and skip time, but never goes back or stands still.
 #[derive(Clone, Copy, Debug)]
-struct RaftClock {
+pub(crate) struct RaftClock {
     /// From this time on the clock runs at full speed, starting with `value`.
     anchor: Duration,
     value: Duration,
@@ -183,7 +178,7 @@ struct RaftClock {
 }
 
 impl RaftClock {
-    const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             anchor: Duration::ZERO,
             value: START,
@@ -193,7 +188,7 @@ impl RaftClock {
         }
     }
 
-    fn read(&mut self, now: Duration) -> Duration {
+    pub(crate) fn read(&mut self, now: Duration) -> Duration {
         let now = now.max(self.read_at);
         // A silence is explained after a part of it has already been counted. The clock then waits,
         // still moving, until the slower count has caught up.
@@ -203,7 +198,8 @@ impl RaftClock {
         self.read
     }
 
-    fn excuse(&mut self, from: Duration, until: Duration) {
+    /// Slows the clock for the silence between these times, which a busy node explains.
+    pub(crate) fn excuse(&mut self, from: Duration, until: Duration) {
         if from > self.anchor {
             // A new silence: the time before it counts in full.
             self.value += from.saturating_sub(self.anchor);
@@ -220,7 +216,8 @@ impl RaftClock {
         self.slowed = Duration::ZERO;
     }
 
-    fn skip(&mut self, time: Duration) {
+    /// Lets the clock skip some time at once.
+    pub(crate) fn skip(&mut self, time: Duration) {
         self.value += time;
         self.read += time;
     }

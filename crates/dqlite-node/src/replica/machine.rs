@@ -14,14 +14,14 @@ use crate::memory_budget::{MemoryBudget, Need};
 /// the message, and it has as much memory as its leader.
 const COPIES: u64 = 3;
 
-pub(super) struct Machine {
-    pub(super) store: Arc<Store>,
+pub(crate) struct Machine {
+    pub(crate) store: Arc<Store>,
     pub(super) memory: Arc<MemoryBudget>,
     log_limit: LogLimit,
 }
 
 impl Machine {
-    pub(super) fn new(config: &NodeConfig, raft: Raft, memory: Arc<MemoryBudget>) -> Self {
+    pub(crate) fn new(config: &NodeConfig, raft: Raft, memory: Arc<MemoryBudget>) -> Self {
         let host = Arc::new(StoreHost {
             raft,
             memory: Arc::clone(&memory),
