@@ -88,6 +88,11 @@ impl Status {
         self.state == State::Leader && self.lease_end.is_some_and(|end| now < end)
     }
 
+    /// Returns true if a read may begin whose client knows this position of the log.
+    pub const fn has_applied(&self, position: u64) -> bool {
+        self.is_restored && self.applied >= position
+    }
+
     /// The last entry that is stored here or committed. Followers can be faster than the leader's
     /// own disk.
     pub fn log_end(&self) -> u64 {

@@ -28,7 +28,7 @@ const MAX_SLOWED: Duration = Duration::from_mins(1);
 const START: Duration = Duration::from_hours(1);
 /// The event loop reads the clock at each heartbeat interval, unless something keeps it busy for
 /// longer than this many intervals.
-const BUSY_INTERVALS: u32 = 2;
+pub(crate) const BUSY_INTERVALS: u32 = 2;
 /// A loop that computes for longer without reading the clock probably never ends. The largest
 /// transaction takes less than two seconds.
 const MAX_BUSY_CPU: Duration = Duration::from_secs(5);

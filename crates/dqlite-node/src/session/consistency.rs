@@ -106,7 +106,7 @@ impl Needs {
             );
         }
         let deadline = Instant::now() + self.timeout;
-        let is_applied = |status: &Status| status.is_restored && status.applied >= self.index;
+        let is_applied = |status: &Status| status.has_applied(self.index);
         if replica.raft.wait_for(deadline, is_applied).is_none() {
             return stale(self.not_applied(&replica.raft.status()));
         }
