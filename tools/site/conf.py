@@ -10,6 +10,8 @@ from typing import Any
 from sphinx.application import Sphinx
 
 import dqlite
+from dqlite._executor import Executor
+from dqlite._unsupported import Unsupported
 
 project = "dqlite"
 release = dqlite.__version__
@@ -37,10 +39,12 @@ html_show_copyright = False
 CONTENTS_PAGES = {"README", "docs/api/index"}
 CONTENTS_TABLE = re.compile(r"^\| (.+?) \|.*\n\|[-|]+\n((?:\| \[.*\n)+)", re.MULTILINE)
 CONTENTS_ROW = re.compile(r"^\| \[(.+?)\]\((.+?)\.md\)", re.MULTILINE)
+# Members without an underscore that only the package's own classes use.
 FOR_THE_PACKAGE = re.compile(r"\. (For (cursors|scripts|`[\w.]+`)|Private)\.$")
 INTERNAL = {
     *("after_fork", "close_others", "connection_targets", "connection_tls", "count_changes"),
-    *("gathered", "give_back", "of", "send", "throw"),
+    *("give_back", "projection", "readonly", "send", "statements", "throw", "undo"),
+    *(vars(Executor).keys() - {"interrupt"}),
 }
 
 
@@ -62,9 +66,11 @@ def mend_docstring(_app: Sphinx, *arguments: Any) -> None:
     lines[:] = [line.replace(" *.", r" \*.") for line in lines]
 
 
-def skip_internal(_app: Sphinx, _kind: str, name: str, member: object, *_: object) -> bool | None:
-    """Leave out the members that only the package's own classes use."""
-    return True if name in INTERNAL or FOR_THE_PACKAGE.search(member.__doc__ or "") else None
+def skip_internal(_app: Sphinx, kind: str, name: str, member: object, *_: object) -> bool | None:
+    """Leave out internal members, stubs that only raise, and a connection's exception aliases."""
+    is_internal = name in INTERNAL or FOR_THE_PACKAGE.search(member.__doc__ or "")
+    is_alias = kind == "class" and isinstance(member, type)
+    return True if is_internal or is_alias or name in vars(Unsupported) else None
 
 
 def setup(app: Sphinx) -> dict[str, Any]:
