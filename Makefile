@@ -69,7 +69,7 @@ test-all: test-tools build-tests build test-upgrade ## every check: those of `ma
 ci: ## what a submission must pass, from a fresh clone
 	$(MAKE) --jobs=2 test-tools lint-tools build-tests
 	$(MAKE) test
-	$(MAKE) --jobs=2 verify-rust verify-python verify-api
+	$(MAKE) --jobs=2 verify-rust verify-python verify-api docs
 	$(MAKE) --jobs=2 test-wheel test-django test-sqlalchemy
 	$(MAKE) test-valgrind chaos
 
@@ -159,7 +159,7 @@ drill-exact: build-tests ## count through killed leaders, with and without token
 	target/debug/exactly-once-drill $(SECONDS_PER_DRILL) target/debug/dqlite
 
 .PHONY: verify
-verify: verify-rust verify-python verify-api ## the read-only checks: formats, lints, types, documentation, licences, compatibility
+verify: verify-rust verify-python verify-api docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
 
 .PHONY: verify-rust
 verify-rust: lint-tools

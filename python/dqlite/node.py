@@ -65,6 +65,7 @@ class Node:
     first node in the list bootstraps the cluster and the others join; start them in any
     order. A crashed process is restarted. The node ends when this process ends, for whatever
     reason. Threads may share a node.
+
     """
 
     def __init__(

@@ -143,12 +143,12 @@ def test_each_guarantee_names_tests_that_exist():
     code = sources("crates/*/*/**/*.rs", "python/tests/**/*.py")
     defined = set(re.findall(r"(?:fn|def) (\w+)\(", code))
     text = (ROOT / "docs/guarantees.md").read_text()
-    tables = re.findall(r"^\| guarantee .*\n.*\n((?:\|.*\n)+)", text, re.MULTILINE)
-    assert tables
-    for row in "".join(tables).splitlines():
-        tests = set(re.findall(r"`(\w+)`", row.split("|")[-2]))
-        assert tests, row
-        assert tests <= defined, row
+    guarantees = re.findall(r"^- .*\n(?:  .*\n)*", text.split("## Not guaranteed")[0], re.MULTILINE)
+    assert guarantees
+    for guarantee in guarantees:
+        tests = set(re.findall(r"`(\w+)`", guarantee.partition("- Tests: ")[2]))
+        assert tests, guarantee
+        assert tests <= defined, guarantee
 
 
 def test_figures_of_the_readme_are_those_of_the_benchmarks():

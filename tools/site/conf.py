@@ -33,6 +33,9 @@ toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_title = f"dqlite {release}"
+html_static_path = ["static"]
+html_css_files = ["manual.css"]
+html_show_search_summary = False  # a browser refuses to fetch the excerpts from local files
 html_copy_source = False
 html_show_copyright = False
 
