@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use dqlite::blocking::Connection;
 use dqlite::{Config, Node, NodeBuilder};
 use dqlite_client::cluster::blocking::Admin;
-use dqlite_proto::{RequestKind, Role};
+use dqlite_proto::{NodeInfo, RequestKind, Role};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, ports, raw_client};
 use nix::sys::signal::{Signal, kill};
@@ -29,31 +29,36 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// other connections.
 struct StuckWay {
     address: String,
-    _stuck: Arc<Mutex<Vec<TcpStream>>>,
+    /// `None` once the way is free.
+    stuck: Arc<Mutex<Option<Vec<TcpStream>>>>,
 }
 
 impl StuckWay {
     fn to(target: String) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let stuck = Arc::<Mutex<Vec<TcpStream>>>::default();
+        let stuck = Arc::new(Mutex::new(Some(Vec::new())));
         let held = Arc::clone(&stuck);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let (target, held) = (target.clone(), Arc::clone(&held));
                 thread::spawn(move || {
-                    if is_between_nodes(&client) {
-                        held.lock().unwrap().push(client);
+                    if is_between_nodes(&client)
+                        && let Some(held) = held.lock().unwrap().as_mut()
+                    {
+                        held.push(client);
                     } else if let Ok(server) = TcpStream::connect(&target) {
                         join(client, server);
                     }
                 });
             }
         });
-        Self {
-            address,
-            _stuck: stuck,
-        }
+        Self { address, stuck }
+    }
+
+    /// Closes the stuck streams, and forwards all from now on.
+    fn free(&self) {
+        self.stuck.lock().unwrap().take();
     }
 }
 
@@ -116,8 +121,8 @@ fn insert(client: &mut Connection, rows: usize) {
     }
 }
 
-#[test]
-fn death_during_promotion_does_not_block_others() {
+/// Three voters, and a spare that raft's messages do not reach.
+fn cluster_with_stuck_spare() -> (Cluster, Node, StuckWay) {
     let cluster = Cluster::start_with(Path::new(EXECUTABLE), 3, options).unwrap();
     let target = ports::free_address().unwrap();
     let way = StuckWay::to(target.clone());
@@ -129,6 +134,29 @@ fn death_during_promotion_does_not_block_others() {
         .restart(false);
     let spare = options(spare).start().unwrap();
     spare.wait_ready(TIMEOUT).unwrap();
+    (cluster, spare, way)
+}
+
+#[test]
+fn member_is_promoted_again_after_a_failed_promotion() {
+    let (cluster, spare, way) = cluster_with_stuck_spare();
+    let leader = cluster.wait_for_leader().unwrap();
+    cluster.kill((leader + 1) % 3).unwrap();
+    let promotes = || promotes(cluster.node(leader), &way.address);
+    await_that("a promotion", promotes).unwrap();
+    await_that("its end", || promotes().err().ok_or("it goes on")).unwrap();
+    way.free();
+    await_that("a new voter", || {
+        let members = raw_client::members(&cluster.address(leader)).unwrap();
+        let votes = |one: &NodeInfo| one.id == spare.id() && one.role == Role::Voter;
+        members.iter().any(votes).then_some(()).ok_or(members)
+    })
+    .unwrap();
+}
+
+#[test]
+fn death_during_promotion_does_not_block_others() {
+    let (cluster, spare, way) = cluster_with_stuck_spare();
     let mut client = Connection::open(&config(&cluster)).unwrap();
     client.execute("CREATE TABLE t(v)", ()).unwrap();
 

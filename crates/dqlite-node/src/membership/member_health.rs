@@ -14,9 +14,10 @@ const PROBE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A member counts as available for this long after an answer.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(2);
 
-/// A member that failed to become a voter is not promoted again for this long. Each attempt blocks
-/// all other changes for 50 s, and the member may lack more data than it can ever receive.
-const PROMOTION_RETRY_DELAY: Duration = Duration::from_mins(5);
+/// A member that failed to become a voter is not promoted again for this long. The time doubles with
+/// each further failure, because no other change is made during an attempt.
+const PROMOTION_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_PROMOTION_RETRY_DELAY: Duration = Duration::from_secs(16);
 
 /// The results of probing all members.
 #[derive(Debug, Default)]
@@ -35,6 +36,8 @@ struct ProbeState {
     given_up: bool,
     /// Until then the member is not a candidate for any role, even if it answers.
     excluded_until: Option<Instant>,
+    /// How long the next failed promotion excludes it.
+    next_exclusion: Duration,
 }
 
 impl MemberProbes {
@@ -47,6 +50,7 @@ impl MemberProbes {
             asked: now,
             given_up: false,
             excluded_until: None,
+            next_exclusion: PROMOTION_RETRY_DELAY,
         };
         let probe = self.known.entry(id).or_insert(new);
         probe.asked = now;
@@ -127,8 +131,6 @@ impl MemberProbes {
     }
 
     /// Returns true if a member answered recently enough to make a change that waits for it.
-    ///
-    /// The promotion of a member that does not answer blocks every other change for 50 s.
     pub(crate) fn is_fresh(&self, id: u64, now: Instant) -> bool {
         self.known.get(&id).is_some_and(|probe| {
             probe.failures == 0 && now.saturating_duration_since(probe.answered) <= ANSWER_LIFETIME
@@ -147,14 +149,15 @@ impl MemberProbes {
     pub(crate) fn exclude(&mut self, id: u64, now: Instant) {
         self.give_up(id, now);
         if let Some(probe) = self.known.get_mut(&id) {
-            probe.excluded_until = Some(now + PROMOTION_RETRY_DELAY);
+            probe.excluded_until = Some(now + probe.next_exclusion);
+            probe.next_exclusion = (probe.next_exclusion * 2).min(MAX_PROMOTION_RETRY_DELAY);
         }
     }
 
     /// The time of the next extra probe, if any member needs one.
     pub(crate) fn next_probe(&self) -> Option<Instant> {
         let due = |probe: &ProbeState| match probe.failures {
-            0 => None,
+            0 => probe.excluded_until.filter(|until| probe.asked < *until),
             failures => Some(probe.asked + PROBE_RETRY_DELAY * (1 << failures.min(3)) / 2),
         };
         self.known.values().filter_map(due).min()
@@ -177,16 +180,19 @@ mod tests {
     }
 
     #[test]
-    fn failed_promotion_is_not_retried_soon() {
-        let begin = Instant::now();
-        let mut probes = MemberProbes::default();
-        probes.note(7, Some(Metadata::default()), begin);
-        probes.exclude(7, begin);
-        assert_eq!(health(&probes, begin), Health::Offline);
-        probes.note(7, Some(Metadata::default()), begin);
-        assert!(matches!(health(&probes, begin), Health::Suspect { .. }));
-        let later = begin + PROMOTION_RETRY_DELAY;
-        assert!(matches!(health(&probes, later), Health::Online { .. }));
+    fn failed_promotion_is_retried_after_growing_pauses() {
+        let (mut probes, mut now) = (MemberProbes::default(), Instant::now());
+        for seconds in [1, 2, 4, 8, 16, 16] {
+            probes.exclude(7, now);
+            assert_eq!(health(&probes, now), Health::Offline);
+            probes.note(7, Some(Metadata::default()), now);
+            assert!(matches!(health(&probes, now), Health::Suspect { .. }));
+            now += Duration::from_secs(seconds);
+            assert_eq!(probes.next_probe(), Some(now));
+            probes.note(7, Some(Metadata::default()), now);
+            assert!(matches!(health(&probes, now), Health::Online { .. }));
+            assert_eq!(probes.next_probe(), None);
+        }
     }
 
     #[test]
