@@ -25,7 +25,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct NodeContext {
     pub(crate) id: u64,
     pub(crate) config: NodeConfig,
-    pub(crate) dir: DataDir,
+    pub(crate) dir: Arc<DataDir>,
     pub(crate) state: Arc<NodeState>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) local: LocalConnector,

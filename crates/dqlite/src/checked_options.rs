@@ -181,9 +181,9 @@ impl CheckedOptions {
         let own = address::canonical(&self.node.address);
         let mut cluster = self.node.canonical_cluster().into_iter();
         let is_alone = cluster.all(|address| address == own);
-        let stored = || stored_id(&self.node.data_dir.join("info.yaml"));
+        let stored = stored_id(&self.node.data_dir.join("info.yaml"));
         let wanted = self.node.node_id.map(|id| id.0);
-        wanted.or_else(stored).or(is_alone.then_some(BOOTSTRAP_ID))
+        stored.or(wanted).or(is_alone.then_some(BOOTSTRAP_ID))
     }
 }
 

@@ -360,6 +360,95 @@ fn node_with_lost_disk_rejoins_with_new_id() {
 }
 
 #[test]
+fn voter_without_a_list_never_votes_again_under_its_lost_id() {
+    let mut fleet = Fleet::empty();
+    for (place, id) in addresses(3).iter().zip(1..) {
+        let index = fleet.add(place, |builder| {
+            builder.node_id(id).option("two_node", "voters")
+        });
+        fleet.nodes[index].start().unwrap();
+        if id > 1 {
+            fleet.admin().add(id, place, Role::Voter).unwrap();
+        }
+    }
+    let members = fleet.wait_for_roles(&[Role::Voter; 3]);
+    assert!(members.iter().map(|one| one.id).eq(1..=3), "{members:?}");
+    fleet.fill();
+    // Node 3 misses a write, node 2 loses it, and only the stopped node 1 still has it.
+    fleet.kill(2);
+    fleet.execute("INSERT INTO numbers VALUES (1001)");
+    fleet.kill(0);
+    fleet.kill(1);
+    fleet.wipe(1);
+    fleet.nodes[1].start().unwrap();
+    fleet.nodes[2].start().unwrap();
+    let lost = &fleet.nodes[1];
+    wait("a new id", || {
+        Some(lost.id()).filter(|id| *id != 2).ok_or(lost.why())
+    });
+    fleet.nodes[0].start().unwrap();
+    let members = fleet.wait_for_new_voter(2);
+    assert!(members.iter().any(|one| one.id == lost.id()), "{members:?}");
+    assert_eq!(fleet.count(), 1001);
+    // The option does not prevent its next start.
+    let id = lost.id();
+    lost.stop().unwrap();
+    lost.start().unwrap();
+    lost.wait_ready(TIMEOUT).unwrap();
+    assert_eq!(lost.id(), id);
+}
+
+#[test]
+fn node_with_bootstrap_id_joins_through_any_list() {
+    let mut fleet = Fleet::start(1);
+    let (first, place) = (fleet.addresses(), ports::free_address().unwrap());
+    let index = fleet.add(&place, |builder| builder.node_id(1).cluster(&first));
+    fleet.nodes[index].start().unwrap();
+    fleet.wait_for_roles(&[Role::Voter, Role::StandBy]);
+    assert_ne!(fleet.nodes[index].id(), 1);
+}
+
+#[test]
+fn voters_stay_until_a_removed_member_is_replaced() {
+    let fleet = Fleet::start(3);
+    fleet.fill();
+    let remove_third = || {
+        let id = fleet.nodes[2].id();
+        fleet.kill(2);
+        fleet.wipe(2);
+        fleet.admin().remove(id).unwrap();
+        wait("the decision of the leader", || {
+            let leader = fleet.nodes.iter().find(|node| node.is_leader());
+            let leader = leader.ok_or("no leader")?;
+            let now = leader.explain(TIMEOUT).unwrap()["now"].to_string();
+            let waits = now.contains("the removed member may be replaced");
+            if waits { Ok(()) } else { Err(now) }
+        });
+        fleet.wait_for_roles(&[Role::Voter; 2]);
+        id
+    };
+    let removed = remove_third();
+    fleet.nodes[2].start().unwrap();
+    fleet.wait_for_new_voter(removed);
+    // A planned stop of one of the two leaves a cluster that works.
+    remove_third();
+    fleet.nodes[1].stop().unwrap();
+    fleet.wait_for_roles(&[Role::Voter, Role::Spare]);
+    assert_eq!(fleet.count(), 1000);
+}
+
+impl Fleet {
+    /// Waits for three voters, of which none has this id.
+    fn wait_for_new_voter(&self, former: u64) -> Vec<NodeInfo> {
+        wait("the end of the former member", || match self.members()? {
+            members if members.iter().all(|one| one.id != former) => Ok(()),
+            members => Err(format!("{members:?}")),
+        });
+        self.wait_for_roles(&[Role::Voter; 3])
+    }
+}
+
+#[test]
 fn first_node_with_lost_disk_rejoins() {
     let fleet = Fleet::start(3);
     fleet.fill();

@@ -84,12 +84,12 @@ impl Observations {
     }
 }
 
-/// Refreshes the observations until the node stops.
+/// Refreshes the observations until the node stops, or takes another id.
 pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>) {
     observations.0.lock().replica = Some(Arc::clone(&node.replica));
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while node.state.current() != State::Draining {
+    while node.state.current() != State::Draining && node.state.id() == node.id {
         interval.tick().await;
         observations.set_members(ask_members(&node).await);
         let mut facts = observations.0.lock();

@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! start: lock and read the directory ─► bind ─► identity ─► replica ─► serve ─► membership loop
+//!                                               ▲                                │
+//!                                               └───── its data turns out to be lost
 //! stop:  draining ─► hand over ─► close listeners ─► drain ─► stop raft ─► bye
 //! ```
 
@@ -17,12 +19,12 @@ pub(crate) mod stop;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_control::FromNode;
+use dqlite_control::{FromNode, State};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use self::commands::CommandHandler;
-use self::running_node::{BEAT, RunningNode};
+use self::running_node::{BEAT, End, RunningNode};
 use self::stop::StopPlan;
 use crate::admin::AdminListener;
 use crate::command::{Bye, Command};
@@ -53,7 +55,7 @@ pub struct ProcessResources {
 /// socket and the lock are then released, unless raft did not stop in time. It then
 /// keeps a thread for ever, so the process must exit without waiting for it.
 pub async fn run(
-    mut config: NodeConfig,
+    config: NodeConfig,
     process: ProcessResources,
     events: mpsc::Sender<FromNode>,
     mut commands: mpsc::Receiver<Command>,
@@ -69,7 +71,7 @@ pub async fn run(
     let mut server = Server::bind(&config, Arc::clone(&state), security.clone(), sessions).await?;
     let admin = AdminListener::start(&config, &state, &security, &handler.live)?;
     warn_if_exposed(&security, &state);
-    let (mut identity, joining) = match plan {
+    let (identity, joining) = match plan {
         StartPlan::Restart {
             info,
             members,
@@ -89,36 +91,57 @@ pub async fn run(
             (identity, joining)
         }
     };
-    state.set_identity(identity.id, &config.address, identity.bootstraps);
-    let known = identity.id;
-    let launched =
-        launch::launch_or_rejoin((&mut config, &mut identity), &dir, (&handler, &server));
-    let replica = Arc::new(with_beats(&state, launched).await?);
-    let joining = joining || identity.id != known;
-    dir.formed()?;
-    let (local, live) = (server.local(), Arc::clone(&handler.live));
-    local.remember_members(&identity.members);
-    server
-        .backend
-        .send_replace(Backend::Running(Arc::clone(&replica)));
-    server.open(&config);
-    let node = NodeContext {
-        id: identity.id,
-        config,
-        dir,
-        state,
-        replica,
-        local,
-        security,
-        live,
-    };
-    let running = RunningNode::new(
-        Arc::new(node),
-        (handler, server, admin),
-        identity.members,
-        joining,
-    );
-    running.run_until_stopped(commands).await
+    let parts = (&handler, &mut server, admin.as_ref());
+    serve(
+        (config, Arc::new(dir)),
+        (identity, joining),
+        parts,
+        commands,
+    )
+    .await
+}
+
+/// Runs the replica until the node stops. If its data turns out to be lost, runs one with a new id.
+async fn serve(
+    (mut config, dir): (NodeConfig, Arc<DataDir>),
+    (mut identity, mut joining): (NodeIdentity, bool),
+    (handler, server, admin): (&CommandHandler, &mut Server, Option<&AdminListener>),
+    mut commands: mpsc::Receiver<Command>,
+) -> Result<Bye, HostError> {
+    let state = &handler.state;
+    loop {
+        state.set_identity(identity.id, &config.address, identity.bootstraps);
+        let known = identity.id;
+        let launched =
+            launch::launch_or_rejoin((&mut config, &mut identity), &dir, (handler, server));
+        let replica = Arc::new(with_beats(state, launched).await?);
+        joining |= identity.id != known;
+        dir.formed()?;
+        let local = server.local();
+        local.remember_members(&identity.members);
+        let backend = Backend::Running(Arc::clone(&replica));
+        server.backend.send_replace(backend);
+        server.open(&config);
+        let node = Arc::new(NodeContext {
+            id: identity.id,
+            config: config.clone(),
+            dir: Arc::clone(&dir),
+            state: Arc::clone(state),
+            replica,
+            local,
+            security: handler.security.clone(),
+            live: Arc::clone(&handler.live),
+        });
+        let running = RunningNode::new(node, (handler, server, admin), identity.members, joining);
+        let members = match running.run_until_stopped(&mut commands).await? {
+            End::Stopped(bye) => return Ok(bye),
+            End::DataLost(members) => members,
+        };
+        discovery::warn_of_lost_data(state, identity.id);
+        state.enter(State::Joining, "takes a new id", Vec::new());
+        (identity, joining) = (NodeIdentity::drawn(members)?, true);
+        identity.store(&dir, &config.address)?;
+    }
 }
 
 fn warn_if_exposed(security: &Security, state: &NodeState) {

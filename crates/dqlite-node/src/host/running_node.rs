@@ -18,18 +18,25 @@ use crate::error::HostError;
 use crate::membership::handover::{self, HandoverResult};
 use crate::membership::{MembershipLoop, leader_watch, leave};
 use crate::node_context::NodeContext;
-use crate::server::Server;
+use crate::server::{Backend, Server};
 use crate::watchdog::Watchdog;
 use crate::{failure_detector, freshness, memory_limit, status};
 
 /// The interval of the signs of life for the application.
 pub(super) const BEAT: Duration = Duration::from_secs(1);
 
-pub(super) struct RunningNode {
+/// Why a replica has stopped.
+pub(super) enum End {
+    Stopped(Bye),
+    /// These members count on data that this node does not have. It must join with a new id.
+    DataLost(Vec<NodeInfo>),
+}
+
+pub(super) struct RunningNode<'a> {
     node: Arc<NodeContext>,
-    handler: CommandHandler,
-    server: Server,
-    admin: Option<AdminListener>,
+    handler: &'a CommandHandler,
+    server: &'a mut Server,
+    admin: Option<&'a AdminListener>,
     membership: JoinHandle<HostError>,
     /// The loops that run until raft stops.
     tasks: JoinSet<()>,
@@ -37,10 +44,14 @@ pub(super) struct RunningNode {
     verdicts: mpsc::Receiver<HostError>,
 }
 
-impl RunningNode {
+impl<'a> RunningNode<'a> {
     pub(super) fn new(
         node: Arc<NodeContext>,
-        (handler, server, admin): (CommandHandler, Server, Option<AdminListener>),
+        (handler, server, admin): (
+            &'a CommandHandler,
+            &'a mut Server,
+            Option<&'a AdminListener>,
+        ),
         known: Vec<NodeInfo>,
         joining: bool,
     ) -> Self {
@@ -61,7 +72,7 @@ impl RunningNode {
                 format!("the watchdog cannot start: {reason}"),
             );
         });
-        if let Some(admin) = &admin {
+        if let Some(admin) = admin {
             admin.observe(Arc::clone(&node));
         }
         Self {
@@ -99,9 +110,9 @@ impl RunningNode {
 
     pub(super) async fn run_until_stopped(
         mut self,
-        mut commands: mpsc::Receiver<Command>,
-    ) -> Result<Bye, HostError> {
-        let state = Arc::clone(&self.node.state);
+        commands: &mut mpsc::Receiver<Command>,
+    ) -> Result<End, HostError> {
+        let (state, replica) = (Arc::clone(&self.node.state), Arc::clone(&self.node.replica));
         let mut beats = tokio::time::interval(BEAT);
         let (done, mut left) = mpsc::channel(1);
         loop {
@@ -110,12 +121,17 @@ impl RunningNode {
                     let command = command.unwrap_or(Command::Orphaned);
                     let Some(command) = self.handler.answer(command) else { continue };
                     if let Some(stop) = self.run_command(&command, &done) {
-                        return Ok(self.stop(stop).await);
+                        return Ok(End::Stopped(self.stop(stop).await));
                     }
                 }
                 Some(()) = left.recv() => {
                     let bye = self.stop(StopPlan::left()).await;
-                    return Ok(Bye { left: true, ..bye });
+                    return Ok(End::Stopped(Bye { left: true, ..bye }));
+                }
+                members = replica.first_stream.data_lost() => {
+                    self.server.backend.send_replace(Backend::Bootstrap { claim: None });
+                    self.stop_raft(StopPlan::left().raft).await;
+                    return Ok(End::DataLost(members));
                 }
                 ended = &mut self.membership => {
                     let reason = ended.unwrap_or_else(|panic| HostError::Bug(panic.to_string()));
@@ -133,7 +149,7 @@ impl RunningNode {
                 }
                 _ = beats.tick() => {
                     state.emit_beat(self.server.connections());
-                    if let Some(admin) = &self.admin {
+                    if let Some(admin) = self.admin {
                         admin.update(self.traffic());
                     }
                 }
@@ -208,15 +224,7 @@ impl RunningNode {
         }
         let drained = self.server.drain(stop.drain).await;
         tracing::debug!("drained after {:?}", begun.elapsed());
-        self.tasks.abort_all();
-        drop(self.watchdog.take());
-        let raft = self.node.replica.raft.clone();
-        if timeout(stop.raft, spawn_blocking(move || raft.stop()))
-            .await
-            .is_err()
-        {
-            tracing::error!("raft did not stop within {:?}", stop.raft);
-        }
+        self.stop_raft(stop.raft).await;
         tracing::debug!("raft stopped after {:?}", begun.elapsed());
         let leader = given
             .leader
@@ -227,6 +235,18 @@ impl RunningNode {
             drained,
             took: begun.elapsed(),
             left: false,
+        }
+    }
+
+    /// Ends the loops, and then raft.
+    async fn stop_raft(&mut self, limit: Duration) {
+        self.membership.abort();
+        self.tasks.abort_all();
+        drop(self.watchdog.take());
+        let raft = self.node.replica.raft.clone();
+        let stopped = timeout(limit, spawn_blocking(move || raft.stop())).await;
+        if stopped.is_err() {
+            tracing::error!("raft did not stop within {limit:?}");
         }
     }
 }

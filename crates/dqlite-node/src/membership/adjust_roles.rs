@@ -1,9 +1,8 @@
 //! Applies role changes on the leader, one after the other, until none is left.
 //!
-//! The engine makes one membership change at a time. A demotion takes milliseconds. A promotion to
-//! voter lasts until the new voter has caught up, and blocks every other change for 50 s if the new
-//! voter dies. So a promotion runs in a task of its own, and no other change is made meanwhile.
-//! Transferring leadership ends it at once.
+//! Raft makes one membership change at a time. A demotion takes milliseconds. A promotion to voter
+//! lasts until the new voter has caught up, or has stopped answering. So a promotion runs in a task
+//! of its own, and no other change is made meanwhile. Transferring leadership ends it at once.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,8 @@ use dqlite_proto::{FailureKind, NodeInfo, Request, Role};
 use tokio::task::JoinSet;
 
 use crate::membership::member_health::MemberProbes;
-use crate::membership::roles::{self, ProposedChange, RuleFinding};
+use crate::membership::roles::{ProposedChange, RuleFinding};
+use crate::membership::vacancy::Vacancy;
 use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
 use crate::peer::client::PeerError;
 
@@ -20,7 +20,7 @@ use crate::peer::client::PeerError;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer promotion is reported.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The engine gives up at the latest after a hundred rounds of 50 s without progress.
+/// Raft ends a promotion by itself. This limit only guards against a lost reply.
 const MAX_CATCHING_UP: Duration = Duration::from_secs(5000);
 
 /// The result of a round.
@@ -58,16 +58,16 @@ enum ChangeOutcome {
     Unnecessary,
     Refused(String),
     NotLeading,
-    /// The change may still be running in the engine and block all others.
+    /// The change may still be running in raft and block all others.
     Unknown(String),
 }
 
-/// Makes the changes that [`roles::adjust`] proposes. Stops after starting a promotion, and does
+/// Makes the changes that [`Vacancy::explain`] proposes. Stops after starting a promotion, and does
 /// nothing while one is running.
 pub(crate) async fn adjust(
     node: &NodeContext,
     leader: &mut LeaderClient,
-    probes: &mut MemberProbes,
+    (probes, vacancy): (&mut MemberProbes, &mut Vacancy),
     pending: &mut Option<Promotion>,
 ) -> RoleAdjustment {
     let mut round = RoleAdjustment::default();
@@ -81,8 +81,10 @@ pub(crate) async fn adjust(
             break;
         };
         let offline_after = Duration::from_secs_f64(node.config.offline_after);
-        let view = probes.members(&members, offline_after, Instant::now());
-        round.findings = roles::explain(roles::Targets::from(&node.config), node.id, &view);
+        let now = Instant::now();
+        vacancy.observe(&members, *node.replica.retired.lock(), now);
+        let view = probes.members(&members, offline_after, now);
+        round.findings = vacancy.explain(node.id, &view, now);
         let Some(RuleFinding::Asks(change)) = round.findings.last().cloned() else {
             break;
         };

@@ -14,7 +14,7 @@ use crate::config::address;
 use crate::config::{Id, NodeConfig};
 use crate::error::HostError;
 use crate::membership::bootstrap::{BootstrapDecision, BootstrapStep, ProbeResult, classify};
-use crate::membership::join::{self, IdUse};
+use crate::membership::join::{self, Answer, IdUse};
 use crate::node_state::NodeState;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::server::Backend;
@@ -29,7 +29,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeIdentity {
     pub(crate) id: u64,
-    /// True if the engine creates a new cluster.
+    /// True if raft creates a new cluster.
     pub(crate) bootstraps: bool,
     /// The members found; empty for a new cluster.
     pub(crate) members: Vec<NodeInfo>,
@@ -55,6 +55,17 @@ impl NodeIdentity {
             id,
             bootstraps: false,
             members,
+        }
+    }
+
+    /// An identity with a new id, for a node that joins these members.
+    pub(crate) fn drawn(members: Vec<NodeInfo>) -> Result<Self, HostError> {
+        loop {
+            let drawn = random_id();
+            let id = drawn.map_err(|why| HostError::Identity(format!("draw an id: {why}")))?;
+            if id != 0 && !is_bootstrap(id) && !known(&members, id) {
+                return Ok(Self::known(id, members));
+            }
         }
     }
 }
@@ -86,13 +97,6 @@ pub(crate) async fn identify(
         });
     }
     let mut decision = BootstrapDecision::new(&own, &list, config.initial_state);
-    if bootstrap.is_some() && !decision.may_bootstrap() {
-        let text = format!(
-            "option node_id = {}: founds clusters, but the founder of this one is {}",
-            founding.id, list[0]
-        );
-        return Err(HostError::Identity(text));
-    }
     let claim = NodeInfo {
         id: founding.id,
         address: config.address.clone(),
@@ -116,9 +120,13 @@ pub(crate) async fn identify(
             BootstrapStep::Bootstrap => return Ok(founding),
             BootstrapStep::Join => {
                 let members = members_of(&round);
-                let asked = asked.filter(|_| bootstrap.is_none());
-                let id = joining_id(asked, &members, (config, state, security)).await?;
-                return Ok(NodeIdentity::known(id, members));
+                // Raft would create a cluster under a bootstrap id.
+                return match asked.filter(|_| bootstrap.is_none()) {
+                    Some(id) if may_take(id, &members, (config, state, security)).await => {
+                        Ok(NodeIdentity::known(id, members))
+                    }
+                    _ => NodeIdentity::drawn(members),
+                };
             }
             BootstrapStep::Conflict(one, other) => {
                 let text = format!("{one} and {other} lead different clusters");
@@ -148,26 +156,6 @@ fn members_of(round: &[(String, ProbedNode)]) -> Vec<NodeInfo> {
     members
 }
 
-/// The id of a node that joins `members`: the configured one if that is safe, else a new one.
-async fn joining_id(
-    asked: Option<u64>,
-    members: &[NodeInfo],
-    node: (&NodeConfig, &NodeState, &Security),
-) -> Result<u64, HostError> {
-    if let Some(id) = asked
-        && may_take(id, members, node).await
-    {
-        return Ok(id);
-    }
-    loop {
-        let drawn = random_id();
-        let id = drawn.map_err(|reason| HostError::Identity(format!("draw an id: {reason}")))?;
-        if id != 0 && !is_bootstrap(id) && !known(members, id) {
-            return Ok(id);
-        }
-    }
-}
-
 /// Returns true if this node, which has no data, may take its configured id. Waits for a leader,
 /// without which the node could not join anyway, and while another node has the id.
 async fn may_take(
@@ -183,26 +171,32 @@ async fn may_take(
         addresses.sort();
         addresses.dedup();
         let round = probe(security, &addresses).await;
-        let leads = |seen: &ProbeResult| matches!(seen, ProbeResult::Member { leads: true, .. });
-        if round.iter().any(|(_, probed)| leads(&probed.seen)) {
-            let listed = round.iter().flat_map(|(_, probed)| &probed.members);
-            match join::id_use(listed, (id, &config.address)) {
-                IdUse::Free => return true,
-                IdUse::Lost => {
-                    let text = format!("the data of node {id} is gone: joining with a new id");
-                    state.warn("data_lost", text);
-                    return false;
-                }
-                IdUse::Taken(other) => {
-                    state.enter(State::Joining, &join::id_taken(id, &other), Vec::new());
-                }
+        let answer = |(address, probed): &(String, ProbedNode)| Answer {
+            address: address.clone(),
+            leader: probed.leader.clone(),
+            members: probed.members.clone(),
+        };
+        let answers: Vec<Answer> = round.iter().map(answer).collect();
+        match join::id_use(&answers, (id, &config.address)) {
+            IdUse::Free => return true,
+            IdUse::Lost => {
+                warn_of_lost_data(state, id);
+                return false;
             }
-        } else {
-            state.enter(State::Joining, "no leader found", missing(&round));
+            IdUse::Taken(other) => {
+                state.enter(State::Joining, &join::id_taken(id, &other), Vec::new());
+            }
+            IdUse::Unknown => state.enter(State::Joining, "no leader found", missing(&round)),
         }
         members = members_of(&round);
         pause.wait().await;
     }
+}
+
+/// Tells why the node does not keep the id that it had.
+pub(crate) fn warn_of_lost_data(state: &NodeState, id: u64) {
+    let text = format!("the data of node {id} is gone: joining with a new id");
+    state.warn("data_lost", text);
 }
 
 fn known(members: &[NodeInfo], id: u64) -> bool {
@@ -219,6 +213,7 @@ pub(crate) fn random_id() -> io::Result<u64> {
 
 struct ProbedNode {
     seen: ProbeResult,
+    leader: Option<String>,
     members: Vec<NodeInfo>,
 }
 
@@ -244,18 +239,20 @@ async fn probe_one(security: &Security, address: &str) -> ProbedNode {
     match ask(security, address).await {
         Ok((leader, mut members)) => {
             let canonical = address::canonical(address);
-            let leader = leader
-                .map(|(_, leader)| address::canonical(&leader))
-                .unwrap_or_default();
+            let leader = leader.map(|(_, leader)| address::canonical(&leader));
             let mut comparable = members.clone();
             for member in &mut comparable {
                 member.address = address::canonical(&member.address);
             }
-            let seen = classify(&canonical, &leader, &comparable);
+            let seen = classify(&canonical, leader.as_deref().unwrap_or(""), &comparable);
             if seen == ProbeResult::Claim {
                 members.clear();
             }
-            ProbedNode { seen, members }
+            ProbedNode {
+                seen,
+                leader,
+                members,
+            }
         }
         Err(reason) => {
             let seen = match reason {
@@ -266,6 +263,7 @@ async fn probe_one(security: &Security, address: &str) -> ProbedNode {
             };
             ProbedNode {
                 seen,
+                leader: None,
                 members: Vec::new(),
             }
         }

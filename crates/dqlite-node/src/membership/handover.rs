@@ -86,7 +86,7 @@ async fn give(
             leader: next,
         };
     }
-    if taken {
+    if taken || with_role && plan.resigns {
         become_spare(node, &addresses).await;
     }
     Ok(given)

@@ -42,30 +42,54 @@ pub fn step(members: &[NodeInfo], (id, own): (u64, &str), invited: bool) -> Join
 /// Whether a node without data may take its configured id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum IdUse {
-    /// No member has data under this id.
+    /// No member has this id.
     Free,
-    /// The node had data under this id. Raft counts on that data, so the node needs another id.
+    /// The node was a member under this id. Raft may count on its data, so it needs another id.
     Lost,
     /// Another node, at this address, has the id.
     Taken(String),
+    /// No leader has a majority, so all lists may be out of date.
+    Unknown,
 }
 
-/// Decides for the node `id` at `own`. `listed` has the entries of all member lists that were seen.
-/// The leader's must be among them, because the others may be old.
-pub(crate) fn id_use<'a>(
-    listed: impl Iterator<Item = &'a NodeInfo>,
-    (id, own): (u64, &str),
-) -> IdUse {
+/// What a probed node has answered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Answer {
+    pub(crate) address: String,
+    /// The address of its leader.
+    pub(crate) leader: Option<String>,
+    pub(crate) members: Vec<NodeInfo>,
+}
+
+/// Decides for the node `id` at `own`.
+///
+/// The role in a list proves nothing: a spare may have voted a moment ago, or be about to.
+pub(crate) fn id_use(answers: &[Answer], (id, own): (u64, &str)) -> IdUse {
+    if !answers.iter().any(|answer| has_majority(answer, answers)) {
+        return IdUse::Unknown;
+    }
+    let listed = answers.iter().flat_map(|answer| &answer.members);
     let mut found = IdUse::Free;
     for member in listed.filter(|member| member.id == id) {
         if canonical(&member.address) != canonical(own) {
             return IdUse::Taken(member.address.clone());
         }
-        if member.role != Role::Spare {
-            found = IdUse::Lost;
-        }
+        found = IdUse::Lost;
     }
     found
+}
+
+/// Returns true if this node says that it leads, and a majority of its voters says so, too.
+fn has_majority(node: &Answer, answers: &[Answer]) -> bool {
+    let leader = Some(canonical(&node.address));
+    let names_it = |answer: &Answer| answer.leader.as_deref().map(canonical) == leader;
+    let follows = |voter: &&NodeInfo| {
+        let is_of_voter =
+            |answer: &&Answer| canonical(&answer.address) == canonical(&voter.address);
+        answers.iter().find(is_of_voter).is_some_and(names_it)
+    };
+    let voters = node.members.iter().filter(|one| one.role == Role::Voter);
+    names_it(node) && voters.clone().filter(follows).count() > voters.count() / 2
 }
 
 /// The reason why a node does not join with an id that another node has.
@@ -77,27 +101,45 @@ pub(crate) fn id_taken(id: u64, other: &str) -> String {
 mod tests {
     use super::*;
 
-    #[test]
-    fn id_is_free_unless_any_list_has_it_with_data() {
-        let member = |id, address: &str, role| NodeInfo {
+    /// An answer of a node that lists three voters and the spare 4.
+    fn answer(address: &str, leader: Option<&str>) -> Answer {
+        let member = |(address, id): (&str, u64)| NodeInfo {
             id,
             address: address.to_owned(),
-            role,
+            role: if id == 4 { Role::Spare } else { Role::Voter },
         };
-        let listed = [
-            member(1, "a:1", Role::Voter),
-            member(2, "b:1", Role::Spare),
-            member(3, "c:1", Role::Spare),
-            member(3, "c:1", Role::StandBy),
-        ];
+        let addresses = ["a:1", "b:1", "c:1", "d:1"].into_iter();
+        Answer {
+            address: address.to_owned(),
+            leader: leader.map(str::to_owned),
+            members: addresses.zip(1..).map(member).collect(),
+        }
+    }
+
+    #[test]
+    fn id_is_free_unless_any_list_has_it() {
+        let mut answers = [answer("a:1", Some("a:1")), answer("b:1", Some("a:1"))];
+        answers[0].members.pop();
         for (node, wanted) in [
-            ((1, "a:1"), IdUse::Lost),
-            ((2, "b:1"), IdUse::Free),
             ((3, "c:1"), IdUse::Lost),
-            ((4, "a:1"), IdUse::Free),
-            ((2, "d:1"), IdUse::Taken("b:1".to_owned())),
+            ((4, "d:1"), IdUse::Lost),
+            ((5, "c:1"), IdUse::Free),
+            ((2, "e:1"), IdUse::Taken("b:1".to_owned())),
         ] {
-            assert_eq!(id_use(listed.iter(), node), wanted, "{node:?}");
+            assert_eq!(id_use(&answers, node), wanted, "{node:?}");
+        }
+    }
+
+    #[test]
+    fn leader_without_a_majority_frees_no_id() {
+        let deposed = answer("a:1", Some("a:1"));
+        for other in [
+            answer("b:1", None),
+            answer("b:1", Some("c:1")),
+            answer("d:1", Some("a:1")),
+        ] {
+            let answers = [deposed.clone(), other];
+            assert_eq!(id_use(&answers, (5, "e:1")), IdUse::Unknown, "{answers:?}");
         }
     }
 

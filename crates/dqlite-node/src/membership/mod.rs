@@ -12,6 +12,7 @@ pub mod leave;
 pub(crate) mod member_health;
 pub(crate) mod replace_self;
 pub mod roles;
+pub(crate) mod vacancy;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use self::adjust_roles::Promotion;
 use self::discovery::RetryDelay;
 use self::join::JoinStep;
 use self::member_health::MemberProbes;
+use self::vacancy::Vacancy;
 use crate::config::address::canonical;
 use crate::error::HostError;
 use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
@@ -46,6 +48,7 @@ pub(crate) struct MembershipLoop {
     known: Vec<NodeInfo>,
     leader: Option<LeaderClient>,
     probes: MemberProbes,
+    vacancy: Vacancy,
     promotion: Option<Promotion>,
     lost_since: Option<Instant>,
 }
@@ -56,7 +59,9 @@ impl MembershipLoop {
         views: watch::Receiver<ClusterView>,
         known: Vec<NodeInfo>,
     ) -> Self {
+        let offline_after = Duration::from_secs_f64(node.config.offline_after);
         Self {
+            vacancy: Vacancy::new(roles::Targets::from(&node.config), offline_after),
             node,
             views,
             known,
@@ -118,12 +123,12 @@ impl MembershipLoop {
         Duration::from_secs_f64(seconds * (0.9 + fastrand::f64() / 5.0))
     }
 
-    /// Waits for the next event: the engine reports a change, a promotion has ended or is slow, a
-    /// probe or a round is due.
+    /// Waits for the next event: raft reports a change, a promotion has ended or is slow, a vacancy
+    /// ends, a probe or a round is due.
     async fn wait(&mut self, round_due: Instant) {
         let slow = self.promotion.as_ref().and_then(Promotion::report_due);
         let probe = self.probes.next_probe().filter(|_| self.adjusts());
-        let due = [slow, probe]
+        let due = [slow, probe, self.vacancy.end(Instant::now())]
             .into_iter()
             .flatten()
             .fold(round_due, Instant::min);
@@ -240,6 +245,8 @@ impl MembershipLoop {
             },
         };
         self.lost_since = None;
+        let retired = *self.node.replica.retired.lock();
+        self.vacancy.observe(&members, retired, Instant::now());
         if let Some(leader) = &self.leader {
             self.node
                 .state
@@ -351,8 +358,8 @@ impl MembershipLoop {
         let Some(leader) = self.leader.as_mut() else {
             return;
         };
-        let probes = &mut self.probes;
-        let round = adjust_roles::adjust(&self.node, leader, probes, &mut self.promotion).await;
+        let known = (&mut self.probes, &mut self.vacancy);
+        let round = adjust_roles::adjust(&self.node, leader, known, &mut self.promotion).await;
         if round.is_over {
             (self.leader, self.promotion) = (None, None);
         }

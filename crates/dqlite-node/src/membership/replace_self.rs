@@ -18,7 +18,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Removes the member `stale` and adds this node.
 ///
 /// While there is a leader this never costs the majority, because removing the dead member lowers
-/// the number needed. After a crash between the two changes, the node is added like any new one.
+/// the number needed. The other voters [stay](super::vacancy) meanwhile. After a crash between the
+/// two changes, the node is added like any new one.
 pub(crate) async fn replace(
     node: &NodeContext,
     leader: &mut LeaderClient,
@@ -65,7 +66,7 @@ pub(crate) async fn check(node: Arc<NodeContext>) {
     }
 }
 
-/// Proves that the advertised address leads to the engine of this process: sets a random weight
+/// Proves that the advertised address leads to this process: sets a random weight
 /// through the private connection and reads it through the address.
 async fn prove(node: &NodeContext) -> Result<(), String> {
     let address = &node.config.address;

@@ -10,6 +10,8 @@
 //! | the own raft knows a leader | accept if the leader's members include it |
 //! | otherwise | accept if the node at the address has it *and this node* as members |
 //!
+//! A node without a log has one more rule: see [`first_stream`](super::first_stream).
+//!
 //! This protects against mistakes. Certificates protect against attackers.
 
 use std::time::{Duration, Instant};
@@ -20,6 +22,7 @@ use parking_lot::Mutex;
 
 use super::ClusterView;
 use super::client::PeerClient;
+use super::first_stream::FirstStream;
 use super::log_limiter::LogLimiter;
 use crate::config::address::canonical;
 use crate::tls::Security;
@@ -50,14 +53,21 @@ impl PeerAuthorizer {
     pub(crate) async fn authorize(
         &self,
         own: &Peer,
-        view: &ClusterView,
+        (view, first): (&ClusterView, &FirstStream),
         claim: &Peer,
     ) -> Result<(), String> {
+        if !first.is_accepted() {
+            let (mut peer, members) = self.ask_back(own, claim).await?;
+            let leader = peer.leader().await.map_err(|reason| reason.to_string())?;
+            let leads = leader.is_some_and(|(id, _)| id == claim.id);
+            return (first.admit(own.id, members, leads).then_some(()))
+                .ok_or_else(|| "this node has no log, and takes none from it".to_owned());
+        }
         if holds(&view.members, claim) {
             return Ok(());
         }
         match &view.leader {
-            None => self.ask_back(own, claim).await,
+            None => self.ask_back(own, claim).await.map(drop),
             Some((id, _)) if *id == own.id => {
                 Err("this node leads, and counts no such member".to_owned())
             }
@@ -66,8 +76,12 @@ impl PeerAuthorizer {
         }
     }
 
-    /// Without a leader, the node itself must know this cluster.
-    async fn ask_back(&self, own: &Peer, claim: &Peer) -> Result<(), String> {
+    /// Without a leader, the node itself must know this cluster. Returns its members.
+    async fn ask_back(
+        &self,
+        own: &Peer,
+        claim: &Peer,
+    ) -> Result<(PeerClient, Vec<NodeInfo>), String> {
         let failed = |reason| format!("nobody leads, and {} says: {reason}", claim.address);
         let mut peer = PeerClient::connect(&self.security, &claim.address, REQUEST_TIMEOUT)
             .await
@@ -79,7 +93,7 @@ impl PeerAuthorizer {
         if !holds(&members, own) {
             return Err(format!("{} does not count this node", claim.address));
         }
-        Ok(())
+        Ok((peer, members))
     }
 
     /// The leader's members, at most a second old.

@@ -2,6 +2,7 @@
 
 pub(crate) mod authorization;
 pub(crate) mod client;
+pub(crate) mod first_stream;
 pub(crate) mod link_protocol;
 pub(crate) mod log_limiter;
 

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::{Change, Error, Peer, Raft, State};
 use dqlite_store::Store;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use self::clock::{Clock, RaftTimes};
@@ -33,6 +34,7 @@ use self::traffic::RaftTraffic;
 use crate::config::NodeConfig;
 use crate::memory_budget::MemoryBudget;
 use crate::peer::ClusterView;
+use crate::peer::first_stream::FirstStream;
 use crate::peer::link_protocol::Activity;
 use crate::storage::data_dir::is_bootstrap;
 
@@ -43,7 +45,7 @@ pub(crate) use self::dialer::Network;
 const LEASE_GRACE: Duration = Duration::from_secs(3);
 /// Raft ends a barrier when it loses its majority, unless its thread hangs.
 const BARRIER_TIMEOUT: Duration = Duration::from_mins(2);
-/// Raft gives up a promotion after 50 seconds without progress.
+/// Raft ends a promotion by itself if the member goes away or makes no progress.
 const CHANGE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// What a replica is made from.
@@ -79,6 +81,9 @@ pub(crate) struct Replica {
     pub(crate) times: RaftTimes,
     pub(crate) failure_domain: u64,
     pub(crate) weight: AtomicU64,
+    pub(crate) first_stream: FirstStream,
+    /// The last member that this node has removed, if that member was running.
+    pub(crate) retired: Mutex<Option<u64>>,
     /// The option `voters`.
     pub(crate) wanted_voters: u32,
 }
@@ -86,8 +91,9 @@ pub(crate) struct Replica {
 impl Replica {
     /// Loads the directory and starts raft. Much data takes time.
     pub(crate) fn start(setup: Setup) -> Result<Self, Error> {
-        let (replica, config, machine, environment) = Self::assemble(setup);
+        let (mut replica, config, machine, environment) = Self::assemble(setup);
         replica.raft.start(config, machine, environment)?;
+        replica.first_stream = FirstStream::new(replica.raft.status().log_end() > 0);
         Ok(replica)
     }
 
@@ -128,6 +134,8 @@ impl Replica {
             times,
             failure_domain: config.failure_domain.0,
             weight: AtomicU64::new(config.weight.into()),
+            first_stream: FirstStream::new(false),
+            retired: Mutex::default(),
             wanted_voters: config.voters,
         };
         let environment = Environment {

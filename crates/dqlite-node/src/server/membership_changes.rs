@@ -33,6 +33,10 @@ pub(super) async fn run(
     {
         return Err(why);
     }
+    if let Change::Remove(id) = change {
+        let runs = follows_a_leader(&shared.security, &replica.members(), id).await;
+        *replica.retired.lock() = runs.then_some(id);
+    }
     replica.change(change).await.map_err(|error| match error {
         Error::NotLeader => failure(Code::NOT_LEADER, error.to_string()),
         Error::LeadershipLost => failure(Code::LEADERSHIP_LOST, error.to_string()),
@@ -80,8 +84,20 @@ fn last_voter(members: &[NodeInfo], id: u64) -> Option<Failure> {
     )))
 }
 
-/// Refuses to promote a member that does not answer. Raft would wait 50 seconds for it and refuse
-/// every other change meanwhile.
+/// Returns true if this voter runs with its data. A node that has taken its address without the
+/// data names no leader.
+async fn follows_a_leader(security: &Security, members: &[NodeInfo], id: u64) -> bool {
+    let is_it = |member: &&NodeInfo| member.id == id && member.role == Role::Voter;
+    let Some(voter) = members.iter().find(is_it) else {
+        return false;
+    };
+    match PeerClient::connect(security, &voter.address, CONNECT_TIMEOUT).await {
+        Ok(mut peer) => peer.leader().await.is_ok_and(|leader| leader.is_some()),
+        Err(_) => false,
+    }
+}
+
+/// Refuses to promote a member that does not answer, and tells why it does not.
 async fn silent(security: &Security, members: &[NodeInfo], id: u64) -> Option<Failure> {
     let member = members
         .iter()

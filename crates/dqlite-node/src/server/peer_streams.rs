@@ -94,8 +94,8 @@ fn authorize(
         .may_be(certificate, &sender.address)
         .and_then(|()| {
             shared.sessions.runtime.block_on(async {
-                let view = replica.view();
-                let asked = shared.authorizer.authorize(&replica.own, &view, sender);
+                let known = (&replica.view(), &replica.first_stream);
+                let asked = shared.authorizer.authorize(&replica.own, known, sender);
                 let answer = tokio::time::timeout(shared.handshake_timeout, asked).await;
                 answer.unwrap_or_else(|_| Err("no answer in time".to_owned()))
             })

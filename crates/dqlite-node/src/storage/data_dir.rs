@@ -29,6 +29,7 @@ use dqlite_proto::{NodeInfo, Role};
 use crate::error::{HostError, StartRefusal};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::lock::NodeLock;
+use crate::storage::raft_files;
 use crate::time::unix_ms;
 
 /// The engine silently cuts longer paths when it appends file names.
@@ -115,8 +116,9 @@ pub fn plan(
             Ok(StartPlan::First)
         };
     };
-    // Other nodes may have had to take another id than the configured one.
-    let has_kept_id = is_bootstrap(info.id) && !wanted.listed;
+    // A node that has met others may have had to take another id than the configured one.
+    let has_peers = wanted.listed || contents.cluster.iter().flatten().any(|it| it.id != info.id);
+    let has_kept_id = is_bootstrap(info.id) && !has_peers;
     if let Some(id) = wanted.id.filter(|id| has_kept_id && *id != info.id) {
         return Err(StartRefusal::OtherId {
             found: info.id,
@@ -267,8 +269,14 @@ impl DataDir {
     /// Renames the files of an identity whose data is gone.
     pub fn set_aside(&self) -> Result<(), HostError> {
         let now = unix_ms();
-        for name in ["cluster.yaml", "info.yaml"] {
-            let (old, new) = (self.path.join(name), format!("{name}.lost-{now}"));
+        let names = raft_files::names(&self.path);
+        let names = names.map_err(|reason| HostError::data_dir(&self.path, &reason))?;
+        // Raft would load open segments under the next identity.
+        let open =
+            raft_files::open_segments(&names).map(|name| (format!("lost-{now}-{name}"), name));
+        let own = ["cluster.yaml", "info.yaml"].map(|it| (format!("{it}.lost-{now}"), it.into()));
+        for (new, name) in open.chain(own) {
+            let old = self.path.join(name);
             match fs::rename(&old, self.path.join(new)) {
                 Err(reason) if reason.kind() != io::ErrorKind::NotFound => {
                     return Err(HostError::data_dir(&old, &reason));

@@ -145,14 +145,16 @@ fn lost_identity_files_are_kept() {
     let dir = DataDir::open(folder.path(), ADDRESS).unwrap();
     dir.found(&info(7), &members(), false).unwrap();
     dir.formed().unwrap();
+    std::fs::write(folder.path().join("open-1"), "entries").unwrap();
     dir.set_aside().unwrap();
+    assert!(!folder.path().join("open-1").exists());
     assert_eq!(dir.read().unwrap(), DirectoryContents::default());
     let names = std::fs::read_dir(folder.path()).unwrap();
     let kept = names.filter(|name| {
         let name = name.as_ref().unwrap().file_name();
-        name.to_string_lossy().contains(".lost-")
+        name.to_string_lossy().contains("lost-")
     });
-    assert_eq!(kept.count(), 2);
+    assert_eq!(kept.count(), 3);
 }
 
 #[test]
@@ -162,8 +164,14 @@ fn other_identity_is_rejected() {
         listed: false,
         ..wanted()
     };
+    let alone = DirectoryContents {
+        cluster: None,
+        ..complete_directory(1)
+    };
+    // The first node of a list gets the bootstrap id, whichever it asks for.
+    assert!(plan(complete_directory(1), other_id).is_ok());
     assert_eq!(
-        plan(complete_directory(1), other_id),
+        plan(alone, other_id),
         Err(StartRefusal::OtherId {
             found: 1,
             wanted: 8

@@ -116,6 +116,9 @@ pub struct HandoverPlan {
     pub role: Option<(Role, Vec<u64>)>,
     /// Candidates for the leadership, best first.
     pub leadership: Vec<u64>,
+    /// True if the node gives up its vote although nobody takes it: of two voters, the other could
+    /// not go on alone.
+    pub resigns: bool,
 }
 
 /// The role that the member `me` should take itself, without waiting for the leader.
@@ -184,6 +187,10 @@ pub fn handover(targets: Targets, me: u64, members: &[Member]) -> HandoverPlan {
     HandoverPlan {
         role,
         leadership: rules::ids(&leaders),
+        resigns: members.len() == 2
+            && members.iter().all(|member| member.role == Role::Voter)
+            && targets.two_node != TwoNode::Voters
+            && !leaders.is_empty(),
     }
 }
 
@@ -245,6 +252,12 @@ impl RuleFinding {
             Self::Holds { why, .. } | Self::Waits { why, .. } => why,
             Self::Asks(change) => &change.why,
         }
+    }
+
+    /// Returns true if it asks to demote a voter because there are too many for the members.
+    pub(crate) fn demotes_surplus_voter(&self) -> bool {
+        let counts_voters = [rules::PAIR, rules::TOO_MANY_VOTERS].contains(&self.rule());
+        counts_voters && matches!(self, Self::Asks(change) if change.role != Role::Voter)
     }
 
     /// `holds`, `waits` or `asks`.

@@ -7,6 +7,10 @@ use dqlite_proto::Role;
 
 use super::{Member, ProposedChange, RuleFinding, Targets, TwoNode};
 
+/// The two rules that demote a voter that answers.
+pub(super) const PAIR: &str = "A1";
+pub(super) const TOO_MANY_VOTERS: &str = "A4";
+
 /// The members and the targets.
 pub(super) struct MemberView<'a> {
     targets: Targets,
@@ -119,7 +123,7 @@ impl<'a> MemberView<'a> {
 
     fn pair(&self, leader: u64) -> RuleFinding {
         let Some(other) = self.members.iter().find(|member| member.id != leader) else {
-            return waits("A1", "two members of one id");
+            return waits(PAIR, "two members of one id");
         };
         let (from, online) = (other.role, other.is_online());
         let (to, reason) = match self.targets.two_node {
@@ -131,16 +135,16 @@ impl<'a> MemberView<'a> {
             TwoNode::Voters => (Role::Voter, "both of two members vote, as configured"),
         };
         if from == Role::Voter && to != Role::Voter || online && is_promotion(from, to) {
-            return self.ask(to, &[other], "A1", reason);
+            return self.ask(to, &[other], PAIR, reason);
         }
         let other = other.describe();
         if is_promotion(from, to) {
             return waits(
-                "A1",
+                PAIR,
                 format!("{other} should be a {to} and does not answer"),
             );
         }
-        holds("A1", format!("{other} keeps its role: {reason}"))
+        holds(PAIR, format!("{other} keeps its role: {reason}"))
     }
 
     fn too_few_voters(&self, _: u64) -> RuleFinding {
@@ -179,12 +183,12 @@ impl<'a> MemberView<'a> {
         let online = self.online(Role::Voter);
         let reason = format!("{} voters online, {wanted} wanted", online.len());
         if online.len() <= wanted {
-            return holds("A4", reason);
+            return holds(TOO_MANY_VOTERS, reason);
         }
         let all = self.of(|member| member.role == Role::Voter).len();
         if online.len() - 1 <= (all - 1) / 2 {
             return holds(
-                "A4",
+                TOO_MANY_VOTERS,
                 format!("{reason}, and {all} must not lose their majority"),
             );
         }
@@ -195,7 +199,7 @@ impl<'a> MemberView<'a> {
             Role::Spare
         };
         let able = self.demotion_order(Role::Voter, able.collect());
-        self.ask(to, &able, "A4", &reason)
+        self.ask(to, &able, TOO_MANY_VOTERS, &reason)
     }
 
     fn offline_voter(&self, _: u64) -> RuleFinding {
