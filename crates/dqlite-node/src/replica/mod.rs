@@ -10,7 +10,7 @@ mod download_progress;
 mod environment;
 pub(crate) mod freshness;
 mod log_limit;
-mod machine;
+pub(crate) mod machine;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod thread_activity;
 pub(crate) mod traffic;
@@ -114,16 +114,7 @@ impl Replica {
         } = setup;
         let (raft, times) = (Raft::default(), RaftTimes::new(config.network_latency_ms));
         let machine = Arc::new(Machine::new(&config, raft.clone(), Arc::clone(&memory)));
-        let raft_config = dqlite_raft::Config {
-            own: own.clone(),
-            directory,
-            bootstrap: is_bootstrap(own.id),
-            heartbeat: times.heartbeat,
-            election_timeout: times.election,
-            auto_recovery,
-            block_bytes: config.block_size_bytes.map(|bytes| bytes as usize),
-            compress_snapshots: config.snapshot_compression.unwrap_or(true),
-        };
+        let raft_config = raft_config(&config, own.clone(), directory, auto_recovery);
         let replica = Self {
             own,
             raft,
@@ -240,6 +231,25 @@ impl std::fmt::Debug for Replica {
     }
 }
 
+pub(crate) fn raft_config(
+    config: &NodeConfig,
+    own: Peer,
+    directory: PathBuf,
+    auto_recovery: bool,
+) -> dqlite_raft::Config {
+    let times = RaftTimes::new(config.network_latency_ms);
+    dqlite_raft::Config {
+        bootstrap: is_bootstrap(own.id),
+        own,
+        directory,
+        heartbeat: times.heartbeat,
+        election_timeout: times.election,
+        auto_recovery,
+        block_bytes: config.block_size_bytes.map(|bytes| bytes as usize),
+        compress_snapshots: config.snapshot_compression.unwrap_or(true),
+    }
+}
+
 pub(crate) const fn raft_role(role: Role) -> dqlite_raft::Role {
     match role {
         Role::Voter => dqlite_raft::Role::Voter,
@@ -248,7 +258,7 @@ pub(crate) const fn raft_role(role: Role) -> dqlite_raft::Role {
     }
 }
 
-fn node_info(member: dqlite_raft::Member) -> NodeInfo {
+pub(crate) fn node_info(member: dqlite_raft::Member) -> NodeInfo {
     let role = match member.role {
         dqlite_raft::Role::Voter => Role::Voter,
         dqlite_raft::Role::StandBy => Role::StandBy,
