@@ -136,6 +136,8 @@ pub use circuit_breaker as breaker;
 pub use discovery::search;
 #[doc(hidden)]
 pub use transaction::retry_policy as rerun;
+#[doc(hidden)]
+pub use transport::security::answered_in_tls;
 
 /// The former name of [`ExecResult`].
 #[deprecated(note = "renamed to `ExecResult`")]

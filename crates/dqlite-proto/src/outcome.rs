@@ -202,6 +202,8 @@ pub const ALREADY_OPEN: &str = "a database for this connection is already open";
 /// Code 1: more than one statement. Class D also reports this for every failure before a statement
 /// starts.
 pub const TAIL: &str = "nonempty statement tail";
+/// How a refusal begins if the node has no place for another client. Its code is "not leader".
+pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
 const EXEC_FAILED: &str = "leader exec failed";
 const CHECKPOINT: &str = "checkpoint in progress";
 const ROWS_IN_EXEC: &str = "rows yielded when none expected for EXEC request";

@@ -109,6 +109,8 @@ pub enum AttemptKind {
     Rejected,
     /// The server does not answer [local](crate::Consistency::Local) reads.
     NoLocalReads,
+    /// The server has as many clients as its option `max_connections` allows.
+    TooManyConnections,
 }
 
 impl AttemptKind {
@@ -127,6 +129,7 @@ impl AttemptKind {
             Self::Redirected { .. } => "redirected",
             Self::Rejected => "rejected",
             Self::NoLocalReads => "no-local-reads",
+            Self::TooManyConnections => "too-many-connections",
         }
     }
 }

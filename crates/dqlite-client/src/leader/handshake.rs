@@ -9,7 +9,9 @@
 //! ```
 
 use dqlite_proto::outcome::{self, Call, Effect};
-use dqlite_proto::{Event, NodeInfo, ParamsRef, Request, Response, ServerClass, Session, Ticket};
+use dqlite_proto::{
+    Code, Event, Failure, NodeInfo, ParamsRef, Request, Response, ServerClass, Session, Ticket,
+};
 
 use crate::address::Address;
 use crate::discovery::search::ProbeAnswer;
@@ -207,6 +209,11 @@ impl Exchange for Handshake {
                 response: Response::Server { address, .. },
             } if ticket == self.leader => self.leader_named(session, &address),
             Event::Reply { ticket, response } => self.reply(session, ticket, response),
+            Event::Failed { failure, .. } if is_at_limit(&failure) => {
+                let text = failure.message.escape_debug().to_string();
+                let answer = ProbeAnswer::Failed(AttemptKind::TooManyConnections, text);
+                Ok(Some(HandshakeResult::NotLeader(answer)))
+            }
             // Only the additional capabilities stay unknown.
             Event::Failed { ticket, .. } if self.welcome == Some(ticket) => Ok(None),
             // The members are optional.
@@ -242,6 +249,10 @@ impl Exchange for Handshake {
     fn call(&self) -> Call {
         CALL
     }
+}
+
+fn is_at_limit(failure: &Failure) -> bool {
+    failure.code == Code::NOT_LEADER && failure.message.starts_with(outcome::TOO_MANY_CONNECTIONS)
 }
 
 fn no_local_reads() -> HandshakeResult {

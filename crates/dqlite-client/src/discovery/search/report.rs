@@ -59,6 +59,17 @@ impl Search {
             "no {wanted} found within {seconds:.1} s ({} round{plural})",
             self.rounds
         );
+        let is_full = |attempt: &&Attempt| attempt.kind == AttemptKind::TooManyConnections;
+        let full = attempts.iter().find(is_full);
+        if let Some(Attempt {
+            address, text: why, ..
+        }) = full
+        {
+            text = format!(
+                "{address} had no place for this client within {seconds:.1} s: {why}; close \
+                 connections, use smaller pools, or raise the limit"
+            );
+        }
         for attempt in &attempts {
             // Writing to a string cannot fail.
             let _ = write!(text, "\n  {}  {}", attempt.address, attempt.text);
@@ -67,6 +78,7 @@ impl Search {
             text.push_str("\n  no address is known");
         }
         if !self.is_local
+            && full.is_none()
             && let Some(quorum) = self.quorum()
         {
             text.push_str(&quorum);
@@ -99,7 +111,12 @@ impl Search {
             let kind = candidate.last.as_ref().map(|(kind, ..)| kind);
             !matches!(
                 kind,
-                Some(AttemptKind::NoLeader | AttemptKind::Redirected { .. })
+                Some(
+                    AttemptKind::NoLeader
+                        | AttemptKind::Redirected { .. }
+                        | AttemptKind::Rejected
+                        | AttemptKind::Tls
+                )
             )
         };
         let (all, silent) = (voters.clone().count(), voters.filter(silent).count());

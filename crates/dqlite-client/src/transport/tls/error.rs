@@ -41,8 +41,8 @@ impl TlsError {
         }
     }
 
-    /// Returns true if no certificate or version is known to be wrong.
-    pub(crate) const fn is_passing(&self) -> bool {
+    /// Returns true if no certificate or version is known to be wrong: the connection failed.
+    pub const fn is_passing(&self) -> bool {
         self.passing
     }
 
@@ -107,7 +107,13 @@ fn by_peer(alert: AlertDescription) -> String {
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateRevoked
         | AlertDescription::AccessDenied => "peer refuses our certificate",
-        AlertDescription::NoApplicationProtocol => "peer speaks no TLS here; use dqlite://",
+        AlertDescription::NoApplicationProtocol => {
+            "peer has no secret and no certificate; give it the cluster's, or use dqlite:// \
+             without a secret"
+        }
+        AlertDescription::DecryptError => {
+            "peer refuses our signature: it has another secret, or another CA of the same name"
+        }
         AlertDescription::ProtocolVersion => "peer wants another version of TLS",
         other => return format!("peer ends the handshake: {other:?}"),
     };

@@ -17,11 +17,11 @@ use rustls::{
     ClientConfig, Error as Tls, InconsistentKeys, RootCertStore, SupportedProtocolVersion, version,
 };
 
-use super::{Files, MinVersion, Source, TlsError};
+use super::{Files, MinVersion, Source, TlsError, secret};
 use crate::transport::tls::certificate::Facts;
 use crate::transport::tls::peer_certificate::covers;
 use crate::transport::tls::verifier::{
-    RecordedReason, RecordingVerifier, TrustedCertificates, describe,
+    RecordedReason, RecordingVerifier, TrustSource, TrustedCertificates, describe,
 };
 
 type Versions<const N: usize> = [&'static SupportedProtocolVersion; N];
@@ -30,14 +30,24 @@ static ALSO_OLD: Versions<2> = [&version::TLS13, &version::TLS12];
 
 /// Loaded and checked certificates and keys.
 pub struct Identity {
-    ca: Arc<str>,
+    ca: TrustSource,
     signers: Vec<Facts>,
     trusted: Arc<TrustedCertificates>,
     server_verifier: Arc<WebPkiServerVerifier>,
     client_verifier: Arc<dyn ClientCertVerifier>,
+    #[cfg(feature = "tokio")]
+    optional_client_verifier: Arc<dyn ClientCertVerifier>,
     own: Option<Own>,
     server_name: Option<String>,
     versions: &'static [&'static SupportedProtocolVersion],
+}
+
+/// Whether a server accepts clients that show no certificate. One that is shown is always checked.
+#[cfg(feature = "tokio")]
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ClientCertificate {
+    Required,
+    Optional,
 }
 
 struct Own {
@@ -64,17 +74,24 @@ impl Identity {
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider())
                 .build()
                 .map_err(|error| wrong(&error))?;
-        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
-            .build()
-            .map_err(|error| wrong(&error))?;
+        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider());
+        let client_verifier = clients.clone().build().map_err(|error| wrong(&error))?;
         let own = own(files)?;
+        let is_derived = |own: &Own| secret::is_derived(&own.facts.issuer);
         Ok(Self {
+            #[cfg(feature = "tokio")]
+            optional_client_verifier: (clients.allow_unauthenticated().build())
+                .map_err(|error| wrong(&error))?,
+            ca: if own.as_ref().is_some_and(is_derived) {
+                TrustSource::Secret
+            } else {
+                TrustSource::File(ca.into())
+            },
             signers: signers.iter().map(|der| Facts::read(der)).collect(),
             trusted: Arc::new(TrustedCertificates {
                 trusted: signers,
                 own: own.as_ref().map(|own| own.chain().0.clone()),
             }),
-            ca: ca.into(),
             server_verifier,
             client_verifier,
             own,
@@ -143,6 +160,12 @@ impl Identity {
         self.server_name.as_deref()
     }
 
+    /// Returns true if the certificates were made from a secret.
+    #[cfg(feature = "tokio")]
+    pub(super) fn has_secret(&self) -> bool {
+        self.ca == TrustSource::Secret
+    }
+
     /// The expected certificate name of a server with this host.
     pub(super) fn name(&self, host: &str) -> Result<ServerName<'static>, TlsError> {
         let name = self.server_name.as_deref().unwrap_or(host);
@@ -155,7 +178,7 @@ impl Identity {
         let seen = RecordedReason::default();
         let witness = RecordingVerifier {
             verifier: Arc::clone(&self.server_verifier),
-            ca: Arc::clone(&self.ca),
+            ca: self.ca.clone(),
             trusted: Arc::clone(&self.trusted),
             seen: Arc::clone(&seen),
         };
@@ -175,14 +198,20 @@ impl Identity {
 
     /// The configuration for accepting, and the place where the verifier stores its reason.
     #[cfg(feature = "tokio")]
-    pub(super) fn server(&self) -> Result<(Arc<rustls::ServerConfig>, RecordedReason), TlsError> {
+    pub(super) fn server(
+        &self,
+        certificate: ClientCertificate,
+    ) -> Result<(Arc<rustls::ServerConfig>, RecordedReason), TlsError> {
         let Some(own) = &self.own else {
             return Err(TlsError::new("a server needs a certificate and its key"));
         };
         let seen = RecordedReason::default();
         let witness: RecordingVerifier<Arc<dyn ClientCertVerifier>> = RecordingVerifier {
-            verifier: Arc::clone(&self.client_verifier),
-            ca: Arc::clone(&self.ca),
+            verifier: Arc::clone(match certificate {
+                ClientCertificate::Required => &self.client_verifier,
+                ClientCertificate::Optional => &self.optional_client_verifier,
+            }),
+            ca: self.ca.clone(),
             trusted: Arc::clone(&self.trusted),
             seen: Arc::clone(&seen),
         };

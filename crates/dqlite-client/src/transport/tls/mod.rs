@@ -9,9 +9,9 @@
 //! ```
 //!
 //! The minimum version is TLS 1.3, or 1.2 if configured. The name in a server's certificate must
-//! match the host of its address, or one `server_name` for all. Servers always require a client
-//! certificate. TLS sessions are not resumed, so every connection is checked against the current
-//! certificates. Unix sockets use no TLS; file permissions protect them.
+//! match the host of its address, or one `server_name` for all. The port of a node always requires
+//! a client certificate. TLS sessions are not resumed, so every connection is checked against the
+//! current certificates. Unix sockets use no TLS; file permissions protect them.
 //!
 //! Instead of files, all processes of a cluster can share one [`Secret`].
 //!

@@ -25,6 +25,7 @@ use super::{Files, Source, TlsError};
 /// The name in the certificates of all processes. Who knows the secret may be any node, so names
 /// distinguish nothing.
 const SERVER_NAME: &str = "cluster.dqlite.internal";
+const AUTHORITY_NAME: &str = "dqlite cluster secret";
 /// Separates these keys from others that someone derives from the same secret.
 const SALT: &[u8] = b"dqlite cluster secret 1";
 const KEY_PURPOSE: &[u8] = b"certificate authority: ed25519 key";
@@ -92,15 +93,21 @@ impl Secret {
         self.0.join(",")
     }
 
-    /// Creates the authorities and a new certificate for this process.
-    pub(super) fn files(&self) -> Result<Files, TlsError> {
-        let unusable = |error: rcgen::Error| TlsError::new(format!("the secret: {error}"));
+    /// The certificates of the authorities in PEM. They are no credential: with them a program
+    /// that does not know the secret can verify a node, whose name is `cluster.dqlite.internal`.
+    pub fn authorities(&self) -> Result<String, TlsError> {
         let mut trusted = String::new();
         for secret in &self.0 {
             let key = authority_key(secret)?;
             let authority = authority().self_signed(&key).map_err(unusable)?;
             trusted.push_str(&authority.pem());
         }
+        Ok(trusted)
+    }
+
+    /// Creates the authorities and a new certificate for this process.
+    pub(super) fn files(&self) -> Result<Files, TlsError> {
+        let trusted = self.authorities()?;
         let issuer = Issuer::new(authority(), authority_key(&self.0[0])?);
         let key = KeyPair::generate_for(&PKCS_ED25519).map_err(unusable)?;
         let own = certificate().signed_by(&key, &issuer).map_err(unusable)?;
@@ -115,7 +122,7 @@ impl Secret {
 
 impl SecretSource {
     /// Returns the secret, which is read from its file if there is one.
-    pub(super) fn read(&self) -> Result<Secret, TlsError> {
+    pub fn read(&self) -> Result<Secret, TlsError> {
         match self {
             Self::Given(secret) => Ok(secret.clone()),
             Self::File(path) => {
@@ -132,6 +139,15 @@ impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret(..)")
     }
+}
+
+/// Returns true if this is the name of an authority that was derived from a secret.
+pub(super) fn is_derived(authority: &str) -> bool {
+    authority.strip_prefix("CN=") == Some(AUTHORITY_NAME)
+}
+
+fn unusable(error: impl fmt::Display) -> TlsError {
+    TlsError::new(format!("the secret: {error}"))
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {
@@ -179,7 +195,7 @@ fn authority_key(secret: &str) -> Result<KeyPair, TlsError> {
 
 fn authority() -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name = named("dqlite cluster secret");
+    params.distinguished_name = named(AUTHORITY_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params

@@ -5,11 +5,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use rustls::AlertDescription;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use super::identity::ClientCertificate;
 use super::{Identity, Peer, TlsError};
 use crate::transport::tls::nonblocking::speaks_no_tls;
 
@@ -50,20 +52,46 @@ pub async fn accept(
     stream: TcpStream,
     limit: Duration,
 ) -> Result<Stream, TlsError> {
-    let (config, seen) = identity.server()?;
+    accept_with(identity, ClientCertificate::Required, stream, limit).await
+}
+
+/// The same for a client that may present none. [`Stream::peer`] says whether it did.
+pub async fn accept_anybody(
+    identity: &Identity,
+    stream: TcpStream,
+    limit: Duration,
+) -> Result<Stream, TlsError> {
+    accept_with(identity, ClientCertificate::Optional, stream, limit).await
+}
+
+/// Returns true if a client that sends these bytes first speaks TLS.
+pub fn is_handshake(first: &[u8]) -> bool {
+    first.first() == Some(&HANDSHAKE)
+}
+
+async fn accept_with(
+    identity: &Identity,
+    certificate: ClientCertificate,
+    stream: TcpStream,
+    limit: Duration,
+) -> Result<Stream, TlsError> {
+    let (config, seen) = identity.server(certificate)?;
     let mut first = [0; 8];
     let late = |_| TlsError::new("no TLS handshake in time");
     let shaken = async {
-        let read = stream.peek(&mut first).await;
-        let foreign = matches!(first.first(), Some(byte) if *byte != HANDSHAKE);
+        let read = stream.peek(&mut first).await.unwrap_or(0);
+        let is_plain = read > 0 && !is_handshake(&first);
         let stream = BufReader::with_capacity(READ_BYTES, stream);
         let accepted = TlsAcceptor::from(config).accept(stream).await;
-        match (accepted, read) {
-            (Ok(inner), _) => Ok(Stream {
+        match accepted {
+            Ok(inner) => Ok(Stream {
                 inner: inner.into(),
             }),
-            (Err(_), Ok(read)) if foreign && read > 0 => Err(speaks_no_tls(&first[..read])),
-            (Err(error), _) => Err(explain(&error, seen.get())),
+            Err(error) if identity.has_secret() && (is_plain || lacks_secret(&error)) => {
+                Err(TlsError::new("peer has no secret, and this side needs one"))
+            }
+            Err(_) if is_plain => Err(speaks_no_tls(&first[..read])),
+            Err(error) => Err(explain(&error, seen.get())),
         }
     };
     timeout(limit, shaken).await.map_err(late)?
@@ -122,9 +150,23 @@ impl<S> Stream<S> {
     }
 }
 
+fn library_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// A peer with any secret has a certificate, and knows an authority with the name of ours.
+fn lacks_secret(error: &io::Error) -> bool {
+    matches!(
+        library_error(error),
+        Some(
+            rustls::Error::NoCertificatesPresented
+                | rustls::Error::AlertReceived(AlertDescription::UnknownCA)
+        )
+    )
+}
+
 fn explain(error: &io::Error, seen: Option<&String>) -> TlsError {
-    let inner = error.get_ref();
-    if let Some(error) = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+    if let Some(error) = library_error(error) {
         return TlsError::of(error, seen);
     }
     match error.kind() {

@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::error;
+use super::{error, secret};
 use crate::transport::tls::certificate::Facts;
 use crate::transport::tls::peer_certificate::covers;
 
@@ -28,10 +28,16 @@ pub(super) type RecordedReason = Arc<OnceLock<String>>;
 #[derive(Debug)]
 pub(super) struct RecordingVerifier<V> {
     pub(super) verifier: V,
-    /// The source of the trusted CA certificates.
-    pub(super) ca: Arc<str>,
+    pub(super) ca: TrustSource,
     pub(super) trusted: Arc<TrustedCertificates>,
     pub(super) seen: RecordedReason,
+}
+
+/// Where the trusted CA certificates come from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum TrustSource {
+    Secret,
+    File(Arc<str>),
 }
 
 /// Certificates that are trusted themselves, not only as issuers.
@@ -71,7 +77,7 @@ impl<V> RecordingVerifier<V> {
 }
 
 /// Describes the problem of a certificate.
-pub(super) fn describe(der: &[u8], reason: &CertificateError, ca: &str) -> String {
+pub(super) fn describe(der: &[u8], reason: &CertificateError, ca: &TrustSource) -> String {
     let facts = Facts::read(der);
     match reason {
         CertificateError::Expired
@@ -84,20 +90,35 @@ pub(super) fn describe(der: &[u8], reason: &CertificateError, ca: &str) -> Strin
                 |dates| format!("certificate {dates}"),
             )
         }
-        CertificateError::UnknownIssuer => {
-            format!(
-                "certificate is signed by \"{}\", which is not in {ca}",
-                facts.issuer
-            )
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            untrusted(&facts.issuer, reason, ca)
         }
-        CertificateError::BadSignature => format!(
-            "certificate says it is signed by \"{}\", but the one of that name in {ca} did not",
-            facts.issuer
-        ),
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("certificate is for {}", facts.names_text())
         }
         other => error::certificate(other),
+    }
+}
+
+/// Describes a certificate that no trusted authority has signed.
+fn untrusted(issuer: &str, reason: &CertificateError, ca: &TrustSource) -> String {
+    match (ca, secret::is_derived(issuer)) {
+        (TrustSource::Secret, true) => {
+            "peer has another secret; all nodes and clients of a cluster need the same".to_owned()
+        }
+        (TrustSource::Secret, false) => {
+            format!("peer has a certificate of \"{issuer}\", and this side a secret")
+        }
+        (TrustSource::File(ca), true) => {
+            format!("peer has a secret, and this side has none: it trusts {ca}")
+        }
+        (TrustSource::File(ca), false) if *reason == CertificateError::UnknownIssuer => {
+            format!("certificate is signed by \"{issuer}\", which is not in {ca}")
+        }
+        (TrustSource::File(ca), false) => format!(
+            "certificate says it is signed by \"{issuer}\", but the one of that name in {ca} did \
+             not"
+        ),
     }
 }
 
@@ -151,6 +172,10 @@ impl ServerCertVerifier for RecordingVerifier<Arc<WebPkiServerVerifier>> {
 
 #[cfg(feature = "tokio")]
 impl ClientCertVerifier for RecordingVerifier<Arc<dyn ClientCertVerifier>> {
+    fn client_auth_mandatory(&self) -> bool {
+        self.verifier.client_auth_mandatory()
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.verifier.root_hint_subjects()
     }
