@@ -16,6 +16,8 @@ use crate::time::unix_ms;
 
 /// Number of decisions kept for `explain`.
 const MAX_DECISIONS: usize = 100;
+/// A failed TLS handshake with another node is logged at most this often.
+const TLS_FAILURE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The last contact with a member.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +39,7 @@ pub(crate) struct NodeState {
     started_ms: u64,
     fields: Mutex<StateFields>,
     history: Mutex<EventHistory>,
+    tls_failure_logged: Mutex<Option<Instant>>,
     /// The last measurement of the data directory; null before the first.
     disk_usage: Mutex<Value>,
 }
@@ -108,6 +111,7 @@ impl NodeState {
             started_ms: unix_ms().saturating_sub(milliseconds(started.elapsed())),
             fields: Mutex::new(fields),
             history: Mutex::default(),
+            tls_failure_logged: Mutex::default(),
             disk_usage: Mutex::default(),
         }
     }
@@ -138,6 +142,7 @@ impl NodeState {
 
     /// Enters a state. A draining or removed node does not return to another state.
     pub(crate) fn enter(&self, to: State, why: &str, missing: Vec<Missing>) {
+        let why = &self.with_tls_failure(why, &missing);
         let mut fields = self.fields.lock();
         match (&mut fields.after_copy, to) {
             (None, _) | (_, State::Draining | State::Removed | State::Detached) => {
@@ -145,6 +150,20 @@ impl NodeState {
             }
             (Some(later), _) => *later = (to, why.to_owned(), missing),
         }
+    }
+
+    /// Waiting does not mend a wrong secret or certificate, so it is logged and part of the reason.
+    fn with_tls_failure(&self, why: &str, missing: &[Missing]) -> String {
+        let Some(one) = missing.iter().find(|one| one.reason.starts_with("tls: ")) else {
+            return why.to_owned();
+        };
+        let failure = format!("{}: {}", one.address, one.reason);
+        let mut logged = self.tls_failure_logged.lock();
+        if logged.is_none_or(|at| at.elapsed() >= TLS_FAILURE_INTERVAL) {
+            *logged = Some(Instant::now());
+            tracing::warn!("no connection to {failure}");
+        }
+        format!("{why}; {failure}")
     }
 
     fn change_state(

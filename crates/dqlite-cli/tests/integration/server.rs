@@ -259,14 +259,18 @@ fn connection_without_handshake_is_closed() {
 fn connection_limit_is_enforced() {
     let served = Served::start_with(|builder| builder.option("max_connections", 4));
     let mut clients: Vec<Raw> = (0..4).map(|_| served.open()).collect();
-    let mut fifth = Raw::silent(&served.address).unwrap();
-    assert!(fifth.is_closed().unwrap());
+    let mut fifth = Raw::dial(&served.address).unwrap();
+    for request in [Request::open("test"), Request::Dump { name: "test" }] {
+        fifth.send(&[request]).unwrap();
+        let refusal = fifth.reply().unwrap().failure().unwrap();
+        assert_eq!(refusal.code, Code::NOT_LEADER);
+        assert_eq!(
+            refusal.message,
+            "too many connections (max_connections = 4)"
+        );
+    }
     clients.pop();
-    await_that("room for a connection", || {
-        let mut raw = Raw::dial(&served.address)?;
-        raw.ask(&Request::Leader)
-    })
-    .unwrap();
+    await_that("room for a client", || Raw::open(&served.address, "test")).unwrap();
 }
 
 #[test]

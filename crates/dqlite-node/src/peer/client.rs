@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use dqlite_client::answered_in_tls;
 use dqlite_client::tls::TlsError;
 use dqlite_proto::{
     AnyRequest, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError, Request,
@@ -128,8 +129,20 @@ impl PeerClient {
                 Some(Event::Failed { failure, .. }) => return Err(PeerError::Refused(failure)),
                 Some(Event::Rows { .. }) | None => {}
             }
-            self.transfer().await?;
+            if let Err(reason) = self.transfer().await {
+                return Err(self.explain(reason));
+            }
         }
+    }
+
+    /// A node that refuses the TLS of this one, or the lack of it, says so instead of a reply.
+    fn explain(&mut self, reason: io::Error) -> PeerError {
+        if let Some((_, text)) = answered_in_tls(self.session.input()) {
+            return io::Error::other(text).into();
+        }
+        reason
+            .downcast::<TlsError>()
+            .map_or_else(PeerError::Io, PeerError::Tls)
     }
 
     /// Sends the output, and reads some input.

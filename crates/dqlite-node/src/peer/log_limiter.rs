@@ -1,8 +1,10 @@
 //! Limits how often a failure with the same address is logged.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use dqlite_client::tls::TlsError;
 use parking_lot::Mutex;
 
 const INTERVAL: Duration = Duration::from_mins(1);
@@ -21,5 +23,17 @@ impl LogLimiter {
             logged.insert(address.to_owned(), Instant::now());
         }
         is_due
+    }
+
+    /// Logs why an incoming TLS handshake failed, once a minute for each host and reason.
+    pub(crate) fn refused_handshake(&self, from: Option<SocketAddr>, reason: &TlsError) {
+        let host = from.map_or_else(|| "an unknown host".to_owned(), |it| it.ip().to_string());
+        let text = format!("a connection from {host} is refused: tls: {reason}");
+        // Load balancers test a port by connecting and leaving.
+        if reason.is_passing() {
+            tracing::debug!("{text}");
+        } else if self.is_due(&text) {
+            tracing::warn!("{text}");
+        }
     }
 }

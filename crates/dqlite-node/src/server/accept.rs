@@ -6,56 +6,90 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_client::tls::{Tls, stream};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::listener::{Listeners, TcpOptions};
-use super::registry::{Origin, Place};
+use super::registry::{Demand, Origin, Place};
 use super::{Shared, connection};
 use crate::channel::Socket;
 use crate::counters::{RefusalReason, add};
 
 /// Accepting fails if no descriptor is free. This pause prevents a busy loop.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often the reserve is cleared: while a connection waits for a place, and otherwise.
+const URGENT_INTERVAL: Duration = Duration::from_millis(1);
+const USUAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the task is aborted, which also ends running handshakes.
+///
+/// Each listener has a loop of its own, so an operator on this machine does not wait behind the
+/// queue of the port.
 pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpOptions) {
-    let mut handshakes = JoinSet::new();
-    loop {
-        let started = tokio::select! {
-            Some(_) = handshakes.join_next() => Ok(()),
-            accepted = listeners.tcp.accept() => accepted.and_then(|(stream, _)| {
-                // Setting options fails if the client is gone already.
-                let Some(place) = options.set(&stream).ok().and_then(|()| admit(&shared)) else {
-                    return Ok(());
-                };
-                let Some(tls) = shared.security.tls().cloned() else {
-                    return start_plain(&shared, stream.into_std()?, place);
-                };
-                handshakes.spawn(start_tls(Arc::clone(&shared), tls, stream, place));
-                Ok(())
-            }),
-            accepted = accept_unix(&listeners) => accepted.and_then(|stream| {
-                let start = |place| start_plain(&shared, stream.into_std()?, place);
-                admit(&shared).map_or(Ok(()), start)
-            }),
-        };
-        if let Err(reason) = started {
-            tracing::warn!("accept: {reason}");
-            tokio::time::sleep(RETRY_DELAY).await;
+    let tcp = async {
+        let mut handshakes = JoinSet::new();
+        loop {
+            let started = accept_tcp(&shared, &listeners.tcp, &options, &mut handshakes).await;
+            pause_after_error(started).await;
+            while handshakes.try_join_next().is_some() {}
         }
+    };
+    let unix = async {
+        while let Some(unix) = &listeners.unix {
+            pause_after_error(accept_unix(&shared, &unix.listener).await).await;
+        }
+    };
+    let reserve = async {
+        loop {
+            sleep(USUAL_INTERVAL).await;
+            shared.registry.clear_reserve(Demand::Usual);
+        }
+    };
+    tokio::join!(tcp, unix, reserve);
+}
+
+async fn accept_tcp(
+    shared: &Arc<Shared>,
+    listener: &TcpListener,
+    options: &TcpOptions,
+    handshakes: &mut JoinSet<()>,
+) -> io::Result<()> {
+    let (stream, _) = listener.accept().await?;
+    if options.set(&stream).is_err() {
+        // The client is gone already.
+        return Ok(());
+    }
+    let place = admit(shared).await;
+    let Some(tls) = shared.security.tls().cloned() else {
+        return start_plain(shared, stream.into_std()?, place);
+    };
+    handshakes.spawn(start_tls(Arc::clone(shared), tls, stream, place));
+    Ok(())
+}
+
+async fn accept_unix(shared: &Arc<Shared>, listener: &UnixListener) -> io::Result<()> {
+    let (stream, _) = listener.accept().await?;
+    start_plain(shared, stream.into_std()?, admit(shared).await)
+}
+
+async fn pause_after_error(started: io::Result<()>) {
+    if let Err(reason) = started {
+        tracing::warn!("accept: {reason}");
+        sleep(RETRY_DELAY).await;
     }
 }
 
-fn admit(shared: &Shared) -> Option<Place> {
-    let place = shared.registry.admit(Origin::Client);
-    if place.is_some() {
-        add(&shared.counters().accepted, 1);
-    } else {
-        shared.counters().refuse(RefusalReason::Connections);
-        tracing::warn!("connection refused: max_connections are open");
+/// Waits until a visitor has made room. Later connections wait in the queue of the system.
+async fn admit(shared: &Shared) -> Place {
+    loop {
+        if let Some(place) = shared.registry.admit(Origin::Visitor) {
+            add(&shared.counters().accepted, 1);
+            return place;
+        }
+        shared.registry.clear_reserve(Demand::Urgent);
+        sleep(URGENT_INTERVAL).await;
     }
-    place
 }
 
 fn start_plain(shared: &Arc<Shared>, stream: impl Into<OwnedFd>, place: Place) -> io::Result<()> {
@@ -63,11 +97,16 @@ fn start_plain(shared: &Arc<Shared>, stream: impl Into<OwnedFd>, place: Place) -
 }
 
 async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Place) {
-    let stream = match stream::accept(&tls.identity(), stream, shared.handshake_timeout).await {
+    let (identity, from) = (tls.identity(), stream.peer_addr().ok());
+    let shaken = tokio::select! {
+        shaken = stream::accept(&identity, stream, shared.handshake_timeout) => shaken,
+        () = place.dismissal() => return shared.counters().refuse(RefusalReason::Connections),
+    };
+    let stream = match shaken {
         Ok(stream) => stream,
         Err(reason) => {
             shared.counters().refuse(RefusalReason::Tls);
-            return tracing::info!("connection refused: tls: {reason}");
+            return shared.logged.refused_handshake(from, &reason);
         }
     };
     let certificate = stream.peer();
@@ -75,12 +114,5 @@ async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Plac
         Socket::tls(stream).and_then(|it| connection::spawn(shared, it, place, certificate));
     if let Err(reason) = started {
         tracing::warn!("accept: {reason}");
-    }
-}
-
-async fn accept_unix(listeners: &Listeners) -> io::Result<UnixStream> {
-    match &listeners.unix {
-        Some(unix) => unix.listener.accept().await.map(|(stream, _)| stream),
-        None => std::future::pending().await,
     }
 }

@@ -6,7 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::thread;
 
-use dqlite_client::tls::Peer;
+use dqlite_client::tls::stream::is_handshake;
+use dqlite_client::tls::{Peer, TlsError};
 use dqlite_proto::database_name::check_database;
 use dqlite_proto::frame::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::wire::Reader;
@@ -23,8 +24,6 @@ use crate::session::{Session, check_schema, position};
 
 /// SQLite's recursion is limited to fit into this. Only the used part takes memory.
 const STACK_BYTES: usize = 8 << 20;
-/// The first bytes of a TLS handshake, in any version.
-const CLIENT_HELLO: [u8; 2] = [22, 3];
 /// A fatal TLS alert that the user's client reports: `no_application_protocol`.
 const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
 
@@ -52,26 +51,27 @@ fn serve(
     certificate: Option<&Peer>,
 ) -> Option<()> {
     let version = handshake(shared, &mut socket)?;
-    let settings = match place.origin {
-        Origin::Own => &shared.own_channels,
-        _ => &shared.sessions.channels,
+    let (settings, permission) = if place.is(Origin::Own) {
+        (&shared.own_channels, Permission::Own)
+    } else if shared.security.may_administrate(certificate) {
+        (&shared.sessions.channels, Permission::Administration)
+    } else {
+        (&shared.sessions.channels, Permission::Statements)
     };
     let channel = Channel::new(socket, Arc::clone(settings), place.number).ok()?;
-    let mut request = Request::default();
-    channel.receive(&mut request, ClientState::New).ok()?;
-    let permission = match place.origin {
-        Origin::Own => Permission::Own,
-        _ if shared.security.may_administrate(certificate) => Permission::Administration,
-        _ => Permission::Statements,
-    };
     let client = Client {
         shared,
         channel: Arc::new(channel),
         permission,
         version,
     };
-    let introduced = client.serve(&mut request).ok()?;
-    client.channel.flush().ok()?;
+    let introduced = client.serve(&place);
+    if introduced.is_err() && place.is(Origin::Dismissed) {
+        // With this code, a client repeats an unanswered request on a new connection.
+        let reason = format!("closed by the node: {}", too_many_connections(shared));
+        client.fail(failure(Code::NOT_LEADER, reason));
+    }
+    let introduced = client.channel.flush().and(introduced).ok()?;
     let socket = Arc::into_inner(client.channel)?.into_socket();
     peer_streams::serve(shared, socket, place, (introduced, certificate));
     Some(())
@@ -86,28 +86,50 @@ fn handshake(shared: &Shared, socket: &mut Socket) -> Option<u64> {
         return Some(version);
     }
     shared.counters().refuse(RefusalReason::Handshake);
-    if first.starts_with(&CLIENT_HELLO) {
+    if is_handshake(&first) && !socket.has_tls() {
+        let from = socket.handle().peer_addr().ok();
+        let reason = "peer has a secret or a certificate, and this node has none";
+        let from = from.and_then(|address| address.as_socket());
+        shared
+            .logged
+            .refused_handshake(from, &TlsError::new(reason));
         socket.write_all(&NO_TLS_HERE).ok()?;
     }
     None
 }
 
 impl Client<'_> {
-    /// Answers requests, beginning with this one, until another node introduces itself.
-    fn serve(&self, request: &mut Request) -> Result<peer_streams::Introduction, Closed> {
-        let mut is_first = true;
-        loop {
+    /// Answers requests until another node introduces itself.
+    fn serve(&self, place: &Place) -> Result<peer_streams::Introduction, Closed> {
+        let (request, mut state) = (&mut Request::default(), ClientState::New);
+        while !place.is(Origin::Dismissed) {
+            self.channel.receive(request, state)?;
+            let is_first = state == ClientState::New;
             if let Some(introduction) = peer_streams::Introduction::of(request, is_first) {
                 return Ok(introduction);
             }
             match request.kind() {
+                RequestKind::OPEN | RequestKind::DUMP if !place.become_client() => self.turn_away(),
                 RequestKind::OPEN => self.open(request)?,
-                kind if Session::answers(kind) => self.answer_without_database(request),
-                _ => self.answer(request)?,
+                kind if Session::answers(kind) => {
+                    place.while_busy(|| self.answer_without_database(request));
+                }
+                _ => place.while_busy(|| self.answer(request))?,
             }
-            is_first = false;
-            self.channel.receive(request, ClientState::NoDatabase)?;
+            state = ClientState::NoDatabase;
         }
+        Err(Closed)
+    }
+
+    /// Refuses a client beyond the limit. The code makes every driver try again on a new
+    /// connection. This one stays open, because a reset could overtake the reply.
+    fn turn_away(&self) {
+        let reason = too_many_connections(self.shared);
+        if self.shared.logged.is_due(&reason) {
+            tracing::warn!("clients are refused: {reason}");
+        }
+        let why = failure(Code::NOT_LEADER, reason);
+        self.channel.refuse(RefusalReason::Connections, why);
     }
 
     /// Opens a database, and answers all requests until its session is over.
@@ -161,6 +183,14 @@ impl Client<'_> {
             _ => self.fail(failure(Code::NOTFOUND, outcome::NO_DATABASE)),
         }
     }
+}
+
+fn too_many_connections(shared: &Shared) -> String {
+    let limit = shared.registry.max_clients();
+    format!(
+        "{} (max_connections = {limit})",
+        outcome::TOO_MANY_CONNECTIONS
+    )
 }
 
 /// The name and the access that an OPEN asks for.

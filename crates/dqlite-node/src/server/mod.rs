@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::listener::Listeners;
-use self::registry::{Origin, Registry};
+use self::registry::{Capacity, Origin, Registry};
 use crate::channel::{ChannelSettings, Socket};
 use crate::config::NodeConfig;
 use crate::counters::Counters;
@@ -37,6 +37,7 @@ use crate::error::HostError;
 use crate::node_state::NodeState;
 use crate::peer::authorization::PeerAuthorizer;
 use crate::peer::client::PeerClient;
+use crate::peer::log_limiter::LogLimiter;
 use crate::replica::Replica;
 use crate::session::SessionSettings;
 use crate::tls::Security;
@@ -45,6 +46,9 @@ use crate::tls::Security;
 const FDS_KEPT: u64 = 128;
 /// A client's socket, and temporary files of its statements.
 const FDS_EACH: u64 = 3;
+/// The connections beyond `max_connections`, depending on the descriptors.
+const MIN_RESERVE: u64 = 16;
+const MAX_RESERVE: u64 = 128;
 
 /// What answers the requests.
 #[derive(Clone, Debug)]
@@ -68,6 +72,8 @@ struct Shared {
     security: Security,
     authorizer: PeerAuthorizer,
     registry: Registry,
+    /// For refusals, which may come by the thousand.
+    logged: LogLimiter,
     /// The members to report if raft knows none, as on a spare. A first node that has lost its disk
     /// would take an empty list as proof that no cluster exists, and create a new one.
     known_members: Mutex<Vec<NodeInfo>>,
@@ -103,7 +109,8 @@ impl Server {
             backend: backend.subscribe(),
             authorizer: PeerAuthorizer::new(security.clone()),
             security,
-            registry: Registry::new(max_connections(config, &state)),
+            registry: Registry::new(capacity(config, &state)),
+            logged: LogLimiter::default(),
             known_members: Mutex::default(),
             handshake_timeout: Duration::from_secs_f64(config.handshake_timeout),
             runs_batches: config.group_commit,
@@ -218,9 +225,10 @@ impl Shared {
 }
 
 /// The configured maximum, or less if there are not enough descriptors.
-fn max_connections(config: &NodeConfig, state: &NodeState) -> usize {
+fn capacity(config: &NodeConfig, state: &NodeState) -> Capacity {
     let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
-    let room = (descriptors.saturating_sub(FDS_KEPT) / FDS_EACH).max(1);
+    let reserve = (descriptors / 16).clamp(MIN_RESERVE, MAX_RESERVE);
+    let room = (descriptors.saturating_sub(FDS_KEPT + reserve) / FDS_EACH).max(1);
     let (room, asked) = (
         u32::try_from(room).unwrap_or(u32::MAX),
         config.max_connections,
@@ -229,5 +237,8 @@ fn max_connections(config: &NodeConfig, state: &NodeState) -> usize {
         let text = format!("max_connections = {asked}: the limit of descriptors allows {room}");
         state.warn("max_connections", text);
     }
-    room.min(asked) as usize
+    Capacity {
+        clients: room.min(asked) as usize,
+        reserve: usize::try_from(reserve).unwrap_or_default(),
+    }
 }

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dqlite::blocking::{Admin, Connection};
-use dqlite::{Config, ErrorKind, Node, Role};
+use dqlite::{Config, ErrorKind, Event, Node, Role};
 use dqlite_testkit::ports;
 use tempfile::TempDir;
 
@@ -78,6 +79,54 @@ fn cluster_accepts_only_clients_with_its_secret() {
     }
     let own = nodes[0].client("app").unwrap();
     Connection::open(&own).unwrap();
+}
+
+#[test]
+fn missing_or_wrong_secret_is_named_on_both_sides() {
+    const OWN: &str = "7f3c1be09a5d4e2288c46f0b1d9e3a57";
+    for (of_node, of_visitor, visitor_hears, node_logs) in [
+        (
+            OWN,
+            OTHER,
+            "peer has another secret",
+            "it has another secret",
+        ),
+        (OWN, "", "peer needs a secret", "peer has no secret"),
+        ("", OWN, "peer has no secret", "peer has a secret"),
+    ] {
+        let folder = TempDir::new().unwrap();
+        let addresses = [(); 2].map(|()| ports::free_address().unwrap());
+        let [(node, log), (joining, joining_log)] =
+            [(0, of_node), (1, of_visitor)].map(|(at, secret)| {
+                let node = Node::builder(&addresses[at], folder.path().join(&addresses[at]))
+                    .executable(EXECUTABLE)
+                    .cluster(&addresses[..=at])
+                    .ready_grace(Duration::ZERO)
+                    .option("secret", Some(secret).filter(|it| !it.is_empty()));
+                let (node, log) = (node.build().unwrap(), Arc::new(Mutex::new(String::new())));
+                let lines = Arc::clone(&log);
+                node.on_event(move |event| {
+                    if let Event::Log(line) = event
+                        && line.contains("WARN")
+                    {
+                        lines.lock().unwrap().push_str(line);
+                    }
+                });
+                node.start().unwrap();
+                (node, log)
+            });
+        let config = client(std::slice::from_ref(&node), of_visitor);
+        for _ in 0..3 {
+            let error = Connection::open(&config).unwrap_err();
+            assert!(error.to_string().contains(visitor_hears), "{error}");
+        }
+        await_that("the state", || joining.why().contains(visitor_hears));
+        for (log, text) in [(joining_log, visitor_hears), (log, node_logs)] {
+            await_that(text, || log.lock().unwrap().contains(text));
+            let log = log.lock().unwrap();
+            assert_eq!(log.matches(text).count(), 1, "{log}");
+        }
+    }
 }
 
 #[test]
