@@ -121,7 +121,8 @@ class NodeOptions(TypedDict, total=False):
         The process is ended and started again if raft's thread is stuck for this long; 0 means
         never. At least two election timeouts.
     max_connections: integer, 1 to 100000; default 1024
-        The maximum number of client connections.
+        The maximum number of connections that use a database. Operators and other nodes connect
+        beyond it.
     max_frame_bytes: integer, 65536 to 1073741824; default 134217728
         The maximum size of a request.
     max_reply_bytes: integer, 67108864 to 1073741824; default 1073741824
@@ -152,7 +153,10 @@ class NodeOptions(TypedDict, total=False):
         The address at which the node answers health checks, Prometheus and browsers over HTTP.
         By default there is none. Beyond loopback it needs TLS or `admin_token`.
     admin_token: text
-        A token of at least 16 characters that every request to `admin_address` must contain.
+        A token of at least 16 characters that requests to `admin_address` must contain, except
+        those for `/livez` and `/readyz`. With it they need no client certificate.
+    admin_token_file: path
+        A file that contains the token. It is read again every `tls_reload_interval`.
     log_level: error, warn, info, debug, trace; default info
         The least severe messages that are logged.
     trace_sql: off, error, warn, info, debug, trace; default off
@@ -227,6 +231,7 @@ class NodeOptions(TypedDict, total=False):
     user_timeout_ms: int | None
     admin_address: str | None
     admin_token: str | None
+    admin_token_file: Path | None
     log_level: Literal["error", "warn", "info", "debug", "trace"] | None
     trace_sql: Literal["off", "error", "warn", "info", "debug", "trace"] | None
     slow_statement_ms: int | None

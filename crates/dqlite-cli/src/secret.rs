@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use clap::Subcommand;
-use dqlite_client::tls::Secret as ClusterSecret;
+use dqlite_client::tls::{Secret as ClusterSecret, SecretSource};
 
 use crate::cli::exit_status::ExitStatus;
 
@@ -22,14 +22,26 @@ pub(crate) enum Secret {
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
+    /// Print the certificate of the authority that a secret stands for.
+    ///
+    /// It is no credential. Prometheus or curl verify the HTTPS of a node with it, under the name
+    /// `cluster.dqlite.internal`.
+    Ca {
+        /// The file that contains the secret.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
 }
 
 pub(crate) fn run(command: &Secret) -> Result<ExitStatus> {
-    let Secret::New { file } = command;
-    let secret = ClusterSecret::generate()?.reveal();
-    match file {
-        None => writeln!(std::io::stdout(), "{secret}")?,
-        Some(path) => write(path, &secret)?,
+    let generate = || ClusterSecret::generate().map(|secret| secret.reveal());
+    match command {
+        Secret::New { file: None } => writeln!(std::io::stdout(), "{}", generate()?)?,
+        Secret::New { file: Some(path) } => write(path, &generate()?)?,
+        Secret::Ca { file } => {
+            let secret = SecretSource::File(file.clone()).read()?;
+            write!(std::io::stdout(), "{}", secret.authorities()?)?;
+        }
     }
     Ok(ExitStatus::Success)
 }

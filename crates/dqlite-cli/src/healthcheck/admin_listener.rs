@@ -1,9 +1,9 @@
 //! Asks the admin listener of a node.
 
-use std::env;
 use std::time::Duration;
+use std::{env, fs};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use dqlite_client::Address;
 use dqlite_client::tls::{Secret, SecretSource, Tls, stream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -37,7 +37,7 @@ pub(super) fn check(url: &str, cluster: &ClusterArgs, check: Check) -> Result<Re
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let answer = runtime.block_on(async { timeout(limit, listener.get(path)).await });
+    let answer = runtime.block_on(async { timeout(limit, listener.ask(path)).await });
     Ok(match answer {
         Ok(Ok(answer)) => verdict(&answer, url, path),
         Ok(Err(reason)) => Err(format!("{url}: {reason}")),
@@ -63,7 +63,8 @@ impl<'u> Listener<'u> {
                     Some(tls) => Some(tls),
                     None => tls_of_environment()?,
                 };
-                let reason = "needs a certificate (--ca, --cert, --key) or DQLITE_SECRET";
+                let reason = "needs --ca or DQLITE_SECRET to verify the node; --live and --ready \
+                              also work over http://";
                 Some(tls.ok_or_else(|| ExitStatus::Usage.error(format!("{url} {reason}")))?)
             }
             _ => return Err(wrong("must begin with http:// or https://")),
@@ -72,17 +73,26 @@ impl<'u> Listener<'u> {
             authority,
             host,
             tls,
-            token: env::var("DQLITE_ADMIN_TOKEN").ok(),
+            token: token_of_environment()?,
         })
     }
 
-    async fn get(&self, path: &str) -> Result<String> {
+    /// Sends the token only if the listener asks for it. One that has TLS does not ask over HTTP.
+    async fn ask(&self, path: &str) -> Result<String> {
+        let answer = self.get(path, None).await?;
+        match self.token.as_deref().filter(|_| asks_for_token(&answer)) {
+            Some(token) => self.get(path, Some(token)).await,
+            None => Ok(answer),
+        }
+    }
+
+    async fn get(&self, path: &str, token: Option<&str>) -> Result<String> {
         let stream = TcpStream::connect(self.authority).await?;
         match &self.tls {
-            None => self.exchange(stream, path).await,
+            None => self.exchange(stream, path, token).await,
             Some(tls) => {
                 let stream = stream::connect(&tls.identity(), &self.host, stream).await?;
-                self.exchange(stream, path).await
+                self.exchange(stream, path, token).await
             }
         }
     }
@@ -92,9 +102,10 @@ impl<'u> Listener<'u> {
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
         path: &str,
+        token: Option<&str>,
     ) -> Result<String> {
         let mut request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\n", self.authority);
-        if let Some(token) = &self.token {
+        if let Some(token) = token {
             request.push_str("Authorization: Bearer ");
             request.extend(token.chars().filter(|c| !c.is_control()));
             request.push_str("\r\n");
@@ -111,14 +122,38 @@ impl<'u> Listener<'u> {
     }
 }
 
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn token_of_environment() -> Result<Option<String>> {
+    match (
+        variable("DQLITE_ADMIN_TOKEN"),
+        variable("DQLITE_ADMIN_TOKEN_FILE"),
+    ) {
+        (None, Some(file)) => {
+            let text = fs::read_to_string(&file).with_context(|| format!("read {file}"))?;
+            Ok(Some(text.trim().to_owned()))
+        }
+        (token, _) => Ok(token),
+    }
+}
+
 fn tls_of_environment() -> Result<Option<Tls>> {
-    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
     let source = match (variable("DQLITE_SECRET"), variable("DQLITE_SECRET_FILE")) {
         (Some(secret), _) => SecretSource::Given(Secret::parse(&secret)?),
         (None, Some(file)) => SecretSource::File(file.into()),
         (None, None) => return Ok(None),
     };
     Ok(Some(Tls::from_secret(source)?))
+}
+
+/// Returns true if a check has failed, and the token would give its verdict or its reason.
+fn asks_for_token(answer: &str) -> bool {
+    let mut head = answer.lines().take_while(|line| !line.is_empty());
+    let status = head.next().and_then(|line| line.split_whitespace().nth(1));
+    status != Some("200")
+        && head.any(|line| line.to_ascii_lowercase().starts_with("www-authenticate:"))
 }
 
 /// Reads the status and the reason in an answer.
@@ -129,7 +164,9 @@ fn verdict(answer: &str, url: &str, path: &str) -> Result<(), String> {
     let body = body.trim().replace('\n', "; ");
     match words.next().filter(|_| is_http) {
         Some("200") => Ok(()),
-        Some("401") => Err(format!("{url}: {body}: set DQLITE_ADMIN_TOKEN")),
+        Some("401") => Err(format!(
+            "{url}: {body}: set DQLITE_ADMIN_TOKEN or DQLITE_ADMIN_TOKEN_FILE"
+        )),
         Some("503") if path == "/leader" && body.is_empty() => Err("there is no leader".to_owned()),
         Some("503") if path == "/leader" => Err(format!("{body} leads, not this node")),
         Some("503") => Err(body),

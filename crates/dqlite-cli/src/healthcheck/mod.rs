@@ -25,8 +25,8 @@ Example, in a Dockerfile:
 pub(crate) struct Healthcheck {
     /// The node: HOST:PORT, a URL, or its data directory.
     target: Option<String>,
-    /// Ask the node's `admin_address`, such as `http://127.0.0.1:9100`. Sends the token in
-    /// `DQLITE_ADMIN_TOKEN`.
+    /// Ask the node's `admin_address`, such as `http://127.0.0.1:9100`. The token is
+    /// `DQLITE_ADMIN_TOKEN`, or in the file `DQLITE_ADMIN_TOKEN_FILE`.
     #[arg(long, value_name = "URL", conflicts_with = "target")]
     admin: Option<String>,
     #[command(flatten)]

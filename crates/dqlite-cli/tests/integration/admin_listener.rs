@@ -12,10 +12,12 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use dqlite::{Node, NodeBuilder};
+use dqlite_client::tls::{Files, Identity, SecretSource, Source, Tls, stream};
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
 use dqlite_testkit::{Cluster, ports};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TOKEN: &str = "correct horse battery";
@@ -170,7 +172,7 @@ fn listener_is_protected_and_limited() {
     let directory = tempfile::tempdir().unwrap();
     let (node, admin) = node(&directory, |builder| builder.admin_token(TOKEN));
     node.start().unwrap();
-    assert_eq!(get(&admin, "/livez").0, 401);
+    assert_eq!(get(&admin, "/status").0, 401);
     let allowed = format!("GET /status HTTP/1.1\r\nHost: any\r\nAuthorization: Bearer {TOKEN}");
     assert_eq!(request(&admin, &allowed).0, 200);
     let long = format!("{allowed}\r\nX: {}", "x".repeat(20_000));
@@ -193,6 +195,101 @@ fn listener_is_protected_and_limited() {
     assert!(is_free().is_err(), "more than 64 connections");
     await_that("free connection", is_free).unwrap();
     drop(silent);
+}
+
+#[test]
+fn probes_need_no_token_and_give_no_reason_without_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, absent) = (
+        directory.path().join("token"),
+        ports::free_address().unwrap(),
+    );
+    std::fs::write(&file, format!("{TOKEN}\n")).unwrap();
+    let (node, admin) = node(&directory, |builder| {
+        let builder = builder.admin_token_file(&file).cluster([&absent]);
+        builder
+            .option("tls_reload_interval", 1)
+            .ready_grace(Duration::ZERO)
+    });
+    node.start().unwrap();
+    assert_eq!(get(&admin, "/livez"), (200, "ok\n".to_owned()));
+    let refused = (503, "failed; the reason needs a credential\n".to_owned());
+    assert_eq!(get(&admin, "/readyz"), refused);
+    for path in ["/", "/leader", "/status", "/metrics", "/events", "/livez/"] {
+        assert_eq!(get(&admin, path).0, 401, "{path}");
+    }
+
+    let mut check = Command::new(EXECUTABLE);
+    check.args(["healthcheck", "--admin", &admin]);
+    let output = check.env("DQLITE_ADMIN_TOKEN_FILE", &file).output();
+    let reason = String::from_utf8(output.unwrap().stderr).unwrap();
+    assert!(reason.contains("[-]node "), "{reason}");
+
+    let with = |token| {
+        let head = format!("GET /metrics HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}");
+        request(&admin, &head).0
+    };
+    assert_eq!(with(TOKEN), 200);
+    std::fs::write(&file, "another long token").unwrap();
+    let is_accepted = || (with("another long token") == 200).then_some(()).ok_or(());
+    await_that("new token", is_accepted).unwrap();
+    assert_eq!(with(TOKEN), 401);
+}
+
+/// The first line of the answer over HTTPS.
+fn get_with_tls(address: &str, files: Files, path: &str, token: &str) -> String {
+    let identity = Identity::load(&files).unwrap();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let socket = tokio::net::TcpStream::connect(address).await.unwrap();
+        let mut stream = stream::connect(&identity, "", socket).await.unwrap();
+        let request = format!("GET {path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        answer.lines().next().unwrap().to_owned()
+    })
+}
+
+#[test]
+fn node_with_a_secret_serves_probes_and_the_owner_of_the_token() {
+    for token in [Some(TOKEN), None] {
+        let directory = tempfile::tempdir().unwrap();
+        let secret = directory.path().join("secret");
+        std::fs::write(&secret, "7f3c1be09a5d4e2288c46f0b1d9e3a57").unwrap();
+        let admin = ports::free_address().unwrap();
+        // It listens on loopback only, under a name that the node does not know as loopback.
+        let exposed = format!("[::ffff:{}", admin.replace(':', "]:"));
+        let (node, _) = node(&directory, |builder| {
+            let builder = builder.secret_file(&secret).admin_address(&exposed);
+            builder.option("admin_token", token)
+        });
+        node.start().unwrap();
+        node.wait_ready(CLUSTER_TIMEOUT).unwrap();
+
+        assert_eq!(get(&admin, "/readyz"), (200, "ok\n".to_owned()));
+        let plain = format!("GET /metrics HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {TOKEN}");
+        let (status, head, _) = request(&admin, &plain);
+        assert!(
+            status == 403 && !head.contains("www-authenticate"),
+            "{head}"
+        );
+
+        let mut authority = Command::new(EXECUTABLE);
+        let authority = authority.args(["secret", "ca"]).arg(&secret).output();
+        let anybody = Files::new(Source::Pem(authority.unwrap().stdout))
+            .with_server_name("cluster.dqlite.internal");
+        let owner = Tls::from_secret(SecretSource::File(secret)).unwrap();
+        let (refused, by_token) = token.map_or(("403", "403"), |_| ("401", "200"));
+        for (files, path, token, status) in [
+            (&anybody, "/livez", "", "200"),
+            (&anybody, "/metrics", "", refused),
+            (&anybody, "/metrics", TOKEN, by_token),
+            (owner.files(), "/metrics", TOKEN, "200"),
+        ] {
+            let answer = get_with_tls(&admin, files.clone(), path, token);
+            assert!(answer.contains(status), "{path} with {token:?}: {answer}");
+        }
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::{InitialState, NodeConfig, OptionSpec, ValueType, find, is_given};
 use crate::{Options, address};
 
 /// The shortest valid `admin_token`.
-const MIN_TOKEN_BYTES: usize = 16;
+pub const MIN_TOKEN_BYTES: usize = 16;
 
 /// An invalid option.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,12 +139,18 @@ fn contradictions(options: &Options) -> Vec<Complaint> {
 }
 
 fn wrong_admin_token(config: &NodeConfig) -> Option<Complaint> {
-    let reason = match (&config.admin_token, &config.admin_address) {
-        (Some(token), _) if token.len() < MIN_TOKEN_BYTES => "must have at least 16 characters",
-        (Some(_), None) => "needs admin_address",
+    let (option, reason) = match (&config.admin_token, &config.admin_token_file) {
+        (Some(_), Some(_)) => ("admin_token", "and admin_token_file exclude each other"),
+        (Some(token), _) if token.len() < MIN_TOKEN_BYTES => {
+            ("admin_token", "must have at least 16 characters")
+        }
+        (Some(_), _) if config.admin_address.is_none() => ("admin_token", "needs admin_address"),
+        (_, Some(_)) if config.admin_address.is_none() => {
+            ("admin_token_file", "needs admin_address")
+        }
         _ => return None,
     };
-    Some(Complaint::missing("admin_token", reason))
+    Some(Complaint::missing(option, reason))
 }
 
 /// Returns an option that contradicts the secret, if there is one.

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::Options;
 
-pub use check::{Complaint, check};
+pub use check::{Complaint, MIN_TOKEN_BYTES, check};
 pub use documentation::{help_text, markdown_row, markdown_table, python_class};
 pub use enums::{
     InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TrailingStrategy,

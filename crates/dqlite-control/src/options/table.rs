@@ -171,7 +171,8 @@ options! {
         /// The process is ended and started again if raft's thread is stuck for this long; 0 means
         /// never. At least two election timeouts.
         watchdog_timeout: f64 = 5.0, Seconds(0.0, HOUR);
-        /// The maximum number of client connections.
+        /// The maximum number of connections that use a database. Operators and other nodes connect
+        /// beyond it.
         max_connections: u32 = 1024, Integer(1, 100_000);
         /// The maximum size of a request.
         max_frame_bytes: u32 = 128 << 20, Integer(64 * KIB, 1024 * MIB);
@@ -202,8 +203,11 @@ options! {
         /// The address at which the node answers health checks, Prometheus and browsers over HTTP.
         /// By default there is none. Beyond loopback it needs TLS or `admin_token`.
         admin_address: Option<String> = None, ListenAddress;
-        /// A token of at least 16 characters that every request to `admin_address` must contain.
+        /// A token of at least 16 characters that requests to `admin_address` must contain, except
+        /// those for `/livez` and `/readyz`. With it they need no client certificate.
         admin_token: Option<String> = None, Secret;
+        /// A file that contains the token. It is read again every `tls_reload_interval`.
+        admin_token_file: Option<PathBuf> = None, Path;
         /// The least severe messages that are logged.
         log_level: LogLevel = LogLevel::Info, Keyword(LogLevel::KEYWORDS), at_runtime;
         /// The log level of executed statements. They are logged with their duration and without

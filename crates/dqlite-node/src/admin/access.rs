@@ -1,17 +1,16 @@
-//! Decides who may read the pages.
+//! Decides who may read the pages. Everybody may learn the verdict of a probe.
 //!
 //! | address | connection | needed |
 //! |---|---|---|
-//! | loopback | HTTP | `admin_token` if it is set |
-//! | other, node with TLS | HTTPS | a client certificate, and `admin_token` if it is set |
-//! | other, node without TLS | HTTP | `admin_token` |
+//! | loopback | HTTP | the token if there is one |
+//! | other, node with TLS | HTTPS | the token if there is one, else a client certificate |
+//! | other, node without TLS | HTTP | the token |
 
 use std::net::IpAddr;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use dqlite_client::tls::Tls;
 
+use super::token::Token;
 use crate::config::{Complaint, NodeConfig, address};
 use crate::error::HostError;
 use crate::tls::{Security, is_loopback};
@@ -21,16 +20,29 @@ use crate::tls::{Security, is_loopback};
 pub(super) struct Access {
     address: String,
     tls: Option<Tls>,
-    token: Option<String>,
+    pub(super) token: Option<Token>,
     /// The names under which the node may be asked.
     hosts: Vec<String>,
+}
+
+/// The kind of connection on which a request arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Transport {
+    Plain,
+    Tls,
+    /// TLS with a client certificate that the node accepts.
+    MutualTls,
 }
 
 /// The reason why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
+    /// The listener has TLS, and the request came without.
+    Unencrypted,
     /// The token is missing or wrong.
     Token,
+    /// There is no token, and the client has shown no certificate.
+    Certificate,
     /// The request is meant for another host.
     Host,
 }
@@ -43,8 +55,8 @@ impl Access {
         };
         let address = address::to_listen_on(given).unwrap_or_else(|_| given.clone());
         let host = address::host(&address);
+        let token = Token::new(config)?;
         let tls = security.tls().filter(|_| !is_loopback(&host)).cloned();
-        let token = config.admin_token.clone();
         if !is_loopback(&host) && tls.is_none() && token.is_none() {
             let reason = "other machines can reach it: set admin_token, or secret or tls_cert";
             let complaint = Complaint::new("admin_address", &given.as_str().into(), reason);
@@ -81,19 +93,20 @@ impl Access {
     /// its own that resolves to this machine (DNS rebinding). So only known names are accepted.
     pub(super) fn check(
         &self,
+        transport: Transport,
         authorization: Option<&str>,
         host: Option<&str>,
     ) -> Result<(), Refusal> {
-        if let Some(token) = &self.token {
-            let given = authorization.and_then(token_of).unwrap_or_default();
-            return if is_equal(given.as_bytes(), token.as_bytes()) {
-                Ok(())
-            } else {
-                Err(Refusal::Token)
-            };
+        let require = |is_met: bool, refusal| is_met.then_some(()).ok_or(refusal);
+        match (&self.token, transport) {
+            (_, Transport::Plain) if self.tls.is_some() => Err(Refusal::Unencrypted),
+            (Some(token), _) => require(token.is_in(authorization), Refusal::Token),
+            (None, Transport::MutualTls) => Ok(()),
+            (None, Transport::Tls) => Err(Refusal::Certificate),
+            (None, Transport::Plain) => {
+                require(host.is_none_or(|it| self.is_own_name(it)), Refusal::Host)
+            }
         }
-        let is_safe = self.tls.is_some() || host.is_none_or(|host| self.is_own_name(host));
-        is_safe.then_some(()).ok_or(Refusal::Host)
     }
 
     fn is_own_name(&self, host: &str) -> bool {
@@ -108,29 +121,10 @@ impl Access {
     }
 }
 
-/// Returns the token in `Bearer TOKEN`, or the password in `Basic`, which browsers send.
-fn token_of(authorization: &str) -> Option<String> {
-    let (scheme, value) = authorization.split_once(' ')?;
-    let value = value.trim();
-    if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(value.to_owned());
-    }
-    if !scheme.eq_ignore_ascii_case("basic") {
-        return None;
-    }
-    let decoded = String::from_utf8(BASE64_STANDARD.decode(value).ok()?).ok()?;
-    let (_, password) = decoded.split_once(':')?;
-    Some(password.to_owned())
-}
-
-/// Compares in a time that does not depend on the first difference.
-fn is_equal(left: &[u8], right: &[u8]) -> bool {
-    let differences = left.iter().zip(right).fold(0, |all, (a, b)| all | (a ^ b));
-    left.len() == right.len() && differences == 0
-}
-
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::prelude::BASE64_STANDARD;
     use serde_json::json;
 
     use super::*;
@@ -162,7 +156,10 @@ mod tests {
         let access = access("127.0.0.1:1", Some(TOKEN)).unwrap();
         let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("me:{TOKEN}")));
         for good in [format!("Bearer {TOKEN}"), format!("bearer  {TOKEN}"), basic] {
-            assert_eq!(access.check(Some(&good), Some("any:1")), Ok(()));
+            assert_eq!(
+                access.check(Transport::Plain, Some(&good), Some("any:1")),
+                Ok(())
+            );
         }
         for bad in [
             "",
@@ -172,9 +169,41 @@ mod tests {
             "Basic !",
             TOKEN,
         ] {
-            assert_eq!(access.check(Some(bad), None), Err(Refusal::Token), "{bad}");
+            assert_eq!(
+                access.check(Transport::Plain, Some(bad), None),
+                Err(Refusal::Token),
+                "{bad}"
+            );
         }
-        assert_eq!(access.check(None, None), Err(Refusal::Token));
+        assert_eq!(
+            access.check(Transport::Plain, None, None),
+            Err(Refusal::Token)
+        );
+    }
+
+    #[test]
+    fn listener_with_tls_needs_the_token_or_else_a_certificate() {
+        use Transport::{MutualTls, Plain, Tls};
+        let bearer = format!("Bearer {TOKEN}");
+        let (token, header) = (Some(TOKEN), Some(bearer.as_str()));
+        for (token, transport, header, verdict) in [
+            (token, Tls, header, Ok(())),
+            (token, MutualTls, header, Ok(())),
+            (token, MutualTls, None, Err(Refusal::Token)),
+            (token, Plain, header, Err(Refusal::Unencrypted)),
+            (None, MutualTls, None, Ok(())),
+            (None, Tls, header, Err(Refusal::Certificate)),
+            (None, Plain, None, Err(Refusal::Unencrypted)),
+        ] {
+            let options = json!({
+                "address": "db1:9001", "data_dir": "/n", "admin_address": "0.0.0.0:1",
+                "admin_token": token, "secret": "7f3c1be09a5d4e2288c46f0b1d9e3a57",
+            });
+            let config = NodeConfig::from_options(options.as_object().unwrap()).unwrap();
+            let access = Access::new(&config, &Security::load(&config).unwrap());
+            let checked = access.unwrap().unwrap().check(transport, header, None);
+            assert_eq!(checked, verdict, "{token:?} {transport:?} {header:?}");
+        }
     }
 
     #[test]
@@ -187,7 +216,11 @@ mod tests {
             "LOCALHOST:8",
             "db1:5",
         ] {
-            assert_eq!(access.check(None, Some(good)), Ok(()), "{good}");
+            assert_eq!(
+                access.check(Transport::Plain, None, Some(good)),
+                Ok(()),
+                "{good}"
+            );
         }
         for bad in [
             "evil.example",
@@ -195,7 +228,11 @@ mod tests {
             "",
             "localhost.evil.example",
         ] {
-            assert_eq!(access.check(None, Some(bad)), Err(Refusal::Host), "{bad}");
+            assert_eq!(
+                access.check(Transport::Plain, None, Some(bad)),
+                Err(Refusal::Host),
+                "{bad}"
+            );
         }
     }
 }

@@ -16,6 +16,7 @@ mod metrics;
 mod observations;
 mod pages;
 mod server;
+mod token;
 
 use std::io;
 use std::net::TcpListener;

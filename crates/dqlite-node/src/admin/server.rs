@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_client::tls::stream::accept;
+use dqlite_client::tls::stream::{accept_anybody, is_handshake};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HOST, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
@@ -18,8 +18,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::access::{Access, Refusal};
+use super::access::{Access, Refusal, Transport};
 use super::pages::{Page, Pages, text};
+use crate::peer::log_limiter::LogLimiter;
 
 const MAX_CONNECTIONS: usize = 64;
 const MAX_HEADER_BYTES: usize = 8 << 10;
@@ -30,11 +31,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTION_LIFETIME: Duration = Duration::from_mins(1);
 const BUSY: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+/// The paths whose status needs no credential.
+const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
 #[derive(Debug)]
 struct Server {
     access: Access,
     pages: Pages,
+    logged: LogLimiter,
 }
 
 /// Serves the pages until the sender of `stopped` is dropped.
@@ -47,8 +51,18 @@ pub(super) fn run(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let server = Arc::new(Server { access, pages });
+    let server = Arc::new(Server {
+        access,
+        pages,
+        logged: LogLimiter::default(),
+    });
     let served = runtime.and_then(|runtime| {
+        let shared = Arc::clone(&server);
+        runtime.spawn(async move {
+            if let Some(token) = &shared.access.token {
+                token.follow_file().await;
+            }
+        });
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             tokio::select! {
@@ -84,19 +98,33 @@ async fn accept_all(listener: &tokio::net::TcpListener, server: &Arc<Server>) ->
 }
 
 impl Server {
+    /// A listener with TLS also speaks plain HTTP, because many probes can do nothing else.
     async fn connection(&self, stream: TcpStream) {
         let Some(tls) = self.access.tls() else {
-            return self.requests(stream).await;
+            return self.requests(stream, Transport::Plain).await;
         };
-        match accept(&tls.identity(), stream, REQUEST_TIMEOUT).await {
-            Ok(stream) => self.requests(stream).await,
-            Err(reason) => tracing::info!("admin connection refused: tls: {reason}"),
+        let mut first = [0];
+        let Ok(Ok(1)) = timeout(REQUEST_TIMEOUT, stream.peek(&mut first)).await else {
+            return;
+        };
+        if !is_handshake(&first) {
+            return self.requests(stream, Transport::Plain).await;
+        }
+        let from = stream.peer_addr().ok();
+        match accept_anybody(&tls.identity(), stream, REQUEST_TIMEOUT).await {
+            Ok(stream) if stream.peer().is_some() => {
+                self.requests(stream, Transport::MutualTls).await;
+            }
+            Ok(stream) => self.requests(stream, Transport::Tls).await,
+            Err(reason) => self.logged.refused_handshake(from, &reason),
         }
     }
 
-    async fn requests(&self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+    async fn requests(&self, stream: impl AsyncRead + AsyncWrite + Unpin, transport: Transport) {
         let answer =
-            service_fn(|request| async move { Ok::<_, Infallible>(self.answer(&request)) });
+            service_fn(
+                |request| async move { Ok::<_, Infallible>(self.answer(&request, transport)) },
+            );
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
             .header_read_timeout(REQUEST_TIMEOUT)
@@ -113,22 +141,26 @@ impl Server {
         }
     }
 
-    fn answer(&self, request: &Request<Incoming>) -> Page {
+    fn answer(&self, request: &Request<Incoming>, transport: Transport) -> Page {
         let header = |name: HeaderName| request.headers().get(name)?.to_str().ok();
-        match self.access.check(header(AUTHORIZATION), header(HOST)) {
-            Ok(()) => {}
-            Err(Refusal::Host) => {
-                let reason = "this node does not have the name in the header Host\n";
-                return text(StatusCode::MISDIRECTED_REQUEST, reason);
-            }
-            Err(Refusal::Token) => {
-                let reason = "admin_token is missing or wrong\n";
-                let mut page = text(StatusCode::UNAUTHORIZED, reason);
-                let ask = HeaderValue::from_static("Basic realm=\"dqlite\"");
-                page.headers_mut().insert(WWW_AUTHENTICATE, ask);
-                return page;
-            }
+        let (authorization, host) = (header(AUTHORIZATION), header(HOST));
+        let Err(refusal) = self.access.check(transport, authorization, host) else {
+            return self.page(request);
+        };
+        let mut page = if PROBES.contains(&request.uri().path()) {
+            verdict_only(&self.page(request))
+        } else {
+            refused(refusal)
+        };
+        // Clients send the token when they are asked for it, so never where it is not accepted.
+        if refusal == Refusal::Token {
+            let ask = HeaderValue::from_static("Basic realm=\"dqlite\"");
+            page.headers_mut().insert(WWW_AUTHENTICATE, ask);
         }
+        page
+    }
+
+    fn page(&self, request: &Request<Incoming>) -> Page {
         if ![Method::GET, Method::HEAD].contains(request.method()) {
             let mut page = text(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -140,4 +172,36 @@ impl Server {
         }
         self.pages.get(request.uri().path(), request.uri().query())
     }
+}
+
+/// The status of a page without its reasons, which name members and their addresses.
+fn verdict_only(page: &Page) -> Page {
+    let body = if page.status().is_success() {
+        "ok\n"
+    } else {
+        "failed; the reason needs a credential\n"
+    };
+    text(page.status(), body)
+}
+
+fn refused(refusal: Refusal) -> Page {
+    let (status, reason) = match refusal {
+        Refusal::Unencrypted => (
+            StatusCode::FORBIDDEN,
+            "this page needs https://; only /livez and /readyz do not\n",
+        ),
+        Refusal::Token => (
+            StatusCode::UNAUTHORIZED,
+            "admin_token is missing or wrong\n",
+        ),
+        Refusal::Certificate => (
+            StatusCode::FORBIDDEN,
+            "this page needs a client certificate, because the node has no admin_token\n",
+        ),
+        Refusal::Host => (
+            StatusCode::MISDIRECTED_REQUEST,
+            "this node does not have the name in the header Host\n",
+        ),
+    };
+    text(status, reason)
 }

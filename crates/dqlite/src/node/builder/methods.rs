@@ -238,7 +238,8 @@ impl NodeBuilder {
 
 /// Limits and timeouts of client connections.
 impl NodeBuilder {
-    /// The maximum number of client connections.
+    /// The maximum number of connections that use a database. Operators and other nodes connect
+    /// beyond it.
     pub fn max_connections(self, connections: u32) -> Self {
         self.option("max_connections", connections)
     }
@@ -309,10 +310,15 @@ impl NodeBuilder {
         self.option("admin_address", address)
     }
 
-    /// A token of at least 16 characters that every request to
-    /// [`admin_address`](Self::admin_address) must contain.
+    /// A token of at least 16 characters that requests to
+    /// [`admin_address`](Self::admin_address) must contain, except those of probes.
     pub fn admin_token(self, token: &str) -> Self {
         self.option("admin_token", token)
+    }
+
+    /// The file that contains the [`admin_token`](Self::admin_token).
+    pub fn admin_token_file(self, path: impl AsRef<Path>) -> Self {
+        self.path("admin_token_file", path.as_ref())
     }
 
     /// Has no effect: the engine is part of the executable.
@@ -488,8 +494,9 @@ mod tests {
     #[test]
     fn every_option_has_a_method() {
         with_all_options().build().unwrap();
-        // A secret takes the place of certificates.
+        // These take the place of other options.
         let builder = with_all_options().secret("s").secret_file("/s");
+        let builder = builder.admin_token_file("/t");
         let set: BTreeSet<&str> = builder.options.keys().map(String::as_str).collect();
         let known: BTreeSet<&str> = NodeBuilder::option_names().collect();
         assert_eq!(set, known);
