@@ -8,6 +8,7 @@ mod option_flags;
 mod signals;
 mod unit;
 
+use std::convert::Infallible;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use sd_notify::NotifyState;
 use self::config_file::ConfigFile;
 use self::option_flags::OptionFlags;
 use self::signals::{Asked, Signals};
+use self::unit::Unit;
 use crate::cli::exit_status::ExitStatus;
 
 /// Stand in for missing options while the others are checked: one of these may be misspelt.
@@ -30,6 +32,9 @@ const ADDRESS: &str = "localhost:9001";
 const DIRECTORY: &str = "data";
 /// How often systemd hears from the service.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The default of `start_timeout`. Nobody waits for a service, and a new start loads no faster.
+const START_TIMEOUT: Duration = Duration::from_hours(1);
+const START_EXTENSION_MICROS: u32 = 30_000_000;
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Run a node as a service, without an application.
@@ -68,8 +73,11 @@ pub(crate) enum LogFormat {
 pub(crate) fn run(serve: &Serve) -> Result<ExitStatus> {
     let (node, options) = serve.configure()?;
     if serve.print_unit {
-        let unit = unit::text(serve.file.as_deref())?;
-        write!(std::io::stdout(), "{unit}")?;
+        let unit = Unit::new(serve.file.as_deref(), &options)?;
+        for warning in &unit.warnings {
+            writeln!(std::io::stderr(), "warning: {warning}")?;
+        }
+        write!(std::io::stdout(), "{}", unit.text)?;
         return Ok(ExitStatus::Success);
     }
     log::to_stderr(serve.log_format == LogFormat::Json);
@@ -99,6 +107,7 @@ impl Serve {
         let (address, directory) = (text("address"), text("data_dir"));
         let builder = Node::builder(address.unwrap_or(ADDRESS), directory.unwrap_or(DIRECTORY))
             .executable(std::env::current_exe().context("find this executable")?)
+            .start_timeout(START_TIMEOUT)
             .options(options.clone())
             .app("dqlite serve", env!("CARGO_PKG_VERSION"));
         let node = match builder.build() {
@@ -131,6 +140,7 @@ impl Service<'_> {
         let started = tokio::select! {
             started = self.node.start_async() => Some(started),
             () = signals.stop() => None,
+            never = report_start(&self.node) => match never {},
         };
         if let Some(started) = started {
             started?;
@@ -156,12 +166,10 @@ impl Service<'_> {
             if matches!(state, State::Failed | State::Removed | State::Stopped) {
                 bail!("the node has ended: {}: {}", state.name(), self.node.why());
             }
-            let leader = self.node.leader().map(|leader| leader.address);
-            let leader = leader.map_or("no leader".to_owned(), |address| {
-                format!("leader {address}")
-            });
-            let status = format!("{}, {leader}", state.name());
-            notify(&[NotifyState::Status(&status), NotifyState::Watchdog]);
+            notify(&[
+                NotifyState::Status(&status(&self.node)),
+                NotifyState::Watchdog,
+            ]);
         }
     }
 
@@ -199,6 +207,25 @@ impl Service<'_> {
         }
         self.options = options;
         tracing::info!("reloaded");
+    }
+}
+
+/// Asks for more time until the node has started, for units that have a `TimeoutStartSec`.
+async fn report_start(node: &Node) -> Infallible {
+    loop {
+        let more_time = NotifyState::ExtendTimeoutUsec(START_EXTENSION_MICROS);
+        notify(&[more_time, NotifyState::Status(&status(node))]);
+        tokio::time::sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// The line that `systemctl status` shows.
+fn status(node: &Node) -> String {
+    let (state, why) = (node.state().name(), node.why().replace('\n', " "));
+    match node.leader() {
+        Some(leader) => format!("{state}, leader {}", leader.address),
+        None if why.is_empty() => format!("{state}, no leader"),
+        None => format!("{state}, no leader: {why}"),
     }
 }
 

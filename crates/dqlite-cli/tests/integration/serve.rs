@@ -112,6 +112,7 @@ fn service_follows_signals() {
     let mut service = start(&file, &notices);
     let mut lines = BufReader::new(service.stderr.take().unwrap()).lines();
     let send = |signal| kill(Pid::from_raw(service.id().cast_signed()), signal).unwrap();
+    await_notice(&socket, "EXTEND_TIMEOUT_USEC=");
     await_notice(&socket, "READY=1");
     await_notice(&socket, &format!("STATUS=ready, leader {address}"));
 
@@ -128,6 +129,39 @@ fn service_follows_signals() {
     send(Signal::SIGTERM);
     await_notice(&socket, "STOPPING=1");
     assert!(service.wait().unwrap().success());
+}
+
+#[test]
+fn unit_hands_private_files_to_the_service() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = "address = '127.0.0.1:1'\ndata_dir = '/srv/n'\nadmin_address = '127.0.0.1:2'";
+    fs::write(directory.path().join("n.toml"), options).unwrap();
+    let words = [
+        "serve",
+        "--admin-token-file",
+        "50%",
+        "n.toml",
+        "--print-unit",
+        "--voters=5",
+    ];
+    let mut command = dqlite(&words);
+    command.env("DQLITE_SECRET_FILE", "/etc/dqlite/secret");
+    let output = command.current_dir(&directory).output().unwrap();
+    let unit = String::from_utf8(output.stdout).unwrap();
+    let unit = unit.replace(directory.path().to_str().unwrap(), "/here");
+    for line in [
+        "LoadCredential=secret_file:/etc/dqlite/secret\n",
+        "LoadCredential=admin_token_file:/here/50%%\n",
+        "LoadCredential=configuration:/here/n.toml\n",
+        " serve ${CREDENTIALS_DIRECTORY}/configuration --voters=5 \
+         --secret-file ${CREDENTIALS_DIRECTORY}/secret_file \
+         --admin-token-file ${CREDENTIALS_DIRECTORY}/admin_token_file\n",
+        "TimeoutStartSec=infinity\n",
+    ] {
+        assert!(unit.contains(line), "no {line} in {unit}");
+    }
+    let warnings = String::from_utf8(output.stderr).unwrap();
+    assert!(warnings.contains("move data_dir there"), "{warnings}");
 }
 
 #[test]
