@@ -78,6 +78,8 @@ pub(crate) fn describe(found: &Inspection) -> Value {
         "bytes": found.bytes,
         "free_bytes": found.free_bytes,
         "findings": findings.collect::<Vec<_>>(),
+        "unchecked": found.unchecked,
+        "kept_damaged": found.kept_damaged,
     })
 }
 
@@ -135,15 +137,34 @@ fn print(found: &Inspection) -> anyhow::Result<()> {
         found.free_bytes >> 20
     );
     lines.push(("size", size));
+    lines.extend(results(found));
+    print_lines(&lines)
+}
+
+/// The findings, and what could not be checked.
+fn results(found: &Inspection) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    for name in &found.kept_damaged {
+        let text = format!("{name}: former, damaged data; the node does not need it");
+        lines.push(("kept", text));
+    }
+    for name in &found.unchecked {
+        let text = format!("{name}: has no checksum; the next snapshot will have one");
+        lines.push(("not checked", text));
+    }
     for finding in &found.findings {
         let text = format!("{}: {}", finding.subject, finding.problem);
         lines.push((severity(finding.severity), text));
         lines.push(("  what to do", finding.advice.clone()));
     }
     if found.findings.is_empty() && found.used_by.is_none() {
-        lines.push(("result", "nothing is wrong".to_owned()));
+        let result = match found.unchecked[..] {
+            [] => "nothing is wrong",
+            _ => "no damage was found, but not all data could be checked",
+        };
+        lines.push(("result", result.to_owned()));
     }
-    print_lines(&lines)
+    lines
 }
 
 /// Prints lines with a label.

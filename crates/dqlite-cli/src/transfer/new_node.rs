@@ -91,6 +91,7 @@ impl NewNode<'_> {
         let head = snapshot_head(self.database, bytes);
         let frame = FrameInfo::new()
             .block_mode(BlockMode::Linked)
+            .content_checksum(true)
             .content_size(Some(head.len() as u64 + bytes));
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(to)?;

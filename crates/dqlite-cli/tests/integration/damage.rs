@@ -7,7 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
@@ -44,7 +46,7 @@ fn count(connection: &mut Connection) -> i64 {
     row.and_then(|row| row.get(0)).unwrap()
 }
 
-/// Returns the engine's files whose name contains this text.
+/// Returns raft's files whose name contains this text.
 fn files(directory: &Path, part: &str) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = fs::read_dir(directory)
         .unwrap()
@@ -240,6 +242,83 @@ fn damaged_snapshot_is_rejected() {
     assert_eq!(lone.count(), 40);
 }
 
+/// Returns the exit status and the output of `dqlite doctor`.
+fn doctor(directory: &Path) -> (Option<i32>, String) {
+    let ran = Command::new(EXECUTABLE)
+        .arg("doctor")
+        .arg(directory)
+        .output();
+    let ran = ran.unwrap();
+    (ran.status.code(), String::from_utf8(ran.stdout).unwrap())
+}
+
+/// A stopped node, and the data of its newest snapshot.
+fn with_snapshot(compress: bool) -> (Lone, PathBuf) {
+    let lone = Lone::make(|builder| {
+        let builder = builder.snapshot_threshold(8).option("snapshot_trailing", 8);
+        builder.snapshot_compression(compress)
+    });
+    let index = |path: &PathBuf| {
+        let name = path.to_str().unwrap();
+        name.rsplit('-').nth(1).unwrap().parse::<u64>().unwrap()
+    };
+    let newest = files(&lone.path(), ".meta").into_iter().max_by_key(index);
+    (lone, newest.unwrap().with_extension(""))
+}
+
+#[test]
+fn changed_or_cut_snapshot_is_named_and_not_served() {
+    for compress in [true, false] {
+        let (lone, data) = with_snapshot(compress);
+        let name = data.file_name().unwrap().to_str().unwrap();
+        let good = fs::read(&data).unwrap();
+        let mut changed = good.clone();
+        changed[good.len() - 10] ^= 1;
+        for bad in [&changed, &good[..good.len() - 8]] {
+            fs::write(&data, bad).unwrap();
+            let (status, said) = doctor(&lone.path());
+            assert!(status == Some(2) && said.contains(name), "{said}");
+            let said = lone.refused();
+            assert!(said.contains(name), "{said}");
+        }
+        fs::write(&data, good).unwrap();
+        let (status, said) = doctor(&lone.path());
+        assert!(
+            status == Some(0) && said.contains("nothing is wrong"),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn snapshot_without_checksum_opens_and_is_not_called_checked() {
+    let (lone, _) = with_snapshot(false);
+    for checksum in files(&lone.path(), "checksum-") {
+        fs::remove_file(checksum).unwrap();
+    }
+    let (status, said) = doctor(&lone.path());
+    assert_eq!(status, Some(0), "{said}");
+    assert!(
+        said.contains("not checked") && !said.contains("nothing is wrong"),
+        "{said}"
+    );
+    lone.node.start().unwrap();
+    assert_eq!(lone.count(), 40);
+}
+
+#[test]
+fn empty_snapshot_is_not_taken_for_an_empty_log() {
+    let (lone, _) = with_snapshot(true);
+    for meta in files(&lone.path(), ".meta") {
+        fs::write(meta.with_extension(""), "").unwrap();
+    }
+    for segment in segments(&lone.path()) {
+        fs::remove_file(segment).unwrap();
+    }
+    let said = lone.refused();
+    assert!(said.contains("is empty"), "{said}");
+}
+
 #[test]
 fn incomplete_snapshot_is_rejected() {
     let few = |builder: NodeBuilder| {
@@ -359,6 +438,43 @@ fn damaged_member_rejoins_with_new_id() {
     assert_eq!(aside.len(), 1);
     assert!(!segments(&aside[0]).is_empty());
     assert!(files(&directory, "corrupt-").is_empty());
+}
+
+#[test]
+fn damaged_member_on_a_mounted_volume_rejoins() {
+    let (cluster, victim, directory) = damaged_member(|builder| builder);
+    let (script, volume) = (cluster.directory().join("mounted"), directory.display());
+    let mount = format!("mount --bind {volume} {volume}");
+    let text = format!(
+        "#!/bin/sh\nexec unshare -rm sh -c '{mount} && exec {EXECUTABLE} \"$@\"' sh \"$@\"\n"
+    );
+    fs::write(&script, text).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    let builder = Node::builder(cluster.address(victim), &directory).executable(script);
+    let node = builder.no_unix_socket().start().unwrap();
+    assert_ne!(node.id(), cluster.node(victim).id());
+    cluster.wait_for_voters(3).unwrap();
+    let aside = files(&directory, "damaged-");
+    assert!(
+        aside.len() == 1 && !segments(&aside[0]).is_empty(),
+        "{aside:?}"
+    );
+}
+
+#[test]
+fn member_never_starts_with_the_rest_of_an_interrupted_move() {
+    let (cluster, victim, directory) = damaged_member(|builder| builder);
+    // Without its damaged end, the log looks complete.
+    let (last, moved) = (
+        segments(&directory).pop().unwrap(),
+        directory.join("damaged.part"),
+    );
+    fs::create_dir(&moved).unwrap();
+    fs::rename(&last, moved.join(last.file_name().unwrap())).unwrap();
+    let before = cluster.node(victim).id();
+    cluster.start_node(victim).unwrap();
+    assert_ne!(cluster.node(victim).id(), before);
+    assert!(!moved.exists());
 }
 
 /// Kills one of three nodes, a follower with an open segment, and flips a bit in it while the

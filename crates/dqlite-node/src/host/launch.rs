@@ -41,7 +41,6 @@ pub(super) async fn launch_or_rejoin(
     };
     let (node, reach) = ((&*config, dir, state), (&server.backend, security));
     (*identity, *config) = recovery::rejoin(refused, &identity.members, node, reach).await?;
-    identity.store(dir, &config.address)?;
     state.set_identity(identity.id, &config.address, false);
     launch(config, dir, identity, handler).await
 }

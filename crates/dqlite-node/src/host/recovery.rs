@@ -10,7 +10,7 @@ use std::time::Duration;
 use dqlite_proto::{NodeInfo, Role};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::config::{NodeConfig, OnDamage};
 use crate::error::HostError;
@@ -19,6 +19,7 @@ use crate::membership::discovery::{self, NodeIdentity};
 use crate::node_context;
 use crate::node_state::NodeState;
 use crate::server::Backend;
+use crate::storage::damaged_data;
 use crate::storage::data_dir::DataDir;
 use crate::storage::integrity::{self, Damage};
 use crate::time::unix_ms;
@@ -26,6 +27,9 @@ use crate::tls::Security;
 
 /// Time limit for finding the other members again.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// After a power failure the other members start at the same time, and elect a leader first.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns true if raft may put damaged segments aside.
 pub(crate) fn may_auto_recover(config: &NodeConfig, members: &[NodeInfo]) -> bool {
@@ -39,6 +43,7 @@ pub(crate) fn may_auto_recover(config: &NodeConfig, members: &[NodeInfo]) -> boo
 pub(crate) fn check(dir: &DataDir, may_auto_recover: bool) -> Result<(), HostError> {
     let fail = |reason| HostError::data_dir(dir.path(), &reason);
     let mut found = integrity::of_metadata(dir.path()).map_err(fail)?;
+    found.extend(damaged_data::interrupted(dir.path()));
     found.extend(integrity::of_snapshots(dir.path()).map_err(fail)?);
     let cut = integrity::of_open_segments(dir.path()).map_err(fail)?;
     if may_auto_recover && found.is_empty() {
@@ -56,8 +61,8 @@ pub(crate) fn check(dir: &DataDir, may_auto_recover: bool) -> Result<(), HostErr
     }
 }
 
-/// Returns the new identity and configuration with which the node joins again after raft has
-/// refused its data, or the error that ends the node.
+/// Replaces the data that raft has refused by a new identity. Returns it with the configuration
+/// with which the node joins again, or the error that ends the node.
 pub(crate) async fn rejoin(
     refused: HostError,
     members: &[NodeInfo],
@@ -70,11 +75,11 @@ pub(crate) async fn rejoin(
         let examined = spawn_blocking(move || integrity::examine(&path)).await;
         let found = examined.map_err(|panic| HostError::Bug(panic.to_string()))?;
         match found {
-            Ok(found) if !found.is_empty() => refused = damaged(dir, &found, words),
+            Ok(found) if !found.damage.is_empty() => refused = damaged(dir, &found.damage, words),
             _ if words.contains("snapshot") || words.contains("segment") => {
                 refused = HostError::Damaged {
                     path: dir.path().to_owned(),
-                    reason: format!("the engine refuses the data: {words}"),
+                    reason: format!("raft refuses the data: {words}"),
                 };
             }
             _ => {}
@@ -89,22 +94,31 @@ pub(crate) async fn rejoin(
     };
     let others = others(members, config);
     if is_lone_voter(members, &own(config)) || others.is_empty() {
-        return Err(stay("nobody else has the data: restore it from a backup"));
+        return Err(stay(
+            "nobody else has the data: see `dqlite recover --salvage`, or restore it from a backup",
+        ));
     }
     if config.on_damage == OnDamage::Fail {
         return Err(stay(
             "on_damage is \"fail\": move the directory aside to join again with an empty one",
         ));
     }
-    if !leads_somebody(reach.1, &others).await {
+    if timeout(LEADER_TIMEOUT, wait_for_leader(reach.1, &others))
+        .await
+        .is_err()
+    {
         return Err(stay(
             "no other member leads: this may be the best copy; start the others first",
         ));
     }
-    let aside = dir.move_aside()?;
+    // The data stays until then. With an empty directory, the next start might found a cluster.
+    let (identity, config) = identify_again(config, others, state, reach).await?;
+    let aside = damaged_data::move_aside(dir.path());
+    let aside = aside.map_err(|reason| HostError::data_dir(dir.path(), &reason))?;
+    identity.store(dir, &config.address)?;
     let text = format!("{reason}; moved to {}, joining anew", aside.display());
     state.warn("data_damaged", text);
-    identify_again(config, others, state, reach).await
+    Ok((identity, config))
 }
 
 /// Chooses a new identity for a node that was a member, together with the configuration with which
@@ -133,25 +147,29 @@ fn others(members: &[NodeInfo], config: &NodeConfig) -> Vec<String> {
         .collect()
 }
 
-/// Returns true if any of these addresses knows a leader that confirms it.
-async fn leads_somebody(security: &Security, addresses: &[String]) -> bool {
+/// Waits until any of these addresses knows a leader that confirms it.
+async fn wait_for_leader(security: &Security, addresses: &[String]) {
     let mut tasks = JoinSet::new();
     for address in addresses {
         let (security, address) = (security.clone(), address.clone());
-        tasks.spawn(async move { node_context::probe(&security, &address).await.is_ok() });
+        tasks.spawn(async move {
+            while node_context::probe(&security, &address).await.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+        });
     }
-    tasks.join_all().await.contains(&true)
+    tasks.join_next().await;
 }
 
 fn damaged(dir: &DataDir, found: &[Damage], words: &str) -> HostError {
     let list: Vec<String> = found.iter().map(ToString::to_string).collect();
-    let engine = match words {
+    let raft = match words {
         "" => String::new(),
-        words => format!(" (the engine says: {words})"),
+        words => format!(" (raft says: {words})"),
     };
     HostError::Damaged {
         path: dir.path().to_owned(),
-        reason: format!("the data is damaged: {}{engine}", list.join("; ")),
+        reason: format!("the data is damaged: {}{raft}", list.join("; ")),
     }
 }
 

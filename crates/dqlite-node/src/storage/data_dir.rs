@@ -288,28 +288,6 @@ impl DataDir {
             .map_err(|reason| HostError::data_dir(&self.path, &reason))
     }
 
-    /// Moves everything except the files that the running process needs into a new directory beside
-    /// this one, and returns its path.
-    pub fn move_aside(&self) -> Result<PathBuf, HostError> {
-        let mut name = self.path.clone().into_os_string();
-        name.push(format!(".damaged-{}", unix_ms()));
-        let aside = PathBuf::from(name);
-        let moved = || {
-            DirBuilder::new().mode(0o700).create(&aside)?;
-            for entry in fs::read_dir(&self.path)? {
-                let entry = entry?;
-                let name = entry.file_name();
-                let stays = name == "node.lock" || name == "dqlite-lock";
-                if !stays && (entry.file_type()?.is_file() || entry.file_type()?.is_dir()) {
-                    fs::rename(entry.path(), aside.join(name))?;
-                }
-            }
-            self.sync()
-        };
-        moved().map_err(|reason| HostError::data_dir(&aside, &reason))?;
-        Ok(aside)
-    }
-
     /// Call this when the cluster has added the node; `members` includes it.
     pub fn joined(&self, members: &[NodeInfo]) -> io::Result<()> {
         // Without `join`, only this list shows that a directory without data belongs to a spare.

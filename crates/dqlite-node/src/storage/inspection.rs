@@ -12,12 +12,12 @@ use nix::sys::statvfs::statvfs;
 use crate::config::address::canonical;
 use crate::storage::data_dir::{ConfiguredIdentity, DirectoryContents, StartPlan, plan};
 use crate::storage::info_yaml::StoredIdentity;
-use crate::storage::integrity::{self, Damage};
+use crate::storage::integrity::{self, Damage, Examination};
 use crate::storage::lock::LockHolder;
-use crate::storage::raft_files;
 use crate::storage::raft_log::RaftLog;
+use crate::storage::{damaged_data, raft_files};
 
-/// The engine prepares three segments of 8 MiB.
+/// Raft prepares three segments of 8 MiB.
 const SEGMENTS_BYTES: u64 = 24 << 20;
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -38,6 +38,10 @@ pub struct Inspection {
     pub free_bytes: u64,
     /// Everything that needs attention, the worst first.
     pub findings: Vec<Finding>,
+    /// The snapshots that have no checksum, so that a changed page would not be noticed.
+    pub unchecked: Vec<String>,
+    /// The directories within this one that have damaged data of a former identity.
+    pub kept_damaged: Vec<String>,
 }
 
 /// How bad a finding is.
@@ -73,6 +77,8 @@ impl Inspection {
             contents: DirectoryContents::default(),
             log: RaftLog::default(),
             findings: Vec::new(),
+            unchecked: Vec::new(),
+            kept_damaged: damaged_data::kept_inside(&path)?,
             path,
         };
         found.read_identity()?;
@@ -139,9 +145,14 @@ impl Inspection {
         Ok(())
     }
 
-    /// Checks the engine's files.
+    /// Checks raft's files.
     fn check_data(&mut self) -> io::Result<()> {
-        let mut damage = integrity::examine(&self.path)?;
+        let Examination {
+            mut damage,
+            unchecked,
+        } = integrity::examine(&self.path)?;
+        self.unchecked = unchecked;
+        damage.extend(damaged_data::interrupted(&self.path));
         damage.extend(integrity::of_open_segments(&self.path)?);
         damage.extend(integrity::of_snapshots(&self.path)?);
         for Damage { file, what } in damage {

@@ -1,5 +1,6 @@
 //! The data directory: its lock, its files and the check of raft's files.
 
+pub(crate) mod damaged_data;
 pub mod data_dir;
 pub mod info_yaml;
 pub mod inspection;

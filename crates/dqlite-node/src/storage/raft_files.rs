@@ -6,6 +6,7 @@
 //!                        u64 n, n × (u64 term, u8 type, 3 × 0, u32 size), data
 //! snapshot-T-I-MS.meta   u64 format 1, u64 crc of the rest, ...
 //! snapshot-T-I-MS        an LZ4 frame, or u64 format 1 and the pages
+//! checksum-T-I-MS        see `dqlite_raft::snapshot_file`
 //! ```
 //!
 //! All numbers are little-endian. Checksums are CRC-32 with the highest bit first and without
@@ -18,10 +19,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use crc::{CRC_32_MPEG_2, Crc};
+use dqlite_raft::snapshot_file::CHECKSUM_PREFIX;
 
 pub(super) const METADATA: [&str; 2] = ["metadata1", "metadata2"];
 pub(super) const FORMAT: u64 = 1;
-pub(super) const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
+const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 
 pub(super) fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
@@ -33,7 +35,7 @@ pub(super) fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
 
 /// Returns true if raft keeps its log, its snapshots or its term in a file of this name.
 pub(crate) fn is_of_raft(name: &str) -> bool {
-    let prefixes = ["metadata", "snapshot-", "open-"];
+    let prefixes = ["metadata", "snapshot-", CHECKSUM_PREFIX, "open-"];
     closed(name).is_some() || prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 

@@ -1,10 +1,10 @@
-//! The checks of the engine's files find every flipped bit and every cut.
+//! The checks of raft's files find every flipped bit and every cut.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use dqlite_node::storage::integrity::{
-    examine, half_snapshot, metadata, of_open_segments, open_segment, report, segment, snapshot,
-    snapshot_meta,
+    SnapshotCheck, examine, half_snapshot, metadata, of_open_segments, open_segment, report,
+    segment, snapshot, snapshot_meta,
 };
 
 /// The first segment of a new cluster: one entry, the configuration with one voter.
@@ -75,20 +75,21 @@ fn metadata_files_are_checked_together() {
 
 #[test]
 fn invalid_snapshots_are_rejected() {
-    assert!(snapshot(&1_u64.to_le_bytes()).is_ok());
-    assert!(
-        snapshot(&[
-            0x04, 0x22, 0x4d, 0x18, 0x64, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4
-        ])
-        .is_ok()
-    );
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let check = |bytes: &[u8]| {
+        std::fs::write(&file, bytes).unwrap();
+        snapshot(file.path()).unwrap()
+    };
+    let no_databases = [1, 0].map(u64::to_le_bytes).concat();
+    assert_eq!(check(&no_databases), SnapshotCheck::Unchecked);
     for invalid in [
         &[][..],
-        &[1, 0, 0],
+        &no_databases[..8],
         &[7; 64],
         &[0x04, 0x22, 0x4d, 0x18, 0x64, 1, 2, 3, 4],
     ] {
-        assert!(snapshot(invalid).is_err(), "{invalid:?}");
+        let found = check(invalid);
+        assert!(matches!(found, SnapshotCheck::Damaged(_)), "{invalid:?}");
     }
     assert!(snapshot_meta(&[0; 32]).is_err());
     assert!(snapshot_meta(&1_u64.to_le_bytes()).is_err());
@@ -98,7 +99,7 @@ fn invalid_snapshots_are_rejected() {
 fn examine_reports_gap_in_log() {
     let folder = tempfile::tempdir().unwrap();
     let findings = || {
-        let found = examine(folder.path()).unwrap();
+        let found = examine(folder.path()).unwrap().damage;
         found.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     let write = |name: &str, bytes: &[u8]| std::fs::write(folder.path().join(name), bytes).unwrap();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use dqlite_control::Options;
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::Peer;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::exchange;
 use crate::config::NodeConfig;
@@ -134,7 +135,10 @@ fn remove(copy: &Path) -> io::Result<()> {
 /// A mount point cannot be renamed, so its files are moved one by one.
 fn is_mount_point(directory: &Path) -> io::Result<bool> {
     let parent = directory.parent().unwrap_or(directory);
-    Ok(fs::metadata(directory)?.dev() != fs::metadata(parent)?.dev())
+    // A bind mount can have the device of its parent. Linux tells of it since version 5.8.
+    let status = statx(CWD, directory, AtFlags::empty(), StatxFlags::empty());
+    let is_root = status.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
+    Ok(is_root || fs::metadata(directory)?.dev() != fs::metadata(parent)?.dev())
 }
 
 /// The node may run as another user than this process.

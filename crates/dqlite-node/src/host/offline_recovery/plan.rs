@@ -193,6 +193,8 @@ mod tests {
             bytes: 0,
             free_bytes: 0,
             findings: Vec::new(),
+            unchecked: Vec::new(),
+            kept_damaged: Vec::new(),
         }
     }
 

@@ -1,13 +1,15 @@
-//! Checks the engine's files without the engine.
+//! Checks raft's files without raft.
 
 mod silent;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use super::raft_files::{FORMAT, LZ4_MAGIC, METADATA, closed, names, sum, word};
+use dqlite_raft::snapshot_file;
+
+use super::raft_files::{FORMAT, METADATA, closed, names, sum, word};
 
 pub use self::silent::{half_snapshot, of_open_segments, of_snapshots, open_segment};
 
@@ -26,35 +28,61 @@ impl std::fmt::Display for Damage {
     }
 }
 
-const METADATA_BYTES: usize = 32;
-/// The engine gives damaged segments a name with this prefix.
-const ASIDE: &str = "corrupt-";
+/// What the check of all files has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Examination {
+    /// The damaged files.
+    pub damage: Vec<Damage>,
+    /// The snapshots without a checksum.
+    pub unchecked: Vec<String>,
+}
 
-/// Checks all files of the engine in `directory`. Reads all of them.
-pub fn examine(directory: &Path) -> io::Result<Vec<Damage>> {
+/// The state of the data of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotCheck {
+    /// Its checksum is right.
+    Intact,
+    /// Its structure is right, but it has no checksum that would show a changed page.
+    Unchecked,
+    /// It has this problem.
+    Damaged(String),
+}
+
+const METADATA_BYTES: usize = 32;
+/// Raft gives damaged segments a name with this prefix.
+pub(super) const ASIDE: &str = "corrupt-";
+
+/// Checks all files of raft in `directory`. Reads all of them.
+pub fn examine(directory: &Path) -> io::Result<Examination> {
     let names = names(directory)?;
     let read = |name: &str| fs::read(directory.join(name));
-    let mut found = of_metadata(directory)?;
+    let (mut damage, mut unchecked) = (of_metadata(directory)?, Vec::new());
     let mut next = None;
     for name in &names {
         if let Some((first, last)) = closed(name) {
-            found.extend(gap(name, first, next));
+            damage.extend(gap(name, first, next));
             next = Some(last + 1);
             let wanted = last.saturating_sub(first) + 1;
-            found.extend(wrong(name, segment(&read(name)?, wanted)));
-        } else if let Some(data) = name.strip_suffix(".meta") {
-            found.extend(wrong(name, snapshot_meta(&read(name)?)));
+            damage.extend(wrong(name, segment(&read(name)?, wanted)));
+        } else if let Some(data) = name.strip_suffix(".meta")
+            && data.starts_with("snapshot-")
+        {
+            damage.extend(wrong(name, snapshot_meta(&read(name)?)));
             if names.contains(data) {
-                found.extend(wrong(data, snapshot(&read(data)?)));
+                match snapshot(&directory.join(data))? {
+                    SnapshotCheck::Intact => {}
+                    SnapshotCheck::Unchecked => unchecked.push(data.to_owned()),
+                    SnapshotCheck::Damaged(what) => damage.extend(wrong(data, Err(what))),
+                }
             }
         }
     }
-    Ok(found)
+    Ok(Examination { damage, unchecked })
 }
 
 /// Checks the two metadata files, which are small enough to read at every start.
 ///
-/// Without them the engine would start at term 0 over a log of later terms, or create a new
+/// Without them raft would start at term 0 over a log of later terms, or create a new
 /// cluster.
 pub fn of_metadata(directory: &Path) -> io::Result<Vec<Damage>> {
     let names = names(directory)?;
@@ -70,14 +98,14 @@ pub fn of_metadata(directory: &Path) -> io::Result<Vec<Damage>> {
     Ok(metadata(&files, has_log))
 }
 
-/// The names of segments that the engine has put aside.
+/// The names of segments that raft has put aside.
 pub fn aside(directory: &Path) -> io::Result<BTreeSet<String>> {
     let mut names = names(directory)?;
     names.retain(|name| name.starts_with(ASIDE));
     Ok(names)
 }
 
-/// Copies a segment before the engine cuts its damaged end, with the same kind of name.
+/// Copies a segment before raft cuts its damaged end, with the same kind of name.
 pub fn keep(directory: &Path, name: &str, unix_ms: u64) -> io::Result<()> {
     let copy = format!("{ASIDE}{unix_ms}000000-{name}");
     fs::copy(directory.join(name), directory.join(&copy))?;
@@ -193,17 +221,21 @@ pub fn snapshot_meta(bytes: &[u8]) -> Result<(), String> {
     }
 }
 
-/// Checks the start and the end of a snapshot. The engine checks its pages.
-pub fn snapshot(bytes: &[u8]) -> Result<(), String> {
-    let first = word(bytes, 0).ok_or("cut off")?;
-    // A frame ends with a mark, and with the checksum of its content if its flags say so.
-    let has_checksum = bytes[4] & 0b100 != 0;
-    let mark = bytes.len() - if has_checksum { 8 } else { 4 };
-    match (first == FORMAT, bytes.starts_with(&LZ4_MAGIC)) {
-        (true, _) => Ok(()),
-        (_, true) if bytes[mark..].starts_with(&[0; 4]) => Ok(()),
-        (_, true) => Err("cut off".to_owned()),
-        _ => Err("neither a snapshot nor a compressed one".to_owned()),
+/// Reads the data of a snapshot to its end.
+pub fn snapshot(path: &Path) -> io::Result<SnapshotCheck> {
+    let mut reader = snapshot_file::open(path)?;
+    if !reader.has_checksum() {
+        return Ok(match dqlite_store::Snapshot::read(&mut reader) {
+            Ok(_) => SnapshotCheck::Unchecked,
+            Err(reason) => SnapshotCheck::Damaged(reason.to_string()),
+        });
+    }
+    match io::copy(&mut reader, &mut io::sink()) {
+        Ok(_) => Ok(SnapshotCheck::Intact),
+        Err(reason) if reason.kind() == ErrorKind::InvalidData => {
+            Ok(SnapshotCheck::Damaged(reason.to_string()))
+        }
+        Err(reason) => Err(reason),
     }
 }
 

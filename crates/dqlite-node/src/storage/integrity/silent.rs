@@ -1,9 +1,10 @@
-//! Finds damage that the engine does not report.
+//! Finds damage that raft does not report.
 //!
 //! libdqlite 1.18.7 ends an open segment at its first incomplete batch, as after a power failure,
 //! and cuts everything after it, even complete batches. Complete entries after a damaged one prove
 //! that it was no power failure. It also deletes a snapshot without its description, or a
-//! description without its snapshot, before it checks whether the log is complete without it.
+//! description without its snapshot, before it checks whether the log is complete without it, and
+//! it skips an empty snapshot.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,6 +20,7 @@ use crate::storage::raft_files::{
 const MAX_ENTRIES: u64 = 65_536;
 /// Entry types: 1 is a command, 2 a barrier, 3 a change of the configuration.
 const TYPES: std::ops::RangeInclusive<u64> = 1..=3;
+const NOT_IN_LOG: &str = "the log does not reach back to its beginning";
 
 /// Finds open segments that would lose completely written entries.
 pub fn of_open_segments(directory: &Path) -> io::Result<Vec<Damage>> {
@@ -49,10 +51,23 @@ pub fn of_open_segments(directory: &Path) -> io::Result<Vec<Damage>> {
 
 /// Finds an incomplete snapshot that the log needs.
 pub fn of_snapshots(directory: &Path) -> io::Result<Option<Damage>> {
-    Ok(half_snapshot(&names(directory)?))
+    let mut names = names(directory)?;
+    let is_empty = |name: &String| fs::metadata(directory.join(name)).is_ok_and(|it| it.len() == 0);
+    let snapshots = names.iter().filter(|name| snapshot_numbers(name).is_some());
+    let empty: Vec<String> = snapshots.filter(|name| is_empty(name)).cloned().collect();
+    // An empty file was complete once, like data without a description.
+    for name in &empty {
+        names.remove(&format!("{name}.meta"));
+    }
+    Ok(half_snapshot(&names).map(|mut found| {
+        if empty.contains(&found.file) {
+            found.what = format!("is empty, and {NOT_IN_LOG}");
+        }
+        found
+    }))
 }
 
-/// The same, from the names of all files.
+/// Finds a snapshot that the log needs, and of which one of two files is among these names.
 pub fn half_snapshot(names: &BTreeSet<String>) -> Option<Damage> {
     let index = |name: &str| snapshot_numbers(name).map(|(_, index, _)| index);
     let (mut whole, mut halves) = (0, Vec::new());
@@ -84,7 +99,7 @@ pub fn half_snapshot(names: &BTreeSet<String>) -> Option<Damage> {
     };
     needed.then(|| Damage {
         file: name.clone(),
-        what: format!("{other} is missing, and the log does not reach back to its beginning"),
+        what: format!("{other} is missing, and {NOT_IN_LOG}"),
     })
 }
 
@@ -108,7 +123,7 @@ pub fn open_segment(bytes: &[u8]) -> Result<Option<String>, String> {
             }
         },
         Some(0) => "no format".to_owned(),
-        // The engine refuses any other format, and shorter files.
+        // Raft refuses any other format, and shorter files.
         _ => return Ok(None),
     };
     let whole = |at: &usize| looks_like_one(bytes, *at) && batch(bytes, *at).is_ok();

@@ -1,8 +1,8 @@
-//! Reads the engine's files without the engine and without changing them: how far a node's copy of
+//! Reads raft's files without raft and without changing them: how far a node's copy of
 //! the log reaches, and the members in it.
 //!
 //! The log is readable from a snapshot on, up to the first damaged or missing entry. A damaged
-//! snapshot is no loss if an older one and the entries after it are there, because the engine keeps
+//! snapshot is no loss if an older one and the entries after it are there, because raft keeps
 //! both for a while. So every snapshot is tried, and the one with the longest log counts.
 
 mod configuration;
@@ -14,8 +14,9 @@ use std::io;
 use std::path::Path;
 
 use dqlite_proto::NodeInfo;
+use dqlite_raft::snapshot_file::checksum_name;
 
-use super::integrity;
+use super::integrity::{self, SnapshotCheck};
 use super::raft_files::{METADATA, closed, names, open_segments, snapshot_numbers, word};
 pub(crate) use configuration::encode;
 pub use configuration::{Configuration, decode};
@@ -97,6 +98,9 @@ impl RaftLog {
             .map(|snapshot| follow(snapshot, &segments))
             .max_by_key(|log| (log.end, log.snapshot.as_ref().map(|snapshot| snapshot.end)));
         let mut log = longest.unwrap_or_default();
+        let checksum = log.snapshot.iter().map(|it| checksum_name(&it.file));
+        let checksum = checksum.filter(|name| names.contains(name));
+        log.usable.extend(checksum.map(UsableFile::whole));
         log.term = term(directory, &names)?;
         let end = log.end.map_or(0, |end| end.index);
         let closed = names.iter().filter_map(|name| Some(closed(name)?.1));
@@ -184,7 +188,7 @@ fn follow(snapshot: Option<&Snapshot>, segments: &[Segment]) -> RaftLog {
     log
 }
 
-/// The segments in the order of their entries. The engine continues the closed ones with the open
+/// The segments in the order of their entries. Raft continues the closed ones with the open
 /// ones.
 fn segments(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Segment>> {
     let read = |name: &str| fs::read(directory.join(name));
@@ -226,7 +230,8 @@ fn snapshots(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Snaps
             .ok()
             .and_then(|()| Configuration::of_snapshot(&meta));
         if let Some(configuration) = configuration
-            && integrity::snapshot(&fs::read(directory.join(file))?).is_ok()
+            && let SnapshotCheck::Intact | SnapshotCheck::Unchecked =
+                integrity::snapshot(&directory.join(file))?
         {
             found.push(Snapshot {
                 file: file.clone(),

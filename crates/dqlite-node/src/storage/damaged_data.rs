@@ -1,0 +1,89 @@
+//! Moves damaged data out of the data directory, so that the node can join again.
+//!
+//! ```text
+//! DIR/damaged.part/   collects the files; while it exists, the rest must not be started
+//! DIR.damaged-MS/     has them afterwards
+//! DIR/damaged-MS/     the same, if DIR is a mount point or its parent is read-only
+//! ```
+//!
+//! A node that started with a part of its log would vote without entries that it has acknowledged.
+//! So a move that was interrupted counts as damage at the next start, which then finishes it.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use super::integrity::{ASIDE, Damage};
+use super::raft_files::{is_of_raft, names};
+use crate::time::unix_ms;
+
+const UNFINISHED: &str = "damaged.part";
+const PREFIX: &str = "damaged-";
+/// These go last. Without them, the node would take itself for a new one.
+const IDENTITY: [&str; 4] = ["join", "forming", "cluster.yaml", "info.yaml"];
+
+/// Moves raft's files and the identity away, and returns their directory. Other files stay, such
+/// as certificates.
+pub(crate) fn move_aside(directory: &Path) -> io::Result<PathBuf> {
+    let unfinished = directory.join(UNFINISHED);
+    let mut builder = DirBuilder::new();
+    builder.recursive(true).mode(0o700).create(&unfinished)?;
+    sync(directory)?;
+    let names = names(directory)?;
+    let data = names.iter().map(String::as_str);
+    let data = data.filter(|name| is_of_raft(name) || name.starts_with(ASIDE));
+    for name in data.chain(IDENTITY.into_iter().filter(|name| names.contains(*name))) {
+        fs::rename(directory.join(name), unfinished.join(name))?;
+    }
+    sync(&unfinished)?;
+    sync(directory)?;
+    let name = format!("{PREFIX}{}", unix_ms());
+    let mut beside = directory.components().as_path().as_os_str().to_owned();
+    beside.push(format!(".{name}"));
+    let rename = |to: PathBuf| fs::rename(&unfinished, &to).map(|()| to);
+    let aside = rename(beside.into()).or_else(|_| rename(directory.join(name)))?;
+    sync(directory)?;
+    Ok(aside)
+}
+
+/// Finds a move that was interrupted.
+pub(crate) fn interrupted(directory: &Path) -> Option<Damage> {
+    directory.join(UNFINISHED).exists().then(|| Damage {
+        file: UNFINISHED.to_owned(),
+        what: "has a part of the files, whose move was interrupted".to_owned(),
+    })
+}
+
+/// The directories with damaged data that take space within this one.
+pub(super) fn kept_inside(directory: &Path) -> io::Result<Vec<String>> {
+    let names = names(directory)?.into_iter();
+    Ok(names.filter(|name| name.starts_with(PREFIX)).collect())
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_move_is_finished_and_other_files_stay() {
+        let parent = tempfile::tempdir().unwrap();
+        let directory = parent.path().join("n/");
+        fs::create_dir_all(directory.join(UNFINISHED)).unwrap();
+        fs::create_dir(directory.join("lost+found")).unwrap();
+        for name in ["damaged.part/open-1", "metadata1", "info.yaml", "node.key"] {
+            fs::write(directory.join(name), "x").unwrap();
+        }
+        assert!(interrupted(&directory).is_some());
+        let aside = move_aside(&directory).unwrap();
+        assert_eq!(interrupted(&directory), None);
+        assert_eq!(aside.parent(), Some(parent.path()));
+        let list = |path| Vec::from_iter(names(path).unwrap());
+        assert_eq!(list(&aside), ["info.yaml", "metadata1", "open-1"]);
+        assert_eq!(list(&directory), ["lost+found", "node.key"]);
+    }
+}
