@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import shutil
 import time
 import urllib.error
@@ -102,6 +103,8 @@ def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
         eventually(lambda: text("#verdict strong") == "Healthy", "verdict")
         eventually(lambda: leader_is(leader.address), "mark of the leader")
         assert len(browser.find_elements(By.CSS_SELECTOR, ".member")) == 3
+        figures = r"Position\s+\d+\s+Lag\s+0\s+Disk\s+.* free\s+Memory\s+[\d.]+ MiB of "
+        eventually(lambda: len(re.findall(figures, text(".member"))) == 3, "figures of the members")
         eventually(lambda: HOSTILE in text("#databases"), "database")
         assert not browser.find_elements(By.CSS_SELECTOR, "img")
 

@@ -3,8 +3,8 @@
 //! Fields are only added within a `schema`. Ids are strings, because many JSON readers lose
 //! integers above 2^53.
 //!
-//! [`document`] is the part that every reader gets. It comes from memory, so a node tells its status
-//! while raft's thread or the disk hangs. The application and the admin listener add the rest.
+//! [`document`] is the part that every reader gets. It comes from memory, so a node tells its
+//! status while raft's thread or the disk hangs. The application and the admin listener add more.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,6 @@ use crate::tls::Security;
 const SCHEMA: u32 = 1;
 /// Maximum number of databases in the list.
 const MAX_NAMES: usize = 256;
-const MAX_NAME_CHARS: usize = 128;
 /// Nodes of earlier versions wrote to this database of their own.
 const HIDDEN_DATABASE: &str = "dqlite-internal";
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
@@ -96,18 +95,19 @@ fn raft(replica: &Replica) -> Value {
     })
 }
 
-/// The names and sizes of the databases on this node.
+/// The names and sizes of the first databases on this node.
 pub(crate) fn databases(replica: &Replica) -> Value {
-    let sizes = replica
-        .store
-        .sizes()
-        .into_iter()
-        .filter(|(name, _)| name != HIDDEN_DATABASE);
-    let described = sizes.take(MAX_NAMES).map(|(name, bytes)| {
-        let shown: String = name.chars().take(MAX_NAME_CHARS).collect();
-        json!({ "name": shown, "size_bytes": bytes })
-    });
-    described.collect()
+    let describe = |(name, bytes)| json!({ "name": name, "size_bytes": bytes });
+    sizes(replica).take(MAX_NAMES).map(describe).collect()
+}
+
+pub(crate) fn database_count(replica: &Replica) -> usize {
+    sizes(replica).count()
+}
+
+fn sizes(replica: &Replica) -> impl Iterator<Item = (String, u64)> {
+    let sizes = replica.store.sizes().into_iter();
+    sizes.filter(|(name, _)| name != HIDDEN_DATABASE)
 }
 
 /// The counters of connections, requests and commits.

@@ -8,7 +8,7 @@ use dqlite_client::admin::blocking::Admin;
 use dqlite_proto::{NodeInfo, Role};
 
 use super::Target;
-use super::survey::{is_same, survey};
+use super::survey::{member_at, survey};
 use crate::cli::exit_status::ExitStatus;
 
 /// Options of `dqlite cluster add`.
@@ -175,7 +175,7 @@ fn confirm(member: &NodeInfo, members: &[NodeInfo]) -> anyhow::Result<()> {
 fn report(target: &Target, config: &Config) -> anyhow::Result<ExitStatus> {
     // The leader confirms that the change is committed.
     Admin::new(config).cluster()?;
-    super::status::print(&survey(config), None, target.json)?;
+    super::status::print(&survey(config)?, None, target.json)?;
     Ok(ExitStatus::Success)
 }
 
@@ -200,7 +200,7 @@ fn find<'m>(members: &'m [NodeInfo], name: &str) -> Option<&'m NodeInfo> {
     let exact = members
         .iter()
         .find(|member| member.address == name || Some(member.id) == id);
-    exact.or_else(|| members.iter().find(|member| is_same(name, &member.address)))
+    exact.or_else(|| member_at(name, members))
 }
 
 fn role(text: &str) -> Result<Role, String> {
@@ -222,13 +222,18 @@ mod tests {
             address: address.to_owned(),
             role: Role::Voter,
         };
-        let members = [member(16, "h1:9001"), member(2, "H2:9002")];
+        let members = [
+            member(16, "h1:9001"),
+            member(2, "H2:9002"),
+            member(4, "h4:9001"),
+        ];
         for (name, id) in [
             ("h1:9001", Some(16)),
             ("16", Some(16)),
             ("0x10", Some(16)),
             ("h2:9002", Some(2)),
             ("localhost:9002", Some(2)),
+            ("localhost:9001", None),
             ("h3:9001", None),
             ("3", None),
         ] {

@@ -1,7 +1,6 @@
 //! `dqlite cluster`: members, roles and leadership of a running cluster.
 
 mod change;
-pub(crate) mod diagnosis;
 mod status;
 pub(crate) mod survey;
 mod watch;

@@ -1,14 +1,21 @@
 //! `dqlite cluster status`.
 
-use dqlite_proto::NodeInfo;
+use std::io::{self, Write as _};
+
+use dqlite_node::health::{Diagnosis, MemberHealth, Survey, Verdict};
+use dqlite_proto::Role;
 use serde_json::{Value, json};
 
 use super::Target;
-use super::diagnosis::{Diagnosis, diagnose};
-use super::survey::{Answer, Survey, is_same, survey};
+use super::survey::{runtime, surveyor};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::report::{print_json, print_table};
-use crate::doctor::print_lines;
+use crate::cli::terminal_text::escaped_line;
+
+const COLUMNS: [&str; 10] = [
+    "address", "role", "domain", "weight", "position", "lag", "disk", "memory", "state", "id",
+];
+const UNKNOWN: &str = "unknown";
 
 /// Options of `dqlite cluster status`.
 #[derive(Debug, clap::Args)]
@@ -18,113 +25,146 @@ pub(crate) struct Status {
 }
 
 pub(super) fn run(options: &Status) -> anyhow::Result<ExitStatus> {
-    let found = survey(&options.target.config()?);
-    let diagnosis = diagnose(&found);
-    print(&found, Some(&diagnosis), options.target.json)?;
+    let mut surveyor = surveyor(&options.target.config()?);
+    let (survey, diagnosis) = runtime()?.block_on(surveyor.examine());
+    print(&survey, Some(&diagnosis), options.target.json)?;
     Ok(match diagnosis.verdict {
-        "unreachable" => ExitStatus::Unreachable,
-        _ if diagnosis.is_healthy() => ExitStatus::Success,
+        Verdict::Healthy => ExitStatus::Success,
+        Verdict::Unreachable => ExitStatus::Unreachable,
         _ => ExitStatus::Failed,
     })
 }
 
 /// Prints the members, and the diagnosis if there is one.
 pub(super) fn print(
-    found: &Survey,
+    survey: &Survey,
     diagnosis: Option<&Diagnosis>,
     as_json: bool,
 ) -> anyhow::Result<()> {
-    let members = found.members();
-    let leader = found.leaders().first().map(|(address, _)| *address);
-    let leads = |member: &NodeInfo| leader.is_some_and(|leader| is_same(leader, &member.address));
+    let members = MemberHealth::all(survey);
     if as_json {
-        let all: Vec<_> = members
-            .iter()
-            .map(|member| describe(member, found.answer(member), leads(member)))
-            .collect();
-        let leader = members.iter().find(|member| leads(member));
-        let mut report = json!({
-            "leader": leader.map(|leader| json!({
-                "id": leader.id.to_string(),
-                "address": leader.address,
-            })),
-            "members": all,
-        });
-        if let Some(diagnosis) = diagnosis {
-            report["verdict"] = json!(diagnosis.verdict);
-            report["advice"] = json!(diagnosis.advice);
-            report["unreachable"] = unreachable(found);
-        }
-        return print_json(&report);
+        return print_json(&report(survey, &members, diagnosis));
     }
-    let rows: Vec<_> = members
-        .iter()
-        .map(|member| row(member, found.answer(member), leads(member)))
-        .collect();
-    if rows.is_empty() {
-        let reasons = found.answers.iter().map(|(address, answer)| {
+    if members.is_empty() {
+        let reasons = survey.answers.iter().map(|(address, answer)| {
             let text = match answer {
                 Ok(_) => "has no cluster yet",
-                Err(reason) => reason,
+                Err(silence) => &silence.reason,
             };
             vec![address.clone(), text.to_owned()]
         });
         print_table(&["address", "state"], &reasons.collect::<Vec<_>>())?;
     } else {
-        print_table(
-            &["address", "role", "domain", "weight", "state", "id"],
-            &rows,
-        )?;
+        print_table(&COLUMNS, &members.iter().map(row).collect::<Vec<_>>())?;
     }
-    match diagnosis {
-        Some(diagnosis) => print_lines(&[
-            ("", String::new()),
-            (diagnosis.verdict, diagnosis.advice.clone()),
-        ]),
-        None => Ok(()),
-    }
-}
-
-fn row(member: &NodeInfo, answer: Option<&Result<Answer, String>>, leads: bool) -> Vec<String> {
-    let answered = answer.and_then(|answer| answer.as_ref().ok());
-    let metadata = answered.and_then(|answer| answer.metadata);
-    let number = |number: Option<u64>| number.map_or_else(String::new, |n| n.to_string());
-    let state = match answer {
-        Some(Ok(answer)) => format!("answers in {:.1} ms", answer.took.as_secs_f64() * 1e3),
-        Some(Err(reason)) => reason.clone(),
-        None => "not asked".to_owned(),
+    let Some(Diagnosis {
+        verdict, advice, ..
+    }) = diagnosis
+    else {
+        return Ok(());
     };
-    vec![
-        member.address.clone(),
-        if leads { "leader" } else { member.role.name() }.to_owned(),
-        number(metadata.map(|metadata| metadata.failure_domain)),
-        number(metadata.map(|metadata| metadata.weight)),
-        state,
-        member.id.to_string(),
-    ]
+    let (verdict, advice) = (verdict.name(), escaped_line(advice));
+    Ok(writeln!(io::stdout(), "\n{verdict:12} {advice}")?)
 }
 
-fn describe(member: &NodeInfo, answer: Option<&Result<Answer, String>>, leads: bool) -> Value {
-    let answered = answer.and_then(|answer| answer.as_ref().ok());
-    let metadata = answered.and_then(|answer| answer.metadata);
-    json!({
-        "id": member.id.to_string(),
-        "address": member.address,
-        "role": member.role.name(),
-        "leader": leads,
-        "online": answered.is_some(),
-        "reason": answer.and_then(|answer| answer.as_ref().err()),
-        "latency_ms": answered.map(|answer| answer.took.as_secs_f64() * 1e3),
-        "failure_domain": metadata.map(|metadata| metadata.failure_domain),
-        "weight": metadata.map(|metadata| metadata.weight),
+fn row(member: &MemberHealth<'_>) -> Vec<String> {
+    let (info, answer) = (member.info, member.answer.as_ref());
+    let metadata = answer.ok().and_then(|answer| answer.metadata);
+    let number = |number: Option<u64>| number.map(|number| number.to_string());
+    let lag = match info.role {
+        Role::Spare => Some("-".to_owned()),
+        _ => number(member.lag()),
+    };
+    let figures = [number(member.position()), lag, disk(member), memory(member)];
+    let mut row = vec![
+        info.address.clone(),
+        if member.leads {
+            "leader"
+        } else {
+            info.role.name()
+        }
+        .to_owned(),
+        number(metadata.map(|metadata| metadata.failure_domain)).unwrap_or_default(),
+        number(metadata.map(|metadata| metadata.weight)).unwrap_or_default(),
+    ];
+    row.extend(figures.map(|figure| figure.unwrap_or_else(|| UNKNOWN.to_owned())));
+    row.push(match answer {
+        Ok(answer) => format!("answers in {:.1} ms", answer.took.as_secs_f64() * 1e3),
+        Err(silence) => silence.reason.clone(),
+    });
+    row.push(info.id.to_string());
+    row
+}
+
+fn disk(member: &MemberHealth<'_>) -> Option<String> {
+    let free = member.disk_free_bytes().map(size);
+    let parts = [
+        member.disk_state().map(str::to_owned),
+        free.map(|free| format!("{free} free")),
+    ];
+    let parts = parts.into_iter().flatten();
+    parts.reduce(|state, free| format!("{state}, {free}"))
+}
+
+fn memory(member: &MemberHealth<'_>) -> Option<String> {
+    let used = size(member.memory_bytes()?);
+    Some(match member.memory_limit_bytes() {
+        Some(limit) => format!("{used} of {}", size(limit)),
+        None => used,
     })
 }
 
-fn unreachable(found: &Survey) -> Value {
-    let silent = found.answers.iter();
-    silent
+fn size(bytes: u64) -> String {
+    if bytes < 10 << 30 {
+        return format!("{} MiB", bytes >> 20);
+    }
+    format!("{} GiB", bytes >> 30)
+}
+
+fn report(survey: &Survey, members: &[MemberHealth<'_>], diagnosis: Option<&Diagnosis>) -> Value {
+    let leader = members.iter().find(|member| member.leads);
+    let mut report = json!({
+        "leader": leader.map(|leader| json!({
+            "id": leader.info.id.to_string(),
+            "address": leader.info.address,
+        })),
+        "members": members.iter().map(describe).collect::<Value>(),
+    });
+    if let Some(diagnosis) = diagnosis {
+        report["verdict"] = json!(diagnosis.verdict.name());
+        report["advice"] = json!(diagnosis.advice);
+        report["can_commit"] = json!(diagnosis.can_commit);
+        report["failure_tolerance"] = json!(diagnosis.failure_tolerance);
+        report["unreachable"] = unreachable(survey);
+    }
+    report
+}
+
+fn describe(member: &MemberHealth<'_>) -> Value {
+    let answer = member.answer.as_ref().ok();
+    let metadata = answer.and_then(|answer| answer.metadata);
+    let mut described = json!({
+        "id": member.info.id.to_string(),
+        "address": member.info.address,
+        "role": member.info.role.name(),
+        "leader": member.leads,
+        "online": answer.is_some(),
+        "reason": member.answer.as_ref().err().map(|silence| &silence.reason),
+        "latency_ms": answer.map(|answer| answer.took.as_secs_f64() * 1e3),
+        "failure_domain": metadata.map(|metadata| metadata.failure_domain),
+        "weight": metadata.map(|metadata| metadata.weight),
+    });
+    for (name, figure) in member.figures() {
+        described[name] = figure;
+    }
+    described
+}
+
+fn unreachable(survey: &Survey) -> Value {
+    let answers = survey.answers.iter();
+    answers
         .filter_map(|(address, answer)| {
-            let reason = answer.as_ref().err()?;
+            let reason = &answer.as_ref().err()?.reason;
             Some(json!({ "address": address, "reason": reason }))
         })
         .collect()

@@ -5,12 +5,12 @@ use std::io::{self, Write as _};
 use std::thread;
 use std::time::Duration;
 
+use dqlite_node::health::{Diagnosis, MemberHealth, Survey};
 use serde_json::json;
 use time::OffsetDateTime;
 
 use super::Target;
-use super::diagnosis::diagnose;
-use super::survey::{Survey, survey};
+use super::survey::{runtime, surveyor};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::duration;
 
@@ -31,11 +31,12 @@ pub(crate) struct Watch {
 type State = BTreeMap<String, String>;
 
 pub(super) fn run(options: &Watch) -> anyhow::Result<ExitStatus> {
-    let config = options.target.config()?;
+    let (runtime, mut surveyor) = (runtime()?, surveyor(&options.target.config()?));
     let mut before = State::new();
     let mut left = options.count.unwrap_or(usize::MAX);
     while left > 0 {
-        let now = state(&survey(&config));
+        let (survey, diagnosis) = runtime.block_on(surveyor.examine());
+        let now = state(&survey, &diagnosis);
         for (subject, value) in changes(&before, &now).into_iter().take(left) {
             print(subject, value, options.target.json)?;
             left -= 1;
@@ -48,21 +49,28 @@ pub(super) fn run(options: &Watch) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Success)
 }
 
-fn state(survey: &Survey) -> State {
-    let leader = survey.leaders().first().map(|(address, _)| *address);
+fn state(survey: &Survey, diagnosis: &Diagnosis) -> State {
+    let leader = match survey.leaders().first() {
+        Some((address, _)) => address,
+        None if diagnosis.can_commit.is_none() => "unknown",
+        None => "none",
+    };
     let mut state = State::from([
-        ("cluster".to_owned(), diagnose(survey).verdict.to_owned()),
-        ("leader".to_owned(), leader.unwrap_or("none").to_owned()),
+        ("cluster".to_owned(), diagnosis.verdict.name().to_owned()),
+        ("leader".to_owned(), leader.to_owned()),
     ]);
-    for member in survey.members() {
-        let answers = survey.answer(&member).is_some_and(Result::is_ok);
-        let silent = if answers { "" } else { ", does not answer" };
-        state.insert(member.address, format!("{}{silent}", member.role.name()));
+    for member in MemberHealth::all(survey) {
+        let role = member.info.role.name();
+        let value = match member.problem() {
+            Some(problem) => format!("{role}, {}", problem.name),
+            None => role.to_owned(),
+        };
+        state.insert(member.info.address.clone(), value);
     }
     state
 }
 
-/// The subjects with a new value. A member that is gone has the value `removed`.
+/// The subjects with a new value. A member that the leader no longer lists has the value `removed`.
 fn changes<'s>(before: &'s State, now: &'s State) -> Vec<(&'s str, &'s str)> {
     let new = now
         .iter()

@@ -2,18 +2,17 @@
 
 mod admin_listener;
 
-use std::time::Instant;
+use std::time::Duration;
 
-use dqlite_client::admin::NodeView;
-use dqlite_client::admin::blocking::probe;
 use dqlite_client::{Address, Config};
-use dqlite_proto::Role;
+use dqlite_node::health::Answer;
+use dqlite_proto::{NodeInfo, Role};
 use serde_json::json;
 
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::report::print_json;
 use crate::cli::target::{ClusterArgs, Words};
-use crate::cluster::survey::{is_same, survey};
+use crate::cluster::survey::{ask, survey};
 
 /// Check one node. Prints nothing if the check passes, and the reason if not.
 #[derive(Debug, clap::Args)]
@@ -85,39 +84,34 @@ fn check_node(options: &Healthcheck) -> anyhow::Result<Result<(), String>> {
 }
 
 fn check(config: &Config, node: &Address, check: Check) -> Result<(), String> {
-    let deadline = Instant::now() + config.connect_timeout;
-    let view = probe(config, node, deadline).map_err(|error| error.to_string())?;
+    let timeouts = (config.connect_timeout, Duration::ZERO);
+    let answer = ask(config, node, timeouts).map_err(|error| error.to_string())?;
     if check.live {
         return Ok(());
     }
     let name = node.leads_as();
-    let leads = view
-        .leader
-        .as_ref()
-        .is_some_and(|leader| is_same(name, &leader.address));
-    match (check.leader, &view.leader) {
-        (true, _) if leads => Ok(()),
+    match (check.leader, &answer.view.leader) {
+        (true, _) if answer.leads() => Ok(()),
         (true, Some(leader)) => Err(format!("{} leads, not {name}", leader.address)),
         (false, Some(_)) => Ok(()),
         (true, None) => Err(format!("{name} does not lead")),
-        (false, None) => without_leader(config, name, &view),
+        (false, None) => without_leader(config, name, &answer),
     }
 }
 
 /// Only voters know the leader, so another node has to say who leads.
-fn without_leader(config: &Config, name: &str, view: &NodeView) -> Result<(), String> {
-    if view.members.is_empty() {
+fn without_leader(config: &Config, name: &str, answer: &Answer) -> Result<(), String> {
+    if answer.view.members.is_empty() {
         return Err(format!("{name} is not a member of a cluster yet"));
     }
-    let mut members = view.members.iter();
-    let own = members.find(|member| is_same(name, &member.address));
-    if own.is_some_and(|own| own.role == Role::Voter) {
+    let is_it = |member: &NodeInfo| answer.is_at(&member.address);
+    let mut members = answer.view.members.iter();
+    if members.any(|member| is_it(member) && member.role == Role::Voter) {
         return Err(format!("{name} knows no leader"));
     }
-    let found = survey(config);
-    let knows = |member: &dqlite_proto::NodeInfo| is_same(name, &member.address);
+    let found = survey(config).map_err(|error| format!("ask the other nodes: {error}"))?;
     match found.leaders().first() {
-        Some((_, leader)) if leader.view.members.iter().any(knows) => Ok(()),
+        Some((_, leader)) if leader.view.members.iter().any(is_it) => Ok(()),
         Some((leader, _)) => Err(format!("{name} is no member of the cluster of {leader}")),
         None => Err("no node leads".to_owned()),
     }

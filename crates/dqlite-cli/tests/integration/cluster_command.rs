@@ -5,11 +5,14 @@
     reason = "helpers of tests fail by panicking, too"
 )]
 
-use std::process::{Command, Output};
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Output, Stdio};
 
 use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
 use serde_json::Value;
+
+use crate::trio::{Program, Trio};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 
@@ -42,6 +45,18 @@ fn member<'r>(report: &'r Value, address: &str) -> &'r Value {
     found.next().unwrap()
 }
 
+/// The report of `cluster status`, once it has this verdict.
+fn await_verdict(target: &str, verdict: &str) -> Value {
+    await_that(verdict, || {
+        let output = output(&["cluster", "status", target, "--json"]);
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        (report["verdict"] == verdict)
+            .then(|| report.clone())
+            .ok_or(report)
+    })
+    .unwrap()
+}
+
 #[test]
 fn cluster_is_operated_from_the_command_line() {
     let options = |builder: dqlite::NodeBuilder| builder.manage_roles(false);
@@ -61,6 +76,15 @@ fn cluster_is_operated_from_the_command_line() {
     }
     let report = json(0, &["cluster", "status", &other]);
     assert_eq!(report["verdict"], "healthy");
+    assert_eq!(report["can_commit"], true);
+    assert_eq!(report["failure_tolerance"], 1);
+    let follower = member(&report, &gone);
+    assert_eq!(
+        follower["position"],
+        member(&report, &lead)["raft"]["committed"]
+    );
+    assert_eq!(follower["lag"], 0);
+    assert!(follower["memory"]["rss"].as_u64() > Some(0), "{follower}");
     assert_eq!(report["leader"]["address"], *lead);
     assert_eq!(run(&["healthcheck", &other]), (0, String::new()));
     assert_eq!(run(&["healthcheck", &lead, "--leader"]).0, 0);
@@ -113,4 +137,68 @@ fn cluster_is_operated_from_the_command_line() {
     let (status, text) = run(&["cluster", "transfer", "any", &lead, "--timeout", "1s"]);
     assert_eq!(status, 3, "{text}");
     assert!(text.contains("dqlite recover"), "{text}");
+}
+
+#[test]
+fn single_nodes_are_healthy_without_redundancy_and_are_no_cluster_together() {
+    let clusters = [(); 2].map(|()| Cluster::start(EXECUTABLE.as_ref(), 1).unwrap());
+    let addresses = clusters.each_ref().map(|cluster| cluster.address(0));
+    await_verdict(&addresses[0], "healthy");
+    let (status, text) = run(&["cluster", "status", &addresses[0]]);
+    assert_eq!(status, 0, "{text}");
+    assert!(text.contains("does not survive the loss"), "{text}");
+
+    clusters[1].wait_for_leader().unwrap();
+    let report = json(1, &["cluster", "status", &addresses.join(",")]);
+    assert_eq!(report["verdict"], "two clusters");
+
+    // These nodes have no secret, so they refuse a client with one.
+    let mut command = Command::new(EXECUTABLE);
+    command.env("DQLITE_SECRET", run(&["secret", "new"]).1.trim());
+    let refused = command
+        .args(["cluster", "status", &addresses[0]])
+        .output()
+        .unwrap();
+    let text = String::from_utf8(refused.stdout).unwrap();
+    assert_eq!(refused.status.code(), Some(3), "{text}");
+    assert!(text.contains("the cluster may be sound"), "{text}");
+}
+
+#[test]
+fn watch_outlives_its_only_address_and_unmodified_members_are_unknown() {
+    let mut trio = Trio::new(Program::Ours, 0);
+    let [leader, watched, _] = trio.by_role();
+    let address = trio.addresses[watched].clone();
+    await_verdict(&address, "healthy");
+    let mut watch = Command::new(EXECUTABLE);
+    // The five subjects, and then the first change.
+    watch.args([
+        "cluster",
+        "watch",
+        &address,
+        "--interval",
+        "100ms",
+        "--count",
+        "7",
+    ]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    assert_eq!(lines.by_ref().take(5).count(), 5);
+    trio.kill(watched);
+    let changes: Vec<String> = lines.map(Result::unwrap).collect();
+    assert!(watch.wait().unwrap().success());
+    let silent = format!("{address}: voter, does not answer");
+    assert!(changes[0].ends_with(&silent), "{changes:?}");
+    assert!(changes[1].ends_with("cluster: degraded"), "{changes:?}");
+
+    trio.start(watched, Program::Unmodified);
+    let report = await_verdict(&trio.addresses[leader], "healthy");
+    let advice = report["advice"].as_str().unwrap();
+    assert!(
+        advice.contains(&format!("not checked on {address}")),
+        "{advice}"
+    );
+    for figure in ["position", "lag", "disk", "memory"] {
+        assert_eq!(member(&report, &address).get(figure), Some(&Value::Null));
+    }
 }

@@ -1,14 +1,25 @@
 //! Renders the status document as metrics in the text format of Prometheus. No I/O.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde_json::Value;
+
+use crate::health::Verdict;
 
 /// Metrics with one value: name, type, place in the document, description.
 const SINGLE: &str = "\
 dqlite_process_pause_seconds_max | gauge | /node/pause_max_s | Longest pause of raft.
 dqlite_leader_changes_total | counter | /node/leader_changes | New leaders.
 dqlite_leaderless_seconds_total | counter | /node/leaderless_s | Time without a leader.
+dqlite_cluster_can_commit | gauge | /diagnosis/can_commit | 1 if a commit was proved lately.
+dqlite_cluster_failure_tolerance | gauge | /diagnosis/failure_tolerance | Voters that may fail.
+dqlite_raft_term | gauge | /raft/term | The current term.
+dqlite_raft_committed_index | gauge | /raft/committed | Last entry that is known to be committed.
+dqlite_raft_applied_index | gauge | /raft/applied | Last entry that is applied on this node.
+dqlite_raft_stored_index | gauge | /raft/stored | Last entry on the disk of this node.
+dqlite_memory_limit_bytes | gauge | /process/memory_limit | Memory that the node may use.
+dqlite_databases | gauge | /database_count | Databases that clients opened.
 dqlite_connections | gauge | /connections/clients | Open connections of clients.
 dqlite_connections_total | counter | /connections/accepted | Accepted connections.
 dqlite_requests_total | counter | /totals/requests | Requests of clients.
@@ -25,22 +36,17 @@ process_open_fds | gauge | /process/fds | Open file descriptors.
 process_max_fds | gauge | /process/fd_limit | Maximum number of open file descriptors.
 process_threads | gauge | /process/threads | Threads of the process.";
 
-/// Metrics of each member: name, field of the member, factor, description.
-const OF_MEMBERS: [(&str, &str, f64, &str); 3] = [
-    ("dqlite_member_online", "online", 1.0, "1 if it answers."),
-    (
-        "dqlite_member_last_contact_seconds",
-        "last_contact_s",
-        1.0,
-        "Time since its last answer.",
-    ),
-    (
-        "dqlite_member_latency_seconds",
-        "latency_ms",
-        0.001,
-        "Duration of a request to it.",
-    ),
-];
+/// Gauges of each member: name, place in the member, description. What is unknown has no sample.
+const OF_MEMBERS: &str = "\
+dqlite_member_online | /online | 1 if it answers.
+dqlite_member_last_contact_seconds | /last_contact_s | Time since its last answer.
+dqlite_member_latency_seconds | /latency_ms | Duration of a request to it.
+dqlite_member_position | /position | Last entry on its disk.
+dqlite_member_lag_entries | /lag | Committed entries that it lacks.
+dqlite_member_disk_ok | /disk/state | 1 if its disk takes writes.
+dqlite_member_disk_free_bytes | /disk/free_bytes | Free space on its disk.
+dqlite_member_memory_bytes | /memory/rss | Its resident memory.
+dqlite_member_memory_limit_bytes | /memory/limit | Memory that it may use.";
 
 /// Counters with one label: name, place of an object or its fields, label, description.
 const COUNTED: [(&str, &str, &[&str], &str, &str); 3] = [
@@ -79,6 +85,7 @@ const STATES: [&str; 9] = [
     "removed",
 ];
 const ROLES: [&str; 3] = ["voter", "stand-by", "spare"];
+const DISK_STATES: [&str; 4] = ["ok", "full", "stalled", "failed"];
 
 /// Labels and value.
 type Sample = (String, f64);
@@ -92,7 +99,8 @@ pub(super) fn render(document: &Value) -> String {
             text.add(name, kind, help, value.map(|value| (String::new(), value)));
         }
     }
-    add_node(&mut text, document);
+    add_identity(&mut text, document);
+    add_states(&mut text, document);
     add_members(&mut text, document);
     for (name, place, fields, label, help) in COUNTED {
         let counted = document.pointer(place).and_then(Value::as_object);
@@ -107,7 +115,7 @@ pub(super) fn render(document: &Value) -> String {
     text.0
 }
 
-fn add_node(text: &mut Text, document: &Value) {
+fn add_identity(text: &mut Text, document: &Value) {
     let (node, engine) = (&document["node"], &document["engine"]);
     let versions = [
         ("version", word(&node["version"])),
@@ -129,6 +137,16 @@ fn add_node(text: &mut Text, document: &Value) {
         "Identity.",
         [(labels(&identity), 1.0)],
     );
+    let ends = [("own", "not_after"), ("ca", "ca_not_after")].into_iter();
+    let ends = ends.filter_map(|(kind, field)| {
+        Some((labels(&[("kind", kind)]), number(&document["tls"][field])?))
+    });
+    let name = "dqlite_tls_certificate_expiry_timestamp_seconds";
+    text.add(name, "gauge", "When certificates expire.", ends);
+}
+
+fn add_states(text: &mut Text, document: &Value) {
+    let node = &document["node"];
     let one_of = |label, words: &[&str], present: &Value| -> Vec<Sample> {
         let sample = |word: &&str| (labels(&[(label, word)]), truth(*present == **word));
         words.iter().map(sample).collect()
@@ -147,55 +165,64 @@ fn add_node(text: &mut Text, document: &Value) {
         "1 for the role of this node.",
         roles,
     );
+    let disk = &document["disk"]["state"];
+    if !disk.is_null() {
+        let states = one_of("state", &DISK_STATES, disk);
+        text.add(
+            "dqlite_disk_state",
+            "gauge",
+            "1 for the state of its disk.",
+            states,
+        );
+    }
     let leader = &document["leader"]["id"];
     let leads = !leader.is_null() && *leader == node["id"];
-    let has_leader = [(String::new(), truth(!leader.is_null()))];
-    text.add(
-        "dqlite_has_leader",
-        "gauge",
-        "1 if the node knows the leader.",
-        has_leader,
-    );
-    text.add(
-        "dqlite_is_leader",
-        "gauge",
-        "1 if the node leads.",
-        [(String::new(), truth(leads))],
-    );
-    let ends = [("own", "not_after"), ("ca", "ca_not_after")].into_iter();
-    let ends = ends.filter_map(|(kind, field)| {
-        Some((labels(&[("kind", kind)]), number(&document["tls"][field])?))
-    });
-    let name = "dqlite_tls_certificate_expiry_timestamp_seconds";
-    text.add(name, "gauge", "When certificates expire.", ends);
+    let is_healthy = document["diagnosis"]["verdict"] == Verdict::Healthy.name();
+    for (name, help, is) in [
+        (
+            "dqlite_has_leader",
+            "1 if the node knows the leader.",
+            !leader.is_null(),
+        ),
+        ("dqlite_is_leader", "1 if the node leads.", leads),
+        (
+            "dqlite_cluster_healthy",
+            "1 if the diagnosis is healthy.",
+            is_healthy,
+        ),
+    ] {
+        text.add(name, "gauge", help, [(String::new(), truth(is))]);
+    }
 }
 
 fn add_members(text: &mut Text, document: &Value) {
-    for (name, field, factor, help) in OF_MEMBERS {
+    for line in OF_MEMBERS.lines() {
+        let [name, place, help] = line.split(" | ").collect::<Vec<_>>()[..] else {
+            continue;
+        };
         let samples = list(&document["members"]).iter().filter_map(|member| {
+            let value = match member.pointer(place)? {
+                Value::String(state) => truth(state == "ok"),
+                milliseconds if place.ends_with("_ms") => number(milliseconds)? / 1000.0,
+                other => number(other)?,
+            };
             let address = ("address", word(&member["address"]));
-            let role = ("role", word(&member["role"]));
-            Some((labels(&[address, role]), number(&member[field])? * factor))
+            Some((labels(&[address, ("role", word(&member["role"]))]), value))
         });
         text.add(name, "gauge", help, samples);
     }
 }
 
 fn add_databases(text: &mut Text, document: &Value) {
-    let databases = list(&document["databases"]);
-    let count = document["databases"].is_array().then_some(databases.len());
-    let count = count.and_then(|count| Some((String::new(), number(&count.into())?)));
-    text.add(
-        "dqlite_databases",
-        "gauge",
-        "Databases that clients opened.",
-        count,
-    );
-    let sizes = databases.iter().filter_map(|database| {
-        let name = ("database", word(&database["name"]));
-        Some((labels(&[name]), number(&database["size_bytes"])?))
-    });
-    let help = "Size of a database, reported by the leader.";
+    // Names that are not UTF-8 can look alike, and Prometheus takes each series once.
+    let mut sizes = BTreeMap::<String, f64>::new();
+    for database in list(&document["databases"]) {
+        if let Some(size) = number(&database["size_bytes"]) {
+            let name = labels(&[("database", word(&database["name"]))]);
+            *sizes.entry(name).or_default() += size;
+        }
+    }
+    let help = "Size of a database on this node.";
     text.add("dqlite_database_size_bytes", "gauge", help, sizes);
 }
 
@@ -287,10 +314,16 @@ mod tests {
         let document = json!({
             "node": { "id": "7", "address": "h:1", "state": "ready", "role": "voter" },
             "leader": { "id": "7", "address": "h:1" },
-            "members": [{ "address": "h:1", "role": "voter", "online": true, "latency_ms": 2 }],
+            "members": [
+                { "address": "h:1", "role": "voter", "online": true, "latency_ms": 2, "lag": null },
+                { "address": "h:2", "role": "voter", "lag": 9, "disk": { "state": "full" } },
+            ],
+            "diagnosis": { "verdict": "degraded", "can_commit": true, "failure_tolerance": 0 },
+            "database_count": 300,
             "guard": { "sql": 3 },
             "totals": { "requests": 5, "groups": 4, "bytes_in": 6, "timeouts": 1 },
-            "databases": [{ "name": "a\"\\\n", "size_bytes": 4096 }, { "name": "b" }],
+            "databases": [{ "name": "a\"\\\n", "size_bytes": 4096 }, { "name": "b" },
+                { "name": "?", "size_bytes": 1 }, { "name": "?", "size_bytes": 2 }],
             "statements": { "exec": { "count": 2, "sum_s": 0.5, "buckets": [[0.1, 1]] } },
         });
         let text = render(&document);
@@ -307,12 +340,20 @@ mod tests {
             "dqlite_statements_interrupted_total{reason=\"timeouts\"} 1",
             "dqlite_guard_refusals_total{reason=\"sql\"} 3",
             r#"dqlite_database_size_bytes{database="a\"\\\n"} 4096"#,
-            "dqlite_databases 2",
+            "dqlite_database_size_bytes{database=\"?\"} 3",
+            "dqlite_databases 300",
+            "dqlite_member_lag_entries{address=\"h:2\",role=\"voter\"} 9",
+            "dqlite_member_disk_ok{address=\"h:2\",role=\"voter\"} 0",
+            "dqlite_cluster_healthy 0",
+            "dqlite_cluster_can_commit 1",
+            "dqlite_cluster_failure_tolerance 0",
             "dqlite_request_duration_seconds_bucket{type=\"exec\",le=\"0.1\"} 1",
             "dqlite_request_duration_seconds_bucket{type=\"exec\",le=\"+Inf\"} 2",
         ] {
             assert!(text.lines().any(|found| found == line), "{line}\n{text}");
         }
-        assert!(!text.contains("dqlite_connections"), "{text}");
+        for unknown in ["dqlite_connections", "lag_entries{address=\"h:1\""] {
+            assert!(!text.contains(unknown), "{text}");
+        }
     }
 }

@@ -11,7 +11,6 @@
 
 mod access;
 mod console;
-mod diagnosis;
 mod metrics;
 mod observations;
 mod pages;

@@ -1,23 +1,30 @@
 //! Facts that take a request or a lock, refreshed every few seconds.
 
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlite_client::admin::{NodeRef, NodeView};
 use dqlite_control::State;
-use dqlite_proto::NodeInfo;
 use parking_lot::Mutex;
-use serde_json::{Map, Value};
-use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
+use serde_json::{Map, Value, json};
+use tokio::time::sleep;
 
+use crate::health::{
+    Answer, Diagnosis, MemberHealth, Report, Silence, SilenceKind, Survey, Surveyor, Verdict,
+};
 use crate::node_context::NodeContext;
-use crate::peer::client::PeerClient;
+use crate::peer::client::{PeerClient, PeerError};
 use crate::replica::Replica;
 use crate::status;
 
+/// The pause between two surveys. It ends early if this node sees a change.
 const INTERVAL: Duration = Duration::from_secs(5);
+const CHANGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// An older diagnosis is not shown. A survey takes less, even if all its requests time out.
+const MAX_DIAGNOSIS_AGE: Duration = Duration::from_mins(1);
 
 /// The last observations.
 #[derive(Debug, Default)]
@@ -29,14 +36,16 @@ struct Facts {
     /// Parts of the status document.
     parts: Map<String, Value>,
     members: HashMap<u64, Contact>,
+    diagnosis: Option<(Diagnosis, Instant)>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Contact {
     /// The duration of the last request; `None` if there was no answer.
     latency: Option<Duration>,
     /// When the member last answered, or was first asked.
     answered: Instant,
+    figures: Map<String, Value>,
 }
 
 impl Observations {
@@ -56,67 +65,194 @@ impl Observations {
         let members = document.get_mut("members").and_then(Value::as_array_mut);
         for member in members.into_iter().flatten() {
             let id = member["id"].as_str().and_then(|id| id.parse().ok());
-            let Some(contact) = id.and_then(|id: u64| facts.members.get(&id)) else {
-                continue;
-            };
-            let latency = contact.latency.map(|took| took.as_secs_f64() * 1000.0);
-            member["latency_ms"] = latency.into();
-            // The leader decides with its own observations.
-            if member["online"].is_null() {
-                member["online"] = latency.is_some().into();
+            if let Some(contact) = id.and_then(|id: u64| facts.members.get(&id)) {
+                contact.add_to(member);
             }
-            let silent = contact.answered.elapsed().as_secs_f64();
-            let known = member["last_contact_s"].as_f64();
-            member["last_contact_s"] = known.map_or(silent, |known| known.min(silent)).into();
         }
+        let last = facts.diagnosis.as_ref();
+        let last = last.filter(|(_, made)| made.elapsed() < MAX_DIAGNOSIS_AGE);
+        let diagnosis = describe(&document["node"], last.map(|(diagnosis, _)| diagnosis));
+        document.insert("diagnosis".to_owned(), diagnosis);
     }
 
-    fn set_members(&self, answers: Vec<(u64, Option<Duration>)>) {
+    fn set_databases(&self, replica: &Replica) {
+        let parts = [
+            ("databases".to_owned(), status::databases(replica)),
+            (
+                "database_count".to_owned(),
+                status::database_count(replica).into(),
+            ),
+        ];
+        self.0.lock().parts.extend(parts);
+    }
+
+    fn set_survey(&self, survey: &Survey, diagnosis: Diagnosis) {
         let mut facts = self.0.lock();
         let known = std::mem::take(&mut facts.members);
         let now = Instant::now();
-        let contact = |(id, latency): (u64, Option<Duration>)| {
-            let before = known.get(&id).map_or(now, |contact| contact.answered);
-            let answered = if latency.is_some() { now } else { before };
-            (id, Contact { latency, answered })
+        let contact = |member: &MemberHealth<'_>| {
+            let latency = member.answer.as_ref().ok().map(|answer| answer.took);
+            let before = known.get(&member.info.id).filter(|_| latency.is_none());
+            let contact = Contact {
+                latency,
+                answered: before.map_or(now, |contact| contact.answered),
+                figures: member.figures(),
+            };
+            (member.info.id, contact)
         };
-        facts.members = answers.into_iter().map(contact).collect();
+        facts.members = MemberHealth::all(survey).iter().map(contact).collect();
+        facts.diagnosis = Some((diagnosis, now));
     }
+}
+
+impl Contact {
+    fn add_to(&self, member: &mut Value) {
+        let latency = self.latency.map(|took| took.as_secs_f64() * 1000.0);
+        member["latency_ms"] = latency.into();
+        // The leader decides with its own observations.
+        if member["online"].is_null() {
+            member["online"] = latency.is_some().into();
+        }
+        let silent = self.answered.elapsed().as_secs_f64();
+        let known = member["last_contact_s"].as_f64();
+        member["last_contact_s"] = known.map_or(silent, |known| known.min(silent)).into();
+        for (name, figure) in &self.figures {
+            member[name] = figure.clone();
+        }
+    }
+}
+
+/// The diagnosis in the status document. A node that takes no part yet, or no longer, tells its
+/// own state as the verdict.
+fn describe(node: &Value, last: Option<&Diagnosis>) -> Value {
+    let state = node["state"].as_str().unwrap_or_default();
+    let why = node["why"].as_str().unwrap_or_default();
+    let is_leaderless = state == State::NoLeader.name();
+    // The node may have lost its leader since the last survey.
+    let last = last.filter(|last| state == State::Ready.name() || last.verdict != Verdict::Healthy);
+    let (verdict, summary) = match last {
+        _ if state != State::Ready.name() && !is_leaderless => (state, why),
+        Some(last) => (last.verdict.name(), &*last.advice),
+        None if is_leaderless => (Verdict::NoLeader.name(), why),
+        None => (Verdict::Unknown.name(), "the members were not asked yet"),
+    };
+    json!({
+        "verdict": verdict,
+        "summary": summary,
+        "advice": if verdict == Verdict::Healthy.name() { "" } else { summary },
+        "can_commit": last.and_then(|last| last.can_commit),
+        "failure_tolerance": last.and_then(|last| last.failure_tolerance),
+    })
 }
 
 /// Refreshes the observations until the node stops, or takes another id.
 pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>) {
     observations.0.lock().replica = Some(Arc::clone(&node.replica));
-    let mut interval = tokio::time::interval(INTERVAL);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut surveyor = Surveyor::new([&*node.config.address], |address, commit_timeout| {
+        let node = Arc::clone(&node);
+        async move { ask(&node, address, commit_timeout).await.map_err(silence) }
+    });
+    let own_view = || {
+        (
+            node.state.current(),
+            node.state.leader(),
+            node.state.members(),
+        )
+    };
     while node.state.current() != State::Draining && node.state.id() == node.id {
-        interval.tick().await;
-        observations.set_members(ask_members(&node).await);
-        let mut facts = observations.0.lock();
-        facts
-            .parts
-            .insert("databases".to_owned(), status::databases(&node.replica));
+        observations.set_databases(&node.replica);
+        let seen = own_view();
+        surveyor.remember(&seen.2);
+        let (survey, diagnosis) = surveyor.examine().await;
+        // What has just gone wrong is often over a moment later.
+        let is_healthy = diagnosis.verdict == Verdict::Healthy;
+        let due = Instant::now() + if is_healthy { INTERVAL } else { INTERVAL / 2 };
+        observations.set_survey(&survey, diagnosis);
+        loop {
+            sleep(CHANGE_CHECK_INTERVAL).await;
+            if Instant::now() >= due || own_view() != seen {
+                break;
+            }
+        }
     }
 }
 
-/// Measures how long each member takes to answer.
-async fn ask_members(node: &NodeContext) -> Vec<(u64, Option<Duration>)> {
-    let mut asked = JoinSet::new();
-    for NodeInfo { id, address, .. } in node.state.members() {
-        let own = (id == node.id).then(|| node.local.clone());
-        let security = node.security.clone();
-        asked.spawn(async move {
-            let peer = match own {
-                Some(local) => local.connect(ANSWER_TIMEOUT).map_err(Into::into),
-                None => PeerClient::connect(&security, &address, ANSWER_TIMEOUT).await,
-            };
-            let Ok(mut peer) = peer else {
-                return (id, None);
-            };
-            let begun = Instant::now();
-            let answer = peer.describe().await;
-            (id, answer.ok().map(|_| begun.elapsed()))
-        });
+async fn ask(
+    node: &NodeContext,
+    address: String,
+    commit_timeout: Duration,
+) -> Result<Answer, PeerError> {
+    let mut peer = if node.is_own(&address) {
+        node.local.connect(ANSWER_TIMEOUT)?
+    } else {
+        PeerClient::connect(&node.security, &address, ANSWER_TIMEOUT).await?
+    };
+    let report = peer.status(commit_timeout).await?;
+    let report = report.as_ref().and_then(Report::of);
+    let begun = Instant::now();
+    let leader = peer.leader().await?;
+    let took = begun.elapsed();
+    let view = NodeView {
+        leader: leader.map(|(id, address)| NodeRef { id, address }),
+        members: peer.members().await?,
+    };
+    Ok(Answer {
+        address: report
+            .as_ref()
+            .map_or(address, |it| it.address().to_owned()),
+        view,
+        metadata: None,
+        took,
+        report,
+    })
+}
+
+fn silence(error: PeerError) -> Silence {
+    let reason = error.to_string();
+    let kind = match error {
+        PeerError::Timeout(_) => SilenceKind::Unreached,
+        PeerError::Io(error) => match error.kind() {
+            ErrorKind::ConnectionRefused => SilenceKind::Down,
+            ErrorKind::UnexpectedEof
+            | ErrorKind::ConnectionReset
+            | ErrorKind::BrokenPipe
+            | ErrorKind::InvalidData
+            | ErrorKind::Other => SilenceKind::Refusing,
+            _ => SilenceKind::Unreached,
+        },
+        _ => SilenceKind::Refusing,
+    };
+    Silence { kind, reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_health_does_not_hide_the_state_of_the_node() {
+        let healthy = Diagnosis {
+            verdict: Verdict::Healthy,
+            advice: "it commits".to_owned(),
+            can_commit: Some(true),
+            failure_tolerance: Some(1),
+        };
+        for (state, last, verdict, advice, can_commit) in [
+            ("ready", Some(&healthy), "healthy", "", json!(true)),
+            ("no-leader", Some(&healthy), "no leader", "x", Value::Null),
+            ("joining", Some(&healthy), "joining", "x", Value::Null),
+            (
+                "ready",
+                None,
+                "unknown",
+                "the members were not asked yet",
+                Value::Null,
+            ),
+        ] {
+            let found = describe(&json!({ "state": state, "why": "x" }), last);
+            assert_eq!(found["verdict"], verdict);
+            assert_eq!(found["advice"], advice);
+            assert_eq!(found["can_commit"], can_commit);
+        }
     }
-    asked.join_all().await
 }

@@ -11,7 +11,7 @@ use hyper::{Response, StatusCode};
 use serde_json::Value;
 
 use super::observations::Observations;
-use super::{console, diagnosis, metrics};
+use super::{console, metrics};
 use crate::config::runtime::RuntimeOptions;
 use crate::node_state::NodeState;
 use crate::status;
@@ -140,8 +140,6 @@ impl Pages {
             all.insert("statements".to_owned(), times.to_json());
         }
         all.insert("settings".to_owned(), self.live.to_json());
-        let diagnosis = diagnosis::diagnose(&all);
-        all.insert("diagnosis".to_owned(), diagnosis);
         Value::Object(all)
     }
 }

@@ -175,7 +175,6 @@ impl PeerClient {
 
     /// The status document of the node; `None` if it is unmodified or too old to send one. Unless
     /// `commit_timeout` is zero, a leader first tries so long to commit an empty entry.
-    #[expect(dead_code, reason = "the loops of the node do not use it yet")]
     pub(crate) async fn status(
         &mut self,
         commit_timeout: Duration,

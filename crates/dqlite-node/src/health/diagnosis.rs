@@ -1,0 +1,317 @@
+//! What a survey means, and what to do. PURE.
+//!
+//! A node that does not answer the caller may still serve others. So silence alone proves nothing:
+//! only a member can tell that there is no leader, and recovery is mentioned only if the voters
+//! that may be running are no majority.
+
+use dqlite_control::State;
+use dqlite_proto::{NodeInfo, Role};
+
+use super::member::MemberHealth;
+use super::survey::{Answer, SilenceKind, Survey};
+
+/// With fewer voters, the loss of one ends all commits.
+const VOTERS_FOR_FAILOVER: usize = 3;
+/// A node that has just started may find the leader within this time.
+const LEADER_SEARCH_S: f64 = 2.0;
+
+/// The state of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Diagnosis {
+    /// The state in one or two words.
+    pub verdict: Verdict,
+    /// The facts, and what to do.
+    pub advice: String,
+    /// Whether the cluster commits; `None` if that was neither proved nor disproved.
+    pub can_commit: Option<bool>,
+    /// How many more voters it can lose, whichever they are; `None` if that is unknown.
+    pub failure_tolerance: Option<usize>,
+}
+
+/// The states of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// It commits, and has all the redundancy that its size and its options allow.
+    Healthy,
+    /// It commits, and a member has a problem or too few members vote.
+    Degraded,
+    /// There is a leader, and its commit has failed.
+    CannotCommit,
+    /// Nobody leads, and an election may change that.
+    NoLeader,
+    /// Nobody leads, and no majority of the voters answers.
+    NoQuorum,
+    /// The nodes belong to different clusters.
+    TwoClusters,
+    /// The nodes that answer have no cluster yet.
+    Forming,
+    /// No node answers.
+    Unreachable,
+    /// The nodes that could tell do not answer the caller.
+    Unknown,
+}
+
+impl Verdict {
+    /// The words that commands print.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::CannotCommit => "cannot commit",
+            Self::NoLeader => "no leader",
+            Self::NoQuorum => "no quorum",
+            Self::TwoClusters => "two clusters",
+            Self::Forming => "forming",
+            Self::Unreachable => "unreachable",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl Diagnosis {
+    /// A verdict about a cluster that does not commit.
+    fn stopped(verdict: Verdict, advice: String) -> Self {
+        Self {
+            verdict,
+            advice,
+            can_commit: Some(false),
+            failure_tolerance: Some(0),
+        }
+    }
+
+    /// A verdict that does not say whether the cluster commits.
+    fn open(verdict: Verdict, advice: String) -> Self {
+        Self {
+            verdict,
+            advice,
+            can_commit: None,
+            failure_tolerance: None,
+        }
+    }
+}
+
+/// Decides what the answers mean.
+pub fn diagnose(survey: &Survey) -> Diagnosis {
+    if survey.answering().next().is_none() {
+        return unreachable(survey);
+    }
+    if let Some((one, other)) = different_clusters(survey) {
+        let advice = format!(
+            "{} and {} belong to different clusters. If they should be one, stop the nodes of the \
+             wrong one now: each keeps its own writes",
+            one.address, other.address
+        );
+        return Diagnosis::open(Verdict::TwoClusters, advice);
+    }
+    let members = MemberHealth::all(survey);
+    match survey.leader() {
+        Some(leader) => with_leader(survey, leader, &members),
+        None if members.is_empty() => {
+            let advice =
+                "the nodes that answer have no cluster yet: start the other nodes of their list";
+            Diagnosis::stopped(Verdict::Forming, advice.to_owned())
+        }
+        None => behind_silence(survey).unwrap_or_else(|| without_leader(&members)),
+    }
+}
+
+fn unreachable(survey: &Survey) -> Diagnosis {
+    let mut silences = survey.answers.values().filter_map(|it| it.as_ref().err());
+    let advice = match silences.find(|silence| silence.kind == SilenceKind::Refusing) {
+        Some(silence) => format!(
+            "a node runs and refuses this connection, so the cluster may be sound: {}",
+            silence.reason
+        ),
+        None => "no node answers from here: check the addresses, and that the nodes run".to_owned(),
+    };
+    Diagnosis::open(Verdict::Unreachable, advice)
+}
+
+/// Two nodes that cannot be of one cluster.
+fn different_clusters(survey: &Survey) -> Option<(&Answer, &Answer)> {
+    survey.answering().enumerate().find_map(|(at, one)| {
+        let mut others = survey.answering().skip(at + 1);
+        Some((one, others.find(|other| are_apart(one, other))?))
+    })
+}
+
+/// Older nodes have no id of the cluster, and the first nodes of all clusters have the same id.
+fn are_apart(one: &Answer, other: &Answer) -> bool {
+    let cluster_id = |node: &Answer| node.report.as_ref()?.node.cluster_id.clone();
+    let (ours, theirs) = (one.members(), other.members());
+    if ours.is_empty() || theirs.is_empty() || one.is_at(&other.address) {
+        return false;
+    }
+    let is_shared = |member: &NodeInfo| {
+        let is_same = |it: &NodeInfo| it.id == member.id && it.address == member.address;
+        theirs.iter().any(is_same)
+    };
+    // A deposed leader that has not noticed it yet still agrees with its successor on the members.
+    let agree = ours.len() == theirs.len() && ours.iter().all(|member| theirs.contains(member));
+    cluster_id(one)
+        .zip(cluster_id(other))
+        .is_some_and(|(a, b)| a != b)
+        || !ours.iter().any(is_shared)
+        || one.leads() && other.leads() && !agree
+}
+
+fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -> Diagnosis {
+    let mut problems: Vec<String> = members.iter().filter_map(problem).collect();
+    let can_commit = match survey.commit().map(|commit| &commit.error) {
+        Some(None) => Some(true),
+        Some(Some(error)) => {
+            problems.insert(0, format!("{} leads, but: {error}", leader.address));
+            return Diagnosis::stopped(Verdict::CannotCommit, problems.join("; "));
+        }
+        None if leader.report.is_none() => None,
+        None => return Diagnosis::open(Verdict::Unknown, "the leader is changing".to_owned()),
+    };
+    let voters = voters(members).count();
+    let wanted = leader.raft().map_or(voters, |raft| raft.wanted_voters);
+    if voters < VOTERS_FOR_FAILOVER.min(wanted) && members.len() >= VOTERS_FOR_FAILOVER {
+        problems.push(format!(
+            "only {voters} of {} members can vote: see `dqlite cluster assign`",
+            members.len()
+        ));
+    }
+    let refusing = members.iter().filter(|member| is_refusing(member)).count();
+    let verdict = match problems.len() {
+        0 => Verdict::Healthy,
+        all if all == refusing => Verdict::Unknown,
+        _ => Verdict::Degraded,
+    };
+    let failure_tolerance = (verdict != Verdict::Unknown).then(|| failure_tolerance(members));
+    let mut advice = vec![summary(can_commit, failure_tolerance)];
+    if verdict == Verdict::Healthy && voters < VOTERS_FOR_FAILOVER {
+        advice.push("failover takes three voters".to_owned());
+    }
+    advice.extend(problems.into_iter().chain(unchecked(members)));
+    Diagnosis {
+        verdict,
+        advice: advice.join("; "),
+        can_commit,
+        failure_tolerance,
+    }
+}
+
+fn failure_tolerance(members: &[MemberHealth<'_>]) -> usize {
+    let sound = voters(members).filter(|voter| voter.problem().is_none());
+    sound.count().saturating_sub(majority(members))
+}
+
+fn summary(can_commit: Option<bool>, failure_tolerance: Option<usize>) -> String {
+    let works = match can_commit {
+        Some(_) => "the cluster commits",
+        None => "the cluster has a leader",
+    };
+    match failure_tolerance {
+        None => works.to_owned(),
+        Some(0) => format!("{works}, but does not survive the loss of a voter"),
+        Some(1) => format!("{works}, and survives the loss of a voter"),
+        Some(voters) => format!("{works}, and survives the loss of {voters} voters"),
+    }
+}
+
+/// Names the members that answer and tell nothing about themselves.
+fn unchecked(members: &[MemberHealth<'_>]) -> Option<String> {
+    let is_old = |member: &&MemberHealth<'_>| member.answer.is_ok() && member.report().is_none();
+    let old: Vec<_> = members.iter().filter(is_old).collect();
+    let what = if old.iter().any(|member| member.leads) {
+        "commits, lag, disk and memory"
+    } else {
+        "lag, disk and memory"
+    };
+    let names: Vec<&str> = old.iter().map(|member| &*member.info.address).collect();
+    let names = names.join(", ");
+    (!old.is_empty()).then(|| format!("not checked on {names} (older or unmodified): {what}"))
+}
+
+/// The diagnosis if a node follows a leader that does not answer the caller.
+fn behind_silence(survey: &Survey) -> Option<Diagnosis> {
+    survey.answering().find_map(|node| {
+        let found = || Some(&node.report.as_ref()?.leader.as_ref()?.address);
+        let named = node.view.leader.as_ref().map(|leader| &leader.address);
+        let leader = named.or_else(found)?;
+        let reason = survey.answer(leader).err()?.reason;
+        let advice = format!(
+            "{} follows {leader}, which does not answer from here ({reason}). The cluster may be \
+             sound",
+            node.address
+        );
+        Some(Diagnosis::open(Verdict::Unknown, advice))
+    })
+}
+
+fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
+    let count = |is: fn(&MemberHealth<'_>) -> bool| voters(members).filter(|it| is(it)).count();
+    let (up, refusing, majority) = (count(is_up), count(is_refusing), majority(members));
+    let unreached = count(|voter| voter.silence() == Some(SilenceKind::Unreached));
+    // That the others are not ready is no news.
+    let is_cause = |member: &&MemberHealth<'_>| {
+        !is_up(member) || member.disk_state().is_some_and(|state| state != "ok")
+    };
+    let mut facts = vec![format!("{up} of {} voters answer", count(|_| true))];
+    facts.extend(members.iter().filter(is_cause).filter_map(problem));
+    let facts = facts.join("; ");
+    if up >= majority {
+        let advice = format!(
+            "{facts}. An election takes about a second; if this stays, the nodes cannot reach each \
+             other or cannot write"
+        );
+        return Diagnosis::stopped(Verdict::NoLeader, advice);
+    }
+    match members.iter().find(|member| has_searched_in_vain(member)) {
+        Some(witness) if up + refusing < majority && unreached + refusing >= majority => {
+            let advice = format!(
+                "{facts}. {} finds no leader, but the others may work behind a broken network",
+                witness.info.address
+            );
+            Diagnosis::open(Verdict::NoQuorum, advice)
+        }
+        Some(_) if up + refusing < majority => {
+            let advice = format!(
+                "{facts}. Only if they are lost for ever, run `dqlite recover` with the \
+                 directories that are left"
+            );
+            Diagnosis::stopped(Verdict::NoQuorum, advice)
+        }
+        _ => Diagnosis::open(
+            Verdict::Unknown,
+            format!("{facts}. The cluster may be sound"),
+        ),
+    }
+}
+
+/// Returns true if the member has been without a leader for longer than an election takes. Of older
+/// nodes, only voters would know one, and they do not tell since when.
+fn has_searched_in_vain(member: &MemberHealth<'_>) -> bool {
+    is_up(member)
+        && member
+            .report()
+            .map_or(member.info.role == Role::Voter, |report| {
+                let node = &report.node;
+                node.state == State::NoLeader.name()
+                    || node.state == State::CatchingUp.name() && node.since_s >= LEADER_SEARCH_S
+            })
+}
+
+fn is_up(member: &MemberHealth<'_>) -> bool {
+    member.answer.is_ok() && !member.is_stranger()
+}
+
+fn is_refusing(member: &MemberHealth<'_>) -> bool {
+    member.silence() == Some(SilenceKind::Refusing)
+}
+
+fn voters<'m, 's>(members: &'m [MemberHealth<'s>]) -> impl Iterator<Item = &'m MemberHealth<'s>> {
+    members.iter().filter(|it| it.info.role == Role::Voter)
+}
+
+fn majority(members: &[MemberHealth<'_>]) -> usize {
+    voters(members).count() / 2 + 1
+}
+
+fn problem(member: &MemberHealth<'_>) -> Option<String> {
+    Some(format!("{} {}", member.info.address, member.problem()?))
+}

@@ -1,0 +1,191 @@
+//! The figures of one member, and what is wrong with it. PURE.
+
+use std::fmt;
+
+use dqlite_proto::{NodeInfo, Role};
+use serde_json::{Map, Value, json};
+
+use super::report::{Memory, Report};
+use super::survey::{Answer, Silence, SilenceKind, Survey};
+
+/// One member in a survey. A figure is `None` if it is unknown.
+#[derive(Clone, Debug)]
+pub struct MemberHealth<'s> {
+    /// Its id, address and role.
+    pub info: &'s NodeInfo,
+    /// Its answer.
+    pub answer: Result<&'s Answer, Silence>,
+    /// True for the leader.
+    pub leads: bool,
+    survey: &'s Survey,
+}
+
+/// What is wrong with a member. It is displayed as the rest of a sentence about it.
+#[derive(Clone, Debug)]
+pub struct Problem {
+    /// A few words that stay the same while the problem lasts.
+    pub name: String,
+    /// Reasons, figures and advice; may be empty.
+    pub detail: String,
+}
+
+impl<'s> MemberHealth<'s> {
+    /// All members, voters first.
+    pub fn all(survey: &'s Survey) -> Vec<Self> {
+        let leader = survey.leader();
+        let member = |info: &'s NodeInfo| Self {
+            info,
+            answer: survey.answer(&info.address),
+            leads: leader.is_some_and(|leader| leader.is_at(&info.address)),
+            survey,
+        };
+        survey.members.iter().map(member).collect()
+    }
+
+    /// The last entry of the log on its disk.
+    pub fn position(&self) -> Option<u64> {
+        Some(self.report()?.raft?.stored)
+    }
+
+    /// How many of the leader's entries it lacks. A spare gets none, so it has no lag.
+    pub fn lag(&self) -> Option<u64> {
+        let goal = match self.survey.commit() {
+            Some(commit) => commit.index,
+            None => self.survey.leader()?.raft()?.committed,
+        };
+        let follows = self.info.role != Role::Spare && !self.is_stranger();
+        Some(goal.saturating_sub(self.position().filter(|_| follows)?))
+    }
+
+    /// `ok`, or what is wrong with its disk in one word.
+    pub fn disk_state(&self) -> Option<&'s str> {
+        self.report()?.disk.as_ref()?.state.as_deref()
+    }
+
+    /// The free space on its disk.
+    pub fn disk_free_bytes(&self) -> Option<u64> {
+        self.report()?.disk.as_ref()?.free_bytes
+    }
+
+    /// Its resident memory.
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.report()?.process.rss
+    }
+
+    /// The memory that it may use; also `None` if it has no limit.
+    pub fn memory_limit_bytes(&self) -> Option<u64> {
+        self.report()?.process.memory_limit
+    }
+
+    /// The figures as fields of a member in JSON. What is unknown is null.
+    pub fn figures(&self) -> Map<String, Value> {
+        let report = self.report();
+        let memory = |it: Memory| json!({ "rss": it.rss, "limit": it.memory_limit });
+        let figures = [
+            ("state", json!(report.map(|report| &report.node.state))),
+            ("position", json!(self.position())),
+            ("lag", json!(self.lag())),
+            ("raft", json!(report.and_then(|report| report.raft))),
+            ("disk", json!(report.and_then(|it| it.disk.as_ref()))),
+            ("memory", json!(report.map(|it| memory(it.process)))),
+            ("problem", json!(self.problem().map(|it| it.to_string()))),
+        ];
+        let named = |(name, value): (&str, Value)| (name.to_owned(), value);
+        figures.into_iter().map(named).collect()
+    }
+
+    /// Why the cluster cannot count on this member.
+    pub fn problem(&self) -> Option<Problem> {
+        let answer = match &self.answer {
+            Ok(answer) => answer,
+            Err(silence) => return Some(silence_problem(silence)),
+        };
+        if self.is_stranger() {
+            let detail = "the node at this address has to join again";
+            return Some(Problem::new("has lost its data", detail));
+        }
+        if answer.leads() && !self.leads {
+            return Some(Problem::new("claims to lead, too", ""));
+        }
+        let report = answer.report.as_ref()?;
+        disk_problem(report)
+            .or_else(|| state_problem(report))
+            .or_else(|| self.lag_problem())
+            .or_else(|| memory_problem(report))
+    }
+
+    /// Returns true if the node at its address is not this member, as after the loss of a disk.
+    pub(super) fn is_stranger(&self) -> bool {
+        let Ok(answer) = self.answer else {
+            return false;
+        };
+        match &answer.report {
+            Some(report) => report.raft.is_none() || report.node.id != self.info.id.to_string(),
+            None => self.info.role == Role::Voter && answer.view.members.is_empty(),
+        }
+    }
+
+    pub(super) fn silence(&self) -> Option<SilenceKind> {
+        self.answer.as_ref().err().map(|silence| silence.kind)
+    }
+
+    pub(super) fn report(&self) -> Option<&'s Report> {
+        self.answer.as_ref().ok()?.report.as_ref()
+    }
+
+    /// Without an attempt to commit, the member was not given time for the entries that it lacks.
+    fn lag_problem(&self) -> Option<Problem> {
+        self.survey.commit()?;
+        let entries = match self.lag()? {
+            0 => return None,
+            1 => "1 entry".to_owned(),
+            lag => format!("{lag} entries"),
+        };
+        let detail = format!("it lacks {entries}. Check its disk, and that the leader reaches it");
+        Some(Problem::new("is behind", detail))
+    }
+}
+
+impl Problem {
+    fn new(name: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self {
+            name: name.into(),
+            detail: detail.into(),
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.detail.is_empty() { "" } else { ": " };
+        write!(f, "{}{separator}{}", self.name, self.detail)
+    }
+}
+
+fn silence_problem(Silence { kind, reason }: &Silence) -> Problem {
+    let name = "does not answer";
+    match kind {
+        SilenceKind::Down => Problem::new(name, "start it, or replace it"),
+        SilenceKind::Refusing => Problem::new("refuses this connection", reason),
+        SilenceKind::Unreached => {
+            Problem::new(name, format!("{reason}. Check its machine and the network"))
+        }
+    }
+}
+
+fn disk_problem(report: &Report) -> Option<Problem> {
+    let disk = report.disk.as_ref()?;
+    let state = disk.state.as_deref().filter(|state| *state != "ok")?;
+    let detail = disk.detail.as_deref().unwrap_or_default();
+    Some(Problem::new(format!("has a {state} disk"), detail))
+}
+
+fn state_problem(report: &Report) -> Option<Problem> {
+    let node = &report.node;
+    (!report.is_ready()).then(|| Problem::new(format!("is in the state {}", node.state), &node.why))
+}
+
+fn memory_problem(report: &Report) -> Option<Problem> {
+    let (used, limit) = (report.process.rss?, report.process.memory_limit?);
+    (used >= limit).then(|| Problem::new("is at its memory limit", "raise it, or delete data"))
+}

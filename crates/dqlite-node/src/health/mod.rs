@@ -1,0 +1,22 @@
+//! The health of a cluster, for `dqlite cluster` and for the admin listener.
+//!
+//! ```text
+//! surveyor: asks all nodes, lets the leader commit ─► survey ─► each member ─► diagnosis
+//! ```
+//!
+//! A cluster is healthy if it has just committed an entry, and all members answer, have stored that
+//! entry and report no problem. Only the surveyor does I/O.
+
+mod diagnosis;
+mod member;
+mod report;
+mod survey;
+mod surveyor;
+#[cfg(test)]
+mod tests;
+
+pub use diagnosis::{Diagnosis, Verdict, diagnose};
+pub use member::{MemberHealth, Problem};
+pub use report::Report;
+pub use survey::{Answer, Silence, SilenceKind, Survey};
+pub use surveyor::Surveyor;

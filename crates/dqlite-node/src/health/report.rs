@@ -1,0 +1,81 @@
+//! The fields of a status document that matter for health. PURE.
+
+use dqlite_control::State;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub(super) node: Node,
+    /// The leader that it has found. Unlike the reply to LEADER, all roles know it.
+    pub(super) leader: Option<Leader>,
+    /// `None` if it has no cluster yet.
+    pub(super) raft: Option<Raft>,
+    pub(super) disk: Option<Disk>,
+    pub(super) process: Memory,
+    /// `None` unless it leads and was asked to commit.
+    pub(super) commit: Option<Attempt>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Node {
+    pub(super) id: String,
+    pub(super) cluster_id: Option<String>,
+    pub(super) address: String,
+    pub(super) state: String,
+    /// How long it has been in this state.
+    pub(super) since_s: f64,
+    pub(super) why: String,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Leader {
+    pub(super) address: String,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Raft {
+    pub(super) term: u64,
+    pub(super) committed: u64,
+    pub(super) applied: u64,
+    pub(super) stored: u64,
+    #[serde(skip_serializing)]
+    pub(super) wanted_voters: usize,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Disk {
+    pub(super) state: Option<String>,
+    pub(super) detail: Option<String>,
+    pub(super) free_bytes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+pub(super) struct Memory {
+    pub(super) rss: Option<u64>,
+    pub(super) memory_limit: Option<u64>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Attempt {
+    pub(super) error: Option<String>,
+}
+
+impl Report {
+    /// Reads a status document. Returns `None` if it is not valid.
+    pub fn of(document: &Value) -> Option<Self> {
+        Self::deserialize(document).ok()
+    }
+
+    /// The address that the node advertises.
+    pub fn address(&self) -> &str {
+        &self.node.address
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.node.state == State::Ready.name()
+    }
+}
