@@ -5,8 +5,12 @@ mod status;
 pub(crate) mod survey;
 mod watch;
 
+use std::io::{self, Write as _};
+
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::{ClusterArgs, Words};
+
+const ALERT_RULES: &str = include_str!("alert_rules.yml");
 
 /// Commands for a running cluster. A MEMBER is an address or an id.
 #[derive(Debug, clap::Subcommand)]
@@ -17,6 +21,8 @@ pub(crate) enum Cluster {
     Status(status::Status),
     /// Print a line for each change of the leader, the members and their roles.
     Watch(watch::Watch),
+    /// Print alert rules for Prometheus.
+    AlertRules,
     /// Add a node that was started without a list of members.
     Add(change::Add),
     /// Remove a member.
@@ -35,6 +41,10 @@ pub(crate) fn run(command: &Cluster) -> anyhow::Result<ExitStatus> {
     match command {
         Cluster::Status(options) => status::run(options),
         Cluster::Watch(options) => watch::run(options),
+        Cluster::AlertRules => {
+            io::stdout().write_all(ALERT_RULES.as_bytes())?;
+            Ok(ExitStatus::Success)
+        }
         Cluster::Add(options) => options.run(),
         Cluster::Remove(options) => options.run(),
         Cluster::Assign(options) => options.run(),

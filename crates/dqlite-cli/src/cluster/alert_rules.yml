@@ -1,0 +1,122 @@
+# Alert rules for Prometheus. They take each job for one cluster, whose nodes are all scraped.
+groups:
+  - name: dqlite
+    rules:
+      - alert: DqliteNoLeader
+        expr: max by (job) (dqlite_has_leader) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No node of {{ $labels.job }} knows a leader.
+          description: Nothing can be written. `dqlite cluster status` tells why.
+
+      - alert: DqliteCannotCommit
+        expr: |
+          max by (job) (dqlite_cluster_can_commit) == 0
+          and max by (job) (dqlite_has_leader) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The leader of {{ $labels.job }} cannot commit.
+          description: Writes hang or fail. Check the disks of the voters.
+
+      - alert: DqliteSeveralLeaders
+        expr: sum by (job) (dqlite_is_leader) > 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has {{ $value }} leaders."
+          description: The nodes form different clusters. Stop those of the wrong one.
+
+      # A sound cluster with one voter has no redundancy to lose, unless it had some lately.
+      - alert: DqliteRedundancyLost
+        expr: |
+          max by (job) (dqlite_cluster_failure_tolerance) == 0
+          and (
+            max by (job) (dqlite_cluster_healthy) == 0
+            or max by (job) (max_over_time(dqlite_cluster_failure_tolerance[1d])) > 0
+          )
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} does not survive the loss of a voter."
+          description: "`dqlite cluster status` names the members that need repair."
+
+      - alert: DqliteMemberDown
+        expr: min by (job, address) (dqlite_member_online) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.address }} does not answer another member."
+          description: Start it, replace it, or repair the network.
+
+      # If all nodes are down, this is the only alert.
+      - alert: DqliteNodeNotScraped
+        expr: up == 0 and on (job, instance) last_over_time(dqlite_node_info[1d])
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Prometheus gets no metrics from {{ $labels.instance }}.
+          description: The node is down, or its admin listener refuses Prometheus.
+
+      # Entries that were committed in the last two seconds do not count as lag.
+      - alert: DqliteMemberLagging
+        expr: max by (job, address) (dqlite_member_lag_entries) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.address }} lacks {{ $value }} entries."
+          description: Check its disk, and that the leader reaches it.
+
+      - alert: DqliteLeaderChangesOften
+        expr: max by (job) (increase(dqlite_leader_changes_total[10m])) > 3
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The leader of {{ $labels.job }} changes often.
+          description: The machines or the network are too slow for `network_latency_ms`.
+
+      - alert: DqliteDiskFailing
+        expr: max without (state) (dqlite_disk_state{state!="ok"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The disk of {{ $labels.instance }} is full, stalls or has failed.
+          description: The node stores no writes. Its log tells the reason.
+
+      # A new snapshot is written before an old one is deleted.
+      - alert: DqliteDiskNearlyFull
+        expr: dqlite_data_dir_free_bytes < clamp_min(dqlite_data_dir_bytes, 1e9)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space."
+          description: Keep at least 1 GB free, and as much as the data directory takes.
+
+      - alert: DqliteMemoryNearlyFull
+        expr: process_resident_memory_bytes / dqlite_memory_limit_bytes > 0.85
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory."
+          description: At the limit, databases cannot grow. Raise it, or delete data.
+
+      - alert: DqliteCertificateExpiring
+        expr: dqlite_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The {{ $labels.kind }} certificate of {{ $labels.instance }} expires soon.
+          description: Less than 14 days are left. The node loads new files while it runs.

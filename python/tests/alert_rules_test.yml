@@ -1,0 +1,239 @@
+# Unit tests of the rules that `dqlite cluster alert-rules` prints. test_alert_rules.py runs them.
+# Series have one value a minute. A test without `exp_alerts` expects that no alert fires.
+rule_files: [rules.yml]
+tests:
+  - name: no leader, once no node of that job knows one
+    interval: 1m
+    input_series:
+      - series: 'dqlite_has_leader{job="db", instance="a"}'
+        values: 0x10
+      - series: 'dqlite_has_leader{job="db", instance="b"}'
+        values: 1 1 1 1 0x6
+      - series: 'dqlite_has_leader{job="other", instance="c"}'
+        values: 1x10
+    alert_rule_test:
+      - { eval_time: 3m, alertname: DqliteNoLeader }
+      - { eval_time: 4m, alertname: DqliteNoLeader }
+      - eval_time: 5m
+        alertname: DqliteNoLeader
+        exp_alerts:
+          - exp_labels: { job: db, severity: critical }
+            exp_annotations:
+              summary: "No node of db knows a leader."
+              description: "Nothing can be written. `dqlite cluster status` tells why."
+
+  - name: no commits, but only while there is a leader
+    interval: 1m
+    input_series:
+      - series: 'dqlite_has_leader{job="db", instance="a"}'
+        values: 1 1 1 1 1 0x5
+      - series: 'dqlite_cluster_can_commit{job="db", instance="a"}'
+        values: 1 1 0x8
+    alert_rule_test:
+      - { eval_time: 2m, alertname: DqliteCannotCommit }
+      - { eval_time: 8m, alertname: DqliteCannotCommit }
+      - eval_time: 4m
+        alertname: DqliteCannotCommit
+        exp_alerts:
+          - exp_labels: { job: db, severity: critical }
+            exp_annotations:
+              summary: "The leader of db cannot commit."
+              description: "Writes hang or fail. Check the disks of the voters."
+
+  - name: two leaders, but not during a change
+    interval: 1m
+    input_series:
+      - series: 'dqlite_is_leader{job="db", instance="a"}'
+        values: 1x10
+      - series: 'dqlite_is_leader{job="db", instance="b"}'
+        values: 0 1 0 0 1x6
+    alert_rule_test:
+      - { eval_time: 1m, alertname: DqliteSeveralLeaders }
+      - { eval_time: 5m, alertname: DqliteSeveralLeaders }
+      - eval_time: 6m
+        alertname: DqliteSeveralLeaders
+        exp_alerts:
+          - exp_labels: { job: db, severity: critical }
+            exp_annotations:
+              summary: "db has 2 leaders."
+              description: "The nodes form different clusters. Stop those of the wrong one."
+
+  - name: redundancy of a degraded cluster, but not of a single node
+    interval: 1m
+    input_series:
+      - series: 'dqlite_cluster_failure_tolerance{job="db", instance="a"}'
+        values: 0x10
+      - series: 'dqlite_cluster_healthy{job="db", instance="a"}'
+        values: 0x10
+      - series: 'dqlite_cluster_failure_tolerance{job="single", instance="c"}'
+        values: 0x10
+      - series: 'dqlite_cluster_healthy{job="single", instance="c"}'
+        values: 1x10
+    alert_rule_test:
+      - { eval_time: 4m, alertname: DqliteRedundancyLost }
+      - eval_time: 6m
+        alertname: DqliteRedundancyLost
+        exp_alerts:
+          - exp_labels: { job: db, severity: warning }
+            exp_annotations:
+              summary: "db does not survive the loss of a voter."
+              description: "`dqlite cluster status` names the members that need repair."
+
+  - name: redundancy of three nodes that have become a pair
+    interval: 1m
+    input_series:
+      - series: 'dqlite_cluster_failure_tolerance{job="db", instance="a"}'
+        values: 1 1 0x10
+      - series: 'dqlite_cluster_healthy{job="db", instance="a"}'
+        values: 1x12
+    alert_rule_test:
+      - { eval_time: 6m, alertname: DqliteRedundancyLost }
+      - eval_time: 8m
+        alertname: DqliteRedundancyLost
+        exp_alerts:
+          - exp_labels: { job: db, severity: warning }
+            exp_annotations:
+              summary: "db does not survive the loss of a voter."
+              description: "`dqlite cluster status` names the members that need repair."
+
+  - name: a member is down, and loses its vote meanwhile
+    interval: 1m
+    input_series:
+      - series: 'dqlite_member_online{job="db", instance="a", address="h1:1", role="voter"}'
+        values: 1x10
+      - series: 'dqlite_member_online{job="db", instance="a", address="h3:1", role="voter"}'
+        values: 1 0 0 stale
+      - series: 'dqlite_member_online{job="db", instance="a", address="h3:1", role="spare"}'
+        values: _x3 0x5
+    alert_rule_test:
+      - { eval_time: 2m, alertname: DqliteMemberDown }
+      - eval_time: 3m
+        alertname: DqliteMemberDown
+        exp_alerts:
+          - exp_labels: { job: db, address: "h3:1", severity: warning }
+            exp_annotations:
+              summary: "h3:1 does not answer another member."
+              description: "Start it, replace it, or repair the network."
+
+  - name: a node is not scraped, and other targets do not count
+    interval: 1m
+    input_series:
+      - series: 'up{job="db", instance="a"}'
+        values: 1 0x20
+      - series: 'dqlite_node_info{job="db", instance="a", id="1"}'
+        values: 1 stale
+      - series: 'up{job="web", instance="w"}'
+        values: 0x20
+    alert_rule_test:
+      - { eval_time: 2m, alertname: DqliteNodeNotScraped }
+      - eval_time: 15m
+        alertname: DqliteNodeNotScraped
+        exp_alerts:
+          - exp_labels: { job: db, instance: a, severity: warning }
+            exp_annotations:
+              summary: "Prometheus gets no metrics from a."
+              description: "The node is down, or its admin listener refuses Prometheus."
+
+  - name: lag that lasts
+    interval: 1m
+    input_series:
+      - series: 'dqlite_member_lag_entries{job="db", instance="a", address="h2:1"}'
+        values: 0 90 0 0 70 0 0 0 0
+      - series: 'dqlite_member_lag_entries{job="db", instance="a", address="h3:1"}'
+        values: 0+100x8
+    alert_rule_test:
+      - { eval_time: 5m, alertname: DqliteMemberLagging }
+      - eval_time: 7m
+        alertname: DqliteMemberLagging
+        exp_alerts:
+          - exp_labels: { job: db, address: "h3:1", severity: warning }
+            exp_annotations:
+              summary: "h3:1 lacks 700 entries."
+              description: "Check its disk, and that the leader reaches it."
+
+  - name: changes of the leader, but not those of one upgrade
+    interval: 1m
+    input_series:
+      - series: 'dqlite_leader_changes_total{job="db", instance="a"}'
+        values: 1 2 3 4x20 5+1x15
+    alert_rule_test:
+      - { eval_time: 12m, alertname: DqliteLeaderChangesOften }
+      - eval_time: 38m
+        alertname: DqliteLeaderChangesOften
+        exp_alerts:
+          - exp_labels: { job: db, severity: warning }
+            exp_annotations:
+              summary: "The leader of db changes often."
+              description: "The machines or the network are too slow for `network_latency_ms`."
+
+  - name: a disk that stalls and then is full
+    interval: 1m
+    input_series:
+      - series: 'dqlite_disk_state{job="db", instance="a", state="ok"}'
+        values: 1 1 0 0
+      - series: 'dqlite_disk_state{job="db", instance="a", state="stalled"}'
+        values: 0 0 1 0
+      - series: 'dqlite_disk_state{job="db", instance="a", state="full"}'
+        values: 0 0 0 1
+    alert_rule_test:
+      - { eval_time: 2m, alertname: DqliteDiskFailing }
+      - eval_time: 3m
+        alertname: DqliteDiskFailing
+        exp_alerts:
+          - exp_labels: { job: db, instance: a, severity: critical }
+            exp_annotations:
+              summary: "The disk of a is full, stalls or has failed."
+              description: "The node stores no writes. Its log tells the reason."
+
+  - name: less free space than data
+    interval: 1m
+    input_series:
+      - series: 'dqlite_data_dir_bytes{job="db", instance="a"}'
+        values: 1000x5 3000000000x10
+      - series: 'dqlite_data_dir_free_bytes{job="db", instance="a"}'
+        values: 2147483648x16
+    alert_rule_test:
+      - { eval_time: 10m, alertname: DqliteDiskNearlyFull }
+      - eval_time: 12m
+        alertname: DqliteDiskNearlyFull
+        exp_alerts:
+          - exp_labels: { job: db, instance: a, severity: warning }
+            exp_annotations:
+              summary: "a has 2GiB of free disk space."
+              description: "Keep at least 1 GB free, and as much as the data directory takes."
+
+  - name: memory near the limit
+    interval: 1m
+    input_series:
+      - series: 'process_resident_memory_bytes{job="db", instance="a"}'
+        values: 80x5 90x10
+      - series: 'dqlite_memory_limit_bytes{job="db", instance="a"}'
+        values: 100x16
+      - series: 'process_resident_memory_bytes{job="web", instance="w"}'
+        values: 999x16
+    alert_rule_test:
+      - { eval_time: 10m, alertname: DqliteMemoryNearlyFull }
+      - eval_time: 12m
+        alertname: DqliteMemoryNearlyFull
+        exp_alerts:
+          - exp_labels: { job: db, instance: a, severity: warning }
+            exp_annotations:
+              summary: "a uses 90% of its memory."
+              description: "At the limit, databases cannot grow. Raise it, or delete data."
+
+  - name: a certificate that expires in 14 days and 5 minutes
+    interval: 1m
+    input_series:
+      - series: 'dqlite_tls_certificate_expiry_timestamp_seconds{job="db", instance="a", kind="own"}'
+        values: 1209900x20
+      - series: 'dqlite_tls_certificate_expiry_timestamp_seconds{job="db", instance="a", kind="ca"}'
+        values: 99999999x20
+    alert_rule_test:
+      - { eval_time: 10m, alertname: DqliteCertificateExpiring }
+      - eval_time: 12m
+        alertname: DqliteCertificateExpiring
+        exp_alerts:
+          - exp_labels: { job: db, instance: a, kind: own, severity: warning }
+            exp_annotations:
+              summary: "The own certificate of a expires soon."
+              description: "Less than 14 days are left. The node loads new files while it runs."
