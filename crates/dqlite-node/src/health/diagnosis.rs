@@ -8,7 +8,8 @@ use dqlite_control::State;
 use dqlite_proto::{NodeInfo, Role};
 
 use super::member::MemberHealth;
-use super::survey::{Answer, SilenceKind, Survey};
+use super::survey::{Answer, Silence, SilenceKind, Survey};
+use crate::config::address::canonical;
 
 /// With fewer voters, the loss of one ends all commits.
 const VOTERS_FOR_FAILOVER: usize = 3;
@@ -167,14 +168,13 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
         None if leader.report.is_none() => None,
         None => return Diagnosis::open(Verdict::Unknown, "the leader is changing".to_owned()),
     };
-    let voters = voters(members).count();
-    let wanted = leader.raft().map_or(voters, |raft| raft.wanted_voters);
-    if voters < VOTERS_FOR_FAILOVER.min(wanted) && members.len() >= VOTERS_FOR_FAILOVER {
-        problems.push(format!(
-            "only {voters} of {} members can vote: see `dqlite cluster assign`",
-            members.len()
-        ));
-    }
+    let outsiders = outsiders(survey);
+    problems.extend(too_few_voters(
+        leader,
+        members,
+        members.len() + outsiders.len(),
+    ));
+    problems.extend(strays(survey, leader));
     let refusing = members.iter().filter(|member| is_refusing(member)).count();
     let verdict = match problems.len() {
         0 => Verdict::Healthy,
@@ -183,16 +183,56 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
     };
     let failure_tolerance = (verdict != Verdict::Unknown).then(|| failure_tolerance(members));
     let mut advice = vec![summary(can_commit, failure_tolerance)];
-    if verdict == Verdict::Healthy && voters < VOTERS_FOR_FAILOVER {
+    if verdict == Verdict::Healthy && voters(members).count() < VOTERS_FOR_FAILOVER {
         advice.push("failover takes three voters".to_owned());
     }
     advice.extend(problems.into_iter().chain(unchecked(members)));
+    if !outsiders.is_empty() {
+        advice.push(format!(
+            "no member has the address {}",
+            outsiders.join(" or ")
+        ));
+    }
     Diagnosis {
         verdict,
         advice: advice.join("; "),
         can_commit,
         failure_tolerance,
     }
+}
+
+/// A single node and a pair are taken as deliberate, unless the caller expects more nodes.
+fn too_few_voters(leader: &Answer, members: &[MemberHealth<'_>], nodes: usize) -> Option<String> {
+    let voters = voters(members).count();
+    let wanted = leader.raft().map_or(nodes, |raft| raft.wanted_voters);
+    (voters < VOTERS_FOR_FAILOVER && nodes.min(wanted) >= VOTERS_FOR_FAILOVER)
+        .then(|| format!("only {voters} of {nodes} nodes can vote"))
+}
+
+/// Names the nodes that count themselves as members, while the leader does not.
+fn strays(survey: &Survey, leader: &Answer) -> impl Iterator<Item = String> {
+    let is_stray =
+        |node: &&Answer| node.is_among(node.members()) && !node.is_among(leader.members());
+    survey.answering().filter(is_stray).map(|node| {
+        format!(
+            "{} counts itself a member, and the leader does not: it was removed, or there are two \
+             clusters",
+            node.address
+        )
+    })
+}
+
+/// The addresses that the caller gave, and behind which no member of a cluster was found.
+fn outsiders(survey: &Survey) -> Vec<&str> {
+    let is_outside = |(address, answer): &(&String, &Result<Answer, Silence>)| match answer {
+        Ok(node) => !node.is_among(&survey.members) && !node.is_among(node.members()),
+        Err(_) => survey
+            .members
+            .iter()
+            .all(|it| canonical(&it.address) != **address),
+    };
+    let outside = survey.answers.iter().filter(is_outside);
+    outside.map(|(address, _)| &**address).collect()
 }
 
 fn failure_tolerance(members: &[MemberHealth<'_>]) -> usize {

@@ -125,6 +125,10 @@ impl Answer {
         leader.is_some_and(|leader| self.is_at(&leader.address))
     }
 
+    pub(super) fn is_among(&self, members: &[NodeInfo]) -> bool {
+        members.iter().any(|member| self.is_at(&member.address))
+    }
+
     pub(super) fn raft(&self) -> Option<Raft> {
         self.report.as_ref()?.raft
     }

@@ -189,7 +189,7 @@ async fn each_problem_of_a_voter_costs_the_redundancy() {
             "h3:1 has lost its data",
         ),
         (three().one(3, |it| it.follow(Some(3))), "claims to lead"),
-        (three().role(3, Role::Spare), "only 2 of 3 members can vote"),
+        (three().role(3, Role::Spare), "only 2 of 3 nodes can vote"),
     ] {
         let found = cluster.is(Verdict::Degraded, advice).await;
         assert_eq!(found.failure_tolerance, Some(0), "{advice}");
@@ -295,6 +295,20 @@ async fn two_clusters_are_told_apart() {
     ] {
         cluster.is(Verdict::TwoClusters, "h1:1 and h").await;
     }
+}
+
+#[tokio::test]
+async fn addresses_that_the_leader_does_not_list_are_named() {
+    let founded_again = Cluster::new(3).led_by(None).one(1, |node| {
+        node.view.members.truncate(1);
+        node.follow(Some(1));
+    });
+    let stray = "h2:1 counts itself a member";
+    founded_again.is(Verdict::Degraded, stray).await;
+    let alone = founded_again.silent(2, Down).silent(3, Down);
+    alone
+        .is(Verdict::Degraded, "no member has the address h2:1 or h3:1")
+        .await;
 }
 
 #[tokio::test]
