@@ -237,12 +237,21 @@ build-tests:
 	command -v cargo-nextest >/dev/null || $(STAGE) nextest cargo install --locked cargo-nextest
 	$(STAGE) "build of the tests" cargo build $(TESTED) --bins --tests
 
-# The shell is compared with sqlite3, a browser opens the console, and the tutorial uses curl.
+# The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, and
+# promtool checks the alert rules.
 .PHONY: test-tools
 test-tools: $(BIN)/.test-tools
 	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
 	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl; } >/dev/null || \
 	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl
+	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
+
+# Debian 12 has it in the package of the server, whose installation would start a service.
+$(BIN)/promtool:
+	folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; \
+	$(STAGE) promtool bash -c "cd $$folder && { apt-get download promtool || apt-get download prometheus; }"; \
+	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
+	install -m 755 "$$folder/files/usr/bin/promtool" $@
 
 .PHONY: lint-tools
 lint-tools: $(BIN)/.lint-tools
