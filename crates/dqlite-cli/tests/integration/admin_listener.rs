@@ -178,8 +178,8 @@ fn listener_is_protected_and_limited() {
     let long = format!("{allowed}\r\nX: {}", "x".repeat(20_000));
     assert_eq!(request(&admin, &long).0, 431);
 
-    // Silent clients use all connections, and lose them after five seconds.
-    let silent: Vec<TcpStream> = (0..80)
+    // Silent clients use all connections, and lose them after five seconds. Probes still pass.
+    let silent: Vec<TcpStream> = (0..150)
         .map(|_| TcpStream::connect(&admin).unwrap())
         .collect();
     let is_free = || {
@@ -193,6 +193,7 @@ fn listener_is_protected_and_limited() {
             .ok_or(answer)
     };
     assert!(is_free().is_err(), "more than 64 connections");
+    assert_eq!(get(&admin, "/livez").0, 200);
     await_that("free connection", is_free).unwrap();
     drop(silent);
 }

@@ -1,5 +1,6 @@
 //! Accepts connections within limits and passes their requests on.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::TcpListener;
 use std::pin::pin;
@@ -16,6 +17,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::access::{Access, Refusal, Transport};
@@ -23,14 +25,14 @@ use super::pages::{Page, Pages, text};
 use crate::peer::log_limiter::LogLimiter;
 
 const MAX_CONNECTIONS: usize = 64;
+/// Further connections, for one probe each. A new one takes the place of the oldest.
+const MAX_RESERVE: usize = 64;
 const MAX_HEADER_BYTES: usize = 8 << 10;
 const MAX_HEADERS: usize = 64;
 /// The time for a TLS handshake, for the header of a request, and between two requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time a connection ends with its present request.
 const CONNECTION_LIFETIME: Duration = Duration::from_mins(1);
-const BUSY: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 /// The paths whose status needs no credential.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
@@ -39,6 +41,14 @@ struct Server {
     access: Access,
     pages: Pages,
     logged: LogLimiter,
+}
+
+/// Where a connection has found room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Regular,
+    /// Idle connections must not make a sound node fail its probes.
+    Reserve,
 }
 
 /// Serves the pages until the sender of `stopped` is dropped.
@@ -78,56 +88,70 @@ pub(super) fn run(
 
 async fn accept_all(listener: &tokio::net::TcpListener, server: &Arc<Server>) -> Infallible {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let mut reserve: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // No file descriptor is free.
             sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
-            // The answer is a courtesy.
-            let _ = stream.try_write(BUSY);
-            continue;
-        };
         let server = Arc::clone(server);
-        tokio::spawn(async move {
-            server.connection(stream).await;
-            drop(permit);
-        });
+        if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
+            tokio::spawn(async move {
+                server.connection(stream, Place::Regular).await;
+                drop(permit);
+            });
+            continue;
+        }
+        reserve.retain(|task| !task.is_finished());
+        if reserve.len() == MAX_RESERVE
+            && let Some(oldest) = reserve.pop_front()
+        {
+            oldest.abort();
+        }
+        let task = async move { server.connection(stream, Place::Reserve).await };
+        reserve.push_back(tokio::spawn(task));
+        // Requests that have arrived are answered before a flood takes their places.
+        tokio::task::yield_now().await;
     }
 }
 
 impl Server {
     /// A listener with TLS also speaks plain HTTP, because many probes can do nothing else.
-    async fn connection(&self, stream: TcpStream) {
+    async fn connection(&self, stream: TcpStream, place: Place) {
         let Some(tls) = self.access.tls() else {
-            return self.requests(stream, Transport::Plain).await;
+            return self.requests(stream, Transport::Plain, place).await;
         };
         let mut first = [0];
         let Ok(Ok(1)) = timeout(REQUEST_TIMEOUT, stream.peek(&mut first)).await else {
             return;
         };
         if !is_handshake(&first) {
-            return self.requests(stream, Transport::Plain).await;
+            return self.requests(stream, Transport::Plain, place).await;
         }
         let from = stream.peer_addr().ok();
         match accept_anybody(&tls.identity(), stream, REQUEST_TIMEOUT).await {
             Ok(stream) if stream.peer().is_some() => {
-                self.requests(stream, Transport::MutualTls).await;
+                self.requests(stream, Transport::MutualTls, place).await;
             }
-            Ok(stream) => self.requests(stream, Transport::Tls).await,
+            Ok(stream) => self.requests(stream, Transport::Tls, place).await,
             Err(reason) => self.logged.refused_handshake(from, &reason),
         }
     }
 
-    async fn requests(&self, stream: impl AsyncRead + AsyncWrite + Unpin, transport: Transport) {
-        let answer =
-            service_fn(
-                |request| async move { Ok::<_, Infallible>(self.answer(&request, transport)) },
-            );
+    async fn requests(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        transport: Transport,
+        place: Place,
+    ) {
+        let answer = service_fn(|request| async move {
+            Ok::<_, Infallible>(self.answer(&request, transport, place))
+        });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
             .header_read_timeout(REQUEST_TIMEOUT)
+            .keep_alive(place == Place::Regular)
             .max_buf_size(MAX_HEADER_BYTES)
             .max_headers(MAX_HEADERS);
         let mut connection = pin!(http.serve_connection(TokioIo::new(stream), answer));
@@ -141,13 +165,17 @@ impl Server {
         }
     }
 
-    fn answer(&self, request: &Request<Incoming>, transport: Transport) -> Page {
+    fn answer(&self, request: &Request<Incoming>, transport: Transport, place: Place) -> Page {
+        let is_probe = PROBES.contains(&request.uri().path());
+        if place == Place::Reserve && !is_probe {
+            return text(StatusCode::SERVICE_UNAVAILABLE, "too many connections\n");
+        }
         let header = |name: HeaderName| request.headers().get(name)?.to_str().ok();
         let (authorization, host) = (header(AUTHORIZATION), header(HOST));
         let Err(refusal) = self.access.check(transport, authorization, host) else {
             return self.page(request);
         };
-        let mut page = if PROBES.contains(&request.uri().path()) {
+        let mut page = if is_probe {
             verdict_only(&self.page(request))
         } else {
             refused(refusal)
