@@ -4,7 +4,7 @@
 //!            ┌─ host ── order of start and stop, commands, events ───────┐
 //!  clients ──┼─► server ─► session: SQLite ─► replica: store ◄─► raft ───┼─► other nodes
 //!  peers   ──┼─►   └─ streams of other nodes ────────────────────┘       │
-//!            │   membership, failure detector, watchdog, admin           │
+//!            │   membership, failure detector, disk, watchdog, admin     │
 //!            └─ storage: lock, identity, members ────────────────────────┘
 //! ```
 //!
@@ -16,6 +16,8 @@ mod channel;
 pub mod command;
 pub mod config;
 mod counters;
+mod disk_handover;
+pub mod disk_health;
 pub mod error;
 mod event_history;
 mod failure_detector;

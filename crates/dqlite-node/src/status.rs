@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::counters::Counters;
+use crate::disk_health::assessment::Problem;
 use crate::memory_budget::resident_bytes;
 use crate::node_state::{NodeState, open_fds};
 use crate::replica::Replica;
@@ -48,7 +49,7 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 3] = [
             "role",
         ],
     ),
-    ("disk", &["state", "free_bytes"]),
+    ("disk", &["state", "ready", "free_bytes"]),
     ("process", &["rss", "memory_limit"]),
 ];
 
@@ -66,7 +67,7 @@ pub(crate) fn document(
     all.insert("exposed".to_owned(), security.is_exposed().into());
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
-    all.insert("disk".to_owned(), state.disk_usage());
+    all.insert("disk".to_owned(), disk(state, replica));
     all
 }
 
@@ -82,6 +83,18 @@ pub(crate) fn public_part(document: &Map<String, Value>) -> Map<String, Value> {
         public.insert(name.to_owned(), part.map(|part| only(part, fields)).into());
     }
     public
+}
+
+fn disk(state: &NodeState, replica: Option<&Replica>) -> Value {
+    let mut disk = state.disk_usage();
+    if let Some(replica) = replica {
+        let problem = replica.disk.recent_problem();
+        let problem = problem.as_ref();
+        disk["state"] = problem.map_or("ok", Problem::state).into();
+        disk["detail"] = problem.map(|it| format!("the disk {it}")).into();
+        disk["ready"] = problem.is_none_or(Problem::allows_readiness).into();
+    }
+    disk
 }
 
 fn raft(replica: &Replica) -> Value {

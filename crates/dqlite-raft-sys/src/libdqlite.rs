@@ -19,6 +19,7 @@ pub const RAFT_CANTCHANGE: c_int = 11;
 pub const RAFT_CANCELED: c_int = 13;
 pub const RAFT_NOCONNECTION: c_int = 16;
 pub const RAFT_IOERR: c_int = 18;
+pub const RAFT_NOSPACE: c_int = 22;
 
 pub const RAFT_UNAVAILABLE: u16 = 0;
 pub const RAFT_FOLLOWER: u16 = 1;
@@ -37,6 +38,7 @@ pub const RAFT_IO_APPEND_ENTRIES_RESULT: u16 = 2;
 pub const RAFT_IO_REQUEST_VOTE: u16 = 3;
 pub const RAFT_IO_REQUEST_VOTE_RESULT: u16 = 4;
 pub const RAFT_IO_INSTALL_SNAPSHOT: u16 = 5;
+pub const RAFT_IO_TIMEOUT_NOW: u16 = 6;
 
 pub const RAFT_IO_VERSION: c_int = 3;
 pub const RAFT_ERRMSG_BUF_SIZE: usize = 256;
@@ -121,12 +123,25 @@ pub struct raft_install_snapshot {
     pub result: c_int,
 }
 
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct raft_request_vote {
+    pub version: c_int,
+    pub term: u64,
+    pub candidate_id: u64,
+    pub last_log_index: u64,
+    pub last_log_term: u64,
+    pub disrupt_leader: bool,
+    pub pre_vote: bool,
+}
+
 /// `install_snapshot` is the largest of all kinds.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub union raft_message_body {
     pub append_entries: raft_append_entries,
     pub append_entries_result: raft_append_entries_result,
+    pub request_vote: raft_request_vote,
     pub install_snapshot: raft_install_snapshot,
 }
 

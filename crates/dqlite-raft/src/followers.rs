@@ -29,6 +29,8 @@ pub(crate) mod features {
     pub(crate) const RECEIVING_SNAPSHOT: u64 = 1 << 33;
     /// It needs another entry, because raft begins a snapshot only after it has applied one.
     pub(crate) const WANTS_ENTRY: u64 = 1 << 34;
+    /// Its writes fail. Raft would repeat the entries at once after each failure.
+    pub(crate) const UNWRITABLE: u64 = 1 << 35;
 }
 
 /// How many of the missing entries, given by term and size, form the next message. `None` if they
@@ -122,6 +124,11 @@ impl Follower {
     /// An answer proves only that the follower has followed when it was asked.
     pub(crate) fn confirm(&mut self) {
         self.confirmed = self.asked.take().or(self.confirmed);
+    }
+
+    pub(crate) fn is_unwritable(&self) -> bool {
+        self.features
+            .is_some_and(|it| it & features::UNWRITABLE != 0)
     }
 
     pub(crate) const fn is_congested(&self) -> bool {

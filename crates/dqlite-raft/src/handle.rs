@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::disk_writes::DiskWrites;
 use crate::driver::simulation::{Disk, Random, Simulation};
 use crate::driver::{self, Parts, Shared};
 use crate::error::Error;
@@ -118,6 +119,18 @@ impl Raft {
     /// The leader and the members.
     pub fn view(&self) -> View {
         self.shared.view()
+    }
+
+    /// How the writes to the disk are getting on.
+    pub fn disk_writes(&self) -> DiskWrites {
+        self.shared.disk_writes.lock().clone()
+    }
+
+    /// Stops acting as the leader while raft's thread is blocked, so that clients look for another.
+    /// `follow` must do what [`StateMachine::follow`] does. If this node still leads when the
+    /// thread continues, it begins again as after an election.
+    pub fn resign(&self, follow: impl FnOnce()) {
+        self.shared.resign(follow);
     }
 
     /// Waits until the status meets a condition. Returns `None` at the deadline.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::compaction::Compaction;
+use crate::disk_writes::DiskFitness;
 use crate::status::{Peer, Role, View};
 
 /// Takes the result of an operation. It may be called on any thread, and must not block.
@@ -105,6 +106,10 @@ pub trait Host: Send + Sync {
     fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>);
     /// Returns true if the process may use so many more bytes for a moment.
     fn has_room(&self, bytes: u64) -> bool;
+    /// The state of the disk; see [`Raft::disk_writes`](crate::Raft::disk_writes).
+    fn disk(&self) -> DiskFitness {
+        DiskFitness::Sound
+    }
     /// The leader or the members have changed.
     fn view_changed(&self, view: &View);
     /// A message of this node has arrived.

@@ -17,6 +17,7 @@
 //! | `time` | `driver` | the host's failure detector sets the speed of the clock |
 //! | `send` | `driver::send` | limits messages, and drops copies of large ones |
 //! | `start` | `driver::receive` | checks entries, and holds a snapshot back until it is complete |
+//! | `append`, `set_term`, `set_vote` | `driver::disk` | tell the host of slow and failed writes |
 //! | `snapshot_get` | `driver::offers` | offers the newest state by a ticket |
 //! | `snapshot_put` | `driver::snapshots` | writes a snapshot without a copy of it |
 //!
@@ -24,6 +25,7 @@
 //! [`Simulation`] takes the place of libdqlite's entries, so that a test decides what happens when.
 
 mod compaction;
+mod disk_writes;
 #[expect(unsafe_code, reason = "the C interface of raft")]
 mod driver;
 mod error;
@@ -41,6 +43,7 @@ pub mod snapshot_file;
 mod status;
 
 pub use compaction::Compaction;
+pub use disk_writes::{DiskFitness, DiskWrites, PendingWrite, WriteFailure};
 pub use dqlite_raft_sys::VERSION;
 pub use driver::simulation::{Disk, Message, Random, Simulation};
 pub use error::Error;

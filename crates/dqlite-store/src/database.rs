@@ -261,7 +261,7 @@ impl Database {
 
     /// Commits the proposed batch if this is its entry, and returns its number of transactions.
     pub(crate) fn apply_own(&self, frames: &Frames<'_>, host: &dyn Host) -> Option<u64> {
-        // Only this thread replaces the proposal, so the comparison needs no lock.
+        // Only this thread makes proposals, so the comparison needs no lock.
         let batch = lock(&self.history).proposed.clone()?;
         let pages = batch
             .changes
@@ -272,7 +272,8 @@ impl Database {
         }
         let state = &batch.changes.state;
         let mut history = lock(&self.history);
-        history.proposed = None;
+        // Another thread may have ended the leadership meanwhile.
+        history.proposed.take()?;
         history.presence = Presence::Stored;
         history.committed_number = batch.number;
         let before = mem::replace(&mut history.committed, state.clone());

@@ -12,6 +12,7 @@ mod crash;
 mod crash_inputs;
 mod damage;
 mod decode_capture;
+mod disk;
 mod failover;
 mod failover_downtime;
 mod failover_large_transactions;

@@ -93,6 +93,8 @@ impl Pages {
         let state = self.state.current();
         let is_ready = state == State::Ready || (without_leader && state == State::NoLeader);
         let document = self.document();
+        let disk = &document["disk"];
+        let is_disk_ready = disk["ready"] != false;
         let mark = |good| if good { "[+]" } else { "[-]" };
         let role = document["node"]["role"].as_str();
         let leader = document["leader"]["address"].as_str();
@@ -107,13 +109,16 @@ impl Pages {
             mark(leader.is_some()),
             leader.unwrap_or(&without),
         );
+        if let Some(detail) = disk["detail"].as_str() {
+            body.extend([mark(is_disk_ready), detail, "\n"]);
+        }
         if let Some(advice) = document["diagnosis"]["advice"].as_str()
             && !advice.is_empty()
         {
             body.push_str(advice);
             body.push('\n');
         }
-        text(status_of(is_ready), body)
+        text(status_of(is_ready && is_disk_ready), body)
     }
 
     /// Succeeds on the leader only, so that a load balancer finds it.

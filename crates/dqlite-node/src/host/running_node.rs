@@ -20,7 +20,7 @@ use crate::membership::{MembershipLoop, leader_watch, leave};
 use crate::node_context::NodeContext;
 use crate::server::{Backend, Server};
 use crate::watchdog::Watchdog;
-use crate::{failure_detector, freshness, memory_limit, status};
+use crate::{disk_handover, failure_detector, freshness, memory_limit, status};
 
 /// The interval of the signs of life for the application.
 pub(super) const BEAT: Duration = Duration::from_secs(1);
@@ -60,6 +60,9 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(leader_watch::run(Arc::clone(&node), views));
         tasks.spawn(failure_detector::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(freshness::run(Arc::clone(&node)));
+        let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));
+        tasks.spawn(disk.watch(node.dir.path().to_owned(), state));
+        tasks.spawn(disk_handover::run(Arc::clone(&node)));
         let state = Arc::clone(&node.state);
         tasks.spawn(status::watch_disk_usage(node.dir.path().into(), state));
         tasks.spawn(async move { memory_limit::run(&own.replica.memory, &own.state).await });

@@ -101,7 +101,8 @@ async fn plan(node: &NodeContext, members: &[NodeInfo]) -> roles::HandoverPlan {
     roles::handover(roles::Targets::from(&node.config), node.id, &view)
 }
 
-/// The members that follow this node, that is, report it as their leader.
+/// The members that follow this node, that is, report it as their leader, and whose disk has no
+/// problem.
 async fn followers(node: &NodeContext, members: &[NodeInfo]) -> Vec<u64> {
     let mut asked = JoinSet::new();
     for NodeInfo { id, address, .. } in members.iter().cloned() {
@@ -114,7 +115,9 @@ async fn followers(node: &NodeContext, members: &[NodeInfo]) -> Vec<u64> {
                 .await
                 .ok()?;
             let leader = peer.leader().await.ok()??;
-            (leader.0 == own).then_some(id)
+            let status = peer.status(Duration::ZERO).await.ok()?;
+            let is_sound = status.is_none_or(|status| status["disk"]["state"] == "ok");
+            (leader.0 == own && is_sound).then_some(id)
         });
     }
     asked.join_all().await.into_iter().flatten().collect()

@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_raft::{Done, Error, Host, Peer, Raft, Snapshot, Ticket, View};
+use dqlite_raft::{DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, Ticket, View};
 
 use super::Signals;
 use super::dialer::Dialer;
 use super::machine::Machine;
 use super::snapshot_transfer;
+use crate::disk_health::DiskHealth;
 use crate::memory_budget::Need;
 use crate::storage::older_snapshot;
 
@@ -20,6 +21,7 @@ pub(super) struct Environment {
     pub(super) machine: Arc<Machine>,
     pub(super) signals: Arc<Signals>,
     pub(super) directory: PathBuf,
+    pub(super) disk: Arc<DiskHealth>,
     pub(super) dialer: Option<Arc<Dialer>>,
 }
 
@@ -52,6 +54,10 @@ impl Host for Environment {
 
     fn has_room(&self, bytes: u64) -> bool {
         self.machine.memory.has_room(bytes, Need::Growth)
+    }
+
+    fn disk(&self) -> DiskFitness {
+        self.disk.fitness()
     }
 
     fn view_changed(&self, view: &View) {

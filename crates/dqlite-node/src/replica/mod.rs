@@ -32,6 +32,7 @@ use self::freshness::Freshness;
 use self::machine::Machine;
 use self::traffic::RaftTraffic;
 use crate::config::NodeConfig;
+use crate::disk_health::DiskHealth;
 use crate::memory_budget::MemoryBudget;
 use crate::peer::ClusterView;
 use crate::peer::first_stream::FirstStream;
@@ -77,6 +78,7 @@ pub(crate) struct Replica {
     pub(crate) store: Arc<Store>,
     pub(crate) signals: Arc<Signals>,
     pub(crate) freshness: Freshness,
+    pub(crate) disk: Arc<DiskHealth>,
     pub(crate) memory: Arc<MemoryBudget>,
     pub(crate) times: RaftTimes,
     pub(crate) failure_domain: u64,
@@ -116,6 +118,7 @@ impl Replica {
         let machine = Arc::new(Machine::new(&config, raft.clone(), Arc::clone(&memory)));
         let raft_config = raft_config(&config, own.clone(), directory, auto_recovery);
         let replica = Self {
+            disk: Arc::new(DiskHealth::new(raft.clone())),
             own,
             raft,
             store: Arc::clone(&machine.store),
@@ -134,6 +137,7 @@ impl Replica {
             machine: Arc::clone(&machine),
             signals: Arc::clone(&replica.signals),
             directory: raft_config.directory.clone(),
+            disk: Arc::clone(&replica.disk),
             dialer: network
                 .map(|network| dialer::Dialer::new(network, &config, replica.own.clone())),
         };
@@ -194,7 +198,16 @@ impl Replica {
         // The caller may have stopped waiting.
         self.raft
             .barrier(Box::new(move |confirmed| drop(done.send(confirmed))));
-        result.recv_timeout(timeout).ok()
+        let deadline = Instant::now() + timeout;
+        loop {
+            let left = deadline.checked_duration_since(Instant::now())?;
+            match result.recv_timeout(left.min(self.times.election)) {
+                Ok(confirmed) => return Some(confirmed),
+                // Raft's thread does not answer while it waits for the disk.
+                Err(mpsc::RecvTimeoutError::Timeout) if self.raft.status().is_elected() => {}
+                Err(_) => return Some(Err(Error::LeadershipLost)),
+            }
+        }
     }
 
     pub(crate) async fn change(&self, change: Change) -> Result<(), Error> {
@@ -212,7 +225,9 @@ impl Replica {
     /// Why this other node may get no messages from raft at the moment.
     pub(crate) fn activity_for(&self, id: u64) -> Activity {
         let Signals { clock, traffic, .. } = &*self.signals;
-        if clock.busy_since(self.times.heartbeat).is_some() {
+        if self.disk.is_handing_over() {
+            Activity::Regular
+        } else if clock.busy_since(self.times.heartbeat).is_some() {
             Activity::Busy
         } else if traffic.is_sending_large_message(id) && clock.is_read(self.times.heartbeat) {
             Activity::LargeMessage

@@ -11,23 +11,37 @@ use crate::status;
 
 /// A client cannot keep its thread waiting for longer.
 const MAX_COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// By then a disk counts as stalled.
+const MAX_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The status document, or its public part. Unless `commit_timeout` is zero, a leader first tries to
-/// commit.
+/// The status document, or its public part. Unless `commit_timeout` is zero, a leader first tries
+/// to commit, and any other node tests its disk.
 pub(super) fn answer(
     shared: &Shared,
     replica: Option<&Replica>,
     commit_timeout: Duration,
     is_public: bool,
 ) -> Response {
-    let commit = replica
-        .filter(|replica| !commit_timeout.is_zero() && replica.raft.status().is_elected())
-        .map(|replica| commit(replica, commit_timeout.min(MAX_COMMIT_TIMEOUT)));
+    let trial = replica
+        .filter(|_| !commit_timeout.is_zero())
+        .map(|replica| {
+            if replica.raft.status().is_elected() {
+                (
+                    "commit",
+                    commit(replica, commit_timeout.min(MAX_COMMIT_TIMEOUT)),
+                )
+            } else {
+                (
+                    "disk_test",
+                    test_disk(replica, commit_timeout.min(MAX_TEST_TIMEOUT)),
+                )
+            }
+        });
     let mut document = status::document(&shared.state, &shared.security, replica);
     if is_public {
         document = status::public_part(&document);
     }
-    document.extend(commit.map(|commit| ("commit".to_owned(), commit)));
+    document.extend(trial.map(|(name, result)| (name.to_owned(), result)));
     status_reply::encode(Value::Object(document).to_string())
 }
 
@@ -39,4 +53,10 @@ fn commit(replica: &Replica, timeout: Duration) -> Value {
         None => Some(format!("no commit within {} ms", timeout.as_millis())),
     };
     json!({ "took_ms": begun.elapsed().as_secs_f64() * 1e3, "error": error })
+}
+
+/// `took_ms` is null if the test has failed, or has not ended in time.
+fn test_disk(replica: &Replica, timeout: Duration) -> Value {
+    let took = replica.disk.test(timeout);
+    json!({ "took_ms": took.map(|took| took.as_secs_f64() * 1e3) })
 }

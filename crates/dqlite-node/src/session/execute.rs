@@ -91,8 +91,10 @@ impl<'a> Executor<'a> {
         let mut buffer = self.buffer.borrow_mut();
         let mut stepped = match self.channel.cancellation() {
             Some(why) => Err(failures::cancelled(why)),
-            None => bind(statement, params, &output),
+            None if statement.readonly() => Ok(()),
+            None => failures::check_disks(self.replica),
         }
+        .and_then(|()| bind(statement, params, &output))
         .and_then(|()| self.step(statement, &mut output, &mut buffer));
         // `PRAGMA optimize` reads before it asks for the write lock. Now it has the lock.
         if stepped

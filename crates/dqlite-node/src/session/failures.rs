@@ -4,6 +4,7 @@ use dqlite_proto::{Code, DecodeError, Failure};
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, rusqlite};
 
 use crate::channel::Cancellation;
+use crate::disk_health::assessment::Problem;
 use crate::replica::Replica;
 
 pub(crate) fn failure(code: Code, message: impl Into<String>) -> Failure {
@@ -24,6 +25,47 @@ pub(crate) fn malformed(error: DecodeError) -> Failure {
 
 pub(crate) fn not_leader() -> Failure {
     failure(Code::NOT_LEADER, "not leader")
+}
+
+/// Adds the problem of the disk to the loss of leadership that it has probably caused.
+pub(super) fn blame_disk(mut failure: Failure, replica: &Replica) -> Failure {
+    if ends_session(&failure)
+        && let Some(problem) = replica.disk.recent_problem()
+    {
+        let (message, address) = (&failure.message, &replica.own.address);
+        failure.message = format!("{message}: the disk of {address} {problem}");
+    }
+    failure
+}
+
+pub(super) fn ends_session(failure: &Failure) -> bool {
+    [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code)
+}
+
+/// Refuses a statement that writes, if the disks would not let it commit.
+pub(super) fn check_disks(replica: &Replica) -> Result<(), Failure> {
+    if let Some(problem) = replica.disk.problem().filter(Problem::refuses_writes) {
+        let code = if problem.is_lack_of_space() {
+            Code::FULL
+        } else {
+            Code::IOERR
+        };
+        let address = &replica.own.address;
+        return Err(failure(
+            code,
+            format!("refused: the disk of {address} {problem}"),
+        ));
+    }
+    match replica.raft.disk_writes().blocking_voters.join(", ") {
+        voters if voters.is_empty() => Ok(()),
+        voters => Err(failure(
+            Code::FULL,
+            format!(
+                "refused: no majority can store a write, because the disk is full or has failed \
+                 on {voters}; free some space there"
+            ),
+        )),
+    }
 }
 
 pub(super) fn empty_statement() -> Failure {

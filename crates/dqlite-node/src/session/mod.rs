@@ -78,7 +78,8 @@ impl SessionSettings {
     ) -> Result<Connection, Failure> {
         let local_timeout = matches!(access, Access::ReadOnly).then_some(LOCAL_QUERY_TIMEOUT);
         if local_timeout.is_none() {
-            consistency::wait_until_leading(replica)?;
+            consistency::wait_until_leading(replica)
+                .map_err(|it| failures::blame_disk(it, replica))?;
         }
         channel.set_statement_timeout(self.statement_timeout.or(local_timeout));
         let interrupt = Arc::clone(channel);
@@ -153,7 +154,8 @@ impl<'a> Session<'a> {
         let result = self.dispatch(request);
         self.log.end();
         let Err(failure) = result else { return true };
-        let is_over = [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code);
+        let is_over = failures::ends_session(&failure);
+        let failure = failures::blame_disk(failure, self.executor.replica);
         self.executor.channel.reply(&Response::Failure(failure));
         !is_over
     }

@@ -20,6 +20,7 @@ use dqlite_control::State;
 use self::restarts::Uptime;
 use self::unresponsive::{ResponseMonitor, Sample};
 use crate::channel::timeout;
+use crate::disk_health::assessment::Problem;
 use crate::error::{HostError, WatchdogVerdict};
 use crate::node_context::NodeContext;
 
@@ -102,6 +103,11 @@ fn stopped(node: &NodeContext) -> Result<HostError, String> {
         Some(reason) => format!("raft has stopped: {reason}"),
         None => "raft has stopped after an error".to_owned(),
     };
+    if let Some(problem) = node.replica.disk.problem().filter(Problem::fails_writes) {
+        return Err(format!(
+            "{evidence}; it restarts when the disk works, which {problem}"
+        ));
+    }
     if !record_restart(node) {
         return Err(format!("restarts do not help: {evidence}"));
     }

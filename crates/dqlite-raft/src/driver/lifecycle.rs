@@ -10,7 +10,7 @@ use super::event_loop::EventLoop;
 use super::leader::{self, Leadership};
 use super::snapshots::{self, Snapshots};
 use super::transport::Transport;
-use super::{Driver, Parts, Phase, milliseconds, offers, receive, send, time};
+use super::{Driver, Parts, Phase, disk, milliseconds, offers, receive, send, time};
 use crate::error::Error;
 use crate::interface::Config;
 use crate::memory::{self, Configuration, Guarded};
@@ -53,6 +53,8 @@ impl Driver {
             events,
             phase: Cell::new(Phase::Starting),
             leadership: Leadership::new(host.instant()),
+            candidate_since: Cell::new(None),
+            has_both_metadata: Cell::new(false),
             followers: RefCell::default(),
             incoming: RefCell::default(),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),
@@ -83,6 +85,9 @@ impl Driver {
             self.library.original.get_or_init(|| *io);
             (*io).start = receive::start;
             (*io).send = send::send;
+            (*io).append = disk::append;
+            (*io).set_term = disk::set_term;
+            (*io).set_vote = disk::set_vote;
             (*io).snapshot_put = snapshots::put;
             (*io).snapshot_get = offers::get;
             (*io).time = time;

@@ -4,6 +4,7 @@
 //! take `&self`, and hold no borrow of a cell while they call raft. They only record what has
 //! happened. [`Driver::settle`] acts on it, each time before the event loop sleeps.
 
+mod disk;
 mod event_loop;
 mod leader;
 mod lifecycle;
@@ -22,7 +23,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ptr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlite_raft_sys as sys;
 
@@ -60,6 +61,10 @@ struct Driver {
     library: Library,
     phase: Cell<Phase>,
     leadership: Leadership,
+    /// When this node first asked for votes in the present election.
+    candidate_since: Cell<Option<Instant>>,
+    /// True once both files for the term and the vote exist.
+    has_both_metadata: Cell<bool>,
     followers: RefCell<HashMap<u64, Follower>>,
     incoming: RefCell<Incoming>,
     snapshots: Snapshots,
@@ -152,6 +157,8 @@ impl Driver {
             self.lead();
             self.limit_promotion();
             self.expire_offers();
+            self.watch_disks();
+            self.create_both_metadata();
         }
         self.run_deferred();
         self.publish_view();
@@ -162,6 +169,10 @@ impl Driver {
         match call {
             _ if self.phase.get() == Phase::Closing => call.refuse(),
             Call::Stop => self.close(),
+            Call::Resigned => {
+                self.end_leadership();
+                self.view_key.set(None);
+            }
             Call::Barrier(done) => self.queue_barrier(done),
             Call::Change(change, done) => self.change(change, done),
             Call::Accept(sender, stream) => self.accept(&sender, stream),

@@ -59,6 +59,7 @@ unsafe extern "C" fn receive(io: *mut sys::raft_io, message: *mut sys::raft_mess
                 driver.note_answer(message.server_id, &message.body.append_entries_result);
                 driver.phase.get() == Phase::Running
             }
+            sys::RAFT_IO_TIMEOUT_NOW if driver.is_unwritable() => false,
             _ => driver.phase.get() == Phase::Running,
         };
         if accepts {
@@ -74,6 +75,7 @@ impl Driver {
         features::TICKETS
             | flag(self.is_receiving_snapshot(), features::RECEIVING_SNAPSHOT)
             | flag(self.waits_for_entry(), features::WANTS_ENTRY)
+            | flag(self.is_unwritable(), features::UNWRITABLE)
     }
 
     pub(super) fn is_receiving_snapshot(&self) -> bool {
@@ -221,7 +223,8 @@ impl Driver {
             )
         };
         let is_outdated = body.term < self.read(|raft| raft.current_term);
-        if is_outdated || self.is_receiving_snapshot() || self.phase.get() != Phase::Running {
+        let cannot_take = self.is_receiving_snapshot() || self.is_unwritable();
+        if is_outdated || cannot_take || self.phase.get() != Phase::Running {
             return;
         }
         let header = SnapshotHeader {

@@ -22,7 +22,7 @@ impl Driver {
             () if !sizes_fit => "larger structures",
             () if !table_fits(library.original()) => "another `raft_io`",
             () if !self.settings_fit() || !self.progress_fits() => "another `raft`",
-            () if !(entries_fit() && answer_fits() && snapshot_fits()) => "another `raft_message`",
+            () if !messages_fit() => "another `raft_message`",
             () => return Ok(()),
         };
         Err(Error::Other(format!(
@@ -93,6 +93,10 @@ fn decode(kind: u16, words: &[u64]) -> Option<sys::raft_message_body> {
     }
 }
 
+fn messages_fit() -> bool {
+    entries_fit() && answer_fits() && pre_vote_fits() && snapshot_fits()
+}
+
 fn entries_fit() -> bool {
     let entry = |term, size: u64| [term, u64::from(sys::RAFT_COMMAND) | size << 32];
     let words = [&[11, 12, 13, 14, 2][..], &entry(15, 16), &entry(17, 24)].concat();
@@ -116,6 +120,14 @@ fn answer_fits() -> bool {
         // SAFETY: the body of this kind, which has only numbers.
         let body = unsafe { body.append_entries_result };
         [body.term, body.rejected, body.last_log_index, body.features] == [11, 12, 13, 14]
+    })
+}
+
+fn pre_vote_fits() -> bool {
+    decode(sys::RAFT_IO_REQUEST_VOTE, &[11, 12, 13, 14, 0b10]).is_some_and(|body| {
+        // SAFETY: the body of this kind. Its flags are used only if the field before them fits.
+        let body = unsafe { &body.request_vote };
+        body.last_log_term == 14 && body.pre_vote && !body.disrupt_leader
     })
 }
 

@@ -43,6 +43,11 @@ pub(super) unsafe extern "C" fn send(
                 driver.offer_snapshot(other_node(&message));
                 driver.defer(done);
             }
+            sys::RAFT_IO_REQUEST_VOTE
+                if message.body.request_vote.pre_vote && !driver.may_stand() =>
+            {
+                driver.defer(done);
+            }
             kind => {
                 if kind == sys::RAFT_IO_APPEND_ENTRIES_RESULT {
                     message.body.append_entries_result.features |= driver.features();
@@ -69,11 +74,11 @@ impl Driver {
             .iter()
             .map(|entry| (entry.term, entry.buf.len as u64));
         let count = entries_to_send(body.term, body.prev_log_term, sizes.clone());
-        let (is_congested, is_copy) = self.with_follower(id, |follower| {
+        let (is_congested, is_useless) = self.with_follower(id, |follower| {
             follower.ask(now);
             (
                 follower.is_congested(),
-                follower.awaits(body.prev_log_index, now),
+                follower.awaits(body.prev_log_index, now) || follower.is_unwritable(),
             )
         });
         if is_congested {
@@ -83,7 +88,7 @@ impl Driver {
             // SAFETY: raft's message has an address.
             self.offer_snapshot(unsafe { other_node(&message) });
         }
-        let count = count.filter(|_| !is_copy).unwrap_or(0);
+        let count = count.filter(|_| !is_useless).unwrap_or(0);
         if let (0, Some(last)) = (count, entries.last()) {
             // A heartbeat takes its place. It must name the end of the log; see `entries_to_send`.
             body.prev_log_index += entries.len() as u64;

@@ -10,14 +10,17 @@ use dqlite_raft_sys as sys;
 use parking_lot::{Condvar, Mutex};
 
 use super::offers::Offer;
+use crate::disk_writes::DiskWrites;
 use crate::error::Error;
 use crate::interface::{Change, Done, Snapshot, Ticket};
 use crate::memory::Buffer;
-use crate::status::{Peer, Status, View};
+use crate::status::{Peer, State, Status, View};
 
 /// Work for raft's thread.
 pub(crate) enum Call {
     Stop,
+    /// Another thread has told the state machine that this node does not lead.
+    Resigned,
     Barrier(Done<Result<(), Error>>),
     Change(Change, Done<Result<(), Error>>),
     Accept(Peer, OwnedFd),
@@ -44,6 +47,7 @@ pub(crate) struct Shared {
     status: Mutex<Status>,
     status_changed: Condvar,
     view: Mutex<View>,
+    pub(crate) disk_writes: Mutex<DiskWrites>,
     /// The snapshots that members may fetch, by their ids.
     pub(super) offers: Mutex<HashMap<u64, Offer>>,
 }
@@ -97,6 +101,16 @@ impl Shared {
         self.status_changed
             .wait_while_until(&mut status, |status| !is_met(status), deadline);
         is_met(&status).then_some(*status)
+    }
+
+    /// See [`Raft::resign`](crate::Raft::resign).
+    pub(crate) fn resign(&self, follow: impl FnOnce()) {
+        if self.status().is_elected() {
+            self.update(|status| (status.state, status.lease_end) = (State::Follower, None));
+            self.view.lock().leader = None;
+            follow();
+            self.post(Call::Resigned);
+        }
     }
 
     pub(crate) fn offered(&self, member: u64, ticket: Ticket) -> Option<Arc<dyn Snapshot>> {

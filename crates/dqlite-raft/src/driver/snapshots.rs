@@ -318,6 +318,8 @@ unsafe extern "C" fn written(request: *mut sys::raft_io_snapshot_put, code: c_in
         let put = Box::from_raw(request.cast::<Put>());
         let driver = &*put.driver;
         driver.snapshots.writing.set(None);
+        let failed_bytes = (code != 0).then(|| put.job.snapshot.size());
+        driver.shared.disk_writes.lock().failed_snapshot_bytes = failed_bytes;
         driver.snapshot_written(put.snapshot.index, put.trailing, code);
         (put.raft_done)(put.raft_request, code);
     }

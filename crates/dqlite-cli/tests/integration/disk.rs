@@ -1,0 +1,291 @@
+//! Nodes whose disk is full or stalls. Each node has a disk of its own, in its own mount namespace.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "helpers of tests fail by panicking, too"
+)]
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use dqlite::blocking::Connection;
+use dqlite::control::FromNode;
+use dqlite::{Config, Error, Event};
+use dqlite_client::admin::blocking::Admin;
+use dqlite_testkit::Cluster;
+use dqlite_testkit::cluster::await_that;
+use serde_json::Value;
+use tempfile::TempDir;
+
+const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
+const TIMEOUT: Duration = Duration::from_mins(1);
+const SMALL_WRITE: &str = "INSERT INTO t (data) VALUES (1)";
+const LARGE_WRITE: &str = "REPLACE INTO t VALUES (0, randomblob(4000000))";
+
+struct OnOwnDisks {
+    cluster: Cluster,
+    _script: TempDir,
+}
+
+impl OnOwnDisks {
+    fn in_memory(size: usize) -> Self {
+        Self::start(size, "-rm", "mount -t tmpfs -o size=96m none DIR")
+    }
+
+    fn on_loop_devices(size: usize) -> Self {
+        let mount = "truncate -s 128m DIR.$$ && mkfs.ext4 -q DIR.$$ && mount -o loop DIR.$$ DIR";
+        Self::start(size, "-m", mount)
+    }
+
+    /// Node 0 leads.
+    fn start(size: usize, namespaces: &str, mount: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let script = folder.path().join("dqlite-on-its-own-disk");
+        let cluster = Cluster::describe(&script, size, dqlite::NodeBuilder::no_unix_socket);
+        let cluster = cluster.unwrap();
+        for index in 0..size {
+            let directory = cluster.directory().join(format!("n{index}"));
+            fs::create_dir(&directory).unwrap();
+            let mount = mount.replace("DIR", directory.to_str().unwrap());
+            let run = format!("'{mount} && exec {EXECUTABLE} \"$@\"' sh \"$@\"");
+            fs::write(
+                &script,
+                format!("#!/bin/sh\nexec unshare {namespaces} sh -c {run}\n"),
+            )
+            .unwrap();
+            fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+            cluster.start_node(index).unwrap();
+        }
+        cluster.wait_for_voters(size).unwrap();
+        let started = Self {
+            cluster,
+            _script: folder,
+        };
+        let mut admin = Admin::new(&started.config());
+        await_that("the first node as the leader", || {
+            let moved = admin.transfer(Some(started.cluster.node(0).id()));
+            (started.leader() == 0).then_some(()).ok_or(moved)
+        })
+        .unwrap();
+        let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, data)";
+        started.connect().execute(create, ()).unwrap();
+        started
+    }
+
+    fn config(&self) -> Config {
+        let config = Config::parse(&self.cluster.addresses().join(",")).unwrap();
+        let mut config = config.with_database("app");
+        config.connect_timeout = TIMEOUT;
+        config
+    }
+
+    fn connect(&self) -> Connection {
+        Connection::open(&self.config()).unwrap()
+    }
+
+    fn leader(&self) -> usize {
+        self.cluster.wait_for_leader().unwrap()
+    }
+
+    /// The data directory, as the node sees it.
+    fn directory(&self, index: usize) -> PathBuf {
+        let pid = self.cluster.node(index).pid().unwrap();
+        format!(
+            "/proc/{pid}/root{}/n{index}",
+            self.cluster.directory().display()
+        )
+        .into()
+    }
+
+    fn fill(&self, index: usize) {
+        let mut filler = File::create(self.directory(index).join("filler")).unwrap();
+        let device = |path: &Path| fs::metadata(path).unwrap().dev();
+        assert_ne!(
+            device(&self.directory(index)),
+            device(self.cluster.directory())
+        );
+        let zeros = vec![0; 1 << 20];
+        let error = (0..1024)
+            .find_map(|_| filler.write_all(&zeros).err())
+            .unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        self.wait_for_disk(index, "full");
+    }
+
+    fn free(&self, index: usize) {
+        fs::remove_file(self.directory(index).join("filler")).unwrap();
+    }
+
+    fn status(&self, index: usize) -> Value {
+        let address = self.cluster.address(index);
+        let json = Admin::new(&self.config()).status(&address);
+        serde_json::from_str(&json.unwrap().unwrap()).unwrap()
+    }
+
+    fn wait_for_disk(&self, index: usize, text: &str) {
+        await_that(&format!("a disk with {text:?}"), || {
+            let disk = self.status(index)["disk"].take();
+            let says = |name: &str| disk[name].as_str().is_some_and(|it| it.contains(text));
+            (says("state") || says("detail")).then_some(()).ok_or(disk)
+        })
+        .unwrap();
+    }
+
+    fn term(&self) -> u64 {
+        self.status(self.leader())["raft"]["term"].as_u64().unwrap()
+    }
+}
+
+/// Writes more than the log has reserved. Returns the first error.
+fn use_up_reserve(connection: &mut Connection) -> Option<Error> {
+    (0..8).find_map(|_| connection.execute(LARGE_WRITE, ()).err())
+}
+
+fn count(connection: &mut Connection) -> i64 {
+    connection
+        .query_scalar("SELECT count(*) FROM t", ())
+        .unwrap()
+}
+
+fn write_eventually(nodes: &OnOwnDisks) {
+    await_that("a write", || nodes.connect().execute(SMALL_WRITE, ())).unwrap();
+}
+
+#[test]
+fn leader_with_full_disk_hands_over_and_catches_up_later() {
+    let nodes = OnOwnDisks::in_memory(3);
+    let events = nodes.cluster.node(0).events();
+    nodes.fill(1);
+    nodes.fill(0);
+    assert_eq!(nodes.cluster.wait_for_leader_but(Some(0)).unwrap(), 2);
+    nodes.free(1);
+    assert!(use_up_reserve(&mut nodes.connect()).is_none());
+    nodes.wait_for_disk(0, "no space is left");
+    let is_warning =
+        |event| matches!(event, Event::Control(FromNode::Warn { code, .. }) if code == "disk_full");
+    assert!(events.try_iter().any(is_warning));
+
+    nodes.free(0);
+    nodes.cluster.wait_until_caught_up("app").unwrap();
+    nodes.wait_for_disk(0, "ok");
+}
+
+#[test]
+fn leader_stays_and_answers_reads_while_all_disks_are_full() {
+    let nodes = OnOwnDisks::in_memory(3);
+    let (term, mut connection) = (nodes.term(), nodes.connect());
+    for index in [2, 1, 0] {
+        nodes.fill(index);
+    }
+    let write = "REPLACE INTO t VALUES (0, randomblob(250000))";
+    let error = (0..100).find_map(|_| connection.execute(write, ()).err());
+    let error = error.unwrap().to_string();
+    assert!(
+        error.contains("refused: the disk of") && error.contains("is full"),
+        "{error}"
+    );
+    assert_eq!(count(&mut connection), 1);
+    assert_eq!((nodes.leader(), nodes.term()), (0, term));
+}
+
+#[test]
+fn write_is_refused_while_the_disks_of_a_majority_are_full() {
+    let nodes = OnOwnDisks::in_memory(3);
+    nodes.fill(1);
+    nodes.fill(2);
+    let mut connection = nodes.connect();
+    let waiting = std::thread::spawn(move || use_up_reserve(&mut connection));
+    for index in [1, 2] {
+        nodes.wait_for_disk(index, "no space is left");
+    }
+    let error = nodes
+        .connect()
+        .execute(SMALL_WRITE, ())
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("disk is full") && error.contains(&nodes.cluster.address(2)),
+        "{error}"
+    );
+    nodes.free(1);
+    nodes.free(2);
+    assert!(waiting.join().unwrap().is_none());
+}
+
+#[test]
+fn single_node_names_its_full_disk_and_continues_later() {
+    let nodes = OnOwnDisks::in_memory(1);
+    nodes.fill(0);
+    let too_large = "INSERT INTO t VALUES (0, zeroblob(20000000))";
+    let error = nodes
+        .connect()
+        .execute(too_large, ())
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("leadership lost: the disk of"), "{error}");
+    assert_eq!(count(&mut nodes.connect()), 0);
+    nodes.free(0);
+    await_that("room", || nodes.connect().execute(too_large, ())).unwrap();
+}
+
+/// A file system that completes no write until this is dropped.
+struct Frozen(PathBuf);
+
+impl Frozen {
+    fn new(directory: PathBuf) -> Self {
+        const LOOP_DEVICES: u64 = 7;
+        let device = fs::metadata(&directory).unwrap().dev();
+        assert_eq!(nix::sys::stat::major(device), LOOP_DEVICES);
+        let frozen = Self(directory);
+        frozen.run("--freeze");
+        frozen
+    }
+
+    fn run(&self, action: &str) {
+        let status = Command::new("fsfreeze").arg(action).arg(&self.0).status();
+        assert!(status.unwrap().success());
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        self.run("--unfreeze");
+    }
+}
+
+#[test]
+#[ignore = "needs root, for loop devices"]
+fn as_root_leader_with_stalling_disk_hands_over() {
+    let nodes = OnOwnDisks::on_loop_devices(3);
+    let mut connection = nodes.connect();
+    let frozen = Frozen::new(nodes.directory(0));
+    let begun = Instant::now();
+    let error = connection.execute(SMALL_WRITE, ()).unwrap_err().to_string();
+    assert!(error.contains("stalls"), "{error}");
+    write_eventually(&nodes);
+    println!("writes resumed after {:?}", begun.elapsed());
+    nodes.wait_for_disk(0, "stalled");
+    drop(frozen);
+    nodes.cluster.wait_until_caught_up("app").unwrap();
+    nodes.wait_for_disk(0, "ok");
+}
+
+#[test]
+#[ignore = "needs root, for loop devices"]
+fn as_root_leader_stays_while_all_disks_stall() {
+    let nodes = OnOwnDisks::on_loop_devices(3);
+    let (term, mut connection) = (nodes.term(), nodes.connect());
+    let frozen = [0, 1, 2].map(|index| Frozen::new(nodes.directory(index)));
+    let waiting = std::thread::spawn(move || connection.execute(SMALL_WRITE, ()));
+    for index in 0..3 {
+        nodes.wait_for_disk(index, "stalled");
+    }
+    drop(frozen);
+    waiting.join().unwrap().unwrap();
+    nodes.wait_for_disk(0, "ok");
+    assert_eq!((nodes.leader(), nodes.term()), (0, term));
+}

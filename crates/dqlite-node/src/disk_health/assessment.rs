@@ -1,0 +1,318 @@
+//! Decides what is wrong with the disk of this node. PURE.
+//!
+//! A write that takes long does not prove a stall. It may be large, or raft's thread may be too
+//! busy to notice its end. So another thread then tests the disk with a small write.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use dqlite_raft::{DiskWrites, PendingWrite, WriteFailure};
+
+/// Raft reserves the space for its log in segments of this size, up to three in advance.
+pub const SEGMENT_BYTES: u64 = 8 << 20;
+/// The time for a small write.
+const STALL_TIMEOUT: Duration = Duration::from_millis(750);
+/// A large write gets the time that a very slow disk needs.
+const MIN_BYTES_PER_MS: u64 = (2 << 20) / 1000;
+/// A test begins when a write has taken so long, and confirms a stall when it has taken as long.
+const TEST_DELAY: Duration = Duration::from_millis(300);
+/// A write that is so much overdue has stalled, whatever the tests say.
+const MAX_OVERDUE: Duration = Duration::from_secs(10);
+/// The pause between the tests of a disk on which a write has failed.
+const RETEST_DELAY: Duration = Duration::from_millis(500);
+/// Writes wait for a disk that stalls for less than this. Then they are refused.
+const MAX_STALL: Duration = Duration::from_secs(5);
+
+/// All that is known of the disk.
+#[derive(Clone, Debug, Default)]
+pub struct Evidence {
+    /// What raft writes.
+    pub writes: DiskWrites,
+    /// `None` if the file system does not tell.
+    free_bytes: Option<u64>,
+    /// While no segment fits: how much raft had written when that began.
+    full_after_bytes: Option<u64>,
+    /// The beginning of the test that is running.
+    pub testing_since: Option<Instant>,
+    /// The last test that has ended.
+    pub last_test: Option<TestResult>,
+    /// The beginning of the last test that could reserve a segment.
+    reserved: Option<Instant>,
+}
+
+/// The result of a test of the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TestResult {
+    /// What was tested.
+    pub test: Test,
+    /// When it began.
+    pub began: Instant,
+    /// How long it took; `None` if it failed.
+    pub took: Option<Duration>,
+}
+
+/// A test of the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Test {
+    /// Writes one block, and waits until the disk has it.
+    Write,
+    /// Also reserves the space of a segment for a moment.
+    Reserve,
+}
+
+/// What is wrong with a disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Problem {
+    /// A write has failed for lack of space.
+    Full,
+    /// A write has failed for this other reason.
+    Failed(String),
+    /// A write has been waiting for so long.
+    Stalled(Duration),
+    /// So many bytes are free. The log lives on the space that it has reserved.
+    AlmostFull(u64),
+    /// The log has used half of its reserve. The rest keeps a leader in place, so reads continue.
+    ReserveLow,
+    /// A snapshot of so many bytes could not be written, and does not fit. The log keeps growing.
+    NoRoomForSnapshot(u64),
+}
+
+impl Evidence {
+    /// The worst problem at this time.
+    pub fn problem(&self, now: Instant) -> Option<Problem> {
+        let free_below = |bytes| self.free_bytes.filter(|free| *free < bytes);
+        if let Some(failure) = self.failure() {
+            return Some(
+                if failure.lacks_space || free_below(failure.bytes + SEGMENT_BYTES).is_some() {
+                    Problem::Full
+                } else {
+                    Problem::Failed(failure.reason.clone())
+                },
+            );
+        }
+        let is_low = |before| self.writes.total_bytes - before >= SEGMENT_BYTES;
+        let snapshot = self.writes.failed_snapshot_bytes;
+        let snapshot = snapshot.filter(|bytes| free_below(*bytes).is_some());
+        (self.stall(now).map(Problem::Stalled))
+            .or(self
+                .full_after_bytes
+                .is_some_and(is_low)
+                .then_some(Problem::ReserveLow))
+            .or(free_below(SEGMENT_BYTES).map(Problem::AlmostFull))
+            .or(snapshot.map(Problem::NoRoomForSnapshot))
+    }
+
+    /// The test that should begin now.
+    pub fn next_test(&self, now: Instant) -> Option<Test> {
+        let age = |since| now.saturating_duration_since(since);
+        if self.testing_since.is_some() {
+            return None;
+        }
+        if let Some(failure) = self.failure() {
+            let last = self.last_test.filter(|it| it.test == Test::Reserve);
+            let last = last.map_or(failure.at, |it| it.began.max(failure.at));
+            return (age(last) >= RETEST_DELAY).then_some(Test::Reserve);
+        }
+        (age(self.writes.pending?.since) >= TEST_DELAY).then_some(Test::Write)
+    }
+
+    /// Records the free space.
+    pub fn measure(&mut self, free_bytes: Option<u64>) {
+        let is_full = free_bytes.is_some_and(|free| free < SEGMENT_BYTES);
+        let before = self.full_after_bytes.unwrap_or(self.writes.total_bytes);
+        (self.free_bytes, self.full_after_bytes) = (free_bytes, is_full.then_some(before));
+    }
+
+    /// Ends the running test.
+    pub fn record(&mut self, result: TestResult) {
+        (self.testing_since, self.last_test) = (None, Some(result));
+        if result.test == Test::Reserve && result.took.is_some() {
+            self.reserved = Some(result.began);
+        }
+    }
+
+    /// The failure of raft's last write, unless a segment could be reserved since.
+    fn failure(&self) -> Option<&WriteFailure> {
+        let failure = self.writes.failure.as_ref();
+        failure.filter(|failure| self.reserved < Some(failure.at))
+    }
+
+    fn stall(&self, now: Instant) -> Option<Duration> {
+        let age = |since| now.saturating_duration_since(since);
+        let testing = self.testing_since.map(age).unwrap_or_default();
+        let Some(PendingWrite { since, bytes }) = self.writes.pending else {
+            return (testing >= STALL_TIMEOUT).then_some(testing);
+        };
+        let allowed = STALL_TIMEOUT + Duration::from_millis(bytes / MIN_BYTES_PER_MS);
+        let overdue = age(since).checked_sub(allowed)?;
+        (testing >= TEST_DELAY || overdue >= MAX_OVERDUE).then(|| age(since))
+    }
+}
+
+impl Problem {
+    /// The value of `disk.state` in the status document.
+    pub const fn state(&self) -> &'static str {
+        match self {
+            Self::Full | Self::AlmostFull(_) | Self::ReserveLow | Self::NoRoomForSnapshot(_) => {
+                "full"
+            }
+            Self::Failed(_) => "failed",
+            Self::Stalled(_) => "stalled",
+        }
+    }
+
+    /// Returns true if more space would end it.
+    pub const fn is_lack_of_space(&self) -> bool {
+        !matches!(self, Self::Failed(_) | Self::Stalled(_))
+    }
+
+    /// Returns true if the node can serve clients for a long time yet.
+    pub const fn allows_readiness(&self) -> bool {
+        matches!(self, Self::NoRoomForSnapshot(_))
+    }
+
+    /// Returns true if the next write would fail.
+    pub const fn fails_writes(&self) -> bool {
+        matches!(self, Self::Full | Self::Failed(_))
+    }
+
+    /// Returns true if a client is better served by an error than by an attempt to commit.
+    pub fn refuses_writes(&self) -> bool {
+        match self {
+            Self::Full | Self::Failed(_) | Self::ReserveLow => true,
+            Self::Stalled(time) => *time >= MAX_STALL,
+            Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) => false,
+        }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full => f.write_str("is full: no space is left for the log; free some space"),
+            Self::Failed(reason) => write!(f, "has failed: {reason}; check it, or replace it"),
+            Self::Stalled(time) => write!(
+                f,
+                "stalls: a write has not ended after {:.1} s; check the disk and its load",
+                time.as_secs_f64()
+            ),
+            Self::AlmostFull(free) => write!(
+                f,
+                "is full: {} KiB are free, and the log is using up its reserve; free some space",
+                free >> 10
+            ),
+            Self::ReserveLow => {
+                f.write_str("is full, and the log has little reserve left; free some space")
+            }
+            Self::NoRoomForSnapshot(bytes) => write!(
+                f,
+                "is too full for a snapshot of up to {} MiB, so the log keeps growing; free some \
+                 space",
+                bytes.div_ceil(1 << 20)
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    fn writing(bytes: u64, since: Instant) -> Evidence {
+        let mut evidence = Evidence::default();
+        evidence.writes.pending = Some(PendingWrite { since, bytes });
+        evidence
+    }
+
+    #[test]
+    fn write_has_stalled_if_a_test_hangs_too() {
+        let start = Instant::now();
+        let mut evidence = writing(4096, start);
+        assert_eq!(evidence.next_test(start + ms(100)), None);
+        assert_eq!(evidence.next_test(start + ms(300)), Some(Test::Write));
+        evidence.testing_since = Some(start + ms(300));
+        assert_eq!(evidence.next_test(start + ms(400)), None);
+        assert_eq!(evidence.problem(start + ms(700)), None);
+        let stalled = evidence.problem(start + ms(800)).unwrap();
+        assert_eq!(stalled, Problem::Stalled(ms(800)));
+        assert!(!stalled.refuses_writes());
+        assert!(evidence.problem(start + ms(5000)).unwrap().refuses_writes());
+    }
+
+    #[test]
+    fn write_that_a_busy_thread_has_not_noticed_is_no_stall() {
+        let start = Instant::now();
+        let mut evidence = writing(4096, start);
+        evidence.testing_since = Some(start + ms(4990));
+        assert_eq!(evidence.problem(start + ms(5000)), None);
+        evidence.testing_since = None;
+        assert!(evidence.problem(start + ms(11_000)).is_some());
+    }
+
+    #[test]
+    fn large_write_to_a_slow_disk_is_no_stall() {
+        let start = Instant::now();
+        let mut evidence = writing(100 << 20, start);
+        evidence.testing_since = Some(start + ms(300));
+        assert_eq!(evidence.problem(start + ms(45_000)), None);
+        assert!(evidence.problem(start + ms(55_000)).is_some());
+    }
+
+    #[test]
+    fn failure_lasts_until_a_segment_can_be_reserved() {
+        let at = Instant::now();
+        let mut evidence = Evidence::default();
+        evidence.writes.failure = Some(WriteFailure {
+            at,
+            bytes: 4096,
+            lacks_space: false,
+            reason: "I/O error".to_owned(),
+        });
+        assert_eq!(evidence.problem(at).unwrap().state(), "failed");
+        assert_eq!(evidence.next_test(at), None);
+        assert_eq!(evidence.next_test(at + ms(500)), Some(Test::Reserve));
+        evidence.free_bytes = Some(0);
+        let began = at + ms(500);
+        for (test, took) in [(Test::Reserve, None), (Test::Write, Some(ms(1)))] {
+            evidence.record(TestResult { test, began, took });
+            assert_eq!(evidence.problem(began), Some(Problem::Full));
+        }
+        let (test, took) = (Test::Reserve, Some(ms(1)));
+        evidence.record(TestResult { test, began, took });
+        assert_eq!(evidence.problem(began), Some(Problem::AlmostFull(0)));
+        evidence.free_bytes = Some(SEGMENT_BYTES);
+        assert_eq!(evidence.problem(began), None);
+    }
+
+    #[test]
+    fn writes_are_refused_before_the_reserve_is_gone() {
+        let (now, mut evidence) = (Instant::now(), Evidence::default());
+        let mut after = |written, free| {
+            evidence.writes.total_bytes += written;
+            evidence.measure(Some(free));
+            evidence.problem(now)
+        };
+        assert_eq!(after(100 * SEGMENT_BYTES, 7), Some(Problem::AlmostFull(7)));
+        assert_eq!(after(SEGMENT_BYTES - 1, 7), Some(Problem::AlmostFull(7)));
+        assert_eq!(after(1, 7), Some(Problem::ReserveLow));
+        assert_eq!(after(0, SEGMENT_BYTES), None);
+    }
+
+    #[test]
+    fn failed_snapshot_counts_while_it_does_not_fit() {
+        let (now, bytes) = (Instant::now(), 1 << 30);
+        let mut evidence = Evidence::default();
+        evidence.writes.failed_snapshot_bytes = Some(bytes);
+        evidence.free_bytes = Some(bytes / 2);
+        assert_eq!(
+            evidence.problem(now),
+            Some(Problem::NoRoomForSnapshot(bytes))
+        );
+        evidence.free_bytes = Some(bytes);
+        assert_eq!(evidence.problem(now), None);
+    }
+}

@@ -1,0 +1,169 @@
+//! Watches the disk of this node.
+//!
+//! ```text
+//! raft's writes ──────┐                          ┌─► status, log, readiness, errors of clients
+//! free space, tests ──┴─► assessment ─► problem ─┼─► raft: stand for election? take entries?
+//!                                                └─► succession: the leader hands over
+//! ```
+//!
+//! Only the thread `dqlite-disk` touches the disk, so everything else works while that stalls.
+
+pub mod assessment;
+pub mod succession;
+mod tester;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+use std::{mem, thread};
+
+use dqlite_raft::{DiskFitness, Raft};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::time::sleep;
+
+use self::assessment::{Evidence, Problem, Test, TestResult};
+use crate::node_state::NodeState;
+
+/// How often the disk is looked at.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
+/// A disk counts as sound only after so long without a problem. Many stall again and again.
+const PROBATION: Duration = Duration::from_secs(3);
+
+/// The health of the disk. No method but [`test`](Self::test) waits for it.
+#[derive(Debug)]
+pub(crate) struct DiskHealth {
+    raft: Raft,
+    known: Mutex<Known>,
+    test_changed: Condvar,
+    is_handing_over: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    evidence: Evidence,
+    /// Somebody waits for a test.
+    wants_test: bool,
+    /// The last problem, and when it was last seen.
+    last_problem: Option<(Problem, Instant)>,
+}
+
+impl DiskHealth {
+    pub(crate) fn new(raft: Raft) -> Self {
+        Self {
+            raft,
+            known: Mutex::default(),
+            test_changed: Condvar::new(),
+            is_handing_over: AtomicBool::new(false),
+        }
+    }
+
+    /// Tests the disk when necessary, and reports its problems, for as long as the node runs.
+    pub(crate) async fn watch(self: Arc<Self>, directory: PathBuf, state: Arc<NodeState>) {
+        let health = Arc::clone(&self);
+        let (_alive, ended) = mpsc::channel::<()>();
+        let examine = move || {
+            while ended.try_recv() == Err(mpsc::TryRecvError::Empty) {
+                health.examine(&directory);
+            }
+        };
+        let thread = thread::Builder::new().name("dqlite-disk".to_owned());
+        if let Err(reason) = thread.spawn(examine) {
+            tracing::error!("the disk cannot be tested: start a thread: {reason}");
+        }
+        self.report(&state).await;
+    }
+
+    /// The problem at this moment.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let (mut known, now) = (self.current(), Instant::now());
+        let problem = known.evidence.problem(now)?;
+        known.last_problem = Some((problem.clone(), now));
+        Some(problem)
+    }
+
+    /// The problem at this moment, or one that has just ended.
+    pub(crate) fn recent_problem(&self) -> Option<Problem> {
+        self.problem().or_else(|| {
+            let (problem, seen) = self.known.lock().last_problem.clone()?;
+            (seen.elapsed() < PROBATION).then_some(problem)
+        })
+    }
+
+    pub(crate) fn fitness(&self) -> DiskFitness {
+        match self.recent_problem() {
+            None => DiskFitness::Sound,
+            Some(_) if self.problem().is_some_and(|it| it.fails_writes()) => {
+                DiskFitness::Unwritable
+            }
+            Some(_) => DiskFitness::Doubtful,
+        }
+    }
+
+    /// Returns the time of a new test; `None` if it fails, or does not end within `timeout`.
+    pub(crate) fn test(&self, timeout: Duration) -> Option<Duration> {
+        let (asked, mut known) = (Instant::now(), self.known.lock());
+        let result = |known: &Known| known.evidence.last_test.filter(|it| it.began >= asked);
+        known.wants_test = true;
+        self.test_changed.notify_all();
+        self.test_changed
+            .wait_while_for(&mut known, |known| result(known).is_none(), timeout);
+        result(&known)?.took
+    }
+
+    /// True while another voter should take over. Nothing excuses the silence of this node then.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.is_handing_over.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_handing_over(&self, is_handing_over: bool) {
+        self.is_handing_over
+            .store(is_handing_over, Ordering::Relaxed);
+    }
+
+    /// Warns of each new kind of problem, and logs its end.
+    async fn report(&self, state: &NodeState) {
+        let mut reported = Vec::new();
+        loop {
+            sleep(INTERVAL).await;
+            let Some(problem) = self.recent_problem() else {
+                if !mem::take(&mut reported).is_empty() {
+                    tracing::info!("the disk works again");
+                }
+                continue;
+            };
+            let code = match problem {
+                Problem::Stalled(_) => "disk_stalled",
+                Problem::Failed(_) => "disk_failed",
+                _ => "disk_full",
+            };
+            if !reported.contains(&mem::discriminant(&problem)) {
+                reported.push(mem::discriminant(&problem));
+                state.warn(code, format!("the disk {problem}"));
+            }
+        }
+    }
+
+    fn current(&self) -> MutexGuard<'_, Known> {
+        let mut known = self.known.lock();
+        known.evidence.writes = self.raft.disk_writes();
+        known
+    }
+
+    /// Measures the free space, and runs a test or waits for an interval.
+    fn examine(&self, directory: &Path) {
+        let free_bytes = tester::free_bytes(directory);
+        let (mut known, began) = (self.current(), Instant::now());
+        known.evidence.measure(free_bytes);
+        let wanted = mem::take(&mut known.wants_test).then_some(Test::Write);
+        if let Some(test) = known.evidence.next_test(began).or(wanted) {
+            known.evidence.testing_since = Some(began);
+            let passed = MutexGuard::unlocked(&mut known, || tester::run(test, directory));
+            let took = passed.ok().map(|()| began.elapsed());
+            known.evidence.record(TestResult { test, began, took });
+            self.test_changed.notify_all();
+        }
+        self.test_changed
+            .wait_while_for(&mut known, |known| !known.wants_test, INTERVAL);
+    }
+}
