@@ -155,9 +155,15 @@ impl Inspection {
         damage.extend(damaged_data::interrupted(&self.path));
         damage.extend(integrity::of_open_segments(&self.path)?);
         damage.extend(integrity::of_snapshots(&self.path)?);
+        let loaded = self.log.snapshot.as_ref().map(|it| it.end.index);
         for Damage { file, what } in damage {
-            let advice = "if other members lead, start the node: it joins again with their data; \
-                          otherwise see `dqlite recover`";
+            let numbers = raft_files::snapshot_numbers(file.trim_end_matches(".meta"));
+            let advice = if numbers.is_some_and(|(_, index, _)| Some(index) < loaded) {
+                "check the disk; the node starts without this older snapshot, and replaces it"
+            } else {
+                "if other members lead, start the node: it joins again with their data; otherwise \
+                 see `dqlite recover`"
+            };
             self.find(Severity::Damage, &file, what, advice);
         }
         if let Some(problem) = integrity::report(&integrity::aside(&self.path)?) {
