@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from dqlite import codes as codes
     from dqlite import wire as wire
     from dqlite._connect_options import TLS
-    from dqlite._diagnostics import diagnostics as diagnostics
-    from dqlite._diagnostics import engine_info as engine_info
+    from dqlite._core.transaction_retry import new_token
     from dqlite._native import Record, __version__
+    from dqlite._node.diagnostics import diagnostics as diagnostics
+    from dqlite._node.diagnostics import engine_info as engine_info
     from dqlite._statement_batch import StatementResult
-    from dqlite._transaction_retry import new_token
     from dqlite.aio import Pool as Pool
     from dqlite.aio import create_pool as create_pool
     from dqlite.client import Client, LeaderAddress, NodeInfo, NodeMetadata, Role
@@ -185,10 +185,10 @@ __all__ = [
 
 _NAMES = {
     "_connect_options": "TLS",
-    "_diagnostics": "diagnostics engine_info",
+    "_node.diagnostics": "diagnostics engine_info",
     "_native": "Record __version__",
     "_statement_batch": "StatementResult",
-    "_transaction_retry": "new_token",
+    "_core.transaction_retry": "new_token",
     "aio": "Pool create_pool",
     "client": "Client LeaderAddress NodeInfo NodeMetadata Role",
     "connection": "Connection connect",

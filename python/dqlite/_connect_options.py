@@ -8,7 +8,7 @@ from types import EllipsisType
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 from dqlite import _native, exceptions
-from dqlite._consistency import Consistency, ReadLevel
+from dqlite._core.consistency import Consistency, ReadLevel
 
 Timeout: TypeAlias = float | EllipsisType | None
 """Seconds, None for no deadline, or ``...`` for the default of the connection."""

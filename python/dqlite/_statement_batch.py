@@ -12,13 +12,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, cast
 
 from dqlite import _native, exceptions
-from dqlite._executescript import SHOWN_CHARS
-from dqlite._parameters import Params, one_set
-from dqlite._sql_text import encodable
+from dqlite._sql.parameters import Params, one_set
+from dqlite._sql.scripts import SHOWN_CHARS
+from dqlite._sql.text import encodable
 
 if TYPE_CHECKING:
     from dqlite._connect_options import Types
-    from dqlite._session_state import Projections
+    from dqlite._core.session_state import Projections
     from dqlite.connection import Connection
     from dqlite.transaction import Mode
 

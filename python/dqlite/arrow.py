@@ -40,7 +40,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 from dqlite import _native, exceptions
 
 if TYPE_CHECKING:
-    from dqlite._cursor_base import BatchResult
+    from dqlite._core.cursor import BatchResult
 
 ArrowTable = _native.ArrowTable
 ArrowSchema = _native.ArrowSchema

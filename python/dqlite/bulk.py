@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, runtime_check
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
-from dqlite._parameters import Params
+from dqlite._sql.parameters import Params
 
 if TYPE_CHECKING:
     from dqlite import aio

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from dqlite import _after_fork, _native, exceptions
+from dqlite import _native, exceptions
+from dqlite._backup.database_files import fetch
 from dqlite._connect_options import (
     TLS,
     Host,
@@ -19,8 +20,8 @@ from dqlite._connect_options import (
     security,
 )
 from dqlite._connect_options import hosts as hosts_of
-from dqlite._database_files import fetch
-from dqlite._transaction_retry import FORGET, is_missing_table
+from dqlite._core import after_fork
+from dqlite._core.transaction_retry import FORGET, is_missing_table
 from dqlite.connection import Connection, connect
 
 
@@ -151,7 +152,7 @@ class Client:
         self._timeout = timeout
         self._admin = _native.Admin(config, timeout)
         self._closed = False
-        _after_fork.register(self)
+        after_fork.register(self)
 
     @property
     def cluster_addresses(self) -> list[str]:

@@ -9,16 +9,18 @@ from time import monotonic
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from dqlite import _executescript, _native, _transaction_retry, exceptions
+from dqlite import _native, exceptions
+from dqlite._blocking.connection_base import ConnectionBase
+from dqlite._blocking.executor import RUN
 from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types, options
-from dqlite._connection_base import ConnectionBase
-from dqlite._consistency import Consistency, ReadLevel
-from dqlite._cursor_base import BatchResult
-from dqlite._executor import RUN
-from dqlite._parameters import Params
-from dqlite._sql_text import classify
+from dqlite._core import transaction_retry
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.cursor import BatchResult
+from dqlite._core.transaction_control import SessionMode, TransactionControl
+from dqlite._sql import scripts
+from dqlite._sql.parameters import Params
+from dqlite._sql.text import classify
 from dqlite._statement_batch import REPLY, Batch, Statement, StatementResult, run_in_block
-from dqlite._transaction_control import SessionMode, TransactionControl
 from dqlite.cursor import Cursor
 from dqlite.rows import RowFactory, Shape, record_row
 from dqlite.statement import PreparedStatement
@@ -165,7 +167,7 @@ class Connection(ConnectionBase):
         Earlier statements stay in effect. With `LEGACY_TRANSACTION_CONTROL`, an open transaction is
         committed first. `timeout` limits each statement.
         """
-        _executescript.run(self, script, timeout)
+        scripts.run(self, script, timeout)
         return self.cursor()
 
     def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[_native.Record]:
@@ -302,7 +304,7 @@ class Connection(ConnectionBase):
         attempts: int = 8,
         timeout: float = 30.0,
         token: str | bytes | None = None,
-        if_applied: Any = _transaction_retry.UNSET,
+        if_applied: Any = transaction_retry.UNSET,
     ) -> T:
         """Run ``fn(connection, *args)`` in a transaction and return its result.
 
@@ -315,7 +317,7 @@ class Connection(ConnectionBase):
         necessary, and applied exactly once. If an earlier call has used the token, this returns
         `if_applied`, or raises AlreadyAppliedError if that is not given.
         """
-        done: T = _transaction_retry.run_transaction(
+        done: T = transaction_retry.run_transaction(
             self,
             lambda: fn(self, *args),
             mode=mode,

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite import _native, arrow
 from dqlite._connect_options import Timeout
-from dqlite._cursor_base import BatchResult, CursorBase, UnreadRows
-from dqlite._parameters import Params, arguments
-from dqlite._sql_text import classify
+from dqlite._core.cursor import BatchResult, CursorBase, UnreadRows
+from dqlite._sql.parameters import Params, arguments
+from dqlite._sql.text import classify
 from dqlite.rows import RowFactory, Shape, shape_of, tuple_row, usable
 
 if TYPE_CHECKING:

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import TLS, Host, SecretTLS
-from dqlite._event_thread import EventThread, LogThread
+from dqlite._node.event_thread import EventThread, LogThread
 from dqlite._node_options import NodeOptions, own_tls, present
 from dqlite._node_types import Engine, Stopped, options_json
-from dqlite._parameters import Params, arguments
+from dqlite._sql.parameters import Params, arguments
 from dqlite.connection import Connection, connect
 from dqlite.transaction import Mode, begin
 

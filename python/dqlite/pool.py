@@ -11,16 +11,16 @@ from types import EllipsisType, TracebackType
 from typing import Any, TypeVar
 
 from dqlite import _native, exceptions
+from dqlite._blocking.executor import set_up
+from dqlite._blocking.pooled_connection import Hook, PooledConnection
+from dqlite._blocking.session_pool import SessionMember, SessionPool
 from dqlite._connect_options import TLS, Secret, Target, Timeout, Types, options
-from dqlite._consistency import Consistency, ReadLevel
-from dqlite._executor import set_up
-from dqlite._parameters import Params
-from dqlite._pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
-from dqlite._pooled_connection import Hook, PooledConnection
-from dqlite._session_pool import SessionMember, SessionPool
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
+from dqlite._core.transaction_control import TransactionControl
+from dqlite._core.transaction_retry import UNSET
+from dqlite._sql.parameters import Params
 from dqlite._statement_batch import Statement, StatementResult
-from dqlite._transaction_control import TransactionControl
-from dqlite._transaction_retry import UNSET
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor
 from dqlite.rows import RowFactory, record_row

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 from dqlite._connect_options import Timeout
 from dqlite._native import parameters
-from dqlite._parameters import Params
-from dqlite._sql_text import encodable
+from dqlite._sql.parameters import Params
+from dqlite._sql.text import encodable
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dqlite import exceptions
-from dqlite._diagnostics import executable
+from dqlite._node.diagnostics import executable
 
 Path: TypeAlias = str | os.PathLike[str]
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dqlite import __version__ as _version
-from dqlite._leader_request import DialFunc
+from dqlite._discovery.leader_request import DialFunc
 from dqliteclient._validate import (
     CLOSE_TIMEOUT_FLOOR,
     CLOSE_TIMEOUT_FLOOR_RATIONALE,

@@ -11,8 +11,8 @@ from typing import Any, NoReturn
 
 from dqlite import exceptions as canonical
 from dqlite._connect_options import options
-from dqlite._dial_bridge import DialBridge, reject_all
-from dqlite._leader_request import DialFunc
+from dqlite._discovery.dial_bridge import DialBridge, reject_all
+from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqliteclient._errors import connect_errors, is_no_transaction_error, no_raw_message
 from dqliteclient._guards import LoopAffinity, ResultLimits

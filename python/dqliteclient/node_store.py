@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NoReturn, Protocol, final, runtime_checkable
 
-from dqlite import Role, _cluster_yaml
+from dqlite import Role
+from dqlite._discovery import cluster_yaml
 from dqliteclient._errors import no_raw_message
 from dqliteclient._guards import after_fork
 from dqliteclient._validate import get_current_pid, is_int, is_str, parse_address
@@ -134,7 +135,7 @@ class YamlNodeStore:
     async def _write(self, nodes: tuple[NodeInfo, ...]) -> None:
         entries = [(node.node_id, node.address, int(node.role)) for node in nodes]
         async with self._writing:
-            await asyncio.to_thread(_cluster_yaml.write, self._path, entries)
+            await asyncio.to_thread(cluster_yaml.write, self._path, entries)
             self._nodes = nodes
 
     def __reduce__(self) -> tuple[type[YamlNodeStore], tuple[str]]:
@@ -147,11 +148,11 @@ class YamlNodeStore:
 
 
 def _read(path: Path) -> tuple[NodeInfo, ...]:
-    entries = _cluster_yaml.read(path)
+    entries = cluster_yaml.read(path)
     try:
         return _unique(NodeInfo(n, address, Role(role)) for n, address, role in entries)
     except (TypeError, ValueError) as error:
-        raise _cluster_yaml.invalid(path, f"has a bad entry: {error!r}") from error
+        raise cluster_yaml.invalid(path, f"has a bad entry: {error!r}") from error
 
 
 def _unique(nodes: Iterable[NodeInfo]) -> tuple[NodeInfo, ...]:

@@ -12,10 +12,10 @@ from typing import Any, Final, NoReturn
 
 from dqlite import exceptions as canonical
 from dqlite._connect_options import options
-from dqlite._dial_bridge import DialBridge, reject_all
+from dqlite._core.pool_state import PoolLimits
+from dqlite._discovery.dial_bridge import DialBridge, reject_all
+from dqlite._discovery.leader_request import DialFunc
 from dqlite._exception_bridge import reclassify
-from dqlite._leader_request import DialFunc
-from dqlite._pool_state import PoolLimits
 from dqlite.aio._executor_pool import ExecutorPool
 from dqliteclient._errors import connect_errors, drop_raw_message, no_raw_message, package_errors
 from dqliteclient._guards import LoopAffinity, ResultLimits

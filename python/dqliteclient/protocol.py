@@ -10,8 +10,8 @@ from typing import NamedTuple, TypeVar
 from dqlite import Role, _native
 from dqlite import exceptions as canonical
 from dqlite._connect_options import Host
-from dqlite._dial_bridge import DialBridge, reject_all
-from dqlite._leader_request import DialFunc
+from dqlite._discovery.dial_bridge import DialBridge, reject_all
+from dqlite._discovery.leader_request import DialFunc
 from dqliteclient._errors import package_errors
 from dqliteclient._redirect_policy import RedirectPolicy
 from dqliteclient.node_store import NodeInfo

@@ -9,7 +9,7 @@ from typing import Any, Final, NoReturn
 
 from dqlite import _native
 from dqlite._connect_options import Options, Target, options
-from dqlite._dial_bridge import reject_all
+from dqlite._discovery.dial_bridge import reject_all
 from dqlite.exceptions import (
     ClosedError,
     DataError,

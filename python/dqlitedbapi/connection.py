@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any
 
 from dqlite import _native
-from dqlite._dial_bridge import DialBridgeThread
+from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.connection import Connection as Native
 from dqlite.exceptions import Error, InterfaceError, OperationalError, ProgrammingError
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc

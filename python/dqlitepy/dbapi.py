@@ -12,7 +12,7 @@ from typing import Final
 import dqlite
 from dqlite import dbapi
 from dqlite._connect_options import options
-from dqlite._transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
+from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
 from dqlite.dbapi import (
     BINARY,
     DATETIME,

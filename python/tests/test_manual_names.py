@@ -12,7 +12,7 @@ import pytest
 
 import dqlite
 import dqlite.aio
-from dqlite._diagnostics import executable
+from dqlite._node.diagnostics import executable
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").glob("*.md"))]

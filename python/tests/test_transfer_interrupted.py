@@ -17,7 +17,7 @@ import pytest
 
 import dqlite
 from dqlite import transfer
-from dqlite._diagnostics import executable
+from dqlite._node.diagnostics import executable
 from dqlite.testing import Cluster
 
 pytestmark = pytest.mark.cluster

@@ -10,8 +10,8 @@ from typing import Any
 from sphinx.application import Sphinx
 
 import dqlite
-from dqlite._executor import Executor
-from dqlite._unsupported import Unsupported
+from dqlite._blocking.executor import Executor
+from dqlite._core.unsupported import Unsupported
 
 project = "dqlite"
 release = dqlite.__version__

@@ -69,7 +69,7 @@ pub(crate) fn set(statement: &Statement, set: &Bound<'_, PyAny>, strict: bool) -
         let refused = || errors::programming(py, "rows of one length are needed");
         return params.filter(fits).ok_or_else(refused);
     }
-    let one_set = py.import("dqlite._parameters")?.getattr("one_set")?;
+    let one_set = py.import("dqlite._sql.parameters")?.getattr("one_set")?;
     let args = one_set.call1((set,))?.cast_into::<PyTuple>()?;
     parameters(statement, &args, strict)
 }

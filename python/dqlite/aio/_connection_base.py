@@ -7,13 +7,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from dqlite import _native, exceptions
+from dqlite._backup.database_files import fetch_to
 from dqlite._connect_options import Timeout
-from dqlite._consistency import Consistency
-from dqlite._database_files import fetch_to
-from dqlite._parameters import Params, arguments
+from dqlite._core.consistency import Consistency
+from dqlite._core.session_state import VERSION
+from dqlite._core.unsupported import Unsupported
 from dqlite._query_log import LoggedQuery, check_callback
-from dqlite._session_state import VERSION
-from dqlite._unsupported import Unsupported
+from dqlite._sql.parameters import Params, arguments
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio._executor import Executor
 from dqlite.transaction import Mode, begin
@@ -21,7 +21,7 @@ from dqlite.transaction import Mode, begin
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from dqlite._backup import BackupTarget
+    from dqlite._backup.copies import BackupTarget
 
 _RUN: Final = _native.Projection("result", "tuple")
 _CELL: Final = _native.Projection("value", "tuple")
@@ -210,10 +210,10 @@ class ConnectionBase(Unsupported):
 
     async def iterdump(self, *, filter: str | None = None) -> AsyncIterator[str]:
         """Yield the database as SQL text, line by line, as `dqlite.Connection.iterdump` does."""
-        from dqlite import _backup  # noqa: PLC0415 - it needs sqlite3, which few programs want
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        lines = _backup.iterdump(DatabaseFiles(self._core), filter)
-        while batch := await in_thread(partial(_backup.next_lines, lines)):
+        lines = copies.iterdump(DatabaseFiles(self._core), filter)
+        while batch := await in_thread(partial(copies.next_lines, lines)):
             for line in batch:
                 yield line
 
@@ -230,18 +230,18 @@ class ConnectionBase(Unsupported):
 
         This runs `dqlite.Connection.backup` in a thread, which also calls `progress`.
         """
-        from dqlite import _backup  # noqa: PLC0415 - it needs sqlite3, which few programs want
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         source = DatabaseFiles(self._core)
         options = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
-        await in_thread(partial(_backup.backup, source, target, **options))
+        await in_thread(partial(copies.backup, source, target, **options))
 
     async def serialize(self, *, name: str = "main") -> bytes:
         """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
-        from dqlite import _backup  # noqa: PLC0415 - it needs sqlite3, which few programs want
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         source = DatabaseFiles(self._core)
-        return await in_thread(lambda: _backup.serialize(source, name))
+        return await in_thread(lambda: copies.serialize(source, name))
 
     def set_trace_callback(self, callback: Callable[[str], object] | None) -> None:
         """Call `callback` with each statement before it is sent; None turns this off."""

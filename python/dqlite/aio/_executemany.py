@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout, seconds_left
-from dqlite._parameters import Params
-from dqlite._sql_text import classify
-from dqlite._transaction_control import check_readonly
+from dqlite._core.transaction_control import check_readonly
+from dqlite._sql.parameters import Params
+from dqlite._sql.text import classify
 from dqlite.aio.transaction import Transaction
 from dqlite.transaction import in_doubt, ran_alone
 

@@ -9,10 +9,10 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from dqlite import _consistency, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, seconds_left
-from dqlite._query_log import Logger, QueryTimer, shown_text
-from dqlite._session_state import (
+from dqlite._core import consistency
+from dqlite._core.session_state import (
     NO_FOREIGN_KEYS,
     SET_UP_TRIES,
     TRANSACTION_TEST,
@@ -20,9 +20,10 @@ from dqlite._session_state import (
     applying_settings,
     may_have_rolled_back,
 )
-from dqlite._sql_text import classify
-from dqlite._statement_retry import StatementAttempts
-from dqlite._transaction_control import check_readonly
+from dqlite._core.statement_retry import StatementAttempts
+from dqlite._core.transaction_control import check_readonly
+from dqlite._query_log import Logger, QueryTimer, shown_text
+from dqlite._sql.text import classify
 from dqlite.aio import _event_loop
 from dqlite.aio._executemany import Sets, perform_many
 
@@ -76,7 +77,7 @@ class Executor(SessionState):
         super().mark(broken=broken)
         self.update_fast_path()
 
-    def set_consistency(self, level: _consistency.Consistency) -> None:
+    def set_consistency(self, level: consistency.Consistency) -> None:
         """Change the level of later statements."""
         super().set_consistency(level)
         self.update_fast_path()
@@ -223,7 +224,7 @@ class Executor(SessionState):
                     if self.broken and _native.statement_kind(sql) == "rollback":
                         return await self._roll_back(deadline)
                     session = await self.ready(deadline)
-                confirmation = _consistency.confirmation(self.options.consistency, session, sql)
+                confirmation = consistency.confirmation(self.options.consistency, session, sql)
                 future = None
                 if confirmation != "fence" or await self._write_fence(session, deadline):
                     left, barrier = seconds_left(deadline, monotonic()), confirmation == "barrier"
@@ -240,17 +241,17 @@ class Executor(SessionState):
 
     async def _write_fence(self, session: _native.Connection, deadline: float | None) -> bool:
         """Let a majority confirm the leader; return False if the session cannot send."""
-        write, create = _consistency.FENCE
+        write, create = consistency.FENCE
         try:
             try:
                 return await self._run(session, write, deadline)
             except exceptions.OperationalError as error:
-                if not _consistency.is_missing_table(error):
+                if not consistency.is_missing_table(error):
                     raise
             created = await self._run(session, create, deadline)
             return created and await self._run(session, write, deadline)
         except exceptions.Error as error:
-            raise _consistency.not_read(error) from error.__cause__
+            raise consistency.not_read(error) from error.__cause__
 
     async def _run(self, session: _native.Connection, sql: str, deadline: float | None) -> bool:
         future = session.submit(_ROLLBACK, sql, (), seconds_left(deadline, monotonic()))

@@ -8,9 +8,10 @@ from collections.abc import Coroutine
 from time import monotonic
 from typing import Any, NoReturn, TypeAlias
 
-from dqlite import _after_fork, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._connect_options import Options, seconds_left
-from dqlite._pool_state import Member, PoolLimits, PoolState
+from dqlite._core import after_fork
+from dqlite._core.pool_state import Member, PoolLimits, PoolState
 from dqlite.aio import _event_loop
 from dqlite.aio._executor import Executor
 from dqlite.aio._pool_hooks import PoolHooks
@@ -38,7 +39,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         self._loop: _event_loop.Loop | None = None
         self._has_trio = False
         self._closing: list[_event_loop.Pending] = []
-        _after_fork.register(self)
+        after_fork.register(self)
 
     def after_fork(self) -> None:
         """Start empty in a forked child; the connections belong to the parent."""

@@ -1,4 +1,4 @@
-"""`run_transaction` for asyncio; the rules are those of `dqlite._transaction_retry`."""
+"""`run_transaction` for asyncio; the rules are those of `dqlite._core.transaction_retry`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dqlite import exceptions
-from dqlite._transaction_retry import (
+from dqlite._core.transaction_retry import (
     CREATE,
     INSERT,
     TokenUsed,

@@ -13,12 +13,13 @@ from collections.abc import (
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from dqlite import _executescript, _native
+from dqlite import _native
 from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types, options
-from dqlite._consistency import Consistency, ReadLevel
-from dqlite._parameters import Params
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.transaction_retry import UNSET
+from dqlite._sql import scripts
+from dqlite._sql.parameters import Params
 from dqlite._statement_batch import Statement, StatementResult
-from dqlite._transaction_retry import UNSET
 from dqlite.aio import _event_loop, _statement_batch
 from dqlite.aio._connection_base import ConnectionBase, check_control, refuse_released
 from dqlite.aio._executor import Executor
@@ -231,8 +232,8 @@ class Connection(ConnectionBase):
 
     async def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
         """Run the statements of a script; see `dqlite.Connection.executescript`."""
-        for index, (line, sql) in enumerate(_executescript.statements(script)):
-            with _executescript.placed(index, line, sql):
+        for index, (line, sql) in enumerate(scripts.statements(script)):
+            with scripts.placed(index, line, sql):
                 self.count_changes(await self._perform(_LINE, sql, (), timeout))
         return self.cursor()
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, arrow, exceptions
 from dqlite._connect_options import Timeout
-from dqlite._cursor_base import BatchResult, CursorBase
+from dqlite._core.cursor import BatchResult, CursorBase
 from dqlite.aio import _event_loop
 from dqlite.aio._pending import PendingResult
 from dqlite.rows import RowFactory, shape_of

@@ -17,18 +17,19 @@ from functools import cached_property
 from types import EllipsisType, TracebackType
 from typing import Any, Final, TypeVar
 
-from dqlite import _executescript, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._connect_options import BYTES_MAX, TLS, Secret, Target, Types, options
-from dqlite._consistency import Consistency, ReadLevel
-from dqlite._cursor_base import BatchResult, CursorBase, Description
-from dqlite._parameters import Params, one_set
-from dqlite._transaction_control import (
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.cursor import BatchResult, CursorBase, Description
+from dqlite._core.transaction_control import (
     AiosqliteControl,
     SessionMode,
     TransactionControl,
     WriteTransactionControl,
 )
-from dqlite._unsupported import Unsupported
+from dqlite._core.unsupported import Unsupported
+from dqlite._sql import scripts
+from dqlite._sql.parameters import Params, one_set
 from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
 from dqlite.aio._pending import PendingResult, PendingValue
@@ -399,11 +400,11 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
         return result
 
     async def _run_script(self, script: str) -> None:
-        split, legacy = _executescript.statements(script), self._control.is_legacy
+        split, legacy = scripts.statements(script), self._control.is_legacy
         if legacy:
             await self._end("COMMIT")
         for index, (line, sql) in enumerate(split):
-            with _executescript.placed(index, line, sql):
+            with scripts.placed(index, line, sql):
                 if not legacy:
                     await self._imply(sql)
                 self._native.count_changes(await self._core.perform(_RUN, sql, ()))

@@ -18,11 +18,11 @@ from typing import Any, Final
 
 from dqlite import _native
 from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options
-from dqlite._consistency import Consistency, ReadLevel
-from dqlite._parameters import Params
-from dqlite._pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
+from dqlite._core.transaction_retry import UNSET
+from dqlite._sql.parameters import Params
 from dqlite._statement_batch import Statement, StatementResult
-from dqlite._transaction_retry import UNSET
 from dqlite.aio._executor_pool import ExecutorPool
 from dqlite.aio._pool_hooks import Hook, PoolHooks
 from dqlite.aio.connection import Connection

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite import _native
 from dqlite._connect_options import Timeout
-from dqlite._parameters import Params
+from dqlite._sql.parameters import Params
 
 if TYPE_CHECKING:
     from dqlite.aio.connection import Connection

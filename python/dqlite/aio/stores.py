@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-from dqlite import _cluster_yaml
 from dqlite._connect_options import Host
+from dqlite._discovery import cluster_yaml
 from dqlite.aio._event_loop import in_thread
 from dqlite.client import NodeInfo, Role
 
@@ -86,7 +86,7 @@ class YamlNodeStore:
     async def set_nodes(self, nodes: Sequence[NodeInfo]) -> None:
         """Replace the nodes; the file is replaced atomically."""
         unique = _unique(nodes)
-        await in_thread(lambda: _cluster_yaml.write(self._path, unique))
+        await in_thread(lambda: cluster_yaml.write(self._path, unique))
         self._nodes = unique
 
     def connection_targets(self) -> list[Host]:
@@ -95,9 +95,7 @@ class YamlNodeStore:
 
 
 def _read(path: Path) -> tuple[NodeInfo, ...]:
-    return _unique(
-        NodeInfo(n, address, Role(role)) for n, address, role in _cluster_yaml.read(path)
-    )
+    return _unique(NodeInfo(n, address, Role(role)) for n, address, role in cluster_yaml.read(path))
 
 
 def _unique(nodes: Iterable[NodeInfo]) -> tuple[NodeInfo, ...]:

@@ -18,9 +18,9 @@ import time
 from typing import Final
 
 from dqlite import _native
+from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL
 from dqlite._native import Record as Row
-from dqlite._sql_text import encodable
-from dqlite._transaction_control import LEGACY_TRANSACTION_CONTROL
+from dqlite._sql.text import encodable
 from dqlite.dbapi._adapters import (
     PARSE_COLNAMES,
     PARSE_DECLTYPES,

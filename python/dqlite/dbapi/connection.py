@@ -9,9 +9,9 @@ from typing import Any
 
 from dqlite import connection, exceptions
 from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types, options
-from dqlite._consistency import Consistency
-from dqlite._parameters import Params
-from dqlite._transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
+from dqlite._core.consistency import Consistency
+from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
+from dqlite._sql.parameters import Params
 from dqlite.dbapi.cursor import Cursor, check_cursor
 
 

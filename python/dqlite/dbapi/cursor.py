@@ -8,8 +8,8 @@ from typing import Any
 
 from dqlite import _native, cursor
 from dqlite._connect_options import Timeout
-from dqlite._cursor_base import BatchResult, Description
-from dqlite._parameters import Params, one_set
+from dqlite._core.cursor import BatchResult, Description
+from dqlite._sql.parameters import Params, one_set
 from dqlite.dbapi._adapters import (
     PARSE_COLNAMES,
     PARSE_DECLTYPES,

@@ -15,7 +15,7 @@ from typing import cast
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
-from dqlite._consistency import Consistency, ReadLevel
+from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite.django.base import DatabaseWrapper
 
 __all__ = ["reading"]

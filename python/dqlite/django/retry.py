@@ -20,7 +20,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, IntegrityError, OperationalError,
 from django.db import transaction as django_transaction
 
 from dqlite import exceptions
-from dqlite._transaction_retry import (
+from dqlite._core.transaction_retry import (
     CREATE,
     INSERT,
     UNSET,

@@ -7,9 +7,9 @@ from typing import Any
 
 from dqlite import dbapi
 from dqlite._connect_options import Options
-from dqlite._dial_bridge import DialBridgeThread
-from dqlite._session_state import applying_settings
-from dqlite._transaction_control import TransactionControl
+from dqlite._core.session_state import applying_settings
+from dqlite._core.transaction_control import TransactionControl
+from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.sqlalchemy._session_settings import SessionSettings
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
-from dqlite._consistency import ReadLevel, confirming, connection_for
+from dqlite._core.consistency import ReadLevel, confirming, connection_for
 from dqlite.sqlalchemy import _foreign_keys, _transactions
 
 

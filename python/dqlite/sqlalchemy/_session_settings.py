@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from dqlite._session_state import NO_FOREIGN_KEYS, SessionState
+from dqlite._core.session_state import NO_FOREIGN_KEYS, SessionState
 
 BLANK: Final = r"(?:\s|--[^\n]*\n|/\*(?:[^*]|\*(?!/))*\*/)"
 """A pattern for one space or comment. It matches in one way only, so it can be repeated."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from typing import Any, Final, NamedTuple
 
-from dqlite._transaction_control import TransactionControl
+from dqlite._core.transaction_control import TransactionControl
 
 
 class Autocommit(enum.IntEnum):

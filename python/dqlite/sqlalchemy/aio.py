@@ -19,9 +19,9 @@ from sqlalchemy.util import concurrency
 
 from dqlite import dbapi
 from dqlite._connect_options import Options
-from dqlite._dial_bridge import DialBridge, reject_all
-from dqlite._leader_request import DialFunc
-from dqlite._session_state import applying_settings
+from dqlite._core.session_state import applying_settings
+from dqlite._discovery.dial_bridge import DialBridge, reject_all
+from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext

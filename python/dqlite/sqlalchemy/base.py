@@ -14,10 +14,10 @@ from sqlalchemy.engine.characteristics import ConnectionCharacteristic
 
 from dqlite import __version__, dbapi, exceptions
 from dqlite._connect_options import HasHosts, Options, options
-from dqlite._consistency import ReadLevel
-from dqlite._dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
-from dqlite._leader_request import DialFunc
-from dqlite._transaction_control import SessionMode
+from dqlite._core.consistency import ReadLevel
+from dqlite._core.transaction_control import SessionMode
+from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
+from dqlite._discovery.leader_request import DialFunc
 from dqlite.sqlalchemy import _errors, _foreign_keys, _pool_events, _transactions
 from dqlite.sqlalchemy._connection import EngineConnection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext

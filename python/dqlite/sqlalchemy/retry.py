@@ -23,8 +23,8 @@ from sqlalchemy import Connection, exc
 from sqlalchemy.orm import Session
 
 from dqlite import exceptions
-from dqlite._transaction_control import SessionMode
-from dqlite._transaction_retry import (
+from dqlite._core.transaction_control import SessionMode
+from dqlite._core.transaction_retry import (
     CREATE,
     INSERT,
     UNSET,

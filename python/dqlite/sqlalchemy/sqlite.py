@@ -8,7 +8,7 @@ from sqlalchemy import exc, types
 from sqlalchemy.dialects.sqlite import base as sqlite
 from sqlalchemy.engine import URL
 
-from dqlite._transaction_control import LEGACY_TRANSACTION_CONTROL
+from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL
 from dqlite.sqlalchemy.aio import AsyncioDriver
 from dqlite.sqlalchemy.base import BaseDialect
 

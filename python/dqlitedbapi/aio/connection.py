@@ -10,8 +10,9 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from types import TracebackType
 from typing import Any, NoReturn
 
-from dqlite import _executescript, _native
-from dqlite._dial_bridge import DialBridge
+from dqlite import _native
+from dqlite._discovery.dial_bridge import DialBridge
+from dqlite._sql import scripts
 from dqlite.aio._executor import Executor
 from dqlite.exceptions import (
     Error,
@@ -266,8 +267,8 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
 
     async def run_script(self, script: str) -> None:
         """Run the statements of a script."""
-        for index, (line, sql) in enumerate(_executescript.statements(script)):
-            with _executescript.placed(index, line):
+        for index, (line, sql) in enumerate(scripts.statements(script)):
+            with scripts.placed(index, line):
                 await self.run(_native.statement_verb(sql), sql, ())
 
     @contextlib.asynccontextmanager

@@ -9,7 +9,7 @@ import pytest
 
 import dqlite
 import dqlite.aio
-from dqlite._transaction_retry import TransactionAttempts, new_token
+from dqlite._core.transaction_retry import TransactionAttempts, new_token
 
 
 def fault(outcome, retry, cls=dqlite.OperationalError):

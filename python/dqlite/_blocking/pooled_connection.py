@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from dqlite import exceptions
 from dqlite._connect_options import Timeout
-from dqlite._session_state import SessionState
-from dqlite._transaction_control import TransactionControl
+from dqlite._core.session_state import SessionState
+from dqlite._core.transaction_control import TransactionControl
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor
 from dqlite.rows import RowFactory
 
 if TYPE_CHECKING:
-    from dqlite._session_pool import SessionMember, SessionPool
+    from dqlite._blocking.session_pool import SessionMember, SessionPool
     from dqlite.pool import ConnectionPool
 
 Hook: TypeAlias = Callable[[Connection], object]

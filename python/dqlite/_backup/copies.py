@@ -11,7 +11,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias
 
-from dqlite import _dump, exceptions
+from dqlite import exceptions
+from dqlite._backup import dump
 
 
 class HasFiles(Protocol):
@@ -93,7 +94,7 @@ def next_lines(lines: Iterator[str]) -> list[str]:
 
 def _lines(connection: HasFiles, options: dict[str, Any]) -> Iterator[str]:
     with _folder() as folder, _opened(connection, "main", folder) as source:
-        yield from source.iterdump(**options) if options else _dump.dump(source)
+        yield from source.iterdump(**options) if options else dump.dump(source)
 
 
 @contextmanager

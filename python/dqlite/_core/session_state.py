@@ -7,14 +7,14 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from dqlite import _native, exceptions
-from dqlite._sql_text import classify
-from dqlite._statement_retry import StatementAttempts
+from dqlite._core.statement_retry import StatementAttempts
+from dqlite._sql.text import classify
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from dqlite._connect_options import Options, Types
-    from dqlite._consistency import Consistency
+    from dqlite._core.consistency import Consistency
     from dqlite.rows import Shape
 
 
@@ -237,14 +237,14 @@ class SessionState:
         return attempts, pause
 
     def replace_pragma(self, error: exceptions.Error, sql: str) -> str | None:
-        """Return the statement to run instead of a refused PRAGMA, or None; see `_pragmas`."""
+        """Return the statement to run instead of a refused PRAGMA, or None; see `pragmas`."""
         if error.sqlite_errorname != "SQLITE_AUTH" or classify(sql)[0] != "pragma":
             return None
-        from dqlite import _pragmas  # noqa: PLC0415 - rarely needed
+        from dqlite._sql import pragmas  # noqa: PLC0415 - rarely needed
 
-        replacement = _pragmas.replace(sql, self.options.busy_timeout)
+        replacement = pragmas.replace(sql, self.options.busy_timeout)
         if replacement is None:
-            error.message = _pragmas.explain(sql)
+            error.message = pragmas.explain(sql)
             return None
         if replacement.busy_timeout is not None:
             self.options = self.options._replace(busy_timeout=replacement.busy_timeout)

@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import TYPE_CHECKING
 
+from dqlite._blocking.executor import Executor
 from dqlite._connect_options import Timeout, seconds_left
-from dqlite._consistency import Consistency
-from dqlite._executor import Executor
+from dqlite._core.consistency import Consistency
+from dqlite._core.session_state import VERSION
+from dqlite._core.unsupported import Unsupported
 from dqlite._query_log import LoggedQuery, check_callback
-from dqlite._session_state import VERSION
-from dqlite._unsupported import Unsupported
 
 if TYPE_CHECKING:
-    from dqlite._backup import BackupTarget
+    from dqlite._backup.copies import BackupTarget
 
 
 class ConnectionBase(Unsupported, Executor):
@@ -105,9 +105,9 @@ class ConnectionBase(Unsupported, Executor):
 
         All lines come from one consistent copy. `filter` is a LIKE pattern for names.
         """
-        from dqlite import _backup  # noqa: PLC0415 - it needs sqlite3, which few programs want
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        return _backup.iterdump(self, filter)
+        return copies.iterdump(self, filter)
 
     def backup(
         self,
@@ -124,15 +124,15 @@ class ConnectionBase(Unsupported, Executor):
         `pages`, `progress` ``(status, remaining, total)`` and `sleep` (seconds) are options of its
         ``backup``. A file is written under a temporary name and renamed at the end.
         """
-        from dqlite import _backup  # noqa: PLC0415 - it needs sqlite3, which few programs want
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        _backup.backup(self, target, pages=pages, progress=progress, name=name, sleep=sleep)
+        copies.backup(self, target, pages=pages, progress=progress, name=name, sleep=sleep)
 
     def serialize(self, *, name: str = "main") -> bytes:
         """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
-        from dqlite import _backup  # noqa: PLC0415 - it needs sqlite3, which few programs want
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        return _backup.serialize(self, name)
+        return copies.serialize(self, name)
 
     def set_trace_callback(self, callback: Callable[[str], object] | None) -> None:
         """Call `callback` with each statement before it is sent; None turns this off."""

@@ -10,12 +10,12 @@ from threading import get_ident
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
-from dqlite import _consistency, _native, exceptions
+from dqlite import _native, exceptions
+from dqlite._backup.database_files import fetch, fetch_to
+from dqlite._blocking.connection_lock import ConnectionLock
 from dqlite._connect_options import Options, Timeout, seconds_left
-from dqlite._connection_lock import ConnectionLock
-from dqlite._database_files import fetch, fetch_to
-from dqlite._query_log import Logger, QueryTimer, shown_text
-from dqlite._session_state import (
+from dqlite._core import consistency
+from dqlite._core.session_state import (
     NO_FOREIGN_KEYS,
     SET_UP_TRIES,
     TRANSACTION_TEST,
@@ -23,8 +23,9 @@ from dqlite._session_state import (
     applying_settings,
     may_have_rolled_back,
 )
-from dqlite._sql_text import classify
-from dqlite._transaction_control import TransactionControl, check_readonly
+from dqlite._core.transaction_control import TransactionControl, check_readonly
+from dqlite._query_log import Logger, QueryTimer, shown_text
+from dqlite._sql.text import classify
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -342,9 +343,9 @@ class Executor:
             session = self._ready(deadline)
         if self._is_interrupted():
             self._check_interrupt(session, sql)
-        confirmation = _consistency.confirmation(state.options.consistency, session, sql)
+        confirmation = consistency.confirmation(state.options.consistency, session, sql)
         if confirmation == "fence":
-            _consistency.write_fence(session, seconds_left(deadline, monotonic()))
+            consistency.write_fence(session, seconds_left(deadline, monotonic()))
         left = seconds_left(deadline, monotonic())
         return session.run(projection, sql, args, left, barrier=confirmation == "barrier")
 

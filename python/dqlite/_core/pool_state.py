@@ -1,7 +1,7 @@
 """State of a connection pool: its limits, its connections and the callers that wait for one.
 
-Nothing here waits, locks or connects. `dqlite._session_pool` uses it for threads, under a lock, and
-`dqlite.aio._executor_pool` for tasks.
+Nothing here waits, locks or connects. `dqlite._blocking.session_pool` uses it for threads, under a
+lock, and `dqlite.aio._executor_pool` for tasks.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, TypeAlias, get_args
 
 from dqlite import _native, exceptions
-from dqlite._sql_text import classify
+from dqlite._sql.text import classify
 
 LEGACY_TRANSACTION_CONTROL: Final = -1
 """The value of ``autocommit`` with which only writes begin a transaction."""

@@ -6,10 +6,10 @@ import threading
 from time import monotonic
 from typing import TypeAlias
 
-from dqlite import _after_fork
 from dqlite._connect_options import Options
-from dqlite._pool_state import Member, PoolCounters, PoolLimits, PoolState
-from dqlite._session_state import SessionState
+from dqlite._core import after_fork
+from dqlite._core.pool_state import Member, PoolCounters, PoolLimits, PoolState
+from dqlite._core.session_state import SessionState
 
 SessionMember: TypeAlias = Member[SessionState]
 
@@ -47,7 +47,7 @@ class SessionPool:
         # The garbage collector may return a forgotten connection while this thread has the lock.
         self._lock = threading.RLock()
         self._returned = threading.Condition(self._lock)
-        _after_fork.register(self)
+        after_fork.register(self)
 
     def after_fork(self) -> None:
         """Start empty in a forked child; the connections belong to the parent."""

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from dqlite._connect_options import Host
-from dqlite._leader_request import DialFunc, ask_leader, open_stream
+from dqlite._discovery.leader_request import DialFunc, ask_leader, open_stream
 from dqlite.exceptions import ClusterPolicyError, ConnectionFailedError
 
 _CHUNK: Final = 64 * 1024

@@ -7,8 +7,8 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
-from dqlite._sql_text import encodable
-from dqlite._transaction_control import LEGACY_TRANSACTION_CONTROL
+from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL
+from dqlite._sql.text import encodable
 
 if TYPE_CHECKING:
     from dqlite._connect_options import Timeout
@@ -50,9 +50,9 @@ def statements(script: str) -> list[tuple[int, str]]:
         split = _native.split_lines(script)
     if "BEGIN TRANSACTION" not in script:
         return split
-    from dqlite import _dump  # noqa: PLC0415 - it needs sqlite3, which few programs want
+    from dqlite._backup import dump  # noqa: PLC0415 - it imports sqlite3
 
-    return _dump.loadable(split)
+    return dump.loadable(split)
 
 
 @contextlib.contextmanager

@@ -16,7 +16,7 @@ from dqlite import exceptions
 from dqlite.transaction import Transaction
 
 if TYPE_CHECKING:
-    from dqlite._executor import Call
+    from dqlite._blocking.executor import Call
     from dqlite.connection import Connection
     from dqlite.transaction import Mode
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 from dqlite import _native, exceptions
 
 if TYPE_CHECKING:
-    from dqlite._session_state import SessionState
+    from dqlite._core.session_state import SessionState
 
 Consistency: TypeAlias = Literal["leader", "linearizable", "local"]
 """Who answers a read.

@@ -1,0 +1,1 @@
+"""Copies of a whole database: files, backups and SQL dumps."""

@@ -1,0 +1,1 @@
+"""What only the synchronous API needs: locks, interrupts, and waiting in a thread."""

@@ -1,0 +1,1 @@
+"""Ways to reach a cluster beside the native leader search: custom streams, node files."""

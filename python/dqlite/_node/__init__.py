@@ -1,0 +1,1 @@
+"""Helpers of `dqlite.Node`: its events, its log and its executable."""

@@ -1,0 +1,1 @@
+"""SQL text and parameters: what the client must know before it sends a statement."""
