@@ -17,12 +17,25 @@ use crate::error::{DecodeError, Violation};
 use crate::params::{Params, ParamsRef};
 use crate::response::Response;
 use crate::rows::{Columns, RowsError, RowsFrame};
+use crate::sql::StatementKind;
 use crate::value::ValueRef;
 
 /// The largest body of a BATCH request. Clients run longer transactions themselves.
 pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 const COLUMNS: [&str; 3] = ["last_insert_id", "rows_affected", "rows"];
+
+/// Returns true if statements may be sent as one request: queries, and at least one change of rows.
+/// Each is given by its kind, and by whether it has `OR ROLLBACK`.
+pub fn may_group(statements: impl IntoIterator<Item = (StatementKind, bool)>) -> bool {
+    let mut writes = false;
+    let all = statements.into_iter().all(|(kind, or_rollback)| {
+        writes |= kind.counts_rows();
+        matches!(kind, StatementKind::Select | StatementKind::Values)
+            || (kind.counts_rows() && !or_rollback)
+    });
+    all && writes
+}
 
 /// Appends a statement and its parameters to the tuple of a request.
 pub fn push_statement(out: &mut Params, sql: &str, params: &Params) -> Result<(), Violation> {

@@ -105,6 +105,7 @@ pub mod database_name;
 mod decode_error;
 pub mod encoding;
 pub mod error;
+pub mod fence;
 pub mod framing;
 pub mod guard;
 pub mod in_flight_record;

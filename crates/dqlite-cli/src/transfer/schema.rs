@@ -1,5 +1,6 @@
 //! The schema of a database file, and the order in which it is copied.
 
+pub(super) use dqlite_proto::sql::quote_identifier as quoted;
 use dqlite_proto::sql::{Token, TokenKind, Tokens};
 
 use super::database::Database;
@@ -69,11 +70,6 @@ impl Table {
         let (columns, name) = (columns.join(", "), quoted(&self.name));
         format!("SELECT {columns} FROM {name}{}{limit}", self.order)
     }
-}
-
-/// A quoted identifier.
-pub(super) fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// A quoted text.

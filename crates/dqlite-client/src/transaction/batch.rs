@@ -62,11 +62,7 @@ impl Batch {
     /// of kind Usage.
     pub fn statement(mut self, sql: &str, params: impl Params) -> Result<Self> {
         let statement = only_statement(sql)?;
-        let controls = matches!(
-            statement.kind,
-            StatementKind::RollbackTo | StatementKind::Savepoint | StatementKind::Release
-        );
-        if controls || statement.kind.controls_transaction() {
+        if statement.kind.controls_transaction() {
             let text = "a batch is a transaction of its own, so it cannot begin or end one";
             return Err(Error::usage(text));
         }
@@ -111,11 +107,8 @@ impl Batch {
 
     /// The parameters of a BATCH request; `None` if the statements must be sent one by one.
     pub(crate) fn request(&self) -> Result<Option<Tuple>> {
-        let reads = |kind| matches!(kind, StatementKind::Select | StatementKind::Values);
-        let mut statements = self.statements.iter();
-        let may_group =
-            statements.all(|one| reads(one.kind) || one.kind.counts_rows() && !one.or_rollback);
-        if !may_group || self.behavior() == Behavior::Deferred {
+        let statements = self.statements.iter();
+        if !batch::may_group(statements.map(|one| (one.kind, one.or_rollback))) {
             return Ok(None);
         }
         let mut tuple = Tuple::new();

@@ -31,6 +31,11 @@ pub fn is_complete<T: AsRef<[u8]> + ?Sized>(text: &T) -> bool {
             .is_some_and(|statement| statement.terminated)
 }
 
+/// Returns a name as a quoted identifier.
+pub fn quote_identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
 /// One statement of a text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Statement<'a> {

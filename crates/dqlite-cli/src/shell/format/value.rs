@@ -68,7 +68,7 @@ pub(crate) fn quoted_name(name: &str) -> String {
     if is_plain {
         return name.to_owned();
     }
-    format!("\"{}\"", name.replace('"', "\"\""))
+    dqlite_proto::sql::quote_identifier(name)
 }
 
 fn quoted(text: &[u8], quote: u8) -> Vec<u8> {

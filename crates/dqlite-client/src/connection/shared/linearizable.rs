@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use dqlite_proto::outcome::Effect;
-use dqlite_proto::{Outcome, Retry};
+use dqlite_proto::{Outcome, Retry, fence};
 
 use super::ConnectionCore;
 use super::retry::DeadlineGuard;
@@ -19,12 +19,6 @@ use crate::statement::params::Params;
 use crate::transaction::retry_policy::{AttemptError, Policy, RetryState};
 use crate::transaction_state::TransactionState;
 use crate::types::row::Row;
-
-const FENCE: &str =
-    "INSERT INTO _dqlite_fence VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET n = n + 1";
-/// Without row ids, so that the fence leaves `last_insert_rowid()` alone.
-const CREATE_FENCE: &str = "CREATE TABLE IF NOT EXISTS _dqlite_fence \
-                            (id INTEGER PRIMARY KEY CHECK (id = 1), n INTEGER) WITHOUT ROWID";
 
 impl<D: Driver> ConnectionCore<D> {
     /// Plans a statement that must not write.
@@ -85,7 +79,7 @@ impl<D: Driver> ConnectionCore<D> {
         if !is_linearizable || self.state != TransactionState::None {
             return Ok(());
         }
-        if self.driver.session().has_barriers() || needs_fence(plan) {
+        if self.driver.session().has_barriers() || plan.needs_fence() {
             self.confirm(plan, deadline).await?;
         }
         Ok(())
@@ -100,10 +94,10 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     async fn write_fence(&mut self, deadline: Instant) -> Result<()> {
-        let confirmed = match self.send_internal(FENCE, deadline).await {
+        let confirmed = match self.send_internal(fence::WRITE, deadline).await {
             Err(error) if error.is_no_table() => {
-                match self.send_internal(CREATE_FENCE, deadline).await {
-                    Ok(()) => self.send_internal(FENCE, deadline).await,
+                match self.send_internal(fence::CREATE, deadline).await {
+                    Ok(()) => self.send_internal(fence::WRITE, deadline).await,
                     failed => failed,
                 }
             }
@@ -123,12 +117,4 @@ impl<D: Driver> ConnectionCore<D> {
         let plan = self.internal_plan(sql, ())?;
         self.send(plan, deadline).await.map(drop)
     }
-}
-
-/// A write relies on its commit. A query without a table may ask for `changes()`, which a fence
-/// would falsify.
-fn needs_fence(plan: &Plan<'_>) -> bool {
-    let mut words = plan.sql().as_bytes().windows(4);
-    let is_read = plan.effect() == Effect::Read;
-    plan.begins() || is_read && words.any(|word| word.eq_ignore_ascii_case(b"from"))
 }

@@ -210,6 +210,11 @@ impl<'s> Plan<'s> {
         &self.sql
     }
 
+    /// Returns true if it needs a fence at the consistency level `linearizable`.
+    pub(crate) fn needs_fence(&self) -> bool {
+        dqlite_proto::fence::is_needed(self.kind, self.effect(), &self.sql)
+    }
+
     /// Returns true if the SQL of the caller begins a transaction or savepoint.
     pub(crate) const fn begins(&self) -> bool {
         matches!(self.kind, StatementKind::Begin | StatementKind::Savepoint)
