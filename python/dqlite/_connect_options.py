@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from time import monotonic
 from types import EllipsisType
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
@@ -249,6 +250,11 @@ def _encodable(target: str) -> str:
     return target
 
 
-def seconds_left(deadline: float | None, now: float) -> float | None:
+def deadline_after(seconds: float | None) -> float | None:
+    """Return the time at which a timeout ends."""
+    return None if seconds is None else monotonic() + seconds
+
+
+def seconds_left(deadline: float | None) -> float | None:
     """Return the seconds until `deadline`, at least zero."""
-    return None if deadline is None else max(deadline - now, 0.0)
+    return None if deadline is None else max(deadline - monotonic(), 0.0)

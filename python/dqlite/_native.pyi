@@ -9,11 +9,17 @@ from typing import Any, Literal, SupportsIndex, TypeAlias, final, overload
 from dqlite.aio import _event_loop as _loop
 
 __all__ = [
+    "FENCE_CREATE",
+    "FENCE_WRITE",
     "HANDSHAKE",
+    "TOKEN_CREATE",
+    "TOKEN_FORGET",
+    "TOKEN_INSERT",
     "Admin",
     "Answer",
     "ArrowSchema",
     "ArrowTable",
+    "Backoff",
     "Batch",
     "Config",
     "Connection",
@@ -27,21 +33,26 @@ __all__ = [
     "Projection",
     "Record",
     "Result",
+    "Retries",
     "Stream",
     "__version__",
     "arrow_stream",
-    "begins_transaction",
     "code_name",
     "code_names",
     "dial",
     "is_complete",
+    "needs_fence",
     "parameters",
     "parse_cluster_yaml",
+    "quote_identifier",
     "split",
     "split_lines",
     "statement_kind",
     "statement_verb",
     "stop_nodes",
+    "token_finding",
+    "token_pruning",
+    "tokens",
     "wire_decode",
     "wire_encode",
     "wire_trace",
@@ -143,11 +154,12 @@ def statement_kind(sql: str) -> _Kind:
 def statement_verb(sql: str) -> str:
     """Its verb in lower case: ``"insert"``, ``"rollback to"``, ``"other"``, ``"empty"``."""
 
-def begins_transaction(sql: str) -> bool:
-    """Return True if ``sqlite3`` begins a transaction before this statement.
+def tokens(sql: str, limit: int | None = None) -> list[str]:
+    """The first tokens of a text, without comments and semicolons."""
 
-    Its first word is INSERT, UPDATE, DELETE or REPLACE; ``WITH ... INSERT`` begins none.
-    """
+def quote_identifier(name: str) -> str: ...
+def needs_fence(sql: str) -> bool:
+    """Whether a linearizable statement needs `FENCE_WRITE` first, on a server without barriers."""
 
 def is_complete(text: str) -> bool: ...
 def parameters(sql: str) -> list[str | None]:
@@ -158,6 +170,33 @@ def split(script: str) -> list[str]:
 
 def split_lines(script: str) -> list[tuple[int, str]]:
     """The statements of a script, each with the line where it begins, from 1."""
+
+FENCE_WRITE: str
+FENCE_CREATE: str
+TOKEN_CREATE: str
+TOKEN_INSERT: str
+TOKEN_FORGET: str
+
+def token_finding(code: int | None, message: str) -> Literal["applied", "no_table", "other"]:
+    """Why a statement on the table of idempotency tokens has failed."""
+
+def token_pruning() -> tuple[int, int] | None:
+    """The parameters of `TOKEN_FORGET`, if this transaction is one that removes old tokens."""
+
+@final
+class Backoff:
+    """Random pauses, whose bound doubles from `first` to `longest` seconds."""
+
+    def __new__(cls, first: float, longest: float) -> Backoff: ...
+    def pause(self) -> float: ...
+
+@final
+class Retries:
+    """The attempts of one transaction; an invalid argument is a ProgrammingError."""
+
+    def __new__(cls, attempts: float, timeout: float, token: bytes | None) -> Retries: ...
+    def pause_after(self, outcome: str | None, retry: str, commit: bool) -> float | None:
+        """The seconds before the next attempt after such an error; None if there is none."""
 
 @final
 class Config:

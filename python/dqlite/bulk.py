@@ -10,8 +10,8 @@ See `dqlite.Connection.bulk_load`.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack, aclosing
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, aclosing, nullcontext
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from dqlite import _native, exceptions
@@ -108,6 +108,16 @@ class Plan:
         if self._progress is not None:
             self._progress(self.done)
 
+    def statements(self, *, atomic: bool) -> Iterator[tuple[str, Iterable[Any]]]:
+        """Yield the statements of one transaction, each with its sets of parameters."""
+        budget = TRANSACTION_BYTES
+        while budget > 0 and self.loader.more():
+            yield self.sql(self.set_rows), self.lot()
+            if (rest := self.rest()) is not None:
+                yield self.sql(rest[1]), rest[0]
+            self.inserted()
+            budget -= 0 if atomic else LOT_BYTES
+
     def told(self, error: exceptions.Error) -> None:
         """Add the position and the number of committed rows to an error."""
         if error.index is not None:
@@ -118,7 +128,7 @@ class Plan:
 
 def quoted(name: str) -> str:
     """Return a quoted identifier."""
-    return '"' + name.replace('"', '""') + '"'
+    return _native.quote_identifier(name)
 
 
 def bulk_load(
@@ -127,29 +137,15 @@ def bulk_load(
     """Implement `Connection.bulk_load`; without `commits`, a transaction stays open."""
     try:
         while plan.loader.more():
-            if commits:
-                with connection.transaction(timeout=timeout):
-                    _transaction(connection, plan, timeout, atomic=atomic)
-            else:
-                _transaction(connection, plan, timeout, atomic=True)
+            with connection.transaction(timeout=timeout) if commits else nullcontext():
+                for sql, sets in plan.statements(atomic=atomic or not commits):
+                    connection.run_each(sql, sets, "tuple", timeout)
             if not connection.in_transaction:
                 plan.committed = plan.done
     except exceptions.Error as error:
         plan.told(error)
         raise
     return plan.done
-
-
-def _transaction(connection: Connection, plan: Plan, timeout: Timeout, *, atomic: bool) -> None:
-    budget = TRANSACTION_BYTES
-    while budget > 0 and plan.loader.more():
-        connection.run_each(plan.sql(plan.set_rows), plan.lot(), "tuple", timeout)
-        rest = plan.rest()
-        if rest is not None:
-            one, rows = rest
-            connection.run_each(plan.sql(rows), one, "tuple", timeout)
-        plan.inserted()
-        budget -= 0 if atomic else LOT_BYTES
 
 
 async def bulk_load_awaited(
@@ -195,16 +191,8 @@ async def bulk_load_async(
     try:
         while plan.loader.more():
             async with connection.transaction(timeout=timeout):
-                budget = TRANSACTION_BYTES
-                while budget > 0 and plan.loader.more():
-                    sql = plan.sql(plan.set_rows)
-                    await connection.executemany(sql, plan.lot(), timeout=timeout)
-                    rest = plan.rest()
-                    if rest is not None:
-                        one, rows = rest
-                        await connection.executemany(plan.sql(rows), one, timeout=timeout)
-                    plan.inserted()
-                    budget -= 0 if atomic else LOT_BYTES
+                for sql, sets in plan.statements(atomic=atomic):
+                    await connection.executemany(sql, sets, timeout=timeout)
             if not connection.is_in_transaction():
                 plan.committed = plan.done
     except exceptions.Error as error:

@@ -21,7 +21,7 @@ from dqlite._connect_options import (
 )
 from dqlite._connect_options import hosts as hosts_of
 from dqlite._core import after_fork
-from dqlite._core.transaction_retry import FORGET, is_missing_table
+from dqlite._core.transaction_retry import token_finding
 from dqlite.connection import Connection, connect
 
 
@@ -229,9 +229,9 @@ class Client:
             raise exceptions.ProgrammingError(text, outcome="not_sent")
         with self.connect(database) as connection:
             try:
-                return connection.execute(FORGET, (older_than,)).rowcount
+                return connection.execute(_native.TOKEN_FORGET, (older_than, -1)).rowcount
             except exceptions.OperationalError as error:
-                if not is_missing_table(error):
+                if token_finding(error) != "no_table":
                     raise
                 return 0
 

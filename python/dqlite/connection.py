@@ -5,22 +5,33 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
-from time import monotonic
 from types import EllipsisType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dqlite import _native, exceptions
 from dqlite._blocking.connection_base import ConnectionBase
-from dqlite._blocking.executor import RUN
-from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types, options
-from dqlite._core import transaction_retry
+from dqlite._blocking.executor import finish
+from dqlite._connect_options import (
+    BYTES_MAX,
+    TLS,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    deadline_after,
+    options,
+)
+from dqlite._core import transaction_retry as _transaction_retry
+from dqlite._core.batch import LAST_ROWID, execute_batch
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import BatchResult
+from dqlite._core.executor import RUN
 from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._sql import scripts
 from dqlite._sql.parameters import Params
-from dqlite._sql.text import classify
-from dqlite._statement_batch import REPLY, Batch, Statement, StatementResult, run_in_block
+from dqlite._sql.text import CHANGING
+from dqlite._statement_batch import Statement, StatementResult
 from dqlite.cursor import Cursor
 from dqlite.rows import RowFactory, Shape, record_row
 from dqlite.statement import PreparedStatement
@@ -30,8 +41,6 @@ if TYPE_CHECKING:
     from dqlite import bulk
 
 T = TypeVar("T")
-
-_MANY: Final = frozenset({"insert", "replace", "update", "delete"})
 
 
 class Connection(ConnectionBase):
@@ -50,7 +59,6 @@ class Connection(ConnectionBase):
         """Made by `connect`."""
         super().__init__(checked, control)
         self._row_factory: RowFactory | None = record_row
-        self._total_changes = 0
         self._begun = False
         self._others: dict[ReadLevel, Connection] = {}
         """The connections that `with_consistency` has made."""
@@ -102,11 +110,6 @@ class Connection(ConnectionBase):
     def row_factory(self, value: RowFactory | None) -> None:
         self._row_factory = value
 
-    @property
-    def total_changes(self) -> int:
-        """The number of rows that were changed through cursors of this connection."""
-        return self._total_changes
-
     def execute(
         self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
     ) -> Cursor:
@@ -141,24 +144,11 @@ class Connection(ConnectionBase):
         and its outcome is that of a single write. Our nodes get all statements at once, so that
         this takes one round trip. Inside a transaction, the statements become part of it.
         """
-        seconds = self._seconds(timeout)
-        batch = Batch(statements, self._state.options.types)
-        if not batch.statements:
-            return []
-        with self.one_call(None if seconds is None else monotonic() + seconds):
-            results = self._run_batch(batch)
+        core = self._core
+        with self.one_call(deadline_after(core.seconds(timeout))):
+            results = finish(execute_batch(core, statements, timeout, self._control))
         self._total_changes += sum(max(result.rowcount, 0) for result in results)
         return results
-
-    def _run_batch(self, batch: Batch) -> list[StatementResult]:
-        shapes, is_manual = self._state.projections, self._control.manual
-        if batch.request.is_one_request and not is_manual and not self.in_transaction:
-            reply = self.perform(REPLY, batch.sql, (batch.request,))
-            if reply:
-                return batch.results(shapes, reply)
-        if is_manual and (begin_first := self._implicit_begin(batch.sql)) is not None:
-            self._end(begin_first)
-        return run_in_block(self, batch, shapes)
 
     def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
         """Run the statements of a script one after the other, and ignore their rows.
@@ -167,7 +157,14 @@ class Connection(ConnectionBase):
         Earlier statements stay in effect. With `LEGACY_TRANSACTION_CONTROL`, an open transaction is
         committed first. `timeout` limits each statement.
         """
-        scripts.run(self, script, timeout)
+        split, is_legacy = scripts.statements(script), self._control.is_legacy
+        with self.one_call():
+            if is_legacy:
+                self.commit()
+            for index, (line, sql) in enumerate(split):
+                with scripts.placed(index, line, sql):
+                    # As in sqlite3, a script has its own BEGIN.
+                    self.run_line(sql, timeout, begins=not is_legacy)
         return self.cursor()
 
     def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[_native.Record]:
@@ -175,17 +172,17 @@ class Connection(ConnectionBase):
 
         rows = conn.fetch("SELECT id, name FROM users WHERE age > ?", 30)
         """
-        rows: list[_native.Record] = self.perform(self._state.projections.all, sql, args, timeout)
+        rows: list[_native.Record] = self.perform(self._core.projections.all, sql, args, timeout)
         return rows
 
     def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> _native.Record | None:
         """Return the first row, or None if there is none."""
-        row: _native.Record | None = self.perform(self._state.projections.first, sql, args, timeout)
+        row: _native.Record | None = self.perform(self._core.projections.first, sql, args, timeout)
         return row
 
     def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
         """Return one cell of the first row, or None if there is no row."""
-        return self.perform(self._state.projections.cell(column), sql, args, timeout)
+        return self.perform(self._core.projections.cell(column), sql, args, timeout)
 
     def fetchmany(
         self, sql: str, sets: Iterable[Params], *, timeout: Timeout = ...
@@ -220,10 +217,10 @@ class Connection(ConnectionBase):
         It has a separate session, so it is not part of this connection's transactions. It is cached
         for later calls, and closed with this connection.
         """
-        self._state.check()
+        self._core.check()
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
-            self._others[level] = self._like(self._state.options.at_level(level))
+            self._others[level] = self._like(self._core.options.at_level(level))
         return self._others[level]
 
     def _like(self, checked: Options) -> Connection:
@@ -261,7 +258,7 @@ class Connection(ConnectionBase):
         """
         from dqlite import bulk  # noqa: PLC0415 - few programs need it
 
-        strict = self._state.options.types == "strict"
+        strict = self._core.options.types == "strict"
         plan = bulk.Plan(table, source, columns, strict=strict, progress=progress)
         commits = not self._control.manual
         with self.one_call():
@@ -304,7 +301,7 @@ class Connection(ConnectionBase):
         attempts: int = 8,
         timeout: float = 30.0,
         token: str | bytes | None = None,
-        if_applied: Any = transaction_retry.UNSET,
+        if_applied: Any = _transaction_retry.UNSET,
     ) -> T:
         """Run ``fn(connection, *args)`` in a transaction and return its result.
 
@@ -317,15 +314,12 @@ class Connection(ConnectionBase):
         necessary, and applied exactly once. If an earlier call has used the token, this returns
         `if_applied`, or raises AlreadyAppliedError if that is not given.
         """
-        done: T = transaction_retry.run_transaction(
-            self,
-            lambda: fn(self, *args),
-            mode=mode,
-            attempts=attempts,
-            timeout=timeout,
-            token=token,
-            if_applied=if_applied,
-        )
+
+        async def work() -> T:
+            return fn(self, *args)
+
+        limits = _transaction_retry.TransactionAttempts(attempts, timeout, token, if_applied)
+        done: T = finish(_transaction_retry.run_transaction(self._core, work, mode, limits))
         return done
 
     def begin(self, mode: Mode = "immediate") -> None:
@@ -344,29 +338,19 @@ class Connection(ConnectionBase):
 
     def rollback(self) -> None:
         """Roll back the open transaction; nothing happens without one."""
-        if not self._has_own_transaction():
-            return
-        try:
-            self._end("ROLLBACK")
-        except exceptions.OperationalError:
-            if self.in_transaction:  # a statement with OR ROLLBACK may have ended it
-                raise
-        self._begun = False
+        if self._has_own_transaction():
+            finish(self._core.rollback())
+            self._begun = False
 
     def ping(self, timeout: Timeout = ...) -> bool:
         """Return whether the node of this connection is the live leader; False after `close`."""
-        if self.closed:
-            return False
-        try:
-            return bool(self.fetchval("SELECT 1", timeout=timeout) == 1)
-        except (exceptions.OperationalError, exceptions.ProtocolError):
-            return False
+        return finish(self._ping(timeout, self._control))
 
     def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""
-        self._state.closed = True
-        if self._state.session is not None:
-            self._state.session.terminate()
+        self._core.closed = True
+        if self._core.session is not None:
+            self._core.session.terminate()
         self.close_others()
 
     def close_others(self) -> None:
@@ -393,14 +377,9 @@ class Connection(ConnectionBase):
             return "<dqlite.Connection closed>"
         return f"<dqlite.Connection {self.name!r} at {self.address}>"
 
-    def __reduce__(self) -> Any:
-        """Raise TypeError: sockets cannot be pickled."""
-        text = "cannot pickle 'Connection': it owns a socket"
-        raise TypeError(text)
-
     def __del__(self) -> None:
         """Warn if the connection was not closed."""
-        state = getattr(self, "_state", None)
+        state = getattr(self, "_lent", None)
         if state is None or state.closed or state.session is None:
             return
         self.close()
@@ -423,56 +402,39 @@ class Connection(ConnectionBase):
         self, sql: str, params: tuple[Any, ...], shape: Shape, timeout: Timeout
     ) -> tuple[_native.Result | _native.Stream | None, _native.Connection | None]:
         """Run one statement; return the result and its session. For cursors."""
-        projection = self._state.projections.streamed(shape)
-        answer = self.perform(projection, sql, params, timeout)
-        if isinstance(answer, _native.Result) and answer.rowcount > 0:
-            self._total_changes += answer.rowcount
-        return answer, self._state.session
+        core = self._core
+        projection = core.projections.streamed(shape)
+        answer = core.run(projection, sql, params, timeout, self._control)
+        self.count_changes(answer)
+        return answer, core.session
 
     def last_insert_rowid(self, statement: int) -> int | None:
         """Return the last row id, if statement number `statement` was the last. For cursors."""
         if self.closed or statement != self.statements:
             return None
-        cell = self._state.projections.cell(0)
-        rowid: int | None = self.perform(cell, "SELECT last_insert_rowid()", (), begins=False)
+        cell = self._core.projections.cell(0)
+        rowid: int | None = self.perform(cell, LAST_ROWID, (), begins=False)
         return rowid
 
     def run_line(self, sql: str, timeout: Timeout, *, begins: bool) -> None:
         """Run one statement and ignore its rows. For scripts."""
-        answer = self.perform(RUN, sql, (), timeout, begins=begins)
-        if isinstance(answer, _native.Result) and answer.rowcount > 0:
-            self._total_changes += answer.rowcount
+        self.count_changes(self.perform(RUN, sql, (), timeout, begins=begins))
 
     def run_each(
         self, sql: str, sets: Iterable[Params], shape: Shape, timeout: Timeout
     ) -> BatchResult:
         """Run one statement with each set of parameters; all take effect or none. For cursors."""
-        if classify(sql)[0] not in _MANY:
+        if _native.statement_verb(sql) not in CHANGING:
             text = "executemany() takes INSERT, REPLACE, UPDATE and DELETE"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
-        projection = self._state.projections.shaped(shape)
-        with self.one_call():
-            return self._all_or_nothing(projection, sql, sets, timeout)
-
-    def _all_or_nothing(
-        self, projection: _native.Projection, sql: str, sets: Iterable[Params], timeout: Timeout
-    ) -> BatchResult:
         result = BatchResult()
-        begin_first = self._implicit_begin(sql) if self._control.manual else None
-        if begin_first is not None:
-            self._end(begin_first)
-        block = self.transaction(timeout=timeout)
-        block.start()
-        try:
-            result.add(self.perform_many(projection, sql, sets, timeout))
-        except BaseException as error:
-            block.undo(error)
-            if begin_first is not None and self._control.withdraws_begin(error):
-                self.rollback()
-            raise
-        block.commit()
+        result.add(self.perform_many(self._core.projections.shaped(shape), sql, sets, timeout))
         self._total_changes += result.rowcount
         return result
+
+    def _end(self, sql: str) -> None:
+        """Run a statement that begins or ends a transaction."""
+        self.perform(RUN, sql, ())
 
 
 def connect(

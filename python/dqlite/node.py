@@ -16,10 +16,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import TLS, Host, SecretTLS
 from dqlite._node.event_thread import EventThread, LogThread
+from dqlite._node.properties import NodeProperties
 from dqlite._node_options import NodeOptions, own_tls, present
-from dqlite._node_types import Engine, Stopped, options_json
+from dqlite._node_types import Stopped, options_json
 from dqlite._sql.parameters import Params, arguments
 from dqlite.connection import Connection, connect
 from dqlite.transaction import Mode, begin
@@ -49,7 +49,7 @@ _DICTS: Final = _native.Projection("all", "dict")
 _running: Final[weakref.WeakSet[Node]] = weakref.WeakSet()
 
 
-class Node:
+class Node(NodeProperties):
     """A dqlite node: raft, SQLite and data, in a child process that this object supervises.
 
     ::
@@ -98,7 +98,6 @@ class Node:
 
             dqlite.Node("127.0.0.1:9001", "data/n1", on_event=lambda event: print(event["type"]))
         """
-        self._handle: _native.Node | None = None
         named = {
             "node_id": node_id,
             "bind_address": bind_address,
@@ -131,81 +130,6 @@ class Node:
         self._closed = False
         self._stopping = False
         self._pid = os.getpid()
-
-    @property
-    def id(self) -> int:
-        """The id of the node; 0 before the first start, unless it is known already."""
-        return self.native.id
-
-    @property
-    def address(self) -> str:
-        """The address at which others reach the node."""
-        return self._address
-
-    @property
-    def bind_address(self) -> str | None:
-        """The address to listen on, or None if it is `address`."""
-        return self._bind_address
-
-    @property
-    def data_dir(self) -> Path:
-        """The directory with the data of the node."""
-        return self._data_dir
-
-    @property
-    def is_running(self) -> bool:
-        """Whether the node was started; True also while a crashed process restarts."""
-        return self.native.is_running
-
-    @property
-    def state(self) -> str:
-        """The state: ``stopped starting forming joining ready failed`` and others."""
-        return self.native.state
-
-    @property
-    def role(self) -> str | None:
-        """The role in the cluster: ``voter``, ``stand-by``, ``spare`` or None.
-
-        ``dqlite.Role(node.role)`` is the same as `role` in `NodeInfo`.
-        """
-        return self.native.role
-
-    @property
-    def leader(self) -> str | None:
-        """The address of the leader, as far as this node knows."""
-        leader = self.native.leader
-        return None if leader is None else leader[1]
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this node is the leader, as far as it knows."""
-        return self.native.is_leader
-
-    @property
-    def pid(self) -> int | None:
-        """The process id of the child process, or None."""
-        return self.native.pid
-
-    @property
-    def restarts(self) -> int:
-        """The number of restarts since `start`."""
-        return self.native.restarts
-
-    @property
-    def engine(self) -> Engine | None:
-        """The version and path of libdqlite, once the node process has reported them."""
-        engine = self.native.engine
-        return None if engine is None else Engine(*engine)
-
-    @property
-    def socket_path(self) -> str | None:
-        """The path of the Unix socket for local programs."""
-        return self.native.socket_path
-
-    @property
-    def url(self) -> str:
-        """The URL for `dqlite.connect`. With TLS it includes the certificate of the node."""
-        return self.native.url
 
     def start(self, timeout: float | None = None) -> None:
         """Start the node, and return when it accepts connections.
@@ -392,20 +316,6 @@ class Node:
                 if not expected:
                     raise
 
-    def connection_targets(self) -> list[Host]:
-        """Return the addresses in the order in which they are tried.
-
-        These are the Unix socket of this node, its address, `cluster` and the other members.
-        """
-        process = self.native
-        socket = process.socket_path
-        local = [(socket, self._address)] if socket is not None else []
-        return [*local, *dict.fromkeys([self._address, *self._cluster, *process.members])]
-
-    def connection_tls(self) -> TLS | SecretTLS | None:
-        """Return the TLS options with which clients connect to this node, or None."""
-        return self._tls
-
     def close(self) -> None:
         """Stop the node and refuse further use. Idempotent; it does not raise errors of `stop`."""
         self._closed = True
@@ -458,9 +368,6 @@ class Node:
     @property
     def native(self) -> _native.Node:
         """The native supervisor. Private."""
-        if self._handle is None:
-            text = "this node was not made"
-            raise exceptions.InterfaceError(text)
         return self._handle
 
     def _expects_promotion(self) -> bool:

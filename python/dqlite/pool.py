@@ -11,7 +11,7 @@ from types import EllipsisType, TracebackType
 from typing import Any, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._blocking.executor import set_up
+from dqlite._blocking.executor import finish
 from dqlite._blocking.pooled_connection import Hook, PooledConnection
 from dqlite._blocking.session_pool import SessionMember, SessionPool
 from dqlite._connect_options import TLS, Secret, Target, Timeout, Types, options
@@ -381,7 +381,7 @@ class ConnectionPool:
             for member, dial in zip(members, dials, strict=True):
                 _wait_readable(dial)
                 session = dial.result()
-                set_up(session, self._options, seconds)
+                finish(member.connection.set_up(session, monotonic() + seconds))
                 member.connection.adopt(session)
                 self._initialise(sessions, member)
         except BaseException:

@@ -6,16 +6,15 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from dqlite._connect_options import Timeout
-from dqlite._native import parameters
+from dqlite._core.statement import StatementBase
 from dqlite._sql.parameters import Params
-from dqlite._sql.text import encodable
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
     from dqlite.cursor import Cursor
 
 
-class PreparedStatement:
+class PreparedStatement(StatementBase):
     """A statement of a connection::
 
         find = conn.prepare("SELECT name FROM users WHERE id = ?")
@@ -24,22 +23,7 @@ class PreparedStatement:
     It stays usable when the connection gets a new session.
     """
 
-    def __init__(self, connection: Connection, sql: str) -> None:
-        """Made by `Connection.prepare`; nothing is sent."""
-        self._connection = connection
-        self._sql = sql
-        with encodable():
-            self._names = parameters(sql)
-
-    @property
-    def sql(self) -> str:
-        """The text of the statement."""
-        return self._sql
-
-    @property
-    def parameters(self) -> list[str | None]:
-        """The names of the parameters in order; None for a parameter without a name."""
-        return list(self._names)
+    _connection: Connection
 
     def fetch(self, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch`."""

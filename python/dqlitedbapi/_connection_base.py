@@ -5,14 +5,18 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable
+from time import monotonic
 from typing import Any, Final, NoReturn
 
 from dqlite import _native
 from dqlite._connect_options import Options, Target, options
+from dqlite._core.executor import Executor
+from dqlite._core.statement_retry import BUSY_PAUSES_S
 from dqlite._discovery.dial_bridge import reject_all
+from dqlite._sql.text import CHANGING
 from dqlite.exceptions import (
     ClosedError,
-    DataError,
+    Error,
     InterfaceError,
     NotSupportedError,
     OperationalError,
@@ -26,8 +30,14 @@ from dqliteclient import (
     validate_positive_int_or_none,
     validate_timeout,
 )
+from dqlitedbapi._cursor_base import StatementResult, checked_factory
 from dqlitedbapi._sql import default_session_mode, validate_session_mode
-from dqlitedbapi.exceptions import ErrorAttributes
+from dqlitedbapi.exceptions import (
+    ErrorAttributes,
+    is_busy,
+    is_no_transaction_error,
+    raise_translated,
+)
 from dqlitedbapi.types import RowFactory
 
 TYPED: Final = _native.Projection("result", "tuple", "client", tags=True)
@@ -97,6 +107,8 @@ class ConnectionBase(ErrorAttributes):
         )
         self._default_session_mode = self._session_mode
         self._max_total_rows = max_total_rows
+        self._core: Executor | None = None
+        self._trace: Callable[[str], object] | None = None
         self._closed = False
         self._invalidated = False
         self._in_block = False
@@ -121,6 +133,16 @@ class ConnectionBase(ErrorAttributes):
     def invalidated(self) -> bool:
         """True if the connection was lost before it was closed."""
         return self._invalidated and not self._closed
+
+    @property
+    def in_transaction(self) -> bool:
+        """True if a transaction is open, according to the server's last response."""
+        return self._core is not None and not self.closed and self._core.in_transaction
+
+    @property
+    def total_changes(self) -> int:
+        """The number of rows changed by INSERT, UPDATE and DELETE."""
+        return self._total_changes
 
     @property
     def session_mode(self) -> str:
@@ -243,21 +265,91 @@ class ConnectionBase(ErrorAttributes):
             )
             raise InterfaceError(text)
 
-    def _check_outside(self, method: str) -> None:
+    async def _run(
+        self, core: Executor, verb: str, sql: str, values: tuple[Any, ...]
+    ) -> StatementResult:
+        """Run one statement; wait up to `busy_timeout` for the write lock."""
+        until, pauses = None, None
+        while True:
+            try:
+                result = await self._perform(core, sql, values)
+                break
+            except OperationalError as error:
+                until = until or monotonic() + self._busy_timeout
+                if not is_busy(error) or (left := until - monotonic()) <= 0:
+                    raise
+                pauses = pauses or _native.Backoff(*BUSY_PAUSES_S)
+                await core.sleep(min(pauses.pause(), left))
+                self.check_usable()
+        if result is not None and verb in CHANGING:
+            self.changed(max(result.rowcount, 0))
+        limit = self._max_total_rows
+        if result is not None and limit is not None and len(result.rows) > limit:
+            self._invalidated = True
+            core.close()
+            text = f"a result of {len(result.rows)} rows exceeds max_total_rows={limit}"
+            raise OperationalError(text)
+        return StatementResult.of(verb, result)
+
+    async def _perform(
+        self, core: Executor, sql: str, values: tuple[Any, ...]
+    ) -> _native.Result | None:
+        try:
+            result: _native.Result | None = await core.perform(TYPED, sql, (values,))
+        except Error as error:
+            if self._closed:
+                text = f"Connection force-closed during operation (id={id(self)})"
+                raise InterfaceError(text) from error
+            raise_translated(error)
+        finally:
+            self._invalidated |= core.address is None
+        return result
+
+    async def _end(self, verb: str) -> None:
+        """Commit or roll back the open transaction; nothing happens without one."""
+        self._check_caller()
+        self.check_usable()
         if self._in_block:
-            text = f"{method}() cannot be called inside transaction(): the context manager ends it"
+            text = f"{verb}() cannot be called inside transaction(): the context manager ends it"
             raise InterfaceError(text)
+        try:
+            if self._core is not None and self._core.in_transaction:
+                await self._run(self._core, verb, verb.upper(), ())
+        except OperationalError as error:
+            if not is_no_transaction_error(error):
+                raise
 
     def _check_not_nested(self) -> None:
+        self.check_usable()
         if self._in_block:
             text = "Nested transaction() blocks are not supported; use SAVEPOINT"
             raise InterfaceError(text)
 
-    def _checked_mode(self, mode: str) -> str:
+    async def _abort_block(self) -> bool:
+        """Roll back after an exception in a block; return False if that fails."""
+        self._in_block = False
         try:
-            return validate_session_mode(mode)
+            if not self.closed:
+                await self._end("rollback")
+        except Error:
+            return False
+        return True
+
+    async def _set_session_mode(self, mode: str) -> None:
+        self._check_caller()
+        try:
+            new_mode = validate_session_mode(mode)
         except ValueError as error:
             raise ProgrammingError(str(error)) from error
+        self.check_usable()
+        if new_mode != self._session_mode and self._core is not None:
+            if self.in_transaction:
+                text = "set_session_mode() cannot be called inside a transaction"
+                raise InterfaceError(text)
+            if "read_only" in {new_mode, self._session_mode}:
+                on = int(new_mode == "read_only")
+                await self._run(self._core, "pragma", f"PRAGMA query_only = {on}", ())
+        self._session_mode = new_mode
 
     def _options(self, target: Target) -> Options:
         return options(
@@ -272,12 +364,12 @@ class ConnectionBase(ErrorAttributes):
             redirect_policy=None if self._dial_func is None else reject_all,
         )
 
-    def _state_name(self, connected: bool) -> str:
+    def _state_name(self) -> str:
         if self._closed:
             return "closed"
         if self._invalidated:
             return "invalidated"
-        return "connected" if connected else "unused"
+        return "unused" if self._core is None else "connected"
 
     def __reduce__(self) -> NoReturn:
         """Raise TypeError: a socket cannot be pickled."""
@@ -286,25 +378,6 @@ class ConnectionBase(ErrorAttributes):
             "reconstruct the connection from its arguments in the consumer process"
         )
         raise TypeError(text)
-
-
-def checked_factory(value: Any) -> Callable[..., Any] | None:
-    """Return the row factory; ProgrammingError if it is not callable."""
-    if value is None or callable(value):
-        return value
-    text = f"row_factory must be callable or None, got {type(value).__name__}"
-    raise ProgrammingError(text)
-
-
-def too_many_rows(limit: int, given: int) -> OperationalError:
-    """Return the error for a result above `max_total_rows`."""
-    return OperationalError(f"a result of {given} rows exceeds max_total_rows={limit}")
-
-
-def too_many_returned(limit: int, given: int) -> DataError:
-    """Return the error for an `executemany` that returned more than `max_total_rows`."""
-    text = f"executemany accumulated {given} RETURNING rows; exceeds max_total_rows={limit}"
-    return DataError(text)
 
 
 def _check_address(address: Any, database: Any) -> None:

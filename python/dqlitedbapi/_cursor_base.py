@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, NoReturn, TypeAlias
 
 from dqlite import _native
+from dqlite._sql.text import CHANGING
 from dqlite.exceptions import (
     ClosedError,
     DataError,
@@ -15,8 +16,6 @@ from dqlite.exceptions import (
     ProgrammingError,
 )
 from dqlitedbapi._adapt import converted
-from dqlitedbapi._connection_base import checked_factory
-from dqlitedbapi._sql import CHANGING
 from dqlitedbapi.types import UNKNOWN, DBAPIType, DescriptionTuple, RowFactory
 
 Description: TypeAlias = tuple[DescriptionTuple, ...] | None
@@ -188,6 +187,14 @@ class CursorBase:
         finally:
             self._executing = False
 
+    def _add(self, total: StatementResult, one: StatementResult, limit: int | None) -> None:
+        """Add the result of one execution of `executemany`."""
+        total.add(one)
+        if limit is not None and (rows := len(total.rows)) > limit:
+            text = f"executemany accumulated {rows} RETURNING rows; exceeds max_total_rows={limit}"
+            raise DataError(text)
+        self._completed += 1
+
     def _set_result(self, result: StatementResult) -> None:
         self._result = result
         self._index = 0
@@ -276,3 +283,11 @@ def _count(value: Any, subject: str) -> int:
         text = f"{subject} a non-negative int, got {value!r}"
         raise ProgrammingError(text)
     return value
+
+
+def checked_factory(value: Any) -> Callable[..., Any] | None:
+    """Return the row factory; ProgrammingError if it is not callable."""
+    if value is None or callable(value):
+        return value
+    text = f"row_factory must be callable or None, got {type(value).__name__}"
+    raise ProgrammingError(text)

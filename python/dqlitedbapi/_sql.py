@@ -3,24 +3,20 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Sequence, Sized
 from typing import Any, Final, cast
 
 from dqlite import _native
+from dqlite._sql.text import CHANGING, pragma, words
 from dqlite.exceptions import ProgrammingError
 from dqlitedbapi._adapt import adapt_bind_param
 
 SESSION_MODES: Final = frozenset({"deferred", "exclusive", "immediate", "read_only"})
-CHANGING: Final = frozenset({"delete", "insert", "replace", "update"})
 
 _TRANSACTION_VERBS: Final = frozenset(
     {"begin", "commit", "release", "rollback", "rollback to", "savepoint"},
 )
-_BARE_BEGIN: Final = re.compile(r"\s*BEGIN(\s+TRANSACTION)?\s*;?\s*", re.IGNORECASE)
-_BUSY_TIMEOUT: Final = re.compile(
-    r"\s*PRAGMA\s+busy_timeout\s*(?:=\s*(-?\d+)|\(\s*(-?\d+)\s*\))?\s*;?\s*", re.IGNORECASE
-)
+_BARE_BEGIN: Final = (["begin"], ["begin", "transaction"])
 _MAX_MILLISECONDS: Final = 2**31 - 1
 
 
@@ -111,17 +107,20 @@ def _sequence(params: object) -> Sequence[Any]:
 
 def rewrite_begin(sql: str, session_mode: str) -> str:
     """Add the session mode to a plain BEGIN."""
-    if session_mode in {"immediate", "exclusive"} and _BARE_BEGIN.fullmatch(sql):
+    if session_mode in {"immediate", "exclusive"} and words(sql, 3) in _BARE_BEGIN:
         return f"BEGIN {session_mode.upper()}"
     return sql
 
 
-def busy_timeout_pragma(sql: str) -> tuple[bool, int | None]:
-    """Return True for ``PRAGMA busy_timeout``, and the milliseconds that it sets or None."""
-    found = _BUSY_TIMEOUT.fullmatch(sql)
-    if found is None:
-        return False, None
-    milliseconds = found[1] or found[2]
-    if milliseconds is None:
-        return True, None
-    return True, int(milliseconds) if 0 < int(milliseconds) <= _MAX_MILLISECONDS else 0
+def busy_timeout_pragma(sql: str, connection: Any) -> bool:
+    """Return True for ``PRAGMA busy_timeout``, and apply its value to the connection."""
+    found = pragma(sql)
+    if found is None or (found.schema, found.name) != (None, "busy_timeout"):
+        return False
+    if found.value is None:
+        return True
+    if not found.value.removeprefix("-").isdecimal():
+        return False
+    milliseconds = int(found.value)
+    connection.busy_timeout = milliseconds / 1000 if 0 < milliseconds <= _MAX_MILLISECONDS else 0.0
+    return True

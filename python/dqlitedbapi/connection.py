@@ -4,28 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import Any
 
-from dqlite import _native
+from dqlite._blocking.executor import finish
 from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.connection import Connection as Native
-from dqlite.exceptions import Error, InterfaceError, OperationalError, ProgrammingError
+from dqlite.exceptions import Error, ProgrammingError
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc
 from dqliteclient._validate import DEFAULT_MAX_CONTINUATION_FRAMES, DEFAULT_MAX_TOTAL_ROWS
-from dqlitedbapi._busy_backoff import delays
-from dqlitedbapi._connection_base import TYPED, ConnectionBase, too_many_rows
+from dqlitedbapi._connection_base import TYPED, ConnectionBase
 from dqlitedbapi._cursor_base import StatementResult
-from dqlitedbapi._sql import CHANGING
 from dqlitedbapi._unsupported import UnsupportedMethods
 from dqlitedbapi.cursor import Cursor
 from dqlitedbapi.exceptions import (
     connect_errors,
-    is_busy,
-    is_no_transaction_error,
     raise_translated,
 )
 
@@ -83,17 +78,6 @@ class Connection(UnsupportedMethods, ConnectionBase):
         self._bridge: DialBridgeThread | None = None
         self._opening = threading.Lock()
         self._cursors: weakref.WeakSet[Cursor] = weakref.WeakSet()
-        self._trace: Callable[[str], object] | None = None
-
-    @property
-    def in_transaction(self) -> bool:
-        """True if a transaction is open, according to the server's last response."""
-        return self._native is not None and not self.closed and self._native.in_transaction
-
-    @property
-    def total_changes(self) -> int:
-        """The number of rows changed by INSERT, UPDATE and DELETE."""
-        return self._total_changes
 
     def connect(self) -> None:
         """Find the leader and open the database now."""
@@ -122,46 +106,31 @@ class Connection(UnsupportedMethods, ConnectionBase):
 
     def commit(self) -> None:
         """Commit the open transaction; nothing happens without one."""
-        self._end("COMMIT")
+        finish(self._end("commit"))
 
     def rollback(self) -> None:
         """Roll the open transaction back; nothing happens without one."""
-        self._end("ROLLBACK")
+        finish(self._end("rollback"))
 
     @contextlib.contextmanager
     def transaction(self) -> Generator[None, None, None]:
         """Run the block in a transaction; roll back if it raises."""
         self.check_thread()
-        self.check_usable()
         self._check_not_nested()
         self.execute("BEGIN")
         self._in_block = True
         try:
             yield
         except BaseException:
-            self._in_block = False
-            if not self.closed:
-                try:
-                    self.rollback()
-                except Error:
-                    self.force_close_transport()
+            if not finish(self._abort_block()):
+                self.force_close_transport()
             raise
         self._in_block = False
         self.commit()
 
     def set_session_mode(self, mode: str) -> None:
         """Change the mode of later transactions; with ``read_only`` the server rejects writes."""
-        self.check_thread()
-        new_mode = self._checked_mode(mode)
-        self.check_usable()
-        if new_mode != self._session_mode and self._native is not None:
-            if self.in_transaction:
-                text = "set_session_mode() cannot be called inside a transaction"
-                raise InterfaceError(text)
-            if "read_only" in {new_mode, self._session_mode}:
-                on = int(new_mode == "read_only")
-                self.run("pragma", f"PRAGMA query_only = {on}", ())
-        self._session_mode = new_mode
+        finish(self._set_session_mode(mode))
 
     def cursor(self, **unsupported: object) -> Cursor:
         """Return a new cursor."""
@@ -226,7 +195,7 @@ class Connection(UnsupportedMethods, ConnectionBase):
 
     def __repr__(self) -> str:
         """Show the address, the database and the state."""
-        state = self._state_name(self._native is not None)
+        state = self._state_name()
         return f"<Connection address={self._address!r} database={self._database!r} {state}>"
 
     # Used by cursors.
@@ -245,25 +214,8 @@ class Connection(UnsupportedMethods, ConnectionBase):
 
     def run(self, verb: str, sql: str, values: tuple[Any, ...]) -> StatementResult:
         """Run one statement; wait up to `busy_timeout` for the write lock."""
-        native = self._session()
-        pauses = delays(self._busy_timeout)
-        while True:
-            try:
-                result = self._perform(native, sql, values)
-                break
-            except OperationalError as error:
-                pause = next(pauses, None) if is_busy(error) else None
-                if pause is None:
-                    raise
-                time.sleep(pause)
-        if result is not None and verb in CHANGING:
-            self.changed(max(result.rowcount, 0))
-        limit = self._max_total_rows
-        if result is not None and limit is not None and len(result.rows) > limit:
-            self._invalidated = True
-            native.close()
-            raise too_many_rows(limit, len(result.rows))
-        return StatementResult.of(verb, result)
+        core = self._session()._core  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        return finish(self._run(core, verb, sql, values))
 
     def run_script(self, script: str) -> None:
         """Run the statements of a script."""
@@ -271,7 +223,7 @@ class Connection(UnsupportedMethods, ConnectionBase):
         try:
             native.executescript(script)
         except Error as error:
-            self._check_lost(native)
+            self._invalidated |= native.address is None
             raise_translated(error)
 
     @contextlib.contextmanager
@@ -312,31 +264,5 @@ class Connection(UnsupportedMethods, ConnectionBase):
                     if self._session_mode == "read_only":
                         native.perform(TYPED, "PRAGMA query_only = 1", ())
                 self._native = native
+                self._core = native._core  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
         return self._native
-
-    def _perform(self, native: Native, sql: str, values: tuple[Any, ...]) -> _native.Result | None:
-        try:
-            result: _native.Result | None = native.perform(TYPED, sql, (values,))
-        except Error as error:
-            self._check_lost(native)
-            if self._closed:
-                text = f"Connection force-closed during operation (id={id(self)})"
-                raise InterfaceError(text) from error
-            raise_translated(error)
-        return result
-
-    def _check_lost(self, native: Native) -> None:
-        if native.address is None:
-            self._invalidated = True
-
-    def _end(self, sql: str) -> None:
-        self.check_thread()
-        self.check_usable()
-        self._check_outside(sql.lower())
-        if self._native is None or not self._native.in_transaction:
-            return
-        try:
-            self.run(sql.lower(), sql, ())
-        except OperationalError as error:
-            if not is_no_transaction_error(error):
-                raise

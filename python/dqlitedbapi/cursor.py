@@ -6,7 +6,6 @@ from collections.abc import Iterable, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from dqlitedbapi._connection_base import too_many_returned
 from dqlitedbapi._cursor_base import CursorBase, StatementResult
 from dqlitedbapi._sql import (
     bind_parameters,
@@ -43,10 +42,7 @@ class Cursor(CursorBase):
         verb = verb_of(operation)
         connection = self._connection
         with self._exclusive():
-            is_busy_timeout, milliseconds = busy_timeout_pragma(operation)
-            if is_busy_timeout:
-                if milliseconds is not None:
-                    connection.busy_timeout = milliseconds / 1000
+            if verb == "pragma" and busy_timeout_pragma(operation, connection):
                 self._set_result(
                     StatementResult.of_busy_timeout(round(connection.busy_timeout * 1000))
                 )
@@ -70,12 +66,8 @@ class Cursor(CursorBase):
             total.rowcount = 0
             for parameters in seq_of_parameters:
                 self._check()
-                total.add(
-                    self._connection.run(verb, operation, bind_parameters(operation, parameters))
-                )
-                if limit is not None and len(total.rows) > limit:
-                    raise too_many_returned(limit, len(total.rows))
-                self._completed += 1
+                values = bind_parameters(operation, parameters)
+                self._add(total, self._connection.run(verb, operation, values), limit)
             self._set_result(total)
         return self
 

@@ -10,7 +10,6 @@ from typing import Any
 from sphinx.application import Sphinx
 
 import dqlite
-from dqlite._blocking.executor import Executor
 from dqlite._core.unsupported import Unsupported
 
 project = "dqlite"
@@ -46,8 +45,7 @@ CONTENTS_ROW = re.compile(r"^\| \[(.+?)\]\((.+?)\.md\)", re.MULTILINE)
 FOR_THE_PACKAGE = re.compile(r"\. (For (cursors|scripts|`[\w.]+`)|Private)\.$")
 INTERNAL = {
     *("after_fork", "close_others", "connection_targets", "connection_tls", "count_changes"),
-    *("give_back", "projection", "readonly", "send", "statements", "throw", "undo"),
-    *(vars(Executor).keys() - {"interrupt"}),
+    *("give_back", "projection", "send", "throw", "undo"),
 }
 
 

@@ -74,7 +74,8 @@ fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
     module.getattr(name)
 }
 
-const fn outcome_word(outcome: Outcome) -> &'static str {
+/// The value of the attribute `outcome`.
+pub(crate) const fn outcome_word(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::NotSent => "not_sent",
         Outcome::Refused => "refused",
@@ -82,7 +83,8 @@ const fn outcome_word(outcome: Outcome) -> &'static str {
     }
 }
 
-const fn retry_word(retry: Retry) -> &'static str {
+/// The value of the attribute `retry`.
+pub(crate) const fn retry_word(retry: Retry) -> &'static str {
     match retry {
         Retry::No => "no",
         Retry::Here => "here",

@@ -13,6 +13,8 @@
 //! | `row_stream` | the rows of an unfinished result |
 //! | `statement_lock`, `statement_queue` | the order of statements on one connection |
 //! | `statement`, `transaction_state` | kind and effect of a statement, the open transaction |
+//! | `sql_text` | the lexer for Python: tokens, scripts, kinds of statements, quoting |
+//! | `retry` | back-off, attempts of a transaction, idempotency tokens |
 //! | `result_shape`, `result` | the requested and the complete result |
 //! | `encode`, `decode`, `datetime`, `record` | values and rows |
 //! | `config`, `connect` | connection options, the search for the leader |
@@ -48,7 +50,9 @@ mod pending_statement;
 mod record;
 mod result;
 mod result_shape;
+mod retry;
 mod row_stream;
+mod sql_text;
 mod statement;
 mod statement_batch;
 mod statement_lock;
@@ -62,6 +66,8 @@ use pyo3::types::PyBytes;
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     detach::register(module)?;
+    retry::register(module)?;
+    sql_text::register(module)?;
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<future::StatementFuture>()?;
     module.add_class::<arrow::ArrowSchema>()?;
@@ -87,13 +93,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(errors::code_name, module)?)?;
     module.add_function(wrap_pyfunction!(errors::code_names, module)?)?;
     module.add_function(wrap_pyfunction!(node::stop_nodes, module)?)?;
-    module.add_function(wrap_pyfunction!(statement::begins_transaction, module)?)?;
-    module.add_function(wrap_pyfunction!(statement::is_complete, module)?)?;
-    module.add_function(wrap_pyfunction!(statement::parameters, module)?)?;
-    module.add_function(wrap_pyfunction!(statement::split, module)?)?;
-    module.add_function(wrap_pyfunction!(statement::split_lines, module)?)?;
-    module.add_function(wrap_pyfunction!(statement::statement_kind, module)?)?;
-    module.add_function(wrap_pyfunction!(statement::statement_verb, module)?)?;
     module.add(
         "HANDSHAKE",
         PyBytes::new(module.py(), &capture::HANDSHAKE_BYTES),

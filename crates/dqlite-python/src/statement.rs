@@ -323,66 +323,10 @@ pub(crate) fn text<'a>(sql: &'a Bound<'_, PyString>) -> PyResult<&'a str> {
     sql.to_str().map_err(|error| {
         let py = sql.py();
         if error.is_instance_of::<PyUnicodeEncodeError>(py) {
-            return errors::programming(py, "the SQL text holds a lone surrogate");
+            let start = error.value(py).getattr("start");
+            let place = start.map_or_else(|_| String::new(), |at| format!(" at position {at}"));
+            return errors::programming(py, format!("the SQL text holds a lone surrogate{place}"));
         }
         error
     })
-}
-
-/// Returns the kind of a statement. Two statements are a `ProgrammingError`.
-#[pyfunction]
-pub(crate) fn statement_kind(py: Python<'_>, sql: &str) -> PyResult<&'static str> {
-    Ok(Statement::parse(py, sql)?.word())
-}
-
-/// Returns the verb of a statement in lower case. Two statements are a `ProgrammingError`.
-#[pyfunction]
-pub(crate) fn statement_verb(py: Python<'_>, sql: &str) -> PyResult<&'static str> {
-    Ok(Statement::parse(py, sql)?.verb())
-}
-
-/// Returns true if `sqlite3` begins a transaction before this statement: its first word is INSERT,
-/// UPDATE, DELETE or REPLACE. `WITH ... INSERT` is none of these.
-#[pyfunction]
-pub(crate) fn begins_transaction(sql: &str) -> bool {
-    const WORDS: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "REPLACE"];
-    let mut tokens = Tokens::new(sql.as_bytes()).filter(|token| token.kind != TokenKind::Comment);
-    tokens
-        .next()
-        .is_some_and(|first| WORDS.iter().any(|word| first.is(word)))
-}
-
-/// Returns the names of the parameters in order, None for those without a name.
-#[pyfunction]
-pub(crate) fn parameters(py: Python<'_>, sql: &str) -> PyResult<Vec<Option<String>>> {
-    Ok(Statement::parse(py, sql)?.names().to_vec())
-}
-
-/// Returns true if the text ends with a complete statement.
-#[pyfunction]
-pub(crate) fn is_complete(text: &str) -> bool {
-    sql::is_complete(text)
-}
-
-/// Returns the statements of a script, without comments and blanks between them.
-#[pyfunction]
-pub(crate) fn split(script: &str) -> Vec<String> {
-    sql::statements(script)
-        .filter_map(|statement| statement.sql().map(str::to_owned))
-        .collect()
-}
-
-/// Returns the statements of a script, each with the number of its first line.
-#[expect(clippy::naive_bytecount, reason = "scripts are read once, and short")]
-#[pyfunction]
-pub(crate) fn split_lines(script: &str) -> Vec<(usize, String)> {
-    let (mut line, mut at) = (1, 0);
-    sql::statements(script)
-        .filter_map(|statement| {
-            let gap = script.as_bytes().get(at..statement.start)?;
-            line += gap.iter().filter(|byte| **byte == b'\n').count();
-            at = statement.start;
-            Some((line, statement.sql()?.to_owned()))
-        })
-        .collect()
 }

@@ -71,6 +71,13 @@ impl StatementBatch {
         for (index, (sql, args)) in statements.into_iter().enumerate() {
             let mut add = || {
                 let statement = Statement::parse(py, statement::text(&sql)?)?;
+                if statement
+                    .kind()
+                    .is_some_and(StatementKind::controls_transaction)
+                {
+                    let text = "a batch is a transaction of its own, so it cannot begin or end one";
+                    return Err(errors::programming(py, text));
+                }
                 let params = encode::parameters(&statement, &args, strict)?;
                 batch::push_statement(&mut all, statement.sql(), &params)
                     .map_err(|violation| errors::violation(py, &violation))?;
@@ -106,19 +113,10 @@ impl StatementBatch {
     /// Returns true if a server may be able to run it as one request.
     #[getter]
     fn is_one_request(&self) -> bool {
-        let writes = |one: &Statement| one.kind().is_some_and(StatementKind::counts_rows);
-        let reads = |one: &Statement| {
-            matches!(
-                one.kind(),
-                Some(StatementKind::Select | StatementKind::Values)
-            )
-        };
-        let (mut all, mut any) = (true, false);
-        for one in &self.statements {
-            any |= writes(one);
-            all &= (writes(one) && !one.rolls_back()) || reads(one);
-        }
-        all && any && self.params.as_ref().size(1) < batch::REQUEST_BYTES_MAX
+        let kind = |one: &Statement| one.kind().unwrap_or(StatementKind::Other);
+        let statements = self.statements.iter();
+        batch::may_group(statements.map(|one| (kind(one), one.rolls_back())))
+            && self.params.as_ref().size(1) < batch::REQUEST_BYTES_MAX
     }
 
     /// Converts the rows of the reply.

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from dqlite import _native, exceptions
+from dqlite._connect_options import Options
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -27,16 +28,25 @@ def fetch(
     return _repeat(ask, seconds, is_repeatable=address is None)
 
 
-def fetch_to(config: _native.Config, seconds: float, database: str, directory: Path) -> None:
-    """Write the leader's files to ``copy.db`` and ``copy.db-wal`` in `directory`.
+class DatabaseFiles(NamedTuple):
+    """The files of the database of a connection. Any thread may fetch them."""
 
-    `seconds` limits the search for the leader and each wait for data, not the whole copy.
-    """
+    options: Options
 
-    def ask(left: float) -> None:
-        _native.Admin(config, left).dump_to(database, directory)
+    @property
+    def seconds(self) -> float:
+        """The timeout of the search for the leader and of each wait, not of the whole copy."""
+        options = self.options
+        return options.config.connect_timeout if options.timeout is None else options.timeout
 
-    _repeat(ask, seconds, is_repeatable=True)
+    def dump_to(self, directory: Path) -> None:
+        """Write the leader's files to ``copy.db`` and ``copy.db-wal`` in `directory`."""
+        config = self.options.config
+
+        def ask(left: float) -> None:
+            _native.Admin(config, left).dump_to(config.database, directory)
+
+        _repeat(ask, self.seconds, is_repeatable=True)
 
 
 def _repeat(ask: Callable[[float], T], seconds: float, *, is_repeatable: bool) -> T:

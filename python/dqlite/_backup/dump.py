@@ -7,28 +7,23 @@ tables are restored with ``PRAGMA writable_schema``, which nodes refuse.
 
 from __future__ import annotations
 
-import re
 import sqlite3
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
+from dqlite._native import quote_identifier
+from dqlite._sql.text import unquoted, words
 
 Statements: TypeAlias = list[tuple[int, str]]
 """Statements of a script, each with its line number."""
 
 _DEFER: Final = "PRAGMA defer_foreign_keys=ON"
-_IS_VIRTUAL: Final = re.compile(r"\s*CREATE\s+VIRTUAL\s+TABLE\b", re.IGNORECASE)
-_IS_FULL_TEXT: Final = re.compile(r"\bUSING\s+fts[345]\b", re.IGNORECASE)
-_CONTENT: Final = re.compile(r"\bcontent\s*=\s*(?P<table>'[^']*'|\"[^\"]*\"|\w+)", re.IGNORECASE)
-_VIRTUAL_ROW: Final = re.compile(
-    r"\s*INSERT\s+INTO\s+sqlite_(?:master|schema)\s*\([^)]*\)\s*VALUES\s*"
-    r"\('table','(?P<name>(?:[^']|'')*)'",
-    re.IGNORECASE,
-)
+_FULL_TEXT: Final = {("using", module) for module in ("fts3", "fts4", "fts5")}
 _SHADOW_SUFFIXES: Final = (
     *("_config", "_content", "_data", "_docsize", "_idx", "_segdir", "_segments", "_stat"),
     *("_node", "_parent", "_rowid"),
@@ -43,9 +38,9 @@ def dump(source: sqlite3.Connection) -> Iterator[str]:
             "WHERE type = 'table' AND sql NOT NULL AND name NOT LIKE 'sqlite_%' ORDER BY rowid"
         )
     )
-    virtual = {name for name, sql in tables.items() if _IS_VIRTUAL.match(sql)}
+    virtual = {name for name, sql in tables.items() if words(sql, 2) == ["create", "virtual"]}
     has_foreign_keys = any(
-        source.execute(f"PRAGMA foreign_key_list({_quoted(name)})").fetchone()
+        source.execute(f"PRAGMA foreign_key_list({quote_identifier(name)})").fetchone()
         for name in tables.keys() - virtual
     )
     if not virtual and not has_foreign_keys:
@@ -94,14 +89,22 @@ def _is_dump(statements: Statements) -> bool:
 
 
 def _creates_table(sql: str) -> bool:
-    return re.match(r"\s*CREATE\s+TABLE\b", sql, re.IGNORECASE) is not None
+    return words(sql, 2) == ["create", "table"]
+
+
+def _virtual_table(sql: str) -> str | None:
+    """Return the name of the table that a statement inserts into the schema, or None."""
+    if words(sql, 3)[::2] not in (["insert", "sqlite_master"], ["insert", "sqlite_schema"]):
+        return None
+    tokens = _native.tokens(sql)
+    return unquoted(tokens[tokens.index("'table'") + 2]) if "'table'" in tokens[:-2] else None
 
 
 def _without_writable_schema(statements: Statements) -> Statements:
     """Load the dump into a local database, and dump that again."""
-    names = [match["name"] for _, sql in statements if (match := _VIRTUAL_ROW.match(sql))]
+    names = [name for _, sql in statements if (name := _virtual_table(sql))]
     # Python's dumps also have the rows of virtual tables, which do not exist yet at that point.
-    doubled = tuple(f"INSERT INTO {_quoted(name.replace(chr(39) * 2, chr(39)))} " for name in names)
+    doubled = tuple(f"INSERT INTO {quote_identifier(name)} " for name in names)
     with tempfile.TemporaryDirectory(prefix="dqlite-") as directory:
         file = Path(directory) / "dump.db"
         try:
@@ -118,28 +121,36 @@ def _without_writable_schema(statements: Statements) -> Statements:
 
 def _rows(source: sqlite3.Connection, name: str, sql: str) -> Iterator[str]:
     """Yield an INSERT for each row."""
-    table = _quoted(name)
+    table = quote_identifier(name)
     columns = [column[1] for column in source.execute(f"PRAGMA table_info({table})")]
     named = ""
-    if _IS_FULL_TEXT.search(sql):
-        content = _CONTENT.search(sql)
-        if content is not None and content["table"] in {"''", '""'}:
+    if _is_full_text(sql):
+        if _content(sql) == "":
             text = f"the full-text table {name!r} does not store its content: use backup()"
             raise exceptions.NotSupportedError(text)
         if _has_external_content(sql):
             yield f"INSERT INTO {table}({table}) VALUES('rebuild');"
             return
         columns = ["rowid", *columns]
-        named = f"({', '.join(map(_quoted, columns))})"
-    values = "||','||".join(f"quote({_quoted(column)})" for column in columns)
+        named = f"({', '.join(map(quote_identifier, columns))})"
+    values = "||','||".join(f"quote({quote_identifier(column)})" for column in columns)
     start = f"INSERT INTO {table}{named} VALUES(".replace("'", "''")
     for (row,) in source.execute(f"SELECT '{start}'||{values}||')' FROM {table}"):  # noqa: S608
         yield f"{row};"
 
 
+def _is_full_text(sql: str) -> bool:
+    return not _FULL_TEXT.isdisjoint(pairwise(words(sql)))
+
+
+def _content(sql: str) -> str | None:
+    """Return the option ``content`` of a full-text table, or None."""
+    tokens = words(sql)
+    values = (
+        tokens[at + 2] for at, pair in enumerate(pairwise(tokens)) if pair == ("content", "=")
+    )
+    return next(map(unquoted, values), None)
+
+
 def _has_external_content(sql: str) -> bool:
-    return _IS_FULL_TEXT.search(sql) is not None and _CONTENT.search(sql) is not None
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
+    return _is_full_text(sql) and _content(sql) is not None

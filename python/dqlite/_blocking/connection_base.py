@@ -1,82 +1,82 @@
-"""Properties, copies and query loggers of a connection."""
+"""Properties, copies and single statements of a synchronous connection."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from time import monotonic
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
-from dqlite._blocking.executor import Executor
-from dqlite._connect_options import Timeout, seconds_left
-from dqlite._core.consistency import Consistency
-from dqlite._core.session_state import VERSION
-from dqlite._core.unsupported import Unsupported
-from dqlite._query_log import LoggedQuery, check_callback
+from dqlite import _native
+from dqlite._backup.database_files import DatabaseFiles, fetch
+from dqlite._blocking.executor import BlockingExecutor, finish
+from dqlite._connect_options import Options, Timeout, deadline_after, seconds_left
+from dqlite._core.connection import SharedConnection
+from dqlite._core.executemany import all_or_nothing
+from dqlite._core.transaction_control import TransactionControl
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from dqlite._backup.copies import BackupTarget
 
 
-class ConnectionBase(Unsupported, Executor):
-    """The part of `Connection` that does not run statements."""
+class ConnectionBase(SharedConnection[BlockingExecutor]):
+    """The part of `Connection` that does not know cursors and transactions."""
+
+    def __init__(self, checked: Options, control: TransactionControl | None = None) -> None:
+        """Start without a session; nothing is sent."""
+        super().__init__(BlockingExecutor(checked))
+        self._control = TransactionControl() if control is None else control
+        self._on_connect: Callable[[Any], object] | None = None
 
     @property
-    def database(self) -> str:
-        """The name of the database."""
-        return self._state.options.config.database
+    def on_connect(self) -> Callable[[Any], object] | None:
+        """The function that is called for each new session; see `connect`."""
+        return self._on_connect
+
+    @on_connect.setter
+    def on_connect(self, callback: Callable[[Any], object] | None) -> None:
+        self._on_connect = callback
+        self._core.on_connect = None if callback is None else partial(self._greet, callback)
 
     @property
-    def name(self) -> str:
-        """The name given to `connect`, or that of the database."""
-        return self._state.options.name
+    def statements(self) -> int:
+        """The number of statements so far. For cursors."""
+        return self._core.statements
 
     @property
-    def address(self) -> str | None:
-        """The node of the current session, or None."""
-        return self._state.address
-
-    @property
-    def session_number(self) -> int:
-        """The number of sessions so far: 1 after connecting, one more after each reconnect."""
-        return self._state.session_number
+    def readonly(self) -> int:
+        """The number of read-only blocks around the running code. Private."""
+        return self._core.readonly
 
     @property
     def closed(self) -> bool:
         """Whether `close` was called."""
-        return self._state.closed
-
-    @property
-    def in_transaction(self) -> bool:
-        """Whether a transaction is open, according to the server's last response."""
-        return self._state.in_transaction
+        return self._core.closed
 
     @property
     def transaction_broken(self) -> bool:
         """Whether the open transaction can only be rolled back."""
-        return self._state.broken
+        return self._core.broken
 
     @property
     def timeout(self) -> float | None:
         """The default timeout of a call in seconds; None for no limit."""
-        return self._state.options.timeout
+        return self._core.options.timeout
 
     @timeout.setter
     def timeout(self, value: float | None) -> None:
-        self._state.options = self._state.options._replace(timeout=value)
+        self._core.options = self._core.options._replace(timeout=value)
 
     @property
     def busy_timeout(self) -> float:
         """How long a statement waits for the write lock, in seconds."""
-        return self._state.options.busy_timeout
+        return self._core.options.busy_timeout
 
     @busy_timeout.setter
     def busy_timeout(self, value: float) -> None:
-        self._state.options = self._state.options._replace(busy_timeout=value)
-
-    @property
-    def consistency(self) -> Consistency:
-        """The consistency level; see `with_consistency`."""
-        return self._state.options.consistency
+        self._core.options = self._core.options._replace(busy_timeout=value)
 
     def staleness(self, timeout: Timeout = ...) -> float | None:
         """Return the maximum staleness of the next read, in seconds.
@@ -84,21 +84,15 @@ class ConnectionBase(Unsupported, Executor):
         The read includes all writes older than that. Returns None if the node cannot tell, because
         it has lost contact with the leader.
         """
-        seconds = self._seconds(timeout)
-        deadline = None if seconds is None else monotonic() + seconds
-        with self._connection_lock.turn(seconds):
-            self._start_statement()
-            session = self._ready(deadline)
-            return session.staleness(seconds_left(deadline, monotonic()))
+        seconds = self._core.seconds(timeout)
+        deadline = deadline_after(seconds)
+        with self._core.connected(seconds, deadline) as session:
+            return session.staleness(seconds_left(deadline))
 
     @property
     def server_version(self) -> tuple[int, ...]:
         """The SQLite version of the server. Each session asks for it once."""
-        known = self._state.server_version
-        if known is not None and self._state.usable() and not self.closed:
-            return known
-        cell = self._state.projections.cell(0)
-        return self._state.learn_version(self.perform(cell, VERSION, (), begins=False))
+        return finish(self._server_version())
 
     def iterdump(self, *, filter: str | None = None) -> Iterator[str]:
         """Yield the database as SQL text, line by line, as ``sqlite3`` does.
@@ -134,24 +128,95 @@ class ConnectionBase(Unsupported, Executor):
 
         return copies.serialize(self, name)
 
-    def set_trace_callback(self, callback: Callable[[str], object] | None) -> None:
-        """Call `callback` with each statement before it is sent; None turns this off."""
-        if callback is not None:
-            check_callback(callback)
-        self._trace = callback
+    def interrupt(self) -> None:
+        """End the call that is running in another thread; nothing happens if there is none.
 
-    def add_query_logger(self, callback: Callable[[LoggedQuery], object]) -> None:
-        """Call `callback` with a `LoggedQuery` after each statement::
-
-            conn.add_query_logger(lambda query: print(f"{query.elapsed:.4f} s  {query.sql}"))
-
-        An exception of the callback reaches the caller of the statement.
+        This also ends calls of several statements, such as `executemany`, `executescript`,
+        `bulk_load` and `run_transaction`, but not a `transaction` block. The call raises
+        StatementTimeoutError with the text "interrupted", the code of SQLITE_INTERRUPT, and the
+        same outcome as after a timeout. Our nodes also stop the statement; other servers finish it
+        first. The connection stays usable; an open transaction can only be rolled back.
         """
-        check_callback(callback)
-        if callback not in self._loggers:
-            self._loggers.append(callback)
+        self._core.interrupt()
 
-    def remove_query_logger(self, callback: Callable[[LoggedQuery], object]) -> None:
-        """Remove a query logger; nothing happens if it is not registered."""
-        if callback in self._loggers:
-            self._loggers.remove(callback)
+    def open(self) -> None:
+        """Find the leader and open the database, unless there is a session. Private."""
+        with self._core.connected(None, None):
+            pass
+
+    def perform(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        timeout: Timeout = ...,
+        *,
+        begins: bool = True,
+    ) -> Any:
+        """Run one statement and return its result in the shape of `projection`. Private."""
+        return self._core.run(projection, sql, args, timeout, self._control if begins else None)
+
+    def perform_many(
+        self, projection: _native.Projection, sql: str, sets: Iterable[Any], timeout: Timeout
+    ) -> Any:
+        """Run one statement with each set of parameters; all take effect or none. Private."""
+        core = self._core
+
+        def send() -> Awaitable[Any]:
+            return core.perform_sets(projection, sql, sets, core.seconds(timeout))
+
+        with self.one_call():
+            return finish(all_or_nothing(core, sql, send, timeout, self._control))
+
+    def one_call(self, deadline: float | None = None) -> AbstractContextManager[object]:
+        """Return a block whose statements end together, at `deadline` or an interrupt. Private."""
+        return self._core.limited(deadline)
+
+    def enter_block(self, timeout: Timeout) -> object | None:
+        """Lock out other threads; returns None inside a block of this thread. Private."""
+        return finish(self._core.enter_block(timeout))
+
+    def leave_block(self) -> None:
+        """Let other threads in again. Private."""
+        self._core.lock.leave_block()
+
+    def pause(self, seconds: float, call: object = None) -> None:  # noqa: ARG002 - it was public
+        """Sleep, but return early after an interrupt. Private."""
+        finish(self._core.sleep(seconds))
+
+    def break_transaction(self) -> None:
+        """Allow only a rollback in the open transaction. Private."""
+        self._core.mark(broken=True)
+
+    def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
+        """Wait until a stream has more rows or ends. For cursors."""
+        core = self._core
+        with core.lock.turn(core.seconds(...)):
+            core.read_on(session, stream)
+
+    def reader(self, session: _native.Connection, stream: _native.Stream) -> Callable[[], None]:
+        """Return `read_on` for other threads, also if this thread is in a block. For cursors."""
+        if self._core.lock.is_inside():
+            return lambda: self._core.read_on(session, stream)
+        return partial(self.read_on, session, stream)
+
+    def dump_files(self) -> dict[str, bytes]:
+        """Fetch the database file and its WAL from the leader, into memory. Private."""
+        return fetch(self._core.options.config, self._files().seconds, self.database)
+
+    def dump_to(self, directory: Path) -> None:
+        """Write the database file and its WAL to a directory. Private."""
+        self._files().dump_to(directory)
+
+    def _files(self) -> DatabaseFiles:
+        return DatabaseFiles(self._core.options._replace(timeout=self._core.seconds(...)))
+
+    @classmethod
+    async def _greet(cls, callback: Callable[[Any], object], core: BlockingExecutor) -> None:
+        """Call `on_connect` with a temporary connection that uses a new session."""
+        guest = cls(core.options)
+        guest._lent = core
+        try:
+            callback(guest)
+        finally:
+            core.session, core.closed = None, True

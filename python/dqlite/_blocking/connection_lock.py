@@ -16,12 +16,12 @@ class ConnectionLock:
         """Create an unlocked lock."""
         self._name = name
         self._lock = threading.Lock()
-        self._block: object | None = None
+        self.block: object | None = None
         self._owner: int | None = None
 
     def is_inside(self) -> bool:
         """Return whether the current thread is inside a transaction block."""
-        return self._block is not None and self._owner == threading.get_ident()
+        return self.block is not None and self._owner == threading.get_ident()
 
     def take(self, timeout: float | None) -> bool:
         """Lock for one statement; StatementTimeoutError after `timeout` seconds.
@@ -53,18 +53,18 @@ class ConnectionLock:
             return None
         self._take(timeout)
         self._owner = threading.get_ident()
-        self._block = block = object()
+        self.block = block = object()
         return block
 
     def leave_block(self) -> None:
         """Unlock after a transaction block."""
-        self._block = self._owner = None
+        self.block = self._owner = None
         self._lock.release()
 
     def _take(self, timeout: float | None) -> None:
         wait = -1 if timeout is None else timeout
         if self._lock.acquire(blocking=False) or self._lock.acquire(timeout=wait):
             return
-        holder = "a transaction" if self._block is not None else "another call"
+        holder = "a transaction" if self.block is not None else "another call"
         text = f"waited {timeout} s for {holder} on connection {self._name!r}"
         raise exceptions.StatementTimeoutError(text, outcome="not_sent")

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable
-from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-from dqlite import exceptions
+from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._connect_options import Timeout
-from dqlite._core.session_state import SessionState
+from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor
@@ -22,8 +21,6 @@ if TYPE_CHECKING:
 
 Hook: TypeAlias = Callable[[Connection], object]
 """A callback of the pool. It receives a connection; its result is ignored."""
-
-RESET_TIMEOUT_S: Final = 1.0
 
 
 class PooledConnection(Connection):
@@ -39,7 +36,7 @@ class PooledConnection(Connection):
     ) -> None:
         """Wrap a member of the pool; see `ConnectionPool.acquire`."""
         super().__init__(member.connection.options, TransactionControl(*control))
-        self._state = member.connection
+        self._lent = member.connection
         self._row_factory = row_factory
         self._origin: tuple[ConnectionPool, SessionPool, SessionMember] | None = (
             pool,
@@ -61,26 +58,24 @@ class PooledConnection(Connection):
         """Give up the session; any further use of this object is an InterfaceError."""
         self._origin = None
         self.close_others()
-        self._state = _ReleasedState(self._state.options)
+        core, self._lent = self._core, _ReleasedExecutor(self._core.options)
+        core.end_lease()
 
     def open_by(self, deadline: float | None) -> None:
         """Find the leader and open the database, unless there is a session."""
-        with self._connection_lock.turn(None):
-            self._ready(deadline)
+        with self._core.connected(None, deadline):
+            pass
 
     def clean(self) -> None:
         """Roll back an open transaction and drop unread results."""
-        state = self._state
+        state = self._core
         session = state.session
         if session is None or session.closed or session.foreign:
             state.mark(broken=False)
             return
         session.leave_all()
         if state.in_transaction:
-            try:
-                self._roll_back(monotonic() + RESET_TIMEOUT_S)
-            except exceptions.Error:
-                state.terminate()
+            finish(state.reset())
 
     def execute_whole(self, sql: str, params: tuple[Any, ...], timeout: Timeout) -> Cursor:
         """Run one statement and return a cursor that holds all its rows."""
@@ -113,13 +108,12 @@ class PooledConnection(Connection):
         )
 
 
-class _ReleasedState(SessionState):
-    """The state of a connection after its return."""
+class _ReleasedExecutor(BlockingExecutor):
+    """The executor of a connection after its return."""
 
     def check(self) -> None:
         """Raise InterfaceError."""
-        text = "connection was released to its pool"
-        raise exceptions.InterfaceError(text)
+        refuse_released()
 
 
 class _CompleteCursor(Cursor):

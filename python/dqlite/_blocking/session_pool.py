@@ -6,12 +6,12 @@ import threading
 from time import monotonic
 from typing import TypeAlias
 
+from dqlite._blocking.executor import BlockingExecutor
 from dqlite._connect_options import Options
 from dqlite._core import after_fork
 from dqlite._core.pool_state import Member, PoolCounters, PoolLimits, PoolState
-from dqlite._core.session_state import SessionState
 
-SessionMember: TypeAlias = Member[SessionState]
+SessionMember: TypeAlias = Member[BlockingExecutor]
 
 
 class _Waiter:
@@ -43,7 +43,7 @@ class SessionPool:
     def __init__(self, limits: PoolLimits, options: Options) -> None:
         """Start empty; `options` are those of the connections."""
         self._options = options
-        self._state: PoolState[SessionState, _Waiter] = PoolState(limits)
+        self._state: PoolState[BlockingExecutor, _Waiter] = PoolState(limits)
         # The garbage collector may return a forgotten connection while this thread has the lock.
         self._lock = threading.RLock()
         self._returned = threading.Condition(self._lock)
@@ -177,7 +177,7 @@ class SessionPool:
             self._state.release_place()
 
     def _new_member(self) -> SessionMember:
-        session = SessionState(self._options)
+        session = BlockingExecutor(self._options)
         session.on_leader_lost = self._leader_lost
         return Member(session, self._state.limits.expiry(monotonic()))
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import re
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
 from dqlite import _native, exceptions
+from dqlite._sql.text import words
 
 if TYPE_CHECKING:
     from dqlite._core.session_state import SessionState
@@ -37,7 +39,8 @@ class ReadLevel(NamedTuple):
         )
 
 
-_OF_SESSION: Final = re.compile(r"last_insert_rowid|changes\s*\(", re.IGNORECASE)
+_OF_SESSION: Final = {(name, "(") for name in ("changes", "last_insert_rowid", "total_changes")}
+"""The tokens of calls that ask about the session itself."""
 
 
 def connection_for(connection: Any, level: ReadLevel | None, sql: str) -> Any:
@@ -50,10 +53,9 @@ def connection_for(connection: Any, level: ReadLevel | None, sql: str) -> Any:
         return connection
     if level.consistency in {connection.consistency, "linearizable"}:
         return connection
-    reads = _native.statement_kind(sql) == "read"
-    if not reads or _native.statement_verb(sql) not in {"select", "values"}:
+    if _native.statement_verb(sql) not in {"select", "values"}:
         return connection
-    if _OF_SESSION.search(sql) is not None:
+    if not _OF_SESSION.isdisjoint(pairwise(words(sql))):
         return connection
     return connection.with_consistency(
         level.consistency,
@@ -68,69 +70,22 @@ def confirming(state: SessionState, level: ReadLevel | None) -> AbstractContextM
     return state.linearizable() if is_linearizable else nullcontext()
 
 
-FENCE: Final = (
-    "INSERT INTO _dqlite_fence VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET n = n + 1",
-    (
-        "CREATE TABLE IF NOT EXISTS _dqlite_fence"
-        " (id INTEGER PRIMARY KEY CHECK (id = 1), n INTEGER) WITHOUT ROWID"
-    ),
-)
-"""What replaces a barrier if the server has none: a write that only the leader can commit.
+async def write_fence(run: Callable[[str], Awaitable[object]]) -> object:
+    """Confirm the leader on a server without barriers, by a write that only the leader can commit.
 
-Its table has no row ids, so that it leaves ``last_insert_rowid()`` alone.
-"""
-
-_RESULT: Final = _native.Projection("result")
-
-
-def confirmation(
-    level: Consistency, session: _native.Connection, sql: str
-) -> Literal["barrier", "fence"] | None:
-    """Return how a majority must confirm the leader before a statement.
-
-    A transaction is confirmed once, before its BEGIN.
+    An error is that of a read which was not sent: it does not matter whether the write took effect.
     """
-    if level != "linearizable" or session.in_transaction:
-        return None
-    if session.has_barriers:
-        return "barrier"
-    return "fence" if _needs_fence(sql) else None
-
-
-def _needs_fence(sql: str) -> bool:
-    """Return whether a statement reads. A write relies on its commit."""
-    kind = _native.statement_kind(sql)
-    if kind == "read" and _native.statement_verb(sql) in {"select", "values"}:
-        return "from" in sql.lower()  # others read no table, such as SELECT changes()
-    return kind in {"read", "begin"} or _native.statement_verb(sql) == "savepoint"
-
-
-def write_fence(session: _native.Connection, seconds: float | None) -> None:
-    """Let a majority confirm that the node of this session leads."""
     try:
         try:
-            session.run(_RESULT, FENCE[0], (), seconds)
+            return await run(_native.FENCE_WRITE)
         except exceptions.OperationalError as error:
-            if not is_missing_table(error):
+            if not error.raw_message.startswith("no such table"):
                 raise
-            for statement in reversed(FENCE):
-                session.run(_RESULT, statement, (), seconds)
+        await run(_native.FENCE_CREATE)
+        return await run(_native.FENCE_WRITE)
     except exceptions.Error as error:
-        raise not_read(error) from error.__cause__
-
-
-def is_missing_table(error: exceptions.Error) -> bool:
-    """Return whether the database has no table for `FENCE` yet."""
-    return "no such table: _dqlite_fence" in error.raw_message
-
-
-def not_read(error: exceptions.Error) -> exceptions.Error:
-    """Return the error of a read whose confirmation has failed. The read was not sent.
-
-    It does not matter whether the write of the confirmation has taken effect.
-    """
-    if error.outcome is exceptions.Outcome.UNKNOWN:
-        error.outcome = exceptions.Outcome.REFUSED
-        if not isinstance(error, exceptions.StatementTimeoutError):
-            error.retry = "elsewhere"
-    return error
+        if error.outcome is exceptions.Outcome.UNKNOWN:
+            error.outcome = exceptions.Outcome.REFUSED
+            if not isinstance(error, exceptions.StatementTimeoutError):
+                error.retry = "elsewhere"
+        raise

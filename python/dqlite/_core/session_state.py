@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import contextlib
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from dqlite import _native, exceptions
 from dqlite._core.statement_retry import StatementAttempts
-from dqlite._sql.text import classify
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -18,14 +17,8 @@ if TYPE_CHECKING:
     from dqlite.rows import Shape
 
 
-TRANSACTION_TEST: Final = ("BEGIN", "ROLLBACK")
-"""Statements that show whether a transaction is open: if so, the first one fails without effect."""
-
 NO_FOREIGN_KEYS: Final = "PRAGMA foreign_keys = OFF"
 """Sent in each new session of a connection with ``foreign_keys=False``."""
-
-SET_UP_TRIES: Final = 3
-"""A session that is lost while it is set up is replaced, because the next leader can serve."""
 
 
 @contextlib.contextmanager
@@ -38,18 +31,10 @@ def applying_settings() -> Generator[None]:
         raise exceptions.ConnectionFailedError(text, address=error.address, stage="lost") from error
 
 
-VERSION: Final = "SELECT sqlite_version()"
-"""Asks a server for its SQLite version."""
-
-
-def may_have_rolled_back(session: _native.Connection, error: exceptions.Error) -> bool:
-    """Return whether `error` may have rolled the transaction back.
-
-    The answer to ``ON CONFLICT ROLLBACK`` looks like that of any other constraint error.
-    """
-    if not isinstance(error, exceptions.IntegrityError) or error.code is None:
-        return False
-    return session.in_transaction and not session.closed
+def refuse_released(*_args: object) -> NoReturn:
+    """Raise InterfaceError: the connection was returned to its pool."""
+    text = "connection was released to its pool"
+    raise exceptions.InterfaceError(text)
 
 
 class Projections:
@@ -110,11 +95,6 @@ class SessionState:
         """The node of the current session."""
         session = self.session
         return None if session is None or session.closed else session.address
-
-    def learn_version(self, text: str) -> tuple[int, ...]:
-        """Store the answer to `VERSION`."""
-        self.server_version = version = tuple(int(number) for number in text.split("."))
-        return version
 
     @property
     def broken(self) -> bool:
@@ -217,13 +197,9 @@ class SessionState:
         """Return the seconds to wait before `sql` is retried; raise `error` if it must not be."""
         if error.outcome is exceptions.Outcome.NOT_SENT and error.retry == "no":
             raise error  # wrong arguments: the text may not be a statement at all
-        session = self.session
         kind = _native.statement_kind(sql)
         inside = self.in_transaction
-        if isinstance(error, exceptions.StatementTimeoutError):
-            self.abandoned(sql)
-        elif session is not None:
-            self.judge(session)
+        self.note(error, sql)
         if attempts is None:
             attempts = StatementAttempts(kind, busy_until=monotonic() + self.options.busy_timeout)
         if inside and kind == "rollback" and self.broken:
@@ -236,9 +212,16 @@ class SessionState:
             raise error
         return attempts, pause
 
+    def note(self, error: exceptions.Error, sql: str) -> None:
+        """Update the state after an error of a statement."""
+        if isinstance(error, exceptions.StatementTimeoutError):
+            self.abandoned(sql)
+        elif self.session is not None:
+            self.judge(self.session)
+
     def replace_pragma(self, error: exceptions.Error, sql: str) -> str | None:
         """Return the statement to run instead of a refused PRAGMA, or None; see `pragmas`."""
-        if error.sqlite_errorname != "SQLITE_AUTH" or classify(sql)[0] != "pragma":
+        if error.sqlite_errorname != "SQLITE_AUTH" or _native.statement_verb(sql) != "pragma":
             return None
         from dqlite._sql import pragmas  # noqa: PLC0415 - rarely needed
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
 
-BUSY_PAUSE_S_MAX: Final = 0.1
-SEARCH_PAUSE_S_MAX: Final = 0.25
+BUSY_PAUSES_S: Final = (0.002, 0.1)
+"""The first and the longest pause while the database is locked."""
+SEARCH_PAUSES_S: Final = (0.04, 0.25)
+"""The same while there is no leader. The first retry has no pause."""
 LOST_RETRIES_MAX: Final = 1
 """The number of retries after a lost session. Only statements without effect are retried."""
 
@@ -18,7 +20,7 @@ class StatementAttempts:
     A statement that may have taken effect is never retried: see `Error.retry`.
     """
 
-    __slots__ = ("_busy_until", "_kind", "_lost", "_tried")
+    __slots__ = ("_busy", "_busy_until", "_kind", "_lost", "_search", "_tried")
 
     def __init__(self, kind: str, *, busy_until: float) -> None:
         """Start before the first attempt; retry after BUSY until `busy_until`."""
@@ -26,27 +28,22 @@ class StatementAttempts:
         self._busy_until = busy_until
         self._lost = 0
         self._tried = 0
+        self._busy = _native.Backoff(*BUSY_PAUSES_S)
+        self._search = _native.Backoff(*SEARCH_PAUSES_S)
 
     def pause_after(self, error: exceptions.Error, now: float) -> float | None:
         """Return the seconds to wait before the next attempt; None if there is none."""
         self._tried += 1
         if isinstance(error, exceptions.BusyError) and error.retry != "elsewhere":
-            return self._busy_pause(error, now)
+            left = self._busy_until - now
+            return min(self._busy.pause(), left) if error.retry == "here" and left > 0 else None
         if self._kind == "commit" or error.retry != "elsewhere" or _has_searched(error):
             return None
         if isinstance(error, exceptions.OutcomeUnknownError):
             self._lost += 1
             if self._lost > LOST_RETRIES_MAX:
                 return None
-        if self._tried == 1:
-            return 0.0
-        return _jitter(min(0.01 * 2 ** min(self._tried, 10), SEARCH_PAUSE_S_MAX), now)
-
-    def _busy_pause(self, error: exceptions.Error, now: float) -> float | None:
-        if error.retry != "here" or now >= self._busy_until:
-            return None
-        longest = min(0.001 * 2 ** min(self._tried, 10), BUSY_PAUSE_S_MAX)
-        return min(_jitter(longest, now), self._busy_until - now)
+        return 0.0 if self._tried == 1 else self._search.pause()
 
 
 def _has_searched(error: exceptions.Error) -> bool:
@@ -54,8 +51,3 @@ def _has_searched(error: exceptions.Error) -> bool:
     if isinstance(error, exceptions.NoLeaderError | exceptions.StatementTimeoutError):
         return True
     return isinstance(error, exceptions.ConnectionFailedError) and error.stage != "lost"
-
-
-def _jitter(longest: float, now: float) -> float:
-    """Return half to all of `longest`. The last digits of the clock are random enough for this."""
-    return longest * (0.5 + now * 1e6 % 1 / 2)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, Literal, TypeAlias, get_args
 
-from dqlite import _native, exceptions
-from dqlite._sql.text import classify
+from dqlite import exceptions
+from dqlite._sql.text import CHANGING, classify, words
 
 LEGACY_TRANSACTION_CONTROL: Final = -1
 """The value of ``autocommit`` with which only writes begin a transaction."""
@@ -20,7 +20,6 @@ all transactions.
 
 _LEVELS: Final = {"": "DEFERRED", "DEFERRED": "DEFERRED"}
 _LEVELS.update({word: word for word in ("IMMEDIATE", "EXCLUSIVE")})
-_CHANGING: Final = frozenset({"insert", "update", "delete", "replace"})
 _READING: Final = frozenset({"select", "values", "explain"})
 # These cannot run in a transaction, end one, or concern the connection instead of the data.
 _OUTSIDE: Final = frozenset(
@@ -28,8 +27,9 @@ _OUTSIDE: Final = frozenset(
 ) | {"rollback to"}
 
 
-def check_readonly(verb: str, writes: bool) -> None:
+def check_readonly(sql: str) -> None:
     """Raise ReadOnlyError for a write in a read-only block."""
+    verb, writes = classify(sql)
     if writes and verb not in _OUTSIDE | {"savepoint"}:
         text = f"the transaction is read-only: {verb.upper()} is refused"
         raise exceptions.ReadOnlyError(text)
@@ -113,7 +113,7 @@ class TransactionControl:
 
     def begins_before(self, sql: str) -> bool:
         """Return False for a statement that does not begin a transaction, as in ``sqlite3``."""
-        return not self.is_legacy or _native.begins_transaction(sql)
+        return not self.is_legacy or not CHANGING.isdisjoint(words(sql, 1))  # not WITH ... INSERT
 
     def begin_before(self, verb: str, *, writes: bool) -> str | None:
         """Return the BEGIN that must precede a statement outside a transaction, or None.
@@ -124,7 +124,7 @@ class TransactionControl:
             return None
         level = _LEVELS.get(self._isolation_level or "", "DEFERRED")
         if self.is_legacy:
-            begins = verb in _CHANGING and self._isolation_level is not None
+            begins = verb in CHANGING and self._isolation_level is not None
             return f"BEGIN {level}" if begins else None
         if self._session_mode == "read_only":
             if writes:

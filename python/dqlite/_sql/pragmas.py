@@ -10,11 +10,8 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-_PRAGMA: Final = re.compile(
-    r"(?:\s|--[^\n]*\n|/\*.*?\*/)*PRAGMA\s+(?:[\w\"]+\s*\.\s*)?(?P<name>\w+)\s*"
-    r"(?:=\s*(?P<value>[^;]*?)|\(\s*(?P<argument>[^;]*?)\s*\))?\s*;?\s*",
-    re.IGNORECASE | re.DOTALL,
-)
+from dqlite._sql.text import pragma
+
 _NO_RESULT: Final = "PRAGMA fullfsync = 0"
 """A statement without result and effect."""
 _OFF: Final[set[str | None]] = {"0", "off", "no", "false"}
@@ -74,11 +71,8 @@ def replace(sql: str, busy_timeout: float) -> Replacement | None:
 
 def _parse(sql: str) -> tuple[str, str | None]:
     """Return name and value of a PRAGMA in lower case."""
-    match = _PRAGMA.fullmatch(sql)
-    if match is None:
-        return "", None
-    value = match["value"] or match["argument"]
-    return match["name"].lower(), None if value is None else value.strip("\"'` ").lower()
+    found = pragma(sql)
+    return ("", None) if found is None else (found.name, found.value)
 
 
 def _busy_timeout(value: str | None, seconds: float) -> Replacement:

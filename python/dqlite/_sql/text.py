@@ -1,24 +1,57 @@
-"""Properties of an SQL text that are needed before it is sent."""
+"""Properties of an SQL text that are needed before it is sent. The native lexer reads the text."""
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from contextlib import contextmanager
+from typing import Final, NamedTuple
 
-from dqlite import _native, exceptions
+from dqlite import _native
+
+CHANGING: Final = frozenset({"insert", "update", "delete", "replace"})
+"""The verbs of statements that change rows."""
+
+_SHOWN_CHARS: Final = 60
+
+
+class Pragma(NamedTuple):
+    """The parts of a PRAGMA, in lower case and without quotes."""
+
+    schema: str | None
+    name: str
+    value: str | None
 
 
 def classify(sql: str) -> tuple[str, bool]:
     """Return the verb of a statement, and whether it may write."""
-    with encodable():
-        return _native.statement_verb(sql), _native.statement_kind(sql) != "read"
+    return _native.statement_verb(sql), _native.statement_kind(sql) != "read"
 
 
-@contextmanager
-def encodable() -> Generator[None, None, None]:
-    """Raise ProgrammingError for text that cannot be encoded, such as a lone surrogate."""
-    try:
-        yield
-    except UnicodeEncodeError as error:
-        text = f"the SQL text holds a lone surrogate at position {error.start}"
-        raise exceptions.ProgrammingError(text, outcome="not_sent") from error
+def words(sql: str, limit: int | None = None) -> list[str]:
+    """Return the first tokens in lower case, without comments and semicolons."""
+    return _native.tokens(sql.lower(), limit)
+
+
+def unquoted(token: str) -> str:
+    """Return the name or text that a token stands for."""
+    quote = token[0]
+    if quote == "[":
+        return token[1:-1]
+    return token[1:-1].replace(quote * 2, quote) if quote in "\"'`" else token
+
+
+def pragma(sql: str) -> Pragma | None:
+    """Return the parts of a PRAGMA; None for other statements."""
+    match words(sql):
+        case ["pragma", schema, ".", name, *rest]:
+            schema = unquoted(schema)
+        case ["pragma", name, *rest]:
+            schema = None
+        case _:
+            return None
+    value = "".join(unquoted(token) for token in rest if token not in {"=", "(", ")"})
+    return Pragma(schema, unquoted(name), value.strip() if rest else None)
+
+
+def shortened(sql: str) -> str:
+    """Return the beginning of a statement in one line, for an error message."""
+    line = " ".join(sql.split())
+    return line if len(line) <= _SHOWN_CHARS else f"{line[:_SHOWN_CHARS]}..."

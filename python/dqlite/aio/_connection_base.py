@@ -1,36 +1,23 @@
-"""Properties, copies, query loggers and explicit transactions of an asyncio connection."""
+"""Properties, copies and explicit transactions of an asyncio connection."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from dqlite import _native, exceptions
-from dqlite._backup.database_files import fetch_to
+from dqlite._backup.database_files import DatabaseFiles
 from dqlite._connect_options import Timeout
-from dqlite._core.consistency import Consistency
-from dqlite._core.session_state import VERSION
-from dqlite._core.unsupported import Unsupported
-from dqlite._query_log import LoggedQuery, check_callback
+from dqlite._core.connection import SharedConnection
+from dqlite._core.executor import RUN
+from dqlite._core.transaction import Mode, begin
 from dqlite._sql.parameters import Params, arguments
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio._executor import Executor
-from dqlite.transaction import Mode, begin
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from dqlite._backup.copies import BackupTarget
-
-_RUN: Final = _native.Projection("result", "tuple")
-_CELL: Final = _native.Projection("value", "tuple")
-
-
-def refuse_released(*_args: Any) -> NoReturn:
-    """Raise InterfaceError: the connection was returned to its pool."""
-    text = "connection was released to its pool"
-    raise exceptions.InterfaceError(text)
 
 
 def check_control(autocommit: bool | int, isolation_level: str | None = "IMMEDIATE") -> None:
@@ -42,39 +29,8 @@ def check_control(autocommit: bool | int, isolation_level: str | None = "IMMEDIA
     raise exceptions.NotSupportedError(text, outcome="not_sent")
 
 
-class ConnectionBase(Unsupported):
+class ConnectionBase(SharedConnection[Executor]):
     """The part of `Connection` that does not return rows."""
-
-    def __init__(self, core: Executor) -> None:
-        """Use an executor, which a pool may take back."""
-        self._lent: Executor | None = core
-        self._total_changes = 0
-
-    @property
-    def _core(self) -> Executor:
-        if self._lent is None:
-            refuse_released()
-        return self._lent
-
-    @property
-    def database(self) -> str:
-        """The name of the database."""
-        return self._core.options.config.database
-
-    @property
-    def name(self) -> str:
-        """The name given to `connect`, else that of the database."""
-        return self._core.options.name
-
-    @property
-    def address(self) -> str | None:
-        """The node of the current session, or None."""
-        return self._core.address
-
-    @property
-    def session_number(self) -> int:
-        """The number of sessions so far: 1 after connecting, one more after each reconnect."""
-        return self._core.session_number
 
     @property
     def closed(self) -> bool:
@@ -84,11 +40,6 @@ class ConnectionBase(Unsupported):
     def is_closed(self) -> bool:
         """Return whether `close` or `terminate` was called, or the pool has the connection back."""
         return self._lent is None or self._lent.closed
-
-    @property
-    def in_transaction(self) -> bool:
-        """The same as `is_in_transaction`."""
-        return self._core.in_transaction
 
     def is_in_transaction(self) -> bool:
         """Return whether a transaction is open, according to the server's last response."""
@@ -120,11 +71,6 @@ class ConnectionBase(Unsupported):
         check_control(True, value)
 
     @property
-    def total_changes(self) -> int:
-        """The number of rows that were changed through this object."""
-        return self._total_changes
-
-    @property
     def server_version(self) -> tuple[int, ...]:
         """The SQLite version of the server, after a call of `get_server_version`.
 
@@ -146,11 +92,6 @@ class ConnectionBase(Unsupported):
         """How long a statement waits for the write lock, in seconds."""
         return self._core.options.busy_timeout
 
-    @property
-    def consistency(self) -> Consistency:
-        """The consistency level; see `with_consistency`."""
-        return self._core.options.consistency
-
     async def staleness(self, timeout: Timeout = ...) -> float | None:
         """Return the maximum staleness of a read; see `dqlite.Connection.staleness`.
 
@@ -171,7 +112,7 @@ class ConnectionBase(Unsupported):
 
     async def begin(self, mode: Mode = "immediate") -> None:
         """Begin a transaction that `commit` or `rollback` ends; all tasks take part in it."""
-        await self._core.perform(_RUN, begin(mode), ())
+        await self._core.perform(RUN, begin(mode), ())
 
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one.
@@ -179,40 +120,25 @@ class ConnectionBase(Unsupported):
         Raises AmbiguousCommitError if the response is lost.
         """
         if self._core.in_transaction:
-            await self._core.perform(_RUN, "COMMIT", ())
+            await self._core.perform(RUN, "COMMIT", ())
 
     async def rollback(self) -> None:
         """Roll back the open transaction; nothing happens without one."""
-        core = self._core
-        if not core.in_transaction:
-            return
-        try:
-            await core.perform(_RUN, "ROLLBACK", ())
-        except exceptions.OperationalError:
-            if core.in_transaction:  # a statement with OR ROLLBACK may have ended it
-                raise
+        await self._core.rollback()
 
     async def ping(self, timeout: Timeout = ...) -> bool:
         """Return whether the node of this connection is the live leader; False after `close`."""
-        if self.is_closed():
-            return False
-        try:
-            return bool(await self._core.perform(_CELL, "SELECT 1", (), timeout) == 1)
-        except (exceptions.OperationalError, exceptions.ProtocolError):
-            return False
+        return await self._ping(timeout)
 
     async def get_server_version(self) -> tuple[int, ...]:
         """Return the SQLite version of the server. Each session asks for it once."""
-        core = self._core
-        if core.server_version is not None and core.usable() and not core.closed:
-            return core.server_version
-        return core.learn_version(await core.perform(_CELL, VERSION, ()))
+        return await self._server_version()
 
     async def iterdump(self, *, filter: str | None = None) -> AsyncIterator[str]:
         """Yield the database as SQL text, line by line, as `dqlite.Connection.iterdump` does."""
         from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        lines = copies.iterdump(DatabaseFiles(self._core), filter)
+        lines = copies.iterdump(DatabaseFiles(self._core.options), filter)
         while batch := await in_thread(partial(copies.next_lines, lines)):
             for line in batch:
                 yield line
@@ -232,7 +158,7 @@ class ConnectionBase(Unsupported):
         """
         from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        source = DatabaseFiles(self._core)
+        source = DatabaseFiles(self._core.options)
         options = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
         await in_thread(partial(copies.backup, source, target, **options))
 
@@ -240,32 +166,8 @@ class ConnectionBase(Unsupported):
         """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
         from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        source = DatabaseFiles(self._core)
+        source = DatabaseFiles(self._core.options)
         return await in_thread(lambda: copies.serialize(source, name))
-
-    def set_trace_callback(self, callback: Callable[[str], object] | None) -> None:
-        """Call `callback` with each statement before it is sent; None turns this off."""
-        if callback is not None:
-            check_callback(callback)
-        self._core.trace = callback
-        self._core.update_fast_path()
-
-    def add_query_logger(self, callback: Callable[[LoggedQuery], object]) -> None:
-        """Call `callback` with a `LoggedQuery` after each statement.
-
-        An exception of the callback reaches the caller of the statement. A pool removes the logger
-        when the connection is returned.
-        """
-        check_callback(callback)
-        if callback not in self._core.loggers:
-            self._core.loggers.append(callback)
-            self._core.update_fast_path()
-
-    def remove_query_logger(self, callback: Callable[[LoggedQuery], object]) -> None:
-        """Remove a query logger; nothing happens if it is not registered."""
-        if callback in self._core.loggers:
-            self._core.loggers.remove(callback)
-            self._core.update_fast_path()
 
     def interrupt(self) -> NoReturn:
         """Raise NotSupportedError: cancel the task to end a statement."""
@@ -274,25 +176,6 @@ class ConnectionBase(Unsupported):
 
     async def execute_insert(self, sql: str, params: Params | Any = (), *more: Any) -> int | None:
         """Run an INSERT and return the row id."""
-        result: _native.Result = await self._core.perform(_RUN, sql, arguments(params, more))
+        result: _native.Result = await self._core.perform(RUN, sql, arguments(params, more))
         self.count_changes(result)
         return result.lastrowid
-
-    def count_changes(self, answer: object) -> None:
-        """Add the rows that a statement changed to `total_changes`."""
-        if isinstance(answer, _native.Result):
-            self._total_changes += max(answer.rowcount, 0)
-
-
-class DatabaseFiles:
-    """Fetches the database files in another thread."""
-
-    def __init__(self, core: Executor) -> None:
-        """Use the options of `core`."""
-        self._options = core.options
-
-    def dump_to(self, directory: Path) -> None:
-        """Write the leader's database file and its WAL to a directory."""
-        config, timeout = self._options.config, self._options.timeout
-        seconds = config.connect_timeout if timeout is None else timeout
-        fetch_to(config, seconds, config.database, directory)

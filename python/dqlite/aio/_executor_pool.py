@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Any, NoReturn, TypeAlias
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, seconds_left
+from dqlite._connect_options import Options, deadline_after, seconds_left
 from dqlite._core import after_fork
 from dqlite._core.pool_state import Member, PoolLimits, PoolState
 from dqlite.aio import _event_loop
@@ -73,7 +73,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
     async def acquire(self, timeout: float | None) -> Executor:
         """Borrow an idle connection or a new one; wait if all are in use."""
         loop = self._bind()
-        deadline = None if timeout is None else monotonic() + timeout
+        deadline = deadline_after(timeout)
         member = self.borrow_idle()
         if member is None:
             if self.reserve():
@@ -153,11 +153,11 @@ class ExecutorPool(PoolState[Executor, Waiter]):
     async def close(self, timeout: float | None = None) -> None:
         """Refuse further use, wait for borrowed connections, close everything."""
         self.refuse()
-        deadline = None if timeout is None else monotonic() + timeout
+        deadline = deadline_after(timeout)
         while self.borrowed:
             returned: _event_loop.Pending = _event_loop.running().create_future()
             self._closing.append(returned)
-            if not await _event_loop.is_over(returned, seconds_left(deadline, monotonic())):
+            if not await _event_loop.is_over(returned, seconds_left(deadline)):
                 break
         tasks = list(self._tasks)
         self.terminate()
@@ -231,7 +231,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         return members
 
     async def _open_idle(self, timeout: float | None = None) -> None:
-        self._settle(await self._open(None if timeout is None else monotonic() + timeout))
+        self._settle(await self._open(deadline_after(timeout)))
 
     async def _open(self, deadline: float | None) -> _Member:
         """Open a connection in a reserved place."""
@@ -250,7 +250,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
     async def _connect(self, member: _Member, deadline: float | None) -> None:
         """Open a session unless there is one, and call `init` with a new one."""
         executor = member.connection
-        await executor.open(seconds_left(deadline, monotonic()))
+        await executor.open(seconds_left(deadline))
         if member.initialised != executor.session_number:
             member.initialised = executor.session_number
             member.expires = self.limits.expiry(monotonic())

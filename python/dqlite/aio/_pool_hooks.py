@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, TypeAlias, cast
+from collections.abc import Callable
+from typing import NamedTuple, TypeAlias
 
 from dqlite import exceptions
 from dqlite.aio._executor import Executor
-from dqlite.aio.connection import Connection
+from dqlite.aio.connection import Connection, call_with_connection
 from dqlite.rows import RowFactory
 
 Hook: TypeAlias = Callable[[Connection], object]
@@ -41,12 +41,5 @@ class PoolHooks(NamedTuple):
         await self._call(self.reset, core)
 
     async def _call(self, hook: Hook | None, core: Executor) -> None:
-        if hook is None:
-            return
-        connection = Connection(core, row_factory=self.row_factory)
-        try:
-            result = hook(connection)
-            if isinstance(result, Awaitable):
-                await cast("Awaitable[Any]", result)
-        finally:
-            connection.give_back()
+        if hook is not None:
+            await call_with_connection(hook, self.row_factory, core)

@@ -10,26 +10,29 @@ from collections.abc import (
     Iterable,
     Sequence,
 )
+from functools import partial
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from dqlite import _native
 from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types, options
+from dqlite._core.batch import execute_batch
 from dqlite._core.consistency import Consistency, ReadLevel
-from dqlite._core.transaction_retry import UNSET
+from dqlite._core.session_state import refuse_released
+from dqlite._core.transaction import Mode
+from dqlite._core.transaction_retry import UNSET, TransactionAttempts, run_transaction
 from dqlite._sql import scripts
 from dqlite._sql.parameters import Params
 from dqlite._statement_batch import Statement, StatementResult
-from dqlite.aio import _event_loop, _statement_batch
-from dqlite.aio._connection_base import ConnectionBase, check_control, refuse_released
+from dqlite.aio import _event_loop
+from dqlite.aio._connection_base import ConnectionBase, check_control
+from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
 from dqlite.aio._pending import PendingResult
-from dqlite.aio._transaction_retry import run_transaction
 from dqlite.aio.cursor import Cursor, Execution, gathered
 from dqlite.aio.statement import PreparedStatement
 from dqlite.aio.transaction import Transaction
 from dqlite.rows import RowFactory, Shape, record_row, shape_of
-from dqlite.transaction import Mode
 
 if TYPE_CHECKING:
     from dqlite import bulk
@@ -131,7 +134,7 @@ class Connection(ConnectionBase):
 
         All sets take effect or none, as with `executemany`.
         """
-        rows: Any = await self._core.perform_many(self._all, sql, sets, timeout)
+        rows: Any = await perform_many(self._core, self._all, sql, sets, timeout)
         if isinstance(rows, int):
             self._total_changes += rows
             return []
@@ -211,7 +214,7 @@ class Connection(ConnectionBase):
         while the server works. All take effect or none: outside a transaction, this call begins
         one. An error has the number of its set in `.index`.
         """
-        changed: Any = await self._core.perform_many(_CHANGED, sql, sets, timeout)
+        changed: Any = await perform_many(self._core, _CHANGED, sql, sets, timeout)
         count = changed if isinstance(changed, int) else len(changed)
         self._total_changes += count
         return count
@@ -226,7 +229,7 @@ class Connection(ConnectionBase):
             ("INSERT INTO lines (order_id, item) VALUES (last_insert_rowid(), ?)", ["tea"]),
         ])
         """
-        results = await _statement_batch.run(self._core, statements, timeout)
+        results = await execute_batch(self._core, statements, timeout)
         self._total_changes += sum(max(result.rowcount, 0) for result in results)
         return results
 
@@ -337,16 +340,8 @@ class Connection(ConnectionBase):
         necessary, and applied exactly once. If an earlier call has used the token, this returns
         `if_applied`, or raises AlreadyAppliedError if that is not given.
         """
-        return await run_transaction(
-            self,
-            self._core,
-            lambda: fn(self, *args),
-            mode=mode,
-            attempts=attempts,
-            timeout=timeout,
-            token=token,
-            if_applied=if_applied,
-        )
+        limits = TransactionAttempts(attempts, timeout, token, if_applied)
+        return await run_transaction(self._core, lambda: fn(self, *args), mode, limits)
 
     async def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""
@@ -363,7 +358,7 @@ class Connection(ConnectionBase):
         core, self._lent = self._lent, None
         self._close_others()
         if core is not None:
-            core.remove_loggers()
+            core.end_lease()
         self._submit = refuse_released
         return core
 
@@ -385,11 +380,6 @@ class Connection(ConnectionBase):
         if self.is_closed():
             return "<dqlite.aio.Connection closed>"
         return f"<dqlite.aio.Connection {self.name!r} at {self.address}>"
-
-    def __reduce__(self) -> Any:
-        """Raise TypeError: sockets cannot be pickled."""
-        text = "cannot pickle 'Connection': it owns a socket"
-        raise TypeError(text)
 
     def __del__(self) -> None:
         """Warn if the connection was not closed."""
@@ -496,17 +486,21 @@ async def _connect(
     row_factory: RowFactory | None,
     on_connect: Callable[[Connection], object] | None,
 ) -> Connection:
-    async def greet(core: Executor) -> None:
-        guest = Connection(core, row_factory=row_factory)
-        try:
-            result = on_connect(guest) if on_connect is not None else None
-            if isinstance(result, Awaitable):
-                await cast("Awaitable[Any]", result)
-        finally:
-            guest.give_back()
-
     core = Executor(checked)
     if on_connect is not None:
-        core.on_connect = greet
+        core.on_connect = partial(call_with_connection, on_connect, row_factory)
     await core.open()
     return Connection(core, row_factory=row_factory)
+
+
+async def call_with_connection(
+    callback: Callable[[Connection], object], row_factory: RowFactory | None, core: Executor
+) -> None:
+    """Call a function or coroutine function with a temporary connection that uses `core`."""
+    connection = Connection(core, row_factory=row_factory)
+    try:
+        result = callback(connection)
+        if isinstance(result, Awaitable):
+            await cast("Awaitable[Any]", result)
+    finally:
+        connection.give_back()

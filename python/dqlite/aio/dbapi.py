@@ -21,6 +21,7 @@ from dqlite import _native, exceptions
 from dqlite._connect_options import BYTES_MAX, TLS, Secret, Target, Types, options
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import BatchResult, CursorBase, Description
+from dqlite._core.executor import RUN
 from dqlite._core.transaction_control import (
     AiosqliteControl,
     SessionMode,
@@ -90,7 +91,6 @@ __all__ = [
 T = TypeVar("T")
 
 threadsafety: Final = 1
-_RUN: Final = _native.Projection("result")
 
 
 class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
@@ -327,11 +327,11 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
 
     async def run(self, sql: str, params: Params) -> _native.Result | None:
         """Run one statement. For cursors."""
-        return await self._in_turn(self._implying, self._run, sql, params)
+        return await self._in_turn(self._run, sql, params)
 
     async def run_each(self, sql: str, sets: Iterable[Params]) -> BatchResult:
         """Run one statement with each set of parameters; all take effect or none. For cursors."""
-        return await self._in_turn(self._implying, self._run_each, sql, sets)
+        return await self._in_turn(self._run_each, sql, sets)
 
     async def run_script(self, script: str) -> None:
         """Run the statements of a script. For cursors."""
@@ -356,7 +356,7 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
     async def _send_owed_commit(self) -> None:
         self._owes_commit = False
         if self._core.in_transaction:
-            await self._core.perform(_RUN, "COMMIT", ())
+            await self._core.perform(RUN, "COMMIT", ())
 
     @cached_property
     def _opening(self) -> Coroutine[Any, Any, Connection]:
@@ -370,31 +370,21 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
 
     async def _end(self, sql: str) -> None:
         if self._control.manual and self._core.in_transaction:
-            await self._core.perform(_RUN, sql, ())
-
-    async def _implying(
-        self, run: Callable[[str, Any], Coroutine[Any, Any, T]], sql: str, params: Any
-    ) -> T:
-        """Run a statement after the BEGIN that it implies."""
-        has_begun = await self._imply(sql)
-        try:
-            return await run(sql, params)
-        except exceptions.OperationalError as error:
-            if has_begun and self._control.withdraws_begin(error):
-                await self._end("ROLLBACK")
-            raise
+            await self._core.perform(RUN, sql, ())
 
     async def _run(self, sql: str, params: Params) -> _native.Result | None:
         projection = self._core.projections.shaped("tuple")
         done: _native.Result | None = await self._core.perform(
-            projection, sql, one_set(adapted(params))
+            projection, sql, one_set(adapted(params)), ..., self._control
         )
         self._native.count_changes(done)
         return done
 
     async def _run_each(self, sql: str, sets: Iterable[Params]) -> BatchResult:
         result, projection = BatchResult(), self._core.projections.shaped("tuple")
-        done = await perform_many(self._core, projection, sql, map(adapted, sets), ...)
+        done = await perform_many(
+            self._core, projection, sql, map(adapted, sets), ..., self._control
+        )
         self._native.count_changes(done)
         result.add(done)
         return result
@@ -405,23 +395,14 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
             await self._end("COMMIT")
         for index, (line, sql) in enumerate(split):
             with scripts.placed(index, line, sql):
-                if not legacy:
-                    await self._imply(sql)
-                self._native.count_changes(await self._core.perform(_RUN, sql, ()))
+                # As in sqlite3, a script has its own BEGIN.
+                control = None if legacy else self._control
+                self._native.count_changes(await self._core.perform(RUN, sql, (), ..., control))
 
     def _check_open(self) -> None:
         if self._core.closed:
             text = "connection is closed"
             raise exceptions.NotConnectedError(text)
-
-    async def _imply(self, sql: str) -> bool:
-        """Send the BEGIN that must precede `sql`; return whether there is one."""
-        if not self._control.manual:
-            return False
-        begin = self._control.implicit_begin(sql, in_transaction=self._core.in_transaction)
-        if begin is not None:
-            await self._core.perform(_RUN, begin, ())
-        return begin is not None
 
 
 class Cursor(CursorBase):

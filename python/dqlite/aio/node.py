@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from pathlib import Path
 from types import TracebackType
 from typing import Any
 
 from dqlite import node as sync
-from dqlite._connect_options import TLS, Host, SecretTLS
-from dqlite._node_types import Engine, Stopped
+from dqlite._node.properties import NodeProperties
+from dqlite._node_types import Stopped
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio.connection import Connecting, connect
 from dqlite.node import (
@@ -21,7 +20,7 @@ from dqlite.node import (
 )
 
 
-class Node:
+class Node(NodeProperties):
     """A dqlite node: raft, SQLite and data, in a child process that this object supervises.
 
     ::
@@ -60,76 +59,7 @@ class Node:
             network_latency_ms=network_latency_ms,
             **options,
         )
-
-    @property
-    def id(self) -> int:
-        """The id of the node; 0 before the first start, unless it is known already."""
-        return self._sync.id
-
-    @property
-    def address(self) -> str:
-        """The address at which others reach the node."""
-        return self._sync.address
-
-    @property
-    def bind_address(self) -> str | None:
-        """The address to listen on, or None if it is `address`."""
-        return self._sync.bind_address
-
-    @property
-    def data_dir(self) -> Path:
-        """The directory with the data of the node."""
-        return self._sync.data_dir
-
-    @property
-    def is_running(self) -> bool:
-        """Whether the node was started; True also while a crashed process restarts."""
-        return self._sync.is_running
-
-    @property
-    def state(self) -> str:
-        """The state: ``stopped starting forming joining ready failed`` and others."""
-        return self._sync.state
-
-    @property
-    def role(self) -> str | None:
-        """The role in the cluster: ``voter``, ``stand-by``, ``spare`` or None."""
-        return self._sync.role
-
-    @property
-    def leader(self) -> str | None:
-        """The address of the leader, as far as this node knows."""
-        return self._sync.leader
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this node is the leader, as far as it knows."""
-        return self._sync.is_leader
-
-    @property
-    def pid(self) -> int | None:
-        """The process id of the child process, or None."""
-        return self._sync.pid
-
-    @property
-    def restarts(self) -> int:
-        """The number of restarts since `start`."""
-        return self._sync.restarts
-
-    @property
-    def engine(self) -> Engine | None:
-        """The version and path of libdqlite, once the node process has reported them."""
-        return self._sync.engine
-
-    @property
-    def socket_path(self) -> str | None:
-        """The path of the Unix socket for local programs."""
-        return self._sync.socket_path
-
-    @property
-    def url(self) -> str:
-        """The URL for `dqlite.aio.connect`."""
-        return self._sync.url
+        self._describe(self._sync)
 
     async def start(self, timeout: float | None = None) -> None:
         """Start the node, and return when it accepts connections; see `dqlite.Node.start`."""
@@ -173,14 +103,6 @@ class Node:
         The options are those of `dqlite.aio.connect`.
         """
         return connect(self, database=database, **options)
-
-    def connection_targets(self) -> list[Host]:
-        """Return the addresses in the order in which they are tried."""
-        return self._sync.connection_targets()
-
-    def connection_tls(self) -> TLS | SecretTLS | None:
-        """Return the TLS options with which clients connect to this node, or None."""
-        return self._sync.connection_tls()
 
     async def close(self) -> None:
         """Stop the node and refuse further use. Idempotent; it does not raise errors of `stop`."""

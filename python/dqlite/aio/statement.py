@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from dqlite import _native
 from dqlite._connect_options import Timeout
+from dqlite._core.statement import StatementBase
 from dqlite._sql.parameters import Params
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from dqlite.aio.cursor import Cursor, Execution
 
 
-class PreparedStatement:
+class PreparedStatement(StatementBase):
     """A statement of a connection::
 
         find = conn.prepare("SELECT name FROM users WHERE id = ?")
@@ -23,21 +23,7 @@ class PreparedStatement:
     It stays usable when the connection gets a new session.
     """
 
-    def __init__(self, connection: Connection, sql: str) -> None:
-        """Made by `Connection.prepare`; nothing is sent."""
-        self._connection = connection
-        self._sql = sql
-        self._names = _native.parameters(sql)
-
-    @property
-    def sql(self) -> str:
-        """The text of the statement."""
-        return self._sql
-
-    @property
-    def parameters(self) -> list[str | None]:
-        """The names of the parameters in order; None for a parameter without a name."""
-        return list(self._names)
+    _connection: Connection
 
     async def fetch(self, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch`."""

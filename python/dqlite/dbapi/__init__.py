@@ -20,7 +20,6 @@ from typing import Final
 from dqlite import _native
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL
 from dqlite._native import Record as Row
-from dqlite._sql.text import encodable
 from dqlite.dbapi._adapters import (
     PARSE_COLNAMES,
     PARSE_DECLTYPES,
@@ -99,8 +98,7 @@ def TimestampFromTicks(ticks: float) -> dt.datetime:  # noqa: N802 - PEP 249 dem
 
 def complete_statement(statement: str) -> bool:
     """Return whether the text ends with a complete statement."""
-    with encodable():
-        return _native.is_complete(statement)
+    return _native.is_complete(statement)
 
 
 def enable_callback_tracebacks(enable: bool, /) -> None:

@@ -271,7 +271,7 @@ class CursorWrapper(dbapi.Cursor):
     def execute(self, query: str, params: Any = None, **_: Any) -> Any:
         """Run one statement; without parameters the text is sent unchanged."""
         self._choose_connection(query)
-        with confirming(self._connection._state, self.read_level):  # noqa: SLF001 - of this package
+        with confirming(self._connection._core, self.read_level):  # noqa: SLF001 - of this package
             if params is None:
                 return super().execute(query)
             if isinstance(params, Mapping):
@@ -290,7 +290,7 @@ class CursorWrapper(dbapi.Cursor):
         self._choose_connection(query)
         peeked, sets = tee(iter(param_list))
         first = next(peeked, None)
-        with confirming(self._connection._state, self.read_level):  # noqa: SLF001 - of this package
+        with confirming(self._connection._core, self.read_level):  # noqa: SLF001 - of this package
             if isinstance(first, Mapping):
                 text = query % {name: f":{name}" for name in first}
                 return super().executemany(

@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX, BaseDatabaseCreation
 
+from dqlite._native import quote_identifier
+
 _OWN: Final = "name NOT LIKE 'sqlite~_%' ESCAPE '~'"
 """Excludes SQLite's own tables, such as sqlite_sequence, which cannot be dropped."""
 
@@ -95,5 +97,4 @@ class DatabaseCreation(BaseDatabaseCreation):
     def _drop(connection: Any, kind: str) -> None:
         names = connection.fetch(f"SELECT name FROM sqlite_master WHERE type = ? AND {_OWN}", kind)
         for (name,) in names:
-            quoted = str(name).replace('"', '""')
-            connection.execute(f'DROP {kind.upper()} IF EXISTS "{quoted}"')
+            connection.execute(f"DROP {kind.upper()} IF EXISTS {quote_identifier(str(name))}")

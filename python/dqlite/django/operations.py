@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Any, Final
 
 from django.conf import settings
 from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
 
+from dqlite._sql.text import unquoted, words
 from dqlite.django import temporal
 from dqlite.django.expressions import Compiled, named
 
@@ -97,12 +99,11 @@ class DatabaseOperations(sqlite.DatabaseOperations):
             tables = cursor.execute(
                 "SELECT name, sql FROM sqlite_master WHERE type = 'table' AND sql IS NOT NULL"
             ).fetchall()
+        pairs = {name: set(pairwise(map(unquoted, words(sql)))) for name, sql in tables}
         found = [table_name]
         for target in found:
-            refers = re.compile(
-                rf"\sreferences\s+[\"']?{re.escape(target)}[\"']?\s*\(", re.IGNORECASE
-            )
-            found += [name for name, sql in tables if name not in found and refers.search(sql)]
+            refers = ("references", target.lower())
+            found += [name for name in pairs if name not in found and refers in pairs[name]]
         return found
 
     def _quote_params_for_last_executed_query(self, params: Any) -> Any:

@@ -14,23 +14,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar, cast
 
-from django.db import DEFAULT_DB_ALIAS, Error, IntegrityError, OperationalError, connections
+from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db import transaction as django_transaction
 
 from dqlite import exceptions
-from dqlite._core.transaction_retry import (
-    CREATE,
-    INSERT,
-    UNSET,
-    TokenUsed,
-    TransactionAttempts,
-    UnansweredCommit,
-    is_missing_table,
-    is_used,
-    token_bytes,
-)
+from dqlite._blocking.executor import finish
+from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
 from dqlite.django.base import DatabaseWrapper
 
 __all__ = ["run_atomic"]
@@ -64,11 +56,7 @@ def run_atomic(
     result is `if_applied`, by default an AlreadyAppliedError.
     """
     alias = DEFAULT_DB_ALIAS if using is None else using
-    key = None if token is None else token_bytes(token)
-    policy = TransactionAttempts(
-        attempts=attempts, timeout=timeout, has_token=bool(key), now=time.monotonic()
-    )
-    unanswered, ambiguous = UnansweredCommit(), None
+    state = TransactionAttempts(attempts, timeout, token, if_applied)
     result: Any = None
     while True:
         committed: list[bool] = []
@@ -77,40 +65,21 @@ def run_atomic(
             with block:
                 django_transaction.on_commit(lambda done=committed: done.append(True), alias)
                 cast("DatabaseWrapper", connections[alias]).take_write_lock()
-                if key is not None:
-                    _store_token(alias, key)
+                finish(state.store_token(partial(_run, alias)))
                 result = work(*args)
         except TokenUsed:
-            return cast("T", unanswered.settle(key or b"", result, if_applied))
+            return cast("T", state.result_of_used_token(result))
         except Error as error:
             cause = error.__cause__
             if committed or not isinstance(cause, exceptions.Error):
                 raise  # committed: the error belongs to another function of on_commit
-            unanswered.note(cause)
-            if isinstance(cause, exceptions.AmbiguousCommitError):
-                ambiguous = error
-            pause = policy.pause_after(cause, time.monotonic())
-            if pause is None:
-                if ambiguous is None or ambiguous is error:
-                    raise
-                raise ambiguous from error
+            pause = state.pause_after(error, cause)
         else:
             return cast("T", result)
         time.sleep(pause)
 
 
-def _store_token(alias: str, token: bytes) -> None:
-    """Store the token in the open transaction; TokenUsed if it is stored already."""
+async def _run(alias: str, sql: str, params: tuple[Any, ...]) -> None:
+    """Run a statement that has SQLite's placeholders instead of Django's."""
     with connections[alias].cursor() as cursor:
-        try:
-            try:
-                cursor.execute(INSERT, (token,))
-            except OperationalError as error:
-                if not is_missing_table(cast("exceptions.OperationalError", error.__cause__)):
-                    raise
-                cursor.execute(CREATE)
-                cursor.execute(INSERT, (token,))
-        except IntegrityError as error:
-            if not is_used(cast("exceptions.IntegrityError", error.__cause__)):
-                raise
-            raise TokenUsed from None
+        cursor.execute(sql.replace("%", "%%").replace("?", "%s"), params)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
 from dqlite import dbapi
 from dqlite._connect_options import Options
@@ -22,16 +21,8 @@ class EngineConnection(dbapi.Connection):
     def __init__(self, checked: Options, control: TransactionControl | None = None) -> None:
         """Start without a session; nothing is sent."""
         super().__init__(checked, control)
-        self._settings = SessionSettings(self._state)
-        self.on_connect = partial(_restore, self._settings)
-
-    def perform(  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, projection: Any, sql: str, *args: Any, **options: Any
-    ) -> Any:
-        """Run one statement, and note what it sets."""
-        answer = super().perform(projection, sql, *args, **options)
-        self._settings.note(sql, self._state)
-        return answer
+        settings = SessionSettings(self._core)
+        self.on_connect = partial(_restore, settings)
 
     def close(self) -> None:
         """Close the connection and the bridge; idempotent."""

@@ -59,7 +59,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         return level
 
     def _session_state(self) -> Any:
-        return self._driver._state  # noqa: SLF001 - of this package
+        return self._driver._core  # noqa: SLF001 - of this package
 
     def _take_write_lock(self) -> None:
         if _transactions.begins_at_write(self._driver) and not self._driver.in_transaction:

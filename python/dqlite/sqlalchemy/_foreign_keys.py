@@ -9,20 +9,11 @@ that Alembic uses.
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final, Literal
 
-from dqlite import exceptions
-from dqlite.sqlalchemy._session_settings import BLANK
+from dqlite import _native, exceptions
+from dqlite._sql.text import unquoted, words
 
-_DROP_TABLE: Final = re.compile(
-    rf"""{BLANK}*
-        DROP\s+TABLE\s+(?:IF\s+EXISTS\s+)?(?:(?:main|temp|"main"|"temp")\s*\.\s*)?
-        (?:"(?P<quoted>(?:[^"]|"")+)"|\[(?P<bracketed>[^]]+)\]
-          |`(?P<ticked>[^`]+)`|(?P<plain>[^\s;]+))
-    """,
-    re.IGNORECASE | re.VERBOSE,
-)
 _CHILD_KEYS: Final = """
     SELECT child.name, key."from" FROM sqlite_master child, pragma_foreign_key_list(child.name) key
     WHERE child.type = 'table' AND key."table" = ? COLLATE NOCASE AND child.name <> key."table"
@@ -32,12 +23,11 @@ _CHILD_KEYS: Final = """
 
 def dropped_table(statement: str) -> str | None:
     """Return the name of the table that a statement drops, or None for other statements."""
-    match = _DROP_TABLE.match(statement)
-    if match is None:
-        return None
-    if match["quoted"]:
-        return match["quoted"].replace('""', '"')
-    return match["bracketed"] or match["ticked"] or match["plain"]
+    match words(statement, 3):
+        case ["drop", "table", _]:
+            return unquoted(_native.tokens(statement)[-1])
+        case _:
+            return None
 
 
 def suspend(connection: Any, until: Literal["transaction", "checkin"]) -> None:
@@ -70,8 +60,8 @@ def check_drop(connection: Any, table: str) -> None:
     if fetch(connection, "PRAGMA foreign_keys") != [(1,)]:
         return
     for child, column in fetch(connection, _CHILD_KEYS, (table,)):
-        name, key = (str(part).replace('"', '""') for part in (child, column))
-        rows = f'SELECT 1 FROM "{name}" WHERE "{key}" IS NOT NULL LIMIT 1'  # noqa: S608 - quoted
+        name, key = (_native.quote_identifier(str(part)) for part in (child, column))
+        rows = f"SELECT 1 FROM {name} WHERE {key} IS NOT NULL LIMIT 1"  # noqa: S608 - quoted
         if fetch(connection, rows):
             text = (
                 f"DROP TABLE {table} would delete or change rows of {child}, which refers to it. "

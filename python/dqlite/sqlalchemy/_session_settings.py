@@ -6,23 +6,15 @@ A connection replaces a lost session outside transactions. SQLAlchemy does not n
 
 from __future__ import annotations
 
-import re
+from itertools import pairwise
 from typing import Final
 
+from dqlite._core.executor import Executor
 from dqlite._core.session_state import NO_FOREIGN_KEYS, SessionState
+from dqlite._sql.text import pragma, unquoted, words
 
-BLANK: Final = r"(?:\s|--[^\n]*\n|/\*(?:[^*]|\*(?!/))*\*/)"
-"""A pattern for one space or comment. It matches in one way only, so it can be repeated."""
-
-_CHANGES_SESSION: Final = re.compile(
-    rf"""{BLANK}*(?:
-        PRAGMA\W+(?P<pragma>(?:\w+\W?\s*\.\s*\W?)?(?P<name>\w+))\W?\s*[=(]
-      | ATTACH\b
-      | CREATE{BLANK}+TEMP(?:ORARY)?\b
-      | CREATE(?:\s+\w+){{1,5}}\s*\W?\btemp\W?\s*\.
-    )""",
-    re.IGNORECASE | re.VERBOSE,
-)
+_HEAD_TOKENS: Final = 8
+"""The length of ``CREATE UNIQUE INDEX IF NOT EXISTS temp.``"""
 _SETTINGS: Final = frozenset(
     """
     analysis_limit automatic_index cache_size cache_spill cell_size_check count_changes foreign_keys
@@ -36,10 +28,13 @@ _SETTINGS: Final = frozenset(
 class SessionSettings:
     """The PRAGMAs that a connection has set."""
 
-    def __init__(self, state: SessionState) -> None:
-        """Take over the option `foreign_keys`, which a later PRAGMA may change."""
-        self._pragmas = {} if state.options.foreign_keys else {"foreign_keys": NO_FOREIGN_KEYS}
-        state.options = state.options._replace(foreign_keys=True)
+    def __init__(self, core: Executor) -> None:
+        """Watch the statements. Take over the option `foreign_keys`, which a PRAGMA may change."""
+        self._pragmas: dict[tuple[str | None, str], str] = {}
+        if not core.options.foreign_keys:
+            self._pragmas[None, "foreign_keys"] = NO_FOREIGN_KEYS
+        core.options = core.options._replace(foreign_keys=True)
+        core.on_success = self.note
 
     def statements(self) -> list[str]:
         """Return the statements that give a new session the same settings."""
@@ -51,15 +46,17 @@ class SessionSettings:
         Temporary tables and attached databases cannot be restored. Their connection ends with its
         session, and the pool replaces it.
         """
-        match = _CHANGES_SESSION.match(sql)
-        if match is None:
-            return
-        if match["pragma"] is None:
+        verb = words(sql, 1)
+        if verb == ["attach"] or (verb == ["create"] and _is_temporary(sql)):
             state.options = state.options._replace(reconnect=False)
-            return
-        name = match["name"].lower()
-        is_ignored = name == "foreign_keys" and state.in_transaction  # by SQLite
-        if name in _SETTINGS and not is_ignored:
-            key = match["pragma"].lower()
-            self._pragmas.pop(key, None)
-            self._pragmas[key] = sql
+        elif verb == ["pragma"] and (found := pragma(sql)) and found.value is not None:
+            is_ignored = found.name == "foreign_keys" and state.in_transaction  # by SQLite
+            if found.name in _SETTINGS and not is_ignored:
+                self._pragmas.pop((found.schema, found.name), None)
+                self._pragmas[found.schema, found.name] = sql
+
+
+def _is_temporary(sql: str) -> bool:
+    """Return whether a CREATE statement makes something that ends with its session."""
+    head = [unquoted(word) for word in words(sql, _HEAD_TOKENS)]
+    return head[1] in {"temp", "temporary"} or ("temp", ".") in pairwise(head)

@@ -215,20 +215,11 @@ class DqliteDialect_aio(AsyncioDriver, DqliteDialect):  # noqa: N801 - SQLAlchem
     supports_statement_cache = True
 
 
-class _EngineExecutor(Executor):
-    """Keeps the settings of a connection when it replaces a lost session."""
-
-    def __init__(self, options: Options) -> None:
-        super().__init__(options)
-        self._settings = SessionSettings(self)
-        self.on_connect = partial(_restore, self._settings)
-
-    async def perform(  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, projection: Any, sql: str, *args: Any, **options: Any
-    ) -> Any:
-        answer = await super().perform(projection, sql, *args, **options)
-        self._settings.note(sql, self)
-        return answer
+def _executor(options: Options) -> Executor:
+    """Return an executor that keeps its settings when it replaces a lost session."""
+    executor = Executor(options)
+    executor.on_connect = partial(_restore, SessionSettings(executor))
+    return executor
 
 
 async def _restore(settings: SessionSettings, new: Executor) -> None:
@@ -267,14 +258,14 @@ async def _open(
 ) -> Connection:
     checked = session_options(target, reconnect=True, **opts)
     if dial_func is None:
-        executor = _EngineExecutor(checked)
+        executor = _executor(checked)
         if not is_lazy:
             await executor.open()
         return Connection(executor, control)
     config = checked.config
     bridge = await DialBridge.open(dial_func, config.connect_timeout, config.hosts)
     checked = session_options(bridge, redirect_policy=reject_all, reconnect=True, **opts)
-    executor = _EngineExecutor(checked)
+    executor = _executor(checked)
     try:
         await executor.open()
     except BaseException:

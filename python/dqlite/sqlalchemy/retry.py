@@ -19,22 +19,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
-from sqlalchemy import Connection, exc
+from sqlalchemy import exc
 from sqlalchemy.orm import Session
 
 from dqlite import exceptions
+from dqlite._blocking.executor import finish
 from dqlite._core.transaction_control import SessionMode
-from dqlite._core.transaction_retry import (
-    CREATE,
-    INSERT,
-    UNSET,
-    TokenUsed,
-    TransactionAttempts,
-    UnansweredCommit,
-    is_missing_table,
-    is_used,
-    token_bytes,
-)
+from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
 
 if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by itself
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -77,7 +68,7 @@ def run_transaction(
     With a `sessionmaker`, each attempt has its own session, which is closed afterwards. Set
     ``expire_on_commit=False`` to use returned objects after that.
     """
-    state = _Attempts(attempts=attempts, timeout=timeout, token=token)
+    state = _Attempts(attempts, timeout, token, if_applied)
     result: Any = None
     while True:
         try:
@@ -92,9 +83,9 @@ def run_transaction(
                     _roll_back(session)
                     raise
         except TokenUsed:
-            return cast("T", state.result_of_used_token(result, if_applied))
+            return cast("T", state.result_of_used_token(result))
         except exc.DBAPIError as error:
-            pause = state.pause_after(error)
+            pause = state.pause_or_raise(error)
         else:
             return cast("T", result)
         time.sleep(pause)
@@ -112,7 +103,7 @@ async def run_async_transaction(
     if_applied: Any = UNSET,
 ) -> T:
     """Do the same as `run_transaction` with an `AsyncSession` and a coroutine function."""
-    state = _Attempts(attempts=attempts, timeout=timeout, token=token)
+    state = _Attempts(attempts, timeout, token, if_applied)
     result: Any = None
     while True:
         try:
@@ -127,54 +118,37 @@ async def run_async_transaction(
                     await session.run_sync(_roll_back)
                     raise
         except TokenUsed:
-            return cast("T", state.result_of_used_token(result, if_applied))
+            return cast("T", state.result_of_used_token(result))
         except exc.DBAPIError as error:
-            pause = state.pause_after(error)
+            pause = state.pause_or_raise(error)
         else:
             return cast("T", result)
         await asyncio.sleep(pause)
 
 
-class _Attempts:
-    """The state of all attempts of one transaction."""
+class _Attempts(TransactionAttempts):
+    """The attempts of one unit of work."""
 
-    def __init__(self, *, attempts: int, timeout: float, token: str | bytes | None) -> None:
-        self._token = None if token is None else token_bytes(token)
-        self._policy = TransactionAttempts(
-            attempts=attempts, timeout=timeout, has_token=token is not None, now=time.monotonic()
-        )
-        self._unanswered = UnansweredCommit()
-        self._ambiguous: exc.DBAPIError | None = None
-        self.is_committing = False
+    is_committing = False
 
     def begin(self, session: Session, mode: SessionMode) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
         self.is_committing = False
         session.begin()
         connection = session.connection(execution_options={"dqlite_session_mode": mode})
-        if self._token is not None:
-            _store_token(connection, self._token)
 
-    def pause_after(self, error: exc.DBAPIError) -> float:
+        async def run(sql: str, params: tuple[Any, ...]) -> None:
+            connection.exec_driver_sql(sql, params)
+
+        finish(self.store_token(run))
+
+    def pause_or_raise(self, error: exc.DBAPIError) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""
-        cause = error.orig
         # A statement that fails during the commit belongs to an event handler of the session. The
         # transaction may have been committed before.
-        if not isinstance(cause, exceptions.Error) or (self.is_committing and error.statement):
+        if not isinstance(error.orig, exceptions.Error) or (self.is_committing and error.statement):
             raise error
-        self._unanswered.note(cause)
-        if isinstance(cause, exceptions.AmbiguousCommitError):
-            self._ambiguous = error
-        pause = self._policy.pause_after(cause, time.monotonic())
-        if pause is not None:
-            return pause
-        if self._ambiguous is None or self._ambiguous is error:
-            raise error
-        raise self._ambiguous from error
-
-    def result_of_used_token(self, result: Any, if_applied: Any) -> Any:
-        """Return the result if an attempt of this call has used the token, else `if_applied`."""
-        return self._unanswered.settle(self._token or b"", result, if_applied)
+        return self.pause_after(error, error.orig)
 
 
 def _roll_back(session: Session) -> None:
@@ -182,21 +156,6 @@ def _roll_back(session: Session) -> None:
         session.rollback()
     except exc.InvalidRequestError:  # an event handler has failed after the commit
         session.close()
-
-
-def _store_token(connection: Connection, token: bytes) -> None:
-    try:
-        try:
-            connection.exec_driver_sql(INSERT, (token,))
-        except exc.OperationalError as error:
-            if not is_missing_table(cast("exceptions.OperationalError", error.orig)):
-                raise
-            connection.exec_driver_sql(CREATE)
-            connection.exec_driver_sql(INSERT, (token,))
-    except exc.IntegrityError as error:
-        if not is_used(cast("exceptions.IntegrityError", error.orig)):
-            raise
-        raise TokenUsed from None
 
 
 def _opened(sessions: Sessions) -> AbstractContextManager[Session]:

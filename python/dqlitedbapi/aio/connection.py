@@ -15,24 +15,17 @@ from dqlite._discovery.dial_bridge import DialBridge
 from dqlite._sql import scripts
 from dqlite.aio._executor import Executor
 from dqlite.exceptions import (
-    Error,
     InterfaceError,
     NotSupportedError,
-    OperationalError,
 )
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc
 from dqliteclient._validate import DEFAULT_MAX_CONTINUATION_FRAMES, DEFAULT_MAX_TOTAL_ROWS
-from dqlitedbapi._busy_backoff import delays
-from dqlitedbapi._connection_base import TYPED, ConnectionBase, too_many_rows
+from dqlitedbapi._connection_base import TYPED, ConnectionBase
 from dqlitedbapi._cursor_base import StatementResult
-from dqlitedbapi._sql import CHANGING
 from dqlitedbapi._unsupported import UnsupportedMethods
 from dqlitedbapi.aio.cursor import AsyncCursor
 from dqlitedbapi.exceptions import (
     connect_errors,
-    is_busy,
-    is_no_transaction_error,
-    raise_translated,
 )
 
 __all__ = ["AsyncConnection"]
@@ -85,17 +78,6 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
         self._opening: asyncio.Lock | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._cursors: weakref.WeakSet[AsyncCursor] = weakref.WeakSet()
-        self._trace: Callable[[str], object] | None = None
-
-    @property
-    def in_transaction(self) -> bool:
-        """True if a transaction is open, according to the server's last response."""
-        return self._executor is not None and not self.closed and self._executor.in_transaction
-
-    @property
-    def total_changes(self) -> int:
-        """The number of rows changed by INSERT, UPDATE and DELETE."""
-        return self._total_changes
 
     async def connect(self) -> None:
         """Find the leader and open the database now."""
@@ -120,44 +102,30 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
 
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one."""
-        await self._end("COMMIT")
+        await self._end("commit")
 
     async def rollback(self) -> None:
         """Roll the open transaction back; nothing happens without one."""
-        await self._end("ROLLBACK")
+        await self._end("rollback")
 
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncGenerator[None, None]:
         """Run the block in a transaction; roll back if it raises."""
-        self.check_usable()
         self._check_not_nested()
         await self.execute("BEGIN")
         self._in_block = True
         try:
             yield
         except BaseException:
-            self._in_block = False
-            if not self.closed:
-                try:
-                    await self.rollback()
-                except Error:
-                    self.force_close_transport()
+            if not await self._abort_block():
+                self.force_close_transport()
             raise
         self._in_block = False
         await self.commit()
 
     async def set_session_mode(self, mode: str) -> None:
         """Change the mode of later transactions; with ``read_only`` the server rejects writes."""
-        new_mode = self._checked_mode(mode)
-        self.check_usable()
-        if new_mode != self._session_mode and self._executor is not None:
-            if self.in_transaction:
-                text = "set_session_mode() cannot be called inside a transaction"
-                raise InterfaceError(text)
-            if "read_only" in {new_mode, self._session_mode}:
-                on = int(new_mode == "read_only")
-                await self.run("pragma", f"PRAGMA query_only = {on}", ())
-        self._session_mode = new_mode
+        await self._set_session_mode(mode)
 
     def cursor(self, **unsupported: object) -> AsyncCursor:
         """Return a new cursor."""
@@ -186,6 +154,8 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None, /) -> None:
         """Call the function with each statement before it is sent; None removes it."""
         self._trace = trace_callback
+        if self._executor is not None:
+            self._executor.trace = trace_callback
 
     def iterdump(self, *_args: Any, **_options: Any) -> NoReturn:
         """Raise NotSupportedError: it would block the event loop; use `dqlite.dbapi`."""
@@ -225,7 +195,7 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
 
     def __repr__(self) -> str:
         """Show the address, the database and the state."""
-        state = self._state_name(self._executor is not None)
+        state = self._state_name()
         return f"<AsyncConnection address={self._address!r} database={self._database!r} {state}>"
 
     def __del__(self) -> None:
@@ -244,26 +214,7 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
 
     async def run(self, verb: str, sql: str, values: tuple[Any, ...]) -> StatementResult:
         """Run one statement; wait up to `busy_timeout` for the write lock."""
-        executor = await self._session()
-        pauses = delays(self._busy_timeout)
-        while True:
-            try:
-                result = await self._perform(executor, sql, values)
-                break
-            except OperationalError as error:
-                pause = next(pauses, None) if is_busy(error) else None
-                if pause is None:
-                    raise
-                await asyncio.sleep(pause)
-                self.check_usable()
-        if result is not None and verb in CHANGING:
-            self.changed(max(result.rowcount, 0))
-        limit = self._max_total_rows
-        if result is not None and limit is not None and len(result.rows) > limit:
-            self._invalidated = True
-            executor.close()
-            raise too_many_rows(limit, len(result.rows))
-        return StatementResult.of(verb, result)
+        return await self._run(await self._session(), verb, sql, values)
 
     async def run_script(self, script: str) -> None:
         """Run the statements of a script."""
@@ -302,7 +253,8 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
                 executor = Executor(self._options(await self._open_bridge() or self._address))
                 with connect_errors():
                     await self._open(executor)
-                self._executor = executor
+                executor.trace = self._trace
+                self._executor = self._core = executor
         return self._executor
 
     async def _open_bridge(self) -> DialBridge | None:
@@ -328,34 +280,6 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
         except BaseException:
             executor.close()
             raise
-
-    async def _perform(
-        self, executor: Executor, sql: str, values: tuple[Any, ...]
-    ) -> _native.Result | None:
-        if self._trace is not None:
-            self._trace(sql)
-        try:
-            result: _native.Result | None = await executor.perform(TYPED, sql, (values,))
-        except Error as error:
-            if self._closed:
-                text = f"Connection force-closed during operation (id={id(self)})"
-                raise InterfaceError(text) from error
-            raise_translated(error)
-        finally:
-            if executor.address is None and not self._closed:
-                self._invalidated = True
-        return result
-
-    async def _end(self, sql: str) -> None:
-        self.check_usable()
-        self._check_outside(sql.lower())
-        if self._executor is None or not self._executor.in_transaction:
-            return
-        try:
-            await self.run(sql.lower(), sql, ())
-        except OperationalError as error:
-            if not is_no_transaction_error(error):
-                raise
 
 
 def _blocks(method: str) -> NoReturn:

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from dqlitedbapi._connection_base import too_many_returned
 from dqlitedbapi._cursor_base import CursorBase, StatementResult
 from dqlitedbapi._sql import (
     bind_parameters,
@@ -45,10 +44,7 @@ class AsyncCursor(CursorBase):
         verb = verb_of(operation)
         connection = self._connection
         with self._exclusive():
-            is_busy_timeout, milliseconds = busy_timeout_pragma(operation)
-            if is_busy_timeout:
-                if milliseconds is not None:
-                    connection.busy_timeout = milliseconds / 1000
+            if verb == "pragma" and busy_timeout_pragma(operation, connection):
                 self._set_result(
                     StatementResult.of_busy_timeout(round(connection.busy_timeout * 1000))
                 )
@@ -79,10 +75,8 @@ class AsyncCursor(CursorBase):
         total.rowcount = 0
         for parameters in sets:
             self._check()
-            total.add(await self._connection.run(verb, sql, bind_parameters(sql, parameters)))
-            if limit is not None and len(total.rows) > limit:
-                raise too_many_returned(limit, len(total.rows))
-            self._completed += 1
+            values = bind_parameters(sql, parameters)
+            self._add(total, await self._connection.run(verb, sql, values), limit)
         return total
 
     async def executescript(self, sql_script: str, /) -> AsyncCursor:

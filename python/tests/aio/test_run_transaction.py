@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 
 import pytest
 
 import dqlite
 import dqlite.aio
-from dqlite._core.transaction_retry import TransactionAttempts, new_token
+from dqlite._core.transaction_retry import UNSET, TransactionAttempts, new_token
 
 
 def fault(outcome, retry, cls=dqlite.OperationalError):
     return cls("x", outcome=outcome, retry=retry)
+
+
+def pause_after(retries, error):
+    try:
+        return retries.pause_after(error, error)
+    except dqlite.Error:
+        return None
 
 
 @pytest.mark.parametrize(
@@ -30,21 +38,70 @@ def fault(outcome, retry, cls=dqlite.OperationalError):
 )
 def test_retries_only_safe_errors(error, without, with_token):
     for has_token, expected in ((False, without), (True, with_token)):
-        retries = TransactionAttempts(attempts=8, timeout=30, has_token=has_token, now=100.0)
-        assert (retries.pause_after(error, 100.0) is not None) is expected
+        retries = TransactionAttempts(8, 30, "t" if has_token else None, UNSET)
+        assert (pause_after(retries, error) is not None) is expected
 
 
 def test_attempts_and_time_are_limited():
     busy = fault("refused", "transaction")
-    retries = TransactionAttempts(attempts=8, timeout=30, has_token=False, now=0.0)
-    pauses = [retries.pause_after(busy, 0.0) for _ in range(8)]
+    retries = TransactionAttempts(8, 3600, None, UNSET)
+    pauses = [pause_after(retries, busy) for _ in range(8)]
     assert pauses[-1] is None
-    assert all(0 < pause <= 1 for pause in pauses[:-1])
-    retries = TransactionAttempts(attempts=8, timeout=30, has_token=False, now=0.0)
-    assert retries.pause_after(busy, 29.999) < 0.0011
-    assert retries.pause_after(busy, 30.0) is None
+    assert all(0 <= pause <= 1 for pause in pauses[:-1])
+    retries = TransactionAttempts(8, 0.001, None, UNSET)
+    time.sleep(0.002)
+    assert pause_after(retries, busy) is None
     with pytest.raises(dqlite.ProgrammingError, match="attempts"):
-        TransactionAttempts(attempts=0, timeout=30, has_token=False, now=0.0)
+        TransactionAttempts(0, 30, None, UNSET)
+
+
+async def test_tokens_older_than_a_week_are_removed(url):
+    """One transaction in 256 removes them, so 6,000 miss that once in 10^10 runs."""
+    stored = "select count(*) from _dqlite_tokens where token = cast(? as blob)"
+    age = "update _dqlite_tokens set at = at - ? * 86400 where token = cast(? as blob)"
+
+    async def nothing(_conn):
+        pass
+
+    async def on_threads(token):
+        sync.run_transaction(lambda _conn: None, token=token)
+
+    async with dqlite.aio.connect(url) as conn:
+        with dqlite.connect(url) as sync:
+            await on_threads("recent")
+            sync.execute(age, 6, "recent")
+            for run in (on_threads, lambda token: conn.run_transaction(nothing, token=token)):
+                await run("old")
+                sync.execute(age, 8, "old")
+                for _ in range(6000):
+                    await run(new_token())
+                    if not sync.fetchval(stored, "old"):
+                        break
+                assert (sync.fetchval(stored, "old"), sync.fetchval(stored, "recent")) == (0, 1)
+
+
+def test_stop_iteration_of_the_function_reaches_the_caller(conn):
+    with pytest.raises(StopIteration):
+        conn.run_transaction(lambda conn: next(conn.execute("select 1 where 0")))
+    assert not conn.in_transaction
+
+
+async def test_transaction_of_a_returned_connection_is_refused(url):
+    async with dqlite.create_pool(url, max_size=1) as pool:
+        async with pool.acquire() as conn:
+            unstarted = conn.transaction()
+        with pytest.raises(dqlite.InterfaceError, match="released"):
+            await unstarted.start()
+    with dqlite.ConnectionPool(url, max_size=1) as pool:
+        with pool.acquire() as conn:
+            started = conn.transaction(readonly=True)
+            started.start()
+        with pool.transaction() as conn:
+            conn.execute("create table t(a)")
+            with pytest.raises(dqlite.InterfaceError, match="released"):
+                started.commit()
+            conn.execute("insert into t values (1)")
+            assert conn.in_transaction
 
 
 async def test_result_and_arguments(url):

@@ -287,7 +287,7 @@ def test_on_connect_sync(url):
             with conn.transaction():
                 assert conn.fetchval("select a from mine") == number - 1
             assert (len(seen), conn.session_number) == (number, number)
-            conn._state.session.terminate()  # noqa: SLF001 - as if the server had
+            conn._core.session.terminate()  # noqa: SLF001 - as if the server had
         with pytest.raises(dqlite.InterfaceError, match="closed"):
             seen[0].fetchval("select 1")
 

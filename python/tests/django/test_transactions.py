@@ -87,3 +87,7 @@ def test_linearizable_level_confirms_statements_and_transactions(
     usual = log.growth()
     check("linearizable_block", **options)
     assert log.growth() == usual + 4
+
+
+def test_run_atomic_stores_the_time_of_its_token(check: Check) -> None:
+    check("token_has_its_time")

@@ -274,7 +274,7 @@ def cache_size() -> int:
 def ages() -> None:
     """Replace a closed connection and a lost session."""
     assert cache_size() == -777
-    state = connection.connection._state  # noqa: SLF001 - nothing public loses a session
+    state = connection.connection._core  # noqa: SLF001 - nothing public loses a session
     state.session.terminate()
     assert cache_size() == -777
     connection.connection.close()

@@ -197,7 +197,7 @@ def ask(sql: str) -> Any:
 
 def lose_session() -> None:
     """End the session as a failover does."""
-    connection.connection._state.session.terminate()  # noqa: SLF001 - nothing public does
+    connection.connection._core.session.terminate()  # noqa: SLF001 - nothing public does
 
 
 def foreign_keys() -> None:
@@ -244,6 +244,16 @@ def linearizable_block() -> None:
     with reading("linearizable"):
         read_and_change_nothing()
     read_and_change_nothing()
+
+
+def token_has_its_time() -> None:
+    """A token without the time of its use would be removed as an old one."""
+    from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
+
+    run_atomic(Item.objects.get, token="order 1")
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT unixepoch() - at FROM _dqlite_tokens")
+        assert 0 <= cursor.fetchone()[0] < 86400
 
 
 if __name__ == "__main__":

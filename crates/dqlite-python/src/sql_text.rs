@@ -1,0 +1,103 @@
+//! The SQL lexer for Python: tokens, scripts, kinds of statements, quoting.
+
+use std::sync::Arc;
+
+use dqlite_proto::fence;
+use dqlite_proto::sql::{self, TokenKind, Tokens};
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use crate::statement::{self, Statement};
+
+/// Adds the functions and the statements of the fence to the module.
+pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add("FENCE_WRITE", fence::WRITE)?;
+    module.add("FENCE_CREATE", fence::CREATE)?;
+    module.add_function(wrap_pyfunction!(is_complete, module)?)?;
+    module.add_function(wrap_pyfunction!(needs_fence, module)?)?;
+    module.add_function(wrap_pyfunction!(parameters, module)?)?;
+    module.add_function(wrap_pyfunction!(quote_identifier, module)?)?;
+    module.add_function(wrap_pyfunction!(split, module)?)?;
+    module.add_function(wrap_pyfunction!(split_lines, module)?)?;
+    module.add_function(wrap_pyfunction!(statement_kind, module)?)?;
+    module.add_function(wrap_pyfunction!(statement_verb, module)?)?;
+    module.add_function(wrap_pyfunction!(tokens, module)?)
+}
+
+/// Parses one statement. Two statements are a `ProgrammingError`.
+fn parse(sql: &Bound<'_, PyString>) -> PyResult<Arc<Statement>> {
+    Statement::parse(sql.py(), statement::text(sql)?)
+}
+
+/// Returns the kind of a statement.
+#[pyfunction]
+fn statement_kind(sql: &Bound<'_, PyString>) -> PyResult<&'static str> {
+    Ok(parse(sql)?.word())
+}
+
+/// Returns the verb of a statement in lower case.
+#[pyfunction]
+fn statement_verb(sql: &Bound<'_, PyString>) -> PyResult<&'static str> {
+    Ok(parse(sql)?.verb())
+}
+
+/// Returns the names of the parameters in order, None for those without a name.
+#[pyfunction]
+fn parameters(sql: &Bound<'_, PyString>) -> PyResult<Vec<Option<String>>> {
+    Ok(parse(sql)?.names().to_vec())
+}
+
+/// Returns true if a linearizable statement outside a transaction needs a fence.
+#[pyfunction]
+fn needs_fence(sql: &Bound<'_, PyString>) -> PyResult<bool> {
+    let statement = parse(sql)?;
+    let needs = |kind| fence::is_needed(kind, statement.effect(false), statement.sql());
+    Ok(statement.kind().is_some_and(needs))
+}
+
+/// Returns the first `limit` tokens of a text, without comments and semicolons.
+#[pyfunction]
+#[pyo3(signature = (sql, limit = None))]
+fn tokens(sql: &Bound<'_, PyString>, limit: Option<usize>) -> Vec<String> {
+    Tokens::new(sql.to_string_lossy().as_bytes())
+        .filter(|token| !matches!(token.kind, TokenKind::Comment | TokenKind::Semicolon))
+        .take(limit.unwrap_or(usize::MAX))
+        .map(|token| String::from_utf8_lossy(token.text).into_owned())
+        .collect()
+}
+
+/// Returns a name as a quoted identifier.
+#[pyfunction]
+fn quote_identifier(name: &Bound<'_, PyString>) -> PyResult<String> {
+    statement::text(name).map(sql::quote_identifier)
+}
+
+/// Returns true if the text ends with a complete statement.
+#[pyfunction]
+fn is_complete(text: &Bound<'_, PyString>) -> PyResult<bool> {
+    statement::text(text).map(sql::is_complete)
+}
+
+/// Returns the statements of a script, without comments and blanks between them.
+#[pyfunction]
+fn split(script: &str) -> Vec<String> {
+    sql::statements(script)
+        .filter_map(|statement| statement.sql().map(str::to_owned))
+        .collect()
+}
+
+/// Returns the statements of a script, each with the number of its first line.
+#[expect(clippy::naive_bytecount, reason = "scripts are read once, and short")]
+#[pyfunction]
+fn split_lines(script: &Bound<'_, PyString>) -> PyResult<Vec<(usize, String)>> {
+    let script = statement::text(script)?;
+    let (mut line, mut at) = (1, 0);
+    Ok(sql::statements(script)
+        .filter_map(|statement| {
+            let gap = script.as_bytes().get(at..statement.start)?;
+            line += gap.iter().filter(|byte| **byte == b'\n').count();
+            at = statement.start;
+            Some((line, statement.sql()?.to_owned()))
+        })
+        .collect())
+}

@@ -1,0 +1,120 @@
+"""What synchronous and asynchronous connections share: properties and query loggers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Generic, TypeVar
+
+from dqlite import _native, exceptions
+from dqlite._connect_options import Timeout
+from dqlite._core.consistency import Consistency
+from dqlite._core.executor import Executor
+from dqlite._core.session_state import refuse_released
+from dqlite._core.transaction_control import TransactionControl
+from dqlite._core.unsupported import Unsupported
+from dqlite._query_log import LoggedQuery, check_callback
+
+E = TypeVar("E", bound=Executor)
+
+_CELL: Final = _native.Projection("value", "tuple")
+
+
+class SharedConnection(Unsupported, Generic[E]):
+    """The part of a connection that does not depend on the way of waiting."""
+
+    def __init__(self, core: E) -> None:
+        """Use an executor, which a pool may take back."""
+        self._lent: E | None = core
+        self._total_changes = 0
+
+    @property
+    def _core(self) -> E:
+        if self._lent is None:
+            refuse_released()
+        return self._lent
+
+    @property
+    def database(self) -> str:
+        """The name of the database."""
+        return self._core.options.config.database
+
+    @property
+    def name(self) -> str:
+        """The name given to `connect`, or that of the database."""
+        return self._core.options.name
+
+    @property
+    def address(self) -> str | None:
+        """The node of the current session, or None."""
+        return self._core.address
+
+    @property
+    def session_number(self) -> int:
+        """The number of sessions so far: 1 after connecting, one more after each reconnect."""
+        return self._core.session_number
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open, according to the server's last response."""
+        return self._core.in_transaction
+
+    @property
+    def consistency(self) -> Consistency:
+        """The consistency level; see `with_consistency`."""
+        return self._core.options.consistency
+
+    @property
+    def total_changes(self) -> int:
+        """The number of rows that were changed through this object."""
+        return self._total_changes
+
+    def set_trace_callback(self, callback: Callable[[str], object] | None) -> None:
+        """Call `callback` with each statement before it is sent; None turns this off."""
+        if callback is not None:
+            check_callback(callback)
+        self._core.trace = callback
+        self._core.settings_changed()
+
+    def add_query_logger(self, callback: Callable[[LoggedQuery], object]) -> None:
+        """Call `callback` with a `LoggedQuery` after each statement::
+
+            conn.add_query_logger(lambda query: print(f"{query.elapsed:.4f} s  {query.sql}"))
+
+        An exception of the callback reaches the caller of the statement. A pool removes the logger
+        when the connection is returned.
+        """
+        check_callback(callback)
+        if callback not in self._core.loggers:
+            self._core.loggers.append(callback)
+            self._core.settings_changed()
+
+    def remove_query_logger(self, callback: Callable[[LoggedQuery], object]) -> None:
+        """Remove a query logger; nothing happens if it is not registered."""
+        if callback in self._core.loggers:
+            self._core.loggers.remove(callback)
+            self._core.settings_changed()
+
+    def count_changes(self, answer: object) -> None:
+        """Add the rows that a statement changed to `total_changes`."""
+        if isinstance(answer, _native.Result) and answer.rowcount > 0:
+            self._total_changes += answer.rowcount
+
+    def __reduce__(self) -> Any:
+        """Raise TypeError: sockets cannot be pickled."""
+        text = "cannot pickle 'Connection': it owns a socket"
+        raise TypeError(text)
+
+    async def _ping(self, timeout: Timeout, control: TransactionControl | None = None) -> bool:
+        if self._lent is None or self._lent.closed:
+            return False
+        try:
+            return bool(await self._lent.perform(_CELL, "SELECT 1", (), timeout, control) == 1)
+        except (exceptions.OperationalError, exceptions.ProtocolError):
+            return False
+
+    async def _server_version(self) -> tuple[int, ...]:
+        core = self._core
+        if core.server_version is None or not core.usable() or core.closed:
+            text: str = await core.perform(_CELL, "SELECT sqlite_version()", ())
+            core.server_version = tuple(int(number) for number in text.split("."))
+        return core.server_version

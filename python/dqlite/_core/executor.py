@@ -1,0 +1,418 @@
+"""Runs the statements of a connection: order, implicit transactions, retries, new sessions."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from dqlite import _native, exceptions
+from dqlite._connect_options import Options, Timeout, deadline_after, seconds_left
+from dqlite._core import consistency
+from dqlite._core.session_state import NO_FOREIGN_KEYS, SessionState, applying_settings
+from dqlite._core.transaction_control import TransactionControl, check_readonly
+from dqlite._query_log import Logger, QueryTimer, shown_text
+
+if TYPE_CHECKING:
+    from dqlite._core.statement_retry import StatementAttempts
+
+RUN: Final = _native.Projection("result")
+"""The result shape for statements whose rows are not used."""
+
+UNSENT: Final = object()
+"""The result of `Executor._send` if the session could not take the statement."""
+
+_SET_UP_TRIES: Final = 3
+"""A session that is lost while it is set up is replaced, because the next leader can serve."""
+
+_RESET_TIMEOUT_S: Final = 1.0
+
+
+class Executor(SessionState, ABC):
+    """Runs one statement at a time on one session at a time; pools keep it between borrowers.
+
+    Subclasses say how to wait: for the lock, for a response, for a new session, and for a retry.
+    """
+
+    def __init__(self, options: Options) -> None:
+        """Start without a session; nothing is sent."""
+        super().__init__(options)
+        self.readonly = 0
+        """The number of read-only blocks around the running code."""
+        self.lease = 0
+        """The number of times that the executor was returned to a pool."""
+        self.loggers: list[Logger] = []
+        self.trace: Callable[[str], object] | None = None
+        self.on_connect: Callable[[Any], Awaitable[None]] | None = None
+        """Called with a temporary executor for each new session."""
+        self.on_success: Callable[[str, SessionState], None] | None = None
+        """Called with each statement that `perform` has run."""
+
+    async def perform(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        timeout: Timeout = ...,
+        control: TransactionControl | None = None,
+    ) -> Any:
+        """Run one statement and return its result in the shape of `projection`.
+
+        Waits for earlier statements, sends the BEGIN that `control` implies, connects and retries
+        where necessary; `timeout` limits all of it.
+        """
+        seconds = self.seconds(timeout)
+        deadline = None if seconds is None else monotonic() + seconds
+        begun = monotonic() if self.loggers else 0.0
+        begin = None
+        turn = await self.take_turn(seconds)
+        try:
+            self.start_statement()
+            if self.readonly:
+                check_readonly(sql)
+            if control is not None and control.manual:
+                begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
+                if begin is not None:
+                    await self._run_implied(begin, deadline)
+            if self.trace is not None:
+                self.trace(shown_text(sql, args))
+            timer = QueryTimer(sql, args, begun) if begun else None
+            running = self._attempt(projection, sql, args, deadline)
+            answer = await (running if timer is None else self._logged(timer, running))
+            if self.on_success is not None:
+                self.on_success(sql, self)
+        except exceptions.OperationalError as error:
+            if begin and control and control.withdraws_begin(error) and self.in_transaction:
+                await self._run_implied("ROLLBACK", deadline)
+            raise
+        finally:
+            self.give_turn(turn)
+        return answer
+
+    async def perform_sets(
+        self, projection: _native.Projection, sql: str, sets: Iterable[Any], seconds: float | None
+    ) -> Any:
+        """Run one statement with each set of parameters, without waiting in between.
+
+        The caller must have begun a transaction. Nothing is retried.
+        """
+        deadline = deadline_after(seconds)
+        turn = await self.take_turn(seconds)
+        try:
+            self.start_statement()
+            if self.trace is not None:
+                self.trace(sql)
+            session = await self.ready(deadline)
+            return await self._send_sets(session, projection, sql, sets, deadline)
+        except exceptions.Error as error:
+            self.note(error, sql)
+            raise
+        finally:
+            self.give_turn(turn)
+
+    async def imply_begin(self, sql: str, control: TransactionControl | None) -> bool:
+        """Send the BEGIN that must precede `sql`; return whether there is one."""
+        if control is None or not control.manual:
+            return False
+        begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
+        if begin is not None:
+            await self.perform(RUN, begin, ())
+        return begin is not None
+
+    async def rollback(self) -> None:
+        """Roll back the open transaction; nothing happens without one."""
+        try:
+            if self.in_transaction:
+                await self.perform(RUN, "ROLLBACK", ())
+        except exceptions.OperationalError:
+            if self.in_transaction:  # a statement with OR ROLLBACK may have ended it
+                raise
+
+    async def reset(self) -> None:
+        """Roll back within a second, or close the session. For pools."""
+        try:
+            await self._end_broken(monotonic() + _RESET_TIMEOUT_S)
+        except exceptions.Error:
+            self.terminate()
+
+    def end_lease(self) -> None:
+        """Forget the borrower: its loggers, and its transaction blocks. For pools."""
+        self.lease += 1
+        if self.trace is not None or self.loggers:
+            self.trace, self.loggers = None, []
+            self.settings_changed()
+
+    async def ready(self, deadline: float | None) -> _native.Connection:
+        """Return a session that can run a statement, or raise."""
+        self.check()
+        session = self.session
+        if session is not None:
+            await self._drain(session, deadline)
+        if session is None or session.closed:
+            session = await self._new_session(deadline)
+            self.adopt(session)
+        return session
+
+    async def set_up(self, session: _native.Connection, deadline: float | None) -> None:
+        """Apply the options to a new session, and call `on_connect`."""
+        if self.options.disables_foreign_keys:
+            end = monotonic() + self._connect_seconds(deadline)
+            with applying_settings():
+                await self._send(session, RUN, NO_FOREIGN_KEYS, (), end)
+        if self.on_connect is not None:
+            guest = self._guest()
+            guest.adopt(session)
+            try:
+                await self.on_connect(guest)
+            except BaseException:
+                session.terminate()
+                raise
+
+    async def _attempt(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        deadline: float | None,
+        attempts: StatementAttempts | None = None,
+    ) -> Any:
+        """Send a statement until it succeeds or must not be retried."""
+        while True:
+            try:
+                session = self.session
+                if session is None or not self.usable():
+                    if self.broken and _native.statement_kind(sql) == "rollback":
+                        return await self._end_broken(deadline)
+                    session = await self.ready(deadline)
+                # A transaction is confirmed once, before its BEGIN.
+                if self.options.consistency == "linearizable" and not session.in_transaction:
+                    answer = await self._send_confirmed(session, projection, sql, args, deadline)
+                else:
+                    answer = await self._send(session, projection, sql, args, deadline)
+                if answer is not UNSENT:
+                    return answer
+                await self.ready(deadline)
+            except exceptions.Error as error:
+                replaced = self.replace_pragma(error, sql)
+                if replaced is None:
+                    attempts = await self._wait_for_retry(error, sql, attempts, deadline)
+                else:
+                    sql, args = replaced, ()
+
+    async def _resume(
+        self,
+        error: exceptions.Error,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        deadline: float | None,
+    ) -> Any:
+        """Continue after the first attempt, which a fast path has made: retry, or raise."""
+        replaced = self.replace_pragma(error, sql)
+        if replaced is not None:
+            return await self._attempt(projection, replaced, (), deadline)
+        attempts = await self._wait_for_retry(error, sql, None, deadline)
+        return await self._attempt(projection, sql, args, deadline, attempts)
+
+    async def _wait_for_retry(
+        self,
+        error: exceptions.Error,
+        sql: str,
+        attempts: StatementAttempts | None,
+        deadline: float | None,
+    ) -> StatementAttempts:
+        """Wait before the next attempt of `sql`; raise `error` if there is none."""
+        if self.session is not None and _may_have_rolled_back(self.session, error):
+            await self._check_transaction(self.session, deadline)
+        attempts, pause = self.failed(error, sql, attempts)
+        if deadline is not None and monotonic() + pause >= deadline:
+            raise error
+        await self.sleep(pause)
+        self._check_interrupt(error)
+        return attempts
+
+    async def _send_confirmed(
+        self,
+        session: _native.Connection,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        deadline: float | None,
+    ) -> Any:
+        """Send a statement after a majority has confirmed the leader."""
+        if session.has_barriers:
+            return await self._send(session, projection, sql, args, deadline, barrier=True)
+        if _native.needs_fence(sql):
+            fence = consistency.write_fence(lambda one: self._send(session, RUN, one, (), deadline))
+            if await fence is UNSENT:
+                return UNSENT
+        return await self._send(session, projection, sql, args, deadline)
+
+    async def _run_implied(self, sql: str, deadline: float | None) -> None:
+        if self.trace is not None:
+            self.trace(sql)
+        await self._attempt(RUN, sql, (), deadline)
+
+    async def _logged(self, timer: QueryTimer, running: Awaitable[Any]) -> Any:
+        try:
+            answer = await running
+        except exceptions.Error as error:
+            timer.over(self.loggers, self.address, error=error)
+            raise
+        timer.over(self.loggers, self.address, answer)
+        return answer
+
+    async def _check_transaction(self, session: _native.Connection, deadline: float | None) -> None:
+        """Check whether a constraint error has ended the transaction.
+
+        If it has not, BEGIN fails without effect. If it has, a block around the statement can only
+        roll back.
+        """
+        try:
+            for question in ("BEGIN", "ROLLBACK"):
+                if await self._send(session, RUN, question, (), deadline) is UNSENT:
+                    return
+        except exceptions.StatementTimeoutError:
+            self.abandoned("BEGIN")
+        except exceptions.Error:
+            return  # the transaction is open, or the session is lost
+        except BaseException:
+            self.abandoned("BEGIN")
+            raise
+        if self._is_inside_transaction_block():
+            self.mark(broken=True)
+
+    async def _end_broken(self, deadline: float | None) -> None:
+        """Roll back a transaction that is broken, or that a borrower has left."""
+        self.mark(broken=False)
+        session = self.session
+        if session is None or session.closed:
+            return
+        try:
+            await self._drain(session, deadline)
+            await self._send(session, RUN, "ROLLBACK", (), deadline)
+        except exceptions.OperationalError:
+            if session.in_transaction:
+                self.terminate()  # this rolls back, too
+        except BaseException:
+            self.terminate()
+            raise
+
+    async def _new_session(
+        self, deadline: float | None, tries: int = _SET_UP_TRIES
+    ) -> _native.Connection:
+        """Open a session with the leader, and set it up."""
+        session = await self._dial(self._connect_seconds(deadline))
+        try:
+            await self.set_up(session, deadline)
+        except exceptions.ConnectionFailedError as error:
+            if tries == 1 or not error.retryable:
+                raise
+            return await self._new_session(deadline, tries - 1)
+        return session
+
+    def _connect_seconds(self, deadline: float | None) -> float:
+        seconds, left = self.options.config.connect_timeout, seconds_left(deadline)
+        return seconds if left is None else min(seconds, left)
+
+    def _guest(self) -> Executor:
+        """Return an executor for `on_connect`."""
+        return type(self)(self.options._replace(reconnect=False))
+
+    # What depends on the way of waiting.
+
+    @abstractmethod
+    def seconds(self, timeout: Timeout) -> float | None:
+        """Return the timeout of a statement; see also `limited`."""
+
+    @abstractmethod
+    def limited(self, deadline: float) -> AbstractContextManager[object]:
+        """Return a block whose statements all end at `deadline`."""
+
+    @abstractmethod
+    async def take_turn(self, seconds: float | None) -> Any:
+        """Lock the connection for one statement; return the argument of `give_turn`."""
+
+    @abstractmethod
+    def give_turn(self, turn: Any) -> None:
+        """Unlock the connection after one statement."""
+
+    @abstractmethod
+    async def enter_block(self, timeout: Timeout) -> object | None:
+        """Lock out other callers; returns None inside a block of this caller."""
+
+    @abstractmethod
+    def leave_block(self, block: object) -> None:
+        """Let other callers in again."""
+
+    @abstractmethod
+    async def sleep(self, seconds: float) -> None:
+        """Wait before a retry."""
+
+    @abstractmethod
+    async def _dial(self, seconds: float) -> _native.Connection:
+        """Find the leader and open the database."""
+
+    @abstractmethod
+    async def _send(
+        self,
+        session: _native.Connection,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        deadline: float | None,
+        *,
+        barrier: bool = False,
+    ) -> Any:
+        """Send a statement once; return its result or `UNSENT`."""
+
+    @abstractmethod
+    async def _send_sets(
+        self,
+        session: _native.Connection,
+        projection: _native.Projection,
+        sql: str,
+        sets: Iterable[Any],
+        deadline: float | None,
+    ) -> Any:
+        """Send a statement with each set of parameters, and return the sum of the results."""
+
+    @abstractmethod
+    def _is_inside_transaction_block(self) -> bool:
+        """Return whether the caller is inside a transaction block."""
+
+    # For tasks: the fast path, and cancellation.
+
+    def settings_changed(self) -> None:
+        """Take note of a change of `readonly`, `loggers` or `trace`."""
+
+    def shielded(self) -> AbstractContextManager[object]:
+        """Return a block in which a cancelled caller can still roll back."""
+        return nullcontext()
+
+    async def _drain(self, session: _native.Connection, deadline: float | None) -> None:
+        """Wait until the responses to abandoned statements have arrived, unless `_send` does."""
+
+    # For threads: interrupts.
+
+    def start_statement(self) -> None:
+        """Take note of a statement that has got the lock."""
+
+    def was_interrupted(self) -> bool:
+        """Return whether an interrupt has ended the `limited` block of the caller."""
+        return False
+
+    def _check_interrupt(self, error: exceptions.Error) -> None:
+        """Raise if an interrupt forbids a retry after `error`."""
+
+
+def _may_have_rolled_back(session: _native.Connection, error: exceptions.Error) -> bool:
+    """Return whether `error` may have rolled the transaction back.
+
+    The answer to ``ON CONFLICT ROLLBACK`` looks like that of any other constraint error.
+    """
+    if not isinstance(error, exceptions.IntegrityError) or error.code is None:
+        return False
+    return session.in_transaction and not session.closed

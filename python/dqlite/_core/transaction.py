@@ -1,0 +1,195 @@
+"""A block from BEGIN to COMMIT, or a savepoint inside another block."""
+
+from __future__ import annotations
+
+from itertools import count
+from types import TracebackType
+from typing import Any, Final, Literal, TypeVar
+
+from typing_extensions import Self
+
+from dqlite import _native, exceptions
+from dqlite._connect_options import Timeout
+from dqlite._core.executor import RUN, Executor
+from dqlite._core.session_state import refuse_released
+
+B = TypeVar("B", bound="Block")
+
+Mode = Literal["immediate", "deferred", "exclusive"]
+
+_SAVEPOINTS: Final = count(1)
+
+
+def begin(mode: Mode) -> str:
+    """Return the BEGIN statement; ProgrammingError for an unknown mode."""
+    if mode not in {"immediate", "deferred", "exclusive"}:
+        text = f"mode must be immediate, deferred or exclusive, got {mode!r}"
+        raise exceptions.ProgrammingError(text)
+    return f"BEGIN {mode.upper()}"
+
+
+def quoted(name: str) -> str:
+    """Return the quoted name of a savepoint; ProgrammingError for an invalid one."""
+    given: Any = name
+    if not isinstance(given, str) or not name or "\0" in name:
+        text = f"a savepoint needs a name, got {name!r}"
+        raise exceptions.ProgrammingError(text, outcome="not_sent")
+    return _native.quote_identifier(name)
+
+
+def savepoint() -> str:
+    """Return a savepoint name that is unique in this process."""
+    return f"dqlite_{next(_SAVEPOINTS)}"
+
+
+class Block:
+    """A transaction or savepoint, during which other callers wait for the connection."""
+
+    def __init__(
+        self,
+        core: Executor,
+        mode: Mode,
+        *,
+        readonly: bool = False,
+        savepoint_name: str | None = None,
+        force_rollback: bool,
+        timeout: Timeout,
+        begin_timeout: Timeout = ...,
+    ) -> None:
+        """Made by `Connection.transaction`; nothing is sent."""
+        self._begin = begin(mode)
+        self._core = core
+        self._lease = core.lease
+        self._readonly = readonly
+        self._name = None if savepoint_name is None else quoted(savepoint_name)
+        self._force_rollback = force_rollback
+        self._timeout = timeout
+        self._begin_timeout = timeout if begin_timeout is ... else begin_timeout
+        self._block: object | None = None
+        self._savepoint: str | None = None
+        self._open = False
+
+    @property
+    def is_savepoint(self) -> bool:
+        """Whether the transaction is a savepoint inside another block."""
+        return self._savepoint is not None
+
+    async def start(self) -> None:
+        """Send BEGIN, or SAVEPOINT inside another block."""
+        if self._open:
+            text = "this transaction was started before"
+            raise exceptions.InterfaceError(text)
+        self._check_lease()
+        self._block = await self._core.enter_block(self._begin_timeout)
+        inside = self._core.in_transaction
+        self._savepoint = (self._name or savepoint()) if inside else None
+        try:
+            first = f"SAVEPOINT {self._savepoint}" if inside else self._begin
+            await self._core.perform(RUN, first, (), self._begin_timeout)
+        except BaseException:
+            self._leave()
+            raise
+        self._open = True
+        self._count_readers(1)
+
+    async def commit(self) -> None:
+        """Send COMMIT, or RELEASE for a savepoint; roll back and raise if that fails."""
+        self._check()
+        try:
+            await self._send(f"RELEASE {self._savepoint}" if self._savepoint else "COMMIT")
+        except exceptions.Error:
+            if self._savepoint is None and self._in_transaction():
+                with self._core.shielded():
+                    await self._send("ROLLBACK")
+            raise
+        finally:
+            self._leave()
+
+    async def rollback(self) -> None:
+        """Undo everything since `start`; succeeds also if the session is lost."""
+        self._check()
+        try:
+            with self._core.shielded():
+                if self._savepoint is None:
+                    if self._in_transaction():
+                        await self._send("ROLLBACK")
+                elif not self._core.broken:
+                    await self._send(f"ROLLBACK TO {self._savepoint}")
+                    await self._send(f"RELEASE {self._savepoint}")
+        finally:
+            self._leave()
+
+    async def undo(self, error: BaseException) -> None:
+        """Roll back after `error`; OutcomeUnknownError if later statements may stay in effect."""
+        try:
+            await self.rollback()
+        except exceptions.Error as failed:
+            if ran_alone(error, failed):
+                if self.is_savepoint:  # it is gone, and so is the transaction around it
+                    self._core.mark(broken=True)
+                raise in_doubt(error) from error
+
+    async def __aenter__(self) -> Self:
+        """Begin the transaction."""
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Commit; after an exception, roll back and let the exception pass."""
+        if not self._open:
+            return
+        if exc is None and not self._force_rollback:
+            await self.commit()
+            return
+        try:
+            await self.rollback()
+        except exceptions.Error:
+            if exc is None:
+                raise
+
+    async def _send(self, sql: str) -> None:
+        self._check_lease()
+        await self._core.perform(RUN, sql, (), self._timeout)
+
+    def _in_transaction(self) -> bool:
+        return self._lease == self._core.lease and self._core.in_transaction
+
+    def _count_readers(self, more: int) -> None:
+        if self._readonly and self._lease == self._core.lease:
+            self._core.readonly += more
+            self._core.settings_changed()
+
+    def _check_lease(self) -> None:
+        if self._lease != self._core.lease:
+            refuse_released()
+
+    def _check(self) -> None:
+        if not self._open:
+            text = "this transaction is not open"
+            raise exceptions.InterfaceError(text)
+
+    def _leave(self) -> None:
+        if self._open:
+            self._count_readers(-1)
+        self._open = False
+        block, self._block = self._block, None
+        if block is not None:
+            self._core.leave_block(block)
+
+
+def ran_alone(error: BaseException, failed: exceptions.Error) -> bool:
+    """Return whether statements ran outside the transaction, because the server had ended it."""
+    gone = ("no transaction is active", "no such savepoint")
+    later = isinstance(error, exceptions.Error) and error.later_sets
+    return later and any(text in failed.raw_message for text in gone)
+
+
+def in_doubt(error: BaseException) -> exceptions.OutcomeUnknownError:
+    """Return the error of `executemany` in this case."""
+    text = f"the server rolled back on its own; later parameter sets may have stayed: {error}"
+    return exceptions.OutcomeUnknownError(text)
