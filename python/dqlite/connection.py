@@ -344,7 +344,7 @@ class Connection(ConnectionBase):
 
     def ping(self, timeout: Timeout = ...) -> bool:
         """Return whether the node of this connection is the live leader; False after `close`."""
-        return finish(self._ping(timeout, self._control))
+        return not self.closed and finish(self._ping(timeout, self._control))
 
     def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""

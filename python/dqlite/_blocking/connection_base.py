@@ -26,7 +26,7 @@ class ConnectionBase(SharedConnection[BlockingExecutor]):
 
     def __init__(self, checked: Options, control: TransactionControl | None = None) -> None:
         """Start without a session; nothing is sent."""
-        super().__init__(BlockingExecutor(checked))
+        super().__init__(self._executor(checked))
         self._control = TransactionControl() if control is None else control
         self._on_connect: Callable[[Any], object] | None = None
 
@@ -207,6 +207,10 @@ class ConnectionBase(SharedConnection[BlockingExecutor]):
     def dump_to(self, directory: Path) -> None:
         """Write the database file and its WAL to a directory. Private."""
         self._files().dump_to(directory)
+
+    def _executor(self, checked: Options) -> BlockingExecutor:
+        """Return the executor of a new connection."""
+        return BlockingExecutor(checked)
 
     def _files(self) -> DatabaseFiles:
         return DatabaseFiles(self._core.options._replace(timeout=self._core.seconds(...)))

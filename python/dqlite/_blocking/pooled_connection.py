@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._connect_options import Timeout
+from dqlite._connect_options import Options, Timeout
 from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
 from dqlite.connection import Connection
@@ -35,14 +35,23 @@ class PooledConnection(Connection):
         row_factory: RowFactory | None,
     ) -> None:
         """Wrap a member of the pool; see `ConnectionPool.acquire`."""
-        super().__init__(member.connection.options, TransactionControl(*control))
-        self._lent = member.connection
-        self._row_factory = row_factory
         self._origin: tuple[ConnectionPool, SessionPool, SessionMember] | None = (
             pool,
             sessions,
             member,
         )
+        self._borrowed = member.connection
+        super().__init__(member.connection.options, TransactionControl(*control))
+        self._row_factory = row_factory
+
+    def _executor(self, checked: Options) -> BlockingExecutor:  # noqa: ARG002 - it has these
+        return self._borrowed
+
+    @property
+    def _core(self) -> BlockingExecutor:
+        if self._lent is None:  # few connections are used after their return
+            self._lent = _ReleasedExecutor(self._borrowed.options)
+        return self._lent
 
     def belongs_to(self, pool: ConnectionPool) -> bool:
         """Return whether `pool` lent this connection; True also after its return."""
@@ -58,13 +67,14 @@ class PooledConnection(Connection):
         """Give up the session; any further use of this object is an InterfaceError."""
         self._origin = None
         self.close_others()
-        core, self._lent = self._core, _ReleasedExecutor(self._core.options)
-        core.end_lease()
+        self._core.end_lease()
+        self._lent = None
 
     def open_by(self, deadline: float | None) -> None:
         """Find the leader and open the database, unless there is a session."""
-        with self._core.connected(None, deadline):
-            pass
+        if not self._core.usable():
+            with self._core.connected(None, deadline):
+                pass
 
     def clean(self) -> None:
         """Roll back an open transaction and drop unread results."""

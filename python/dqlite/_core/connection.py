@@ -105,10 +105,8 @@ class SharedConnection(Unsupported, Generic[E]):
         raise TypeError(text)
 
     async def _ping(self, timeout: Timeout, control: TransactionControl | None = None) -> bool:
-        if self._lent is None or self._lent.closed:
-            return False
         try:
-            return bool(await self._lent.perform(_CELL, "SELECT 1", (), timeout, control) == 1)
+            return bool(await self._core.perform(_CELL, "SELECT 1", (), timeout, control) == 1)
         except (exceptions.OperationalError, exceptions.ProtocolError):
             return False
 

@@ -128,7 +128,7 @@ class ConnectionBase(SharedConnection[Executor]):
 
     async def ping(self, timeout: Timeout = ...) -> bool:
         """Return whether the node of this connection is the live leader; False after `close`."""
-        return await self._ping(timeout)
+        return not self.closed and await self._ping(timeout)
 
     async def get_server_version(self) -> tuple[int, ...]:
         """Return the SQLite version of the server. Each session asks for it once."""
