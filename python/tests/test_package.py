@@ -23,6 +23,15 @@ def test_import_is_light():
     assert run.stdout == "[]\n"
 
 
+def test_package_needs_only_the_standard_library():
+    modules = (
+        "dqlite.aio.dbapi, dqlite.bulk, dqlite.pool, dqlite.transfer, dqlitedbapi.aio, dqlitepy"
+    )
+    subprocess.run(
+        [sys.executable, "-S", "-c", f"import {modules}"], cwd=PACKAGE.parent, check=True
+    )
+
+
 def test_sqlalchemy_dialect_works_without_greenlet():
     code = (
         "import sys; sys.modules['greenlet'] = None\n"

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from itertools import count
 from types import TracebackType
-from typing import Any, Final, Literal, TypeVar
-
-from typing_extensions import Self
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.session_state import refuse_released
 
-B = TypeVar("B", bound="Block")
+if TYPE_CHECKING:
+    from typing_extensions import Self
 
 Mode = Literal["immediate", "deferred", "exclusive"]
 
@@ -165,7 +164,8 @@ class Block:
             self._core.settings_changed()
 
     def _check_lease(self) -> None:
-        if self._lease != self._core.lease:
+        """Raise if the pool may have lent the connection to someone else since."""
+        if self._lease != self._core.lease and not self._core.closed:
             refuse_released()
 
     def _check(self) -> None:
