@@ -37,6 +37,7 @@ __all__ = [
     "Stream",
     "__version__",
     "arrow_stream",
+    "begins_transaction",
     "code_name",
     "code_names",
     "dial",
@@ -153,6 +154,12 @@ def statement_kind(sql: str) -> _Kind:
 
 def statement_verb(sql: str) -> str:
     """Its verb in lower case: ``"insert"``, ``"rollback to"``, ``"other"``, ``"empty"``."""
+
+def begins_transaction(sql: str) -> bool:
+    """Return True if ``sqlite3`` begins a transaction before this statement.
+
+    Its first word is INSERT, UPDATE, DELETE or REPLACE; ``WITH ... INSERT`` begins none.
+    """
 
 def tokens(sql: str, limit: int | None = None) -> list[str]:
     """The first tokens of a text, without comments and semicolons."""

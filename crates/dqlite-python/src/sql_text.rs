@@ -13,6 +13,7 @@ use crate::statement::{self, Statement};
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("FENCE_WRITE", fence::WRITE)?;
     module.add("FENCE_CREATE", fence::CREATE)?;
+    module.add_function(wrap_pyfunction!(begins_transaction, module)?)?;
     module.add_function(wrap_pyfunction!(is_complete, module)?)?;
     module.add_function(wrap_pyfunction!(needs_fence, module)?)?;
     module.add_function(wrap_pyfunction!(parameters, module)?)?;
@@ -39,6 +40,17 @@ fn statement_kind(sql: &Bound<'_, PyString>) -> PyResult<&'static str> {
 #[pyfunction]
 fn statement_verb(sql: &Bound<'_, PyString>) -> PyResult<&'static str> {
     Ok(parse(sql)?.verb())
+}
+
+/// Returns true if `sqlite3` begins a transaction before this statement: its first word is INSERT,
+/// UPDATE, DELETE or REPLACE. `WITH ... INSERT` is none of these.
+#[pyfunction]
+fn begins_transaction(sql: &str) -> bool {
+    const WORDS: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "REPLACE"];
+    let mut tokens = Tokens::new(sql.as_bytes()).filter(|token| token.kind != TokenKind::Comment);
+    tokens
+        .next()
+        .is_some_and(|first| WORDS.iter().any(|word| first.is(word)))
 }
 
 /// Returns the names of the parameters in order, None for those without a name.

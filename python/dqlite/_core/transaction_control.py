@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, Literal, TypeAlias, get_args
 
-from dqlite import exceptions
-from dqlite._sql.text import CHANGING, classify, words
+from dqlite import _native, exceptions
+from dqlite._sql.text import CHANGING, classify
 
 LEGACY_TRANSACTION_CONTROL: Final = -1
 """The value of ``autocommit`` with which only writes begin a transaction."""
@@ -113,7 +113,7 @@ class TransactionControl:
 
     def begins_before(self, sql: str) -> bool:
         """Return False for a statement that does not begin a transaction, as in ``sqlite3``."""
-        return not self.is_legacy or not CHANGING.isdisjoint(words(sql, 1))  # not WITH ... INSERT
+        return not self.is_legacy or _native.begins_transaction(sql)
 
     def begin_before(self, verb: str, *, writes: bool) -> str | None:
         """Return the BEGIN that must precede a statement outside a transaction, or None.
