@@ -20,6 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::peer::cluster_id::ClusterId;
+use crate::peer::report::Report;
 use crate::time::process_time;
 use crate::tls::Security;
 
@@ -73,7 +75,8 @@ async fn confirm(node: &NodeContext, peers: &mut Peers) -> Option<Duration> {
             .filter(|leader| leader.id != node.id)?
             .address;
         let peer = peers.remove(&address);
-        let (peer, answer) = ask(&node.security, &address, peer, LEADER_AGE).await.ok()?;
+        let own = (&node.security, node.replica.affiliation.cluster());
+        let (peer, answer) = ask(own, &address, peer, LEADER_AGE).await.ok()?;
         peers.insert(address, peer);
         (started.checked_sub(answer.age?)?, answer.log_end)
     };
@@ -101,9 +104,9 @@ async fn ask_voters(
     let mut questions = JoinSet::new();
     for voter in others {
         let (address, peer) = (voter.address.clone(), peers.remove(&voter.address));
-        let security = node.security.clone();
+        let (security, cluster) = (node.security.clone(), node.replica.affiliation.cluster());
         questions.spawn(async move {
-            let answer = ask(&security, &address, peer, Duration::ZERO).await;
+            let answer = ask((&security, cluster), &address, peer, Duration::ZERO).await;
             (address, answer)
         });
     }
@@ -133,14 +136,14 @@ struct PeerPosition {
 /// Asks another node. It answers at once if `max_age` is zero; otherwise when its databases are at
 /// most so old, or after the time limit.
 async fn ask(
-    security: &Security,
+    own: (&Security, Option<ClusterId>),
     address: &str,
     peer: Option<PeerClient>,
     max_age: Duration,
 ) -> Result<(PeerClient, PeerPosition), PeerError> {
     let mut peer = match peer {
         Some(peer) => peer,
-        None => connect(security, address).await?,
+        None => connect(own, address).await?,
     };
     let limit = if max_age.is_zero() {
         Duration::ZERO
@@ -158,7 +161,10 @@ async fn ask(
 }
 
 /// Opens a connection for questions. Other servers would open a database instead.
-async fn connect(security: &Security, address: &str) -> Result<PeerClient, PeerError> {
+async fn connect(
+    (security, cluster): (&Security, Option<ClusterId>),
+    address: &str,
+) -> Result<PeerClient, PeerError> {
     let mut peer = PeerClient::connect(security, address, LIMIT).await?;
     let welcome = peer.call(&Request::Client { id: 0 }).await?;
     let knows = matches!(
@@ -168,6 +174,12 @@ async fn connect(security: &Security, address: &str) -> Result<PeerClient, PeerE
     );
     if !knows {
         return Err(io::Error::from(io::ErrorKind::Unsupported).into());
+    }
+    // The answers of another node would be taken for those of the member.
+    let report = Report::ask(&mut peer).await?;
+    let conflict = ClusterId::conflict(cluster, report.cluster);
+    if conflict.is_some() || report.other_address(address).is_some() {
+        return Err(io::Error::other("another node answers there").into());
     }
     peer.call(&Request::open_locally(NO_DATABASE)).await?;
     Ok(peer)

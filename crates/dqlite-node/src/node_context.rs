@@ -1,16 +1,19 @@
 //! The context of the running node, and the search for the leader for its own use.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use dqlite_proto::{Code, Failure, Metadata, NodeInfo, Request};
+use dqlite_proto::{Code, Failure, Metadata, NodeInfo, Request, Role};
 use tokio::task::JoinSet;
 
 use crate::config::NodeConfig;
 use crate::config::address::canonical;
 use crate::config::runtime::RuntimeOptions;
 use crate::node_state::NodeState;
+use crate::peer::affiliation::Affiliation;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::peer::comparison::{Own, false_leader};
+use crate::peer::report::{Log, Report};
 use crate::replica::Replica;
 use crate::server::LocalConnector;
 use crate::storage::data_dir::DataDir;
@@ -41,7 +44,8 @@ pub(crate) struct LeaderClient {
 }
 
 impl NodeContext {
-    /// Connects to the leader. Asks this node first, then all `addresses`, up to
+    /// Connects to the leader of this node's cluster. Asks this node first, then all `addresses`,
+    /// up to
     /// `leader_probe_limit` at the same time.
     ///
     /// The error lists the reason for each address.
@@ -59,17 +63,39 @@ impl NodeContext {
                 _ => {}
             }
         }
+        let own = Arc::new(self.own());
+        let ask = |address: String| {
+            let (security, own) = (self.security.clone(), Arc::clone(&own));
+            let affiliation = Arc::clone(&self.replica.affiliation);
+            async move { verify(probe(&security, &address).await?, &own, &affiliation).await }
+        };
         if let Some(hint) = hint
-            && let Ok(leader) = probe(&self.security, &hint).await
+            && let Ok(leader) = ask(hint).await
         {
             return Ok(leader);
         }
         let others = addresses.iter().filter(|address| !self.is_own(address));
-        first_of(others, self.live.max_leader_probes(), |address| {
-            let security = self.security.clone();
-            async move { probe(&security, &address).await }
-        })
-        .await
+        first_of(others, self.live.max_leader_probes(), ask).await
+    }
+
+    /// This node, for a comparison with others.
+    pub(crate) fn own(&self) -> Own {
+        let status = self.replica.raft.status();
+        Own {
+            node: (self.id, self.config.address.clone()),
+            report: Report {
+                cluster: self.replica.affiliation.cluster(),
+                members: self.replica.members(),
+                ..Report::default()
+            },
+            log: Log {
+                term: status.term,
+                committed: status.committed,
+                end: status.log_end(),
+            },
+            has_lease: status.has_lease(Instant::now()),
+            listed: self.config.canonical_cluster(),
+        }
     }
 
     /// Returns true if this is the advertised address of this node.
@@ -160,6 +186,29 @@ pub(crate) async fn probe(security: &Security, address: &str) -> Result<LeaderCl
         Some((_, other)) => Err(failed(format!("which says {other}"))),
         None => Err(failed("which knows no leader".to_owned())),
     }
+}
+
+/// Fails if this is not the leader of the node `own`. A member that gets no log learns the id of
+/// its cluster here.
+async fn verify(
+    mut leader: LeaderClient,
+    own: &Own,
+    affiliation: &Affiliation,
+) -> Result<LeaderClient, String> {
+    let report = Report::ask(&mut leader.peer).await;
+    let report = report.map_err(|reason| format!("ask {}: {reason}", leader.address))?;
+    if let Some(why) = false_leader(own, leader.id, &report) {
+        return Err(format!("{} {why}", leader.address));
+    }
+    let entry = report
+        .member_at(&own.node.1)
+        .filter(|it| it.id == own.node.0);
+    if let (Some(id), Some(entry)) = (report.cluster, entry)
+        && (own.log.end == 0 || entry.role == Role::Spare)
+    {
+        affiliation.set_cluster(id);
+    }
+    Ok(leader)
 }
 
 async fn ask(

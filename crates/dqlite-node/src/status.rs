@@ -23,6 +23,8 @@ use crate::counters::Counters;
 use crate::disk_health::assessment::Problem;
 use crate::memory_budget::resident_bytes;
 use crate::node_state::{NodeState, open_fds};
+use crate::peer::affiliation::Standing;
+use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 use crate::time::unix_ms;
 use crate::tls::Security;
@@ -30,8 +32,6 @@ use crate::tls::Security;
 const SCHEMA: u32 = 1;
 /// Maximum number of databases in the list.
 const MAX_NAMES: usize = 256;
-/// Nodes of earlier versions wrote to this database of their own.
-const HIDDEN_DATABASE: &str = "dqlite-internal";
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// What a client without administration rights sees, besides [`PUBLIC_FIELDS`]. Other requests tell
 /// it most of this. It gets no paths, no certificates, and no texts that may name them.
@@ -46,6 +46,7 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 3] = [
             "version",
             "state",
             "since_s",
+            "refusal",
             "role",
         ],
     ),
@@ -63,6 +64,10 @@ pub(crate) fn document(
     all.insert("schema".to_owned(), SCHEMA.into());
     all.insert("now_ms".to_owned(), unix_ms().into());
     all.append(&mut state.to_json());
+    let cluster = replica.and_then(|replica| replica.affiliation.cluster());
+    all["node"]["cluster_id"] = cluster.map(|id| id.to_string()).into();
+    let standing = replica.map(|replica| replica.affiliation.standing());
+    all["node"]["refusal"] = standing.as_ref().and_then(Standing::refusal).into();
     all.insert("tls".to_owned(), security.described());
     all.insert("exposed".to_owned(), security.is_exposed().into());
     all.insert("process".to_owned(), process(replica));
@@ -120,7 +125,7 @@ pub(crate) fn database_count(replica: &Replica) -> usize {
 
 fn sizes(replica: &Replica) -> impl Iterator<Item = (String, u64)> {
     let sizes = replica.store.sizes().into_iter();
-    sizes.filter(|(name, _)| name != HIDDEN_DATABASE)
+    sizes.filter(|(name, _)| name != INTERNAL_DATABASE)
 }
 
 /// The counters of connections, requests and commits.

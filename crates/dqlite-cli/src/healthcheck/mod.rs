@@ -5,7 +5,7 @@ mod admin_listener;
 use std::time::Duration;
 
 use dqlite_client::{Address, Config};
-use dqlite_node::health::Answer;
+use dqlite_node::health::{Answer, Report};
 use dqlite_proto::{NodeInfo, Role};
 use serde_json::json;
 
@@ -90,6 +90,9 @@ fn check(config: &Config, node: &Address, check: Check) -> Result<(), String> {
         return Ok(());
     }
     let name = node.leads_as();
+    if let Some(why) = answer.report.as_ref().and_then(Report::refusal) {
+        return Err(format!("{name}: {why}"));
+    }
     match (check.leader, &answer.view.leader) {
         (true, _) if answer.leads() => Ok(()),
         (true, Some(leader)) => Err(format!("{} leads, not {name}", leader.address)),

@@ -7,6 +7,7 @@ mod catch_up;
 mod client;
 mod clock_skew;
 mod cluster_command;
+mod cluster_identity;
 mod connection_limit;
 mod crash;
 mod crash_inputs;

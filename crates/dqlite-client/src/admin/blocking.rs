@@ -290,11 +290,12 @@ impl NodeConnection {
 
     /// The leader and the members, as the node knows them.
     pub fn view(&mut self, deadline: Instant) -> Result<NodeView> {
-        let leader = ask(&mut self.0, &Request::Leader, deadline, &mut never)?;
+        let leader = ask(&mut self.0, &Request::Leader, deadline, &mut never);
+        let leader = super::known_leader(leader, self.0.address().as_str())?;
         let members = ask(&mut self.0, &Request::cluster(), deadline, &mut never)?;
         let address = self.0.address().as_str();
         Ok(NodeView {
-            leader: super::leader(leader, address)?,
+            leader,
             members: super::members(members, address)?,
         })
     }

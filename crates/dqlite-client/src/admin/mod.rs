@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use dqlite_proto::outcome::{self, Call, Effect};
 use dqlite_proto::{
-    AnyRequest, Event, File, Metadata, NodeInfo, Request, Response, Session, Ticket, status_reply,
+    AnyRequest, Code, Event, File, Metadata, NodeInfo, Request, Response, Session, Ticket,
+    status_reply,
 };
 
 use crate::error::{Error, Result};
@@ -145,6 +146,14 @@ pub(crate) fn leader(response: Response, address: &str) -> Result<Option<NodeRef
         Response::Server { address, .. } if address.is_empty() => Ok(None),
         Response::Server { id, address } => Ok(Some(NodeRef { id, address })),
         _ => Err(unexpected(address)),
+    }
+}
+
+/// The same for the view of one node. A node that serves no clients tells why, and names no leader.
+pub(crate) fn known_leader(answer: Result<Response>, address: &str) -> Result<Option<NodeRef>> {
+    match answer {
+        Err(error) if error.code() == Some(Code::BUSY_STALE) => Ok(None),
+        answer => leader(answer?, address),
     }
 }
 

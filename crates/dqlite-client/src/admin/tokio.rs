@@ -245,10 +245,11 @@ async fn reaches(config: &Config, node: &str, deadline: Instant) -> bool {
 /// Asks one node, leader or not, for the leader and the members.
 pub async fn probe(config: &Config, address: &Address, deadline: Instant) -> Result<NodeView> {
     let mut link = leader::tokio::connect(config, address, deadline).await?;
-    let leader = ask(&mut link, &Request::Leader, deadline).await?;
+    let leader = ask(&mut link, &Request::Leader, deadline).await;
+    let leader = super::known_leader(leader, address.as_str())?;
     let members = ask(&mut link, &Request::cluster(), deadline).await?;
     Ok(NodeView {
-        leader: super::leader(leader, address.as_str())?,
+        leader,
         members: super::members(members, address.as_str())?,
     })
 }

@@ -214,6 +214,17 @@ impl Exchange for Handshake {
                 let answer = ProbeAnswer::Failed(AttemptKind::TooManyConnections, text);
                 Ok(Some(HandshakeResult::NotLeader(answer)))
             }
+            // The node is in another cluster than its peers, or has an old copy.
+            Event::Failed { ticket, failure }
+                if ticket == self.leader && failure.code == Code::BUSY_STALE =>
+            {
+                if self.goal.any {
+                    return self.open_database(session);
+                }
+                let text = failure.message.escape_debug().to_string();
+                let answer = ProbeAnswer::Failed(AttemptKind::NoLeader, text);
+                Ok(Some(HandshakeResult::NotLeader(answer)))
+            }
             // Only the additional capabilities stay unknown.
             Event::Failed { ticket, .. } if self.welcome == Some(ticket) => Ok(None),
             // The members are optional.

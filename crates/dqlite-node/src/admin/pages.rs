@@ -91,8 +91,10 @@ impl Pages {
     /// Fails if the node cannot serve clients.
     fn ready(&self, without_leader: bool) -> Page {
         let state = self.state.current();
-        let is_ready = state == State::Ready || (without_leader && state == State::NoLeader);
         let document = self.document();
+        let refusal = document["node"]["refusal"].as_str();
+        let has_state = state == State::Ready || (without_leader && state == State::NoLeader);
+        let is_ready = has_state && refusal.is_none();
         let disk = &document["disk"];
         let is_disk_ready = disk["ready"] != false;
         let mark = |good| if good { "[+]" } else { "[-]" };
@@ -111,6 +113,9 @@ impl Pages {
         );
         if let Some(detail) = disk["detail"].as_str() {
             body.extend([mark(is_disk_ready), detail, "\n"]);
+        }
+        if let Some(why) = refusal {
+            body.extend([mark(false), why, "\n"]);
         }
         if let Some(advice) = document["diagnosis"]["advice"].as_str()
             && !advice.is_empty()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dqlite_proto::{Capabilities, NodeInfo, Request, Response};
+use dqlite_proto::{Capabilities, NodeInfo, Request, RequestKind, Response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
@@ -16,9 +16,7 @@ use tokio::time::{interval, sleep, timeout};
 use crate::node_context::NodeContext;
 use crate::peer::ClusterView;
 use crate::peer::client::{PeerClient, PeerError, Stream};
-use crate::peer::link_protocol::{
-    Activity, MESSAGE_BYTES, SCHEMA, answered, introduction, question,
-};
+use crate::peer::link_protocol::{Activity, MESSAGE_BYTES, SCHEMA, answered, question};
 use crate::time::{micros, process_time};
 
 /// Time limit for opening a link.
@@ -154,7 +152,11 @@ impl Task {
             return Ok(None);
         }
         let mut stream = peer.into_stream();
-        let hello = introduction(SCHEMA, self.node.id, &self.node.config.address);
+        let replica = &self.node.replica;
+        let hello = replica
+            .affiliation
+            .introduction(&replica.own, self.other.id);
+        let hello = hello.encode(RequestKind::HEARTBEAT, SCHEMA);
         let mut answer = [0; MESSAGE_BYTES];
         let introduced = async {
             stream.write_all(&hello).await?;

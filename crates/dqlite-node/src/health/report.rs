@@ -29,6 +29,7 @@ pub(super) struct Node {
     /// How long it has been in this state.
     pub(super) since_s: f64,
     pub(super) why: String,
+    pub(super) refusal: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -73,6 +74,11 @@ impl Report {
     /// The address that the node advertises.
     pub fn address(&self) -> &str {
         &self.node.address
+    }
+
+    /// Why the node refuses clients, if it disagrees with its peers.
+    pub fn refusal(&self) -> Option<&str> {
+        self.node.refusal.as_deref()
     }
 
     pub(super) fn is_ready(&self) -> bool {

@@ -16,7 +16,7 @@ use crate::admin::AdminListener;
 use crate::command::{Bye, Command};
 use crate::error::HostError;
 use crate::membership::handover::{self, HandoverResult};
-use crate::membership::{MembershipLoop, leader_watch, leave};
+use crate::membership::{MembershipLoop, cluster_record, leader_watch, leave, peer_check};
 use crate::node_context::NodeContext;
 use crate::server::{Backend, Server};
 use crate::watchdog::Watchdog;
@@ -59,6 +59,8 @@ impl<'a> RunningNode<'a> {
         let (mut tasks, own) = (JoinSet::new(), Arc::clone(&node));
         tasks.spawn(leader_watch::run(Arc::clone(&node), views));
         tasks.spawn(failure_detector::run(Arc::clone(&node), seen.clone()));
+        tasks.spawn(peer_check::run(Arc::clone(&node), seen.clone()));
+        tasks.spawn(cluster_record::run(Arc::clone(&node)));
         tasks.spawn(freshness::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));
         tasks.spawn(disk.watch(node.dir.path().to_owned(), state));

@@ -21,7 +21,11 @@ pub(crate) async fn run(node: Arc<NodeContext>, views: watch::Sender<ClusterView
         let silence = process_time().saturating_sub(replica.signals.clock.read_at());
         state.record_engine_pause(silence.saturating_sub(replica.times.heartbeat));
         let view = replica.view();
-        state.set_engine_leader(view.leader.clone());
+        state.set_engine_leader(
+            view.leader
+                .clone()
+                .filter(|_| replica.affiliation.is_sound()),
+        );
         node.local.remember_members(&state.members());
         views.send_if_modified(|known| std::mem::replace(known, view) != *known);
         // Either way it is time to look again.

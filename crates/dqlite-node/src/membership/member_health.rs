@@ -14,8 +14,8 @@ const PROBE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A member counts as available for this long after an answer.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(2);
 
-/// A member that failed to become a voter is not promoted again for this long. The time doubles with
-/// each further failure, because no other change is made during an attempt.
+/// A member that failed to become a voter is not promoted again for this long. The time doubles
+/// with each further failure, because no other change is made during an attempt.
 const PROMOTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_PROMOTION_RETRY_DELAY: Duration = Duration::from_secs(16);
 

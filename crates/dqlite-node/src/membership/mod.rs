@@ -3,6 +3,7 @@
 
 pub(crate) mod adjust_roles;
 pub mod bootstrap;
+pub(crate) mod cluster_record;
 pub(crate) mod discovery;
 pub(crate) mod explain;
 pub(crate) mod handover;
@@ -10,6 +11,7 @@ pub mod join;
 pub(crate) mod leader_watch;
 pub mod leave;
 pub(crate) mod member_health;
+pub(crate) mod peer_check;
 pub(crate) mod replace_self;
 pub mod roles;
 pub(crate) mod vacancy;
@@ -31,12 +33,14 @@ use crate::config::address::canonical;
 use crate::error::HostError;
 use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
 use crate::peer::ClusterView;
+use crate::peer::affiliation::Standing;
 use crate::peer::client::PeerError;
 
 /// Time limit of a change that does not wait for a node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A promotion waits until the new voter has caught up.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two checks of a list that does not contain this node.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -87,6 +91,7 @@ impl MembershipLoop {
         let mut pause = RetryDelay::default();
         let mut round_due = Instant::now();
         loop {
+            self.wait_until_sound().await;
             let found = self.refresh().await;
             if found && self.is_removed().await {
                 let (id, address) = (self.node.id, self.node.config.address.clone());
@@ -99,6 +104,7 @@ impl MembershipLoop {
             pause = RetryDelay::default();
             if !std::mem::replace(&mut settled, true) {
                 self.assume().await;
+                self.wait_for_cluster_id().await;
             }
             let why = format!("leader is {}", self.leads());
             self.node.state.enter(State::Ready, &why, Vec::new());
@@ -114,6 +120,26 @@ impl MembershipLoop {
                 round_due = Instant::now() + self.interval();
             }
             self.wait(round_due).await;
+        }
+    }
+
+    /// A node that does not agree with its peers is not ready, and changes nothing.
+    async fn wait_until_sound(&mut self) {
+        let affiliation = &self.node.replica.affiliation;
+        let mut standing = affiliation.checked().await;
+        while let Some(why) = standing.refusal() {
+            (self.leader, self.promotion) = (None, None);
+            self.node.state.set_leader(None);
+            self.node.state.enter(State::NoLeader, why, Vec::new());
+            standing = affiliation.standing_after(&standing).await;
+        }
+    }
+
+    /// The first leader records the id before it is ready, unless its disk is slow or full.
+    async fn wait_for_cluster_id(&mut self) {
+        if self.leader.as_ref().is_some_and(|it| it.id == self.node.id) {
+            let identified = self.node.replica.affiliation.identified();
+            let _ = tokio::time::timeout(CLUSTER_ID_TIMEOUT, identified).await;
         }
     }
 
@@ -144,6 +170,7 @@ impl MembershipLoop {
                 std::future::pending::<()>().await;
             },
             () = promoted => {}
+            _ = self.node.replica.affiliation.standing_after(&Standing::Sound) => {}
             () = tokio::time::sleep_until(due.into()) => {}
         }
     }

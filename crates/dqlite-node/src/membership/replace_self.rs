@@ -28,7 +28,8 @@ pub(crate) async fn replace(
     let address = &node.config.address;
     if node.config.initial_state == InitialState::New {
         return Err(format!(
-            "{address} belongs to node {stale}, which is still a member"
+            "{address} belongs to node {stale}, which is still a member; remove it, or start this \
+             node without initial_state = \"new\""
         ));
     }
     prove(node).await.map_err(|reason| {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use dqlite_client::answered_in_tls;
 use dqlite_client::tls::TlsError;
 use dqlite_proto::{
-    AnyRequest, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError, Request,
-    Response, Session, Violation, status_reply,
+    AnyRequest, Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError,
+    Request, Response, Session, Violation, status_reply,
 };
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -159,9 +159,11 @@ impl PeerClient {
 
     /// Id and address of the leader; `None` if the node knows none.
     pub(crate) async fn leader(&mut self) -> Result<Option<(u64, String)>, PeerError> {
-        match self.call(&Request::Leader).await? {
-            Response::Server { id, address } if !address.is_empty() => Ok(Some((id, address))),
-            _ => Ok(None),
+        match self.call(&Request::Leader).await {
+            Ok(Response::Server { id, address }) if !address.is_empty() => Ok(Some((id, address))),
+            // It disagrees with its peers.
+            Err(PeerError::Refused(failure)) if failure.code == Code::BUSY_STALE => Ok(None),
+            answer => answer.map(|_| None),
         }
     }
 

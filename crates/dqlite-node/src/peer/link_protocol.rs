@@ -1,13 +1,12 @@
 //! The messages of a link between two of our nodes.
 //!
-//! A link is a connection to another node. Its first request is a HEARTBEAT with the
-//! id and address of the sender, as in CONNECT; this makes it a link. After that each HEARTBEAT
+//! A link is a connection to another node. Its first request is a HEARTBEAT with an
+//! [introduction](super::introduction); this makes it a link. After that each HEARTBEAT
 //! with one word is answered by a WELCOME with one word. Raft is not involved. Unmodified
 //! clients do not send HEARTBEAT, and unmodified nodes never get one, because WELCOME tells them
 //! apart beforehand.
 
-use dqlite_proto::wire::Reader;
-use dqlite_proto::{Header, Request, RequestKind, ResponseKind};
+use dqlite_proto::{Header, RequestKind, ResponseKind};
 
 /// The schema of the HEARTBEAT that begins a link.
 pub(crate) const SCHEMA: u8 = 0;
@@ -25,32 +24,6 @@ pub(crate) enum Activity {
     Stopping,
     /// A large message is on its way, and other messages wait behind it.
     LargeMessage,
-}
-
-/// The request that turns a connection into a link, or with another schema into something else.
-pub(crate) fn introduction(schema: u8, id: u64, address: &str) -> Vec<u8> {
-    let mut message = Vec::new();
-    let connect = Request::Connect { id, address };
-    if connect.encode(0, &mut message).is_ok()
-        && let Some((header, _)) = message.split_first_chunk_mut()
-    {
-        let kind = RequestKind::HEARTBEAT.0;
-        *header = Header {
-            kind,
-            schema,
-            ..Header::decode(*header)
-        }
-        .encode();
-    }
-    message
-}
-
-/// The sender of an introduction; `None` if this HEARTBEAT is none.
-pub(crate) fn introduced(body: &[u8]) -> Option<(u64, String)> {
-    let mut reader = Reader::new(body);
-    let id = reader.u64().ok()?;
-    let address = std::str::from_utf8(reader.text().ok()?).ok()?;
-    (!address.is_empty()).then(|| (id, address.to_owned()))
 }
 
 /// Asks for the activity of the other node.
@@ -91,17 +64,6 @@ fn message(kind: u8, word: u64) -> [u8; MESSAGE_BYTES] {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn introduction_is_read_back() {
-        let message = introduction(SCHEMA, 7, "10.0.0.7:9001");
-        let (header, body) = message.split_first_chunk().unwrap();
-        let header = Header::decode(*header);
-        assert_eq!(RequestKind(header.kind), RequestKind::HEARTBEAT);
-        assert_eq!(header.body_bytes(), body.len() as u64);
-        assert_eq!(introduced(body), Some((7, "10.0.0.7:9001".to_owned())));
-        assert_eq!(introduced(&question()[8..]), None);
-    }
 
     #[test]
     fn answers_are_read_back() {

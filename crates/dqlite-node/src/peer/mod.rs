@@ -1,10 +1,16 @@
-//! Connections to other nodes: requests, links, and the check of incoming streams.
+//! Connections to other nodes: requests, links, the check of incoming streams, and whether the
+//! others are in this node's cluster.
 
+pub(crate) mod affiliation;
 pub(crate) mod authorization;
 pub(crate) mod client;
+pub(crate) mod cluster_id;
+pub(crate) mod comparison;
 pub(crate) mod first_stream;
+pub(crate) mod introduction;
 pub(crate) mod link_protocol;
 pub(crate) mod log_limiter;
+pub(crate) mod report;
 
 use dqlite_proto::NodeInfo;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_client::tls::stream::{self, Stream};
-use dqlite_proto::Request;
+use dqlite_proto::RequestKind;
 use dqlite_proto::frame::HANDSHAKE;
 use dqlite_raft::{Done, Peer};
 use socket2::{SockRef, TcpKeepalive};
@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::clock::RaftTimes;
 use crate::config::{NodeConfig, address};
 use crate::node_state::NodeState;
+use crate::peer::affiliation::{Affiliation, Standing};
 use crate::peer::log_limiter::LogLimiter;
 use crate::tls::Security;
 
@@ -48,6 +49,7 @@ pub(crate) struct Network {
 pub(super) struct Dialer {
     pub(super) network: Network,
     pub(super) own: Peer,
+    pub(super) affiliation: Arc<Affiliation>,
     /// The limit for fetching a snapshot; 0 is none.
     pub(super) bytes_per_second: u64,
     election_timeout: Duration,
@@ -57,10 +59,15 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    pub(super) fn new(network: Network, config: &NodeConfig, own: Peer) -> Arc<Self> {
+    pub(super) fn new(
+        network: Network,
+        config: &NodeConfig,
+        (own, affiliation): (Peer, Arc<Affiliation>),
+    ) -> Arc<Self> {
         Arc::new(Self {
             network,
             own,
+            affiliation,
             bytes_per_second: config.copy_bytes_per_second,
             election_timeout: RaftTimes::new(config.network_latency_ms).election,
             max_tls_age: crate::channel::timeout(config.tls_max_stream_age),
@@ -68,10 +75,14 @@ impl Dialer {
         })
     }
 
-    pub(super) fn connect(self: &Arc<Self>, address: &str, done: Done<io::Result<OwnedFd>>) {
-        let (dialer, address) = (Arc::clone(self), address.to_owned());
+    pub(super) fn connect(self: &Arc<Self>, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
+        let (dialer, Peer { id, address }) = (Arc::clone(self), recipient.clone());
         self.network.runtime.spawn(async move {
-            let connected = dialer.open(&address).await;
+            // The entries of an old copy would contradict those of the other members.
+            if let Standing::OldCopy(_) = dialer.affiliation.checked().await {
+                return done(Err(io::ErrorKind::NotConnected.into()));
+            }
+            let connected = dialer.open(id, &address).await;
             if let Err(reason) = &connected {
                 if dialer.network.security.tls().is_some() && dialer.logged.is_due(&address) {
                     tracing::warn!("no stream to {address}: {reason}");
@@ -88,13 +99,10 @@ impl Dialer {
         });
     }
 
-    async fn open(&self, address: &str) -> io::Result<OwnedFd> {
+    async fn open(&self, id: u64, address: &str) -> io::Result<OwnedFd> {
+        let introduction = self.affiliation.introduction(&self.own, id);
         let mut hello = HANDSHAKE.to_le_bytes().to_vec();
-        let connect = Request::Connect {
-            id: self.own.id,
-            address: &self.own.address,
-        };
-        connect.encode(0, &mut hello).map_err(io::Error::other)?;
+        hello.extend(introduction.encode(RequestKind::CONNECT, 0));
         let limit = self.election_timeout.max(MIN_CONNECT_TIMEOUT);
         // The system's resolver has timeouts of its own, which may be longer.
         let targets: Vec<_> = tokio::net::lookup_host(address).await?.collect();

@@ -32,7 +32,7 @@ impl Host for Environment {
 
     fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
         match &self.dialer {
-            Some(dialer) => dialer.connect(&recipient.address, done),
+            Some(dialer) => dialer.connect(recipient, done),
             None => done(Err(io::ErrorKind::NotConnected.into())),
         }
     }

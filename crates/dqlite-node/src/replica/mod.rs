@@ -5,6 +5,7 @@
 //! ```
 
 pub(crate) mod clock;
+pub(crate) mod cluster_id_file;
 mod dialer;
 mod download_progress;
 mod environment;
@@ -35,6 +36,8 @@ use crate::config::NodeConfig;
 use crate::disk_health::DiskHealth;
 use crate::memory_budget::MemoryBudget;
 use crate::peer::ClusterView;
+use crate::peer::affiliation::{Affiliation, Standing};
+use crate::peer::comparison::is_lone_voter;
 use crate::peer::first_stream::FirstStream;
 use crate::peer::link_protocol::Activity;
 use crate::storage::data_dir::is_bootstrap;
@@ -83,6 +86,7 @@ pub(crate) struct Replica {
     pub(crate) times: RaftTimes,
     pub(crate) failure_domain: u64,
     pub(crate) weight: AtomicU64,
+    pub(crate) affiliation: Arc<Affiliation>,
     pub(crate) first_stream: FirstStream,
     /// The last member that this node has removed, if that member was running.
     pub(crate) retired: Mutex<Option<u64>>,
@@ -96,6 +100,10 @@ impl Replica {
         let (mut replica, config, machine, environment) = Self::assemble(setup);
         replica.raft.start(config, machine, environment)?;
         replica.first_stream = FirstStream::new(replica.raft.status().log_end() > 0);
+        // Only a lone voter leads without hearing of its peers.
+        if !is_lone_voter(&replica.members(), replica.own.id) {
+            replica.affiliation.set_standing(Standing::Sound);
+        }
         Ok(replica)
     }
 
@@ -115,6 +123,7 @@ impl Replica {
             network,
         } = setup;
         let (raft, times) = (Raft::default(), RaftTimes::new(config.network_latency_ms));
+        let cluster = cluster_id_file::read(&directory, own.id);
         let machine = Arc::new(Machine::new(&config, raft.clone(), Arc::clone(&memory)));
         let raft_config = raft_config(&config, own.clone(), directory, auto_recovery);
         let replica = Self {
@@ -128,18 +137,19 @@ impl Replica {
             times,
             failure_domain: config.failure_domain.0,
             weight: AtomicU64::new(config.weight.into()),
+            affiliation: Arc::new(Affiliation::new(cluster)),
             first_stream: FirstStream::new(false),
             retired: Mutex::default(),
             wanted_voters: config.voters,
         };
+        let own = (replica.own.clone(), Arc::clone(&replica.affiliation));
         let environment = Environment {
             raft: replica.raft.clone(),
             machine: Arc::clone(&machine),
             signals: Arc::clone(&replica.signals),
             directory: raft_config.directory.clone(),
             disk: Arc::clone(&replica.disk),
-            dialer: network
-                .map(|network| dialer::Dialer::new(network, &config, replica.own.clone())),
+            dialer: network.map(|network| dialer::Dialer::new(network, &config, own)),
         };
         (replica, raft_config, machine, Arc::new(environment))
     }
@@ -165,10 +175,12 @@ impl Replica {
     }
 
     /// The leader that clients are sent to. That is not this node if its lease has ended long ago.
+    /// A node that does not agree with its peers names none.
     pub(crate) fn known_leader(&self) -> Option<(u64, String)> {
         let has_expired = |end: Instant| end + LEASE_GRACE < Instant::now();
         self.view()
             .leader
+            .filter(|_| self.affiliation.is_sound())
             .filter(|_| !self.raft.status().lease_end.is_some_and(has_expired))
     }
 

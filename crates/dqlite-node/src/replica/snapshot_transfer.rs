@@ -1,7 +1,7 @@
 //! Carries the snapshot of a ticket from the leader to a member, beside raft.
 //!
 //! ```text
-//! member:  HEARTBEAT of schema 2 with its id and address; u64 index, u64 size, u64 offset
+//! member:  HEARTBEAT of schema 2 with its introduction; u64 index, u64 size, u64 offset
 //! leader:  pieces from the offset on: u32 length, u32 CRC-32, data. Length 0: no such ticket
 //! ```
 //!
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlite_proto::RequestKind;
 use dqlite_proto::frame::HANDSHAKE;
 use dqlite_raft::{Peer, Raft, Snapshot, State, StateMachine, Ticket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -22,7 +23,6 @@ use super::dialer::Dialer;
 use super::download_progress::Progress;
 use crate::channel::{Socket, Wait};
 use crate::peer::client::{PeerClient, Stream};
-use crate::peer::link_protocol::introduction;
 
 pub(crate) const SCHEMA: u8 = 2;
 const PIECE_BYTES: usize = 256 << 10;
@@ -172,6 +172,7 @@ impl Download<'_> {
         let (security, own) = (&self.dialer.network.security, &self.dialer.own);
         let peer = PeerClient::connect(security, &self.leader.address, STEP_TIMEOUT).await;
         let mut stream = peer.map_err(io::Error::other)?.into_stream();
+        let introduction = self.dialer.affiliation.introduction(own, self.leader.id);
         let request = [
             self.ticket.index,
             self.ticket.bytes,
@@ -179,7 +180,7 @@ impl Download<'_> {
         ];
         let messages = [
             &HANDSHAKE.to_le_bytes()[..],
-            &introduction(SCHEMA, own.id, &own.address),
+            &introduction.encode(RequestKind::HEARTBEAT, SCHEMA),
             request.map(u64::to_le_bytes).as_flattened(),
         ]
         .concat();

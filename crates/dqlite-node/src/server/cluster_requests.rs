@@ -13,6 +13,7 @@ use dqlite_proto::{
 use super::{Backend, Shared, dump, membership_changes, status_request};
 use crate::channel::{Channel, Closed, Request};
 use crate::counters::RefusalReason;
+use crate::peer::affiliation::Standing;
 use crate::replica::Replica;
 use crate::session::failures::{failure, malformed};
 
@@ -57,7 +58,7 @@ impl Client<'_> {
         let response = match (decoded, self.shared.replica()) {
             (AnyRequest::Client { .. }, _) => self.welcome(),
             (AnyRequest::Interrupt, _) => Response::Empty,
-            (AnyRequest::Leader, replica) => self.leader(replica.and_then(|it| it.known_leader())),
+            (AnyRequest::Leader, replica) => self.leader(replica.as_deref()),
             (AnyRequest::Cluster { format }, _) => self.members(format),
             (AnyRequest::Status { commit_timeout_ms }, replica) => {
                 let is_public = self.permission == Permission::Statements;
@@ -128,8 +129,13 @@ impl Client<'_> {
         }
     }
 
-    fn leader(&self, leader: Option<(u64, String)>) -> Response {
-        let (id, address) = leader.unwrap_or_default();
+    /// A node that disagrees with its peers says so, because every client shows this failure.
+    fn leader(&self, replica: Option<&Replica>) -> Response {
+        let standing = replica.map(|replica| replica.affiliation.standing());
+        if let Some(why) = standing.as_ref().and_then(Standing::refusal) {
+            return Response::Failure(failure(Code::BUSY_STALE, why));
+        }
+        let (id, address) = replica.and_then(Replica::known_leader).unwrap_or_default();
         if self.version == HANDSHAKE_LEGACY {
             return Response::ServerLegacy { address };
         }

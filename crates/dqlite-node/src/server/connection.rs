@@ -19,6 +19,7 @@ use super::registry::{Origin, Place};
 use super::{Shared, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
 use crate::counters::RefusalReason;
+use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::session::failures::{failure, malformed, not_leader, refused};
 use crate::session::{Session, check_schema, position};
 
@@ -204,6 +205,9 @@ fn database_of(body: &[u8]) -> Result<(String, Access), Failure> {
     let name = str::from_utf8(name).map_err(|_| invalid("it is not UTF-8"))?;
     if let Err(Violation::DatabaseName(why)) = check_database(name) {
         return Err(invalid(why));
+    }
+    if name == INTERNAL_DATABASE {
+        return Err(invalid("it is reserved"));
     }
     let access = if flags == LOCAL_SESSION {
         Access::ReadOnly

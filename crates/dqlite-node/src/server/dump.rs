@@ -6,6 +6,7 @@ use dqlite_proto::{Code, Failure, Header, ResponseKind};
 
 use crate::channel::{Channel, Closed};
 use crate::counters::RefusalReason;
+use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 use crate::session::failures::failure;
 
@@ -15,7 +16,8 @@ pub(super) fn send(
     name: &str,
     max_bytes: usize,
 ) -> Result<(), Closed> {
-    let Some(state) = replica.store.state(name) else {
+    let state = replica.store.state(name);
+    let Some(state) = state.filter(|_| name != INTERNAL_DATABASE) else {
         channel.refuse(RefusalReason::Dump, not_found());
         return Ok(());
     };

@@ -26,7 +26,7 @@ pub(super) async fn run(
         shared.counters().refuse(RefusalReason::Membership);
         return Err(why);
     }
-    if !replica.raft.status().is_elected() {
+    if !replica.raft.status().is_elected() || !replica.affiliation.is_sound() {
         return Err(not_leader());
     }
     if !is_checked && let Some(why) = objection(&shared.security, &replica.members(), &change).await

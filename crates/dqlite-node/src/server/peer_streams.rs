@@ -6,11 +6,14 @@ use std::os::unix::net::UnixStream;
 use dqlite_client::tls::Peer as Certificate;
 use dqlite_proto::RequestKind;
 use dqlite_raft::Peer;
+use tokio::time::timeout;
 
 use super::Shared;
 use super::registry::{Origin, Place};
 use crate::channel::{Request, Socket, Wait};
 use crate::counters::RefusalReason;
+use crate::peer::affiliation::Standing;
+use crate::peer::introduction;
 use crate::peer::link_protocol::{self, Activity, answer, question};
 use crate::replica::{Replica, snapshot_transfer};
 
@@ -19,7 +22,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// A request with which another node says who it is, and what it wants.
 pub(super) struct Introduction {
     purpose: Purpose,
-    sender: Peer,
+    said: introduction::Introduction,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,20 +40,17 @@ impl Introduction {
             (RequestKind::HEARTBEAT, snapshot_transfer::SCHEMA) if is_first => Purpose::Snapshot,
             _ => return None,
         };
-        let (id, address) = link_protocol::introduced(&request.body)?;
-        Some(Self {
-            purpose,
-            sender: Peer { id, address },
-        })
+        let said = introduction::Introduction::decode(&request.body)?;
+        Some(Self { purpose, said })
     }
 }
 
-/// Serves the connection if its sender is the member that it names.
+/// Serves the connection if its sender is the member that it names, and means this node.
 pub(super) fn serve(
     shared: &Shared,
     mut socket: Socket,
     client: Place,
-    (Introduction { purpose, sender }, certificate): (Introduction, Option<&Certificate>),
+    (Introduction { purpose, said }, certificate): (Introduction, Option<&Certificate>),
 ) {
     let Some(replica) = shared.replica() else {
         return;
@@ -60,7 +60,7 @@ pub(super) fn serve(
     } else {
         Origin::Peer
     };
-    if !authorize(shared, &replica, &sender, certificate) {
+    if !authorize(shared, &replica, &said, certificate) {
         return;
     }
     let Some(_place) = shared
@@ -71,6 +71,7 @@ pub(super) fn serve(
         return;
     };
     drop(client);
+    let sender = said.sender;
     let address = sender.address.clone();
     let served = match purpose {
         Purpose::Raft => give_to_raft(&replica, sender, &mut socket),
@@ -86,20 +87,22 @@ pub(super) fn serve(
 fn authorize(
     shared: &Shared,
     replica: &Replica,
-    sender: &Peer,
+    said: &introduction::Introduction,
     certificate: Option<&Certificate>,
 ) -> bool {
-    let authorized = shared
-        .security
-        .may_be(certificate, &sender.address)
-        .and_then(|()| {
-            shared.sessions.runtime.block_on(async {
-                let known = (&replica.view(), &replica.first_stream);
-                let asked = shared.authorizer.authorize(&replica.own, known, sender);
-                let answer = tokio::time::timeout(shared.handshake_timeout, asked).await;
-                answer.unwrap_or_else(|_| Err("no answer in time".to_owned()))
-            })
-        });
+    let sender = &said.sender;
+    let certified = shared.security.may_be(certificate, &sender.address);
+    let authorized = certified.and_then(|()| {
+        let checked =
+            async { timeout(shared.handshake_timeout, check(shared, replica, said)).await };
+        let answer = shared.sessions.runtime.block_on(checked);
+        let answer = answer.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+        // Another cluster may count this node as its member.
+        if answer.is_err() && said.recipient == Some(replica.own.id) {
+            replica.affiliation.note_caller(&sender.address);
+        }
+        answer
+    });
     let Err(why) = authorized else { return true };
     shared.counters().refuse(RefusalReason::Peer);
     if shared.authorizer.should_log(&sender.address) {
@@ -110,6 +113,20 @@ fn authorize(
         );
     }
     false
+}
+
+async fn check(
+    shared: &Shared,
+    replica: &Replica,
+    said: &introduction::Introduction,
+) -> Result<(), String> {
+    let (own, affiliation) = (&replica.own, &replica.affiliation);
+    said.check(own.id, affiliation.cluster())?;
+    if let Standing::OldCopy(why) = affiliation.checked().await {
+        return Err(why);
+    }
+    let known = (&replica.view(), &replica.first_stream);
+    shared.authorizer.authorize(own, known, &said.sender).await
 }
 
 /// Raft reads a plain socket itself. With TLS this thread decrypts for it.

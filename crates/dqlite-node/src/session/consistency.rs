@@ -49,6 +49,14 @@ impl Consistency {
         connection: &Connection,
         runtime: &Handle,
     ) -> Result<(), Failure> {
+        if !replica.affiliation.is_sound()
+            && let Some(why) = runtime.block_on(replica.affiliation.checked()).refusal()
+        {
+            return Err(match self {
+                Self::Leader => failure(Code::NOT_LEADER, format!("not leader: {why}")),
+                Self::Local(_) => failure(Code::BUSY_STALE, why),
+            });
+        }
         if let Self::Local(needs) = self {
             return needs.meet(replica, runtime);
         }

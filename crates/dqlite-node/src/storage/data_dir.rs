@@ -3,6 +3,7 @@
 //! ```text
 //! info.yaml     identity of the node, in the format of go-dqlite; written last on a first start
 //! cluster.yaml  last known members, in the format of go-dqlite
+//! cluster-id    the id of the cluster, once the node knows it
 //! join          exists until the cluster has added the node
 //! forming       exists while the first start of the engine is unfinished
 //! left          exists after this node has left or was removed
@@ -32,6 +33,7 @@ use crate::storage::lock::NodeLock;
 use crate::storage::raft_files;
 use crate::time::unix_ms;
 
+pub(crate) const CLUSTER_ID_FILE: &str = "cluster-id";
 /// The engine silently cuts longer paths when it appends file names.
 const MAX_PATH_BYTES: usize = 894;
 /// Much more than any list of members needs.
@@ -247,6 +249,8 @@ impl DataDir {
         join: bool,
     ) -> Result<(), HostError> {
         let fail = |reason: io::Error| HostError::data_dir(&self.path, &reason);
+        // The file names its node, but all first nodes have the same id.
+        self.remove(CLUSTER_ID_FILE).map_err(fail)?;
         self.write("forming", b"").map_err(fail)?;
         if join {
             self.write("join", b"")
@@ -344,7 +348,7 @@ impl DataDir {
         Ok(false)
     }
 
-    fn write(&self, name: &str, content: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&self, name: &str, content: &[u8]) -> io::Result<()> {
         let temporary = self
             .path
             .join(format!(".{name}.{}.new", std::process::id()));
