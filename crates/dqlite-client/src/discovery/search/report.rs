@@ -102,29 +102,32 @@ impl Search {
         }
     }
 
+    /// Silent voters may serve others. So recovery is only mentioned if a voter confirms that it
+    /// has no leader, and those that may be running unseen are no majority.
     fn quorum(&self) -> Option<String> {
-        let voters = self
-            .candidates
-            .iter()
-            .filter(|c| c.role == Some(Role::Voter));
-        let silent = |candidate: &&Candidate| {
-            let kind = candidate.last.as_ref().map(|(kind, ..)| kind);
-            !matches!(
-                kind,
-                Some(
-                    AttemptKind::NoLeader
-                        | AttemptKind::Redirected { .. }
-                        | AttemptKind::Rejected
-                        | AttemptKind::Tls
-                )
-            )
+        use AttemptKind::{NoLeader, Redirected, Refused, Rejected, Tls};
+        let count = |is: fn(Option<&AttemptKind>) -> bool| {
+            let voters = self
+                .candidates
+                .iter()
+                .filter(|c| c.role == Some(Role::Voter));
+            voters
+                .filter(|c| is(c.last.as_ref().map(|(kind, ..)| kind)))
+                .count()
         };
-        let (all, silent) = (voters.clone().count(), voters.filter(silent).count());
-        (all > 0 && silent * 2 >= all).then(|| {
-            format!(
-                "\n  {silent} of {all} voters unreachable: no quorum. Start them again; only if \
-                 they are lost for ever, run `dqlite recover`"
-            )
-        })
+        let all = count(|_| true);
+        let running = count(|it| matches!(it, Some(NoLeader | Redirected { .. } | Rejected | Tls)));
+        let leaderless = count(|it| it == Some(&NoLeader));
+        let unseen = all - leaderless - count(|it| it == Some(&Refused));
+        let silent = all - running;
+        if all == 0 || silent * 2 < all {
+            return None;
+        }
+        let advice = if leaderless > 0 && unseen * 2 <= all {
+            ": no quorum. Start them again; only if they are lost for ever, run `dqlite recover`"
+        } else {
+            " from here. Check that they run, and the network"
+        };
+        Some(format!("\n  {silent} of {all} voters unreachable{advice}"))
     }
 }

@@ -287,6 +287,23 @@ fn search_error_lists_each_address() {
     assert!(error.is_retryable());
 }
 
+#[test]
+fn search_error_advises_no_recovery_while_a_majority_may_work() {
+    let members = [1, 2, 3].map(|id| member(id, Role::Voter));
+    for (first, silent) in [(refused(), 3), (ProbeAnswer::NoLeader(None), 2)] {
+        let mut stage = Stage::new(None, &members, &[]);
+        let probes = stage.asked();
+        stage.answer(probes[0].id, first);
+        stage.now += Duration::from_secs(10);
+        let error = stage.search.error(stage.now).to_string();
+        let advice = "voters unreachable from here. Check that they run, and the network";
+        assert!(
+            error.ends_with(&format!("{silent} of 3 {advice}")),
+            "{error}"
+        );
+    }
+}
+
 /// The behaviour of a simulated server.
 #[derive(Clone, Debug)]
 enum Habit {
