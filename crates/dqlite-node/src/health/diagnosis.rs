@@ -4,6 +4,8 @@
 //! only a member can tell that there is no leader, and recovery is mentioned only if the voters
 //! that may be running are no majority.
 
+use std::collections::BTreeMap;
+
 use dqlite_control::State;
 use dqlite_proto::{NodeInfo, Role};
 
@@ -158,41 +160,46 @@ fn are_apart(one: &Answer, other: &Answer) -> bool {
 }
 
 fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -> Diagnosis {
-    let mut problems: Vec<String> = members.iter().filter_map(problem).collect();
+    let problems = problems(members);
     let can_commit = match survey.commit().map(|commit| &commit.error) {
         Some(None) => Some(true),
         Some(Some(error)) => {
-            problems.insert(0, format!("{} leads, but: {error}", leader.address));
-            return Diagnosis::stopped(Verdict::CannotCommit, problems.join("; "));
+            let failure = vec![format!("{} leads, but: {error}", leader.address)];
+            let advice = [failure, problems].concat().join("; ");
+            return Diagnosis::stopped(Verdict::CannotCommit, advice);
         }
         None if leader.report.is_none() => None,
         None => return Diagnosis::open(Verdict::Unknown, "the leader is changing".to_owned()),
     };
     let outsiders = outsiders(survey);
-    problems.extend(too_few_voters(
-        leader,
-        members,
-        members.len() + outsiders.len(),
-    ));
-    problems.extend(strays(survey, leader));
-    let refusing = members.iter().filter(|member| is_refusing(member)).count();
-    let verdict = match problems.len() {
-        0 => Verdict::Healthy,
-        all if all == refusing => Verdict::Unknown,
-        _ => Verdict::Degraded,
+    let nodes = members.len() + outsiders.len();
+    let mut faults: Vec<String> = strays(survey, leader).collect();
+    faults.extend(too_few_voters(leader, members, nodes));
+    // A leader has a majority. If the caller sees none, the silent voters are not all dead.
+    let is_blind = voters(members).filter(|it| it.answer.is_ok()).count() < majority(members);
+    let is_hidden =
+        |member: &MemberHealth<'_>| is_refusing(member) || is_blind && member.answer.is_err();
+    let is_faulty = |member: &MemberHealth<'_>| member.problem().is_some() && !is_hidden(member);
+    let verdict = if !faults.is_empty() || members.iter().any(is_faulty) {
+        Verdict::Degraded
+    } else if problems.is_empty() {
+        Verdict::Healthy
+    } else {
+        Verdict::Unknown
     };
-    let failure_tolerance = (verdict != Verdict::Unknown).then(|| failure_tolerance(members));
-    let mut advice = vec![summary(can_commit, failure_tolerance)];
-    if verdict == Verdict::Healthy && voters(members).count() < VOTERS_FOR_FAILOVER {
+    let failure_tolerance = (!voters(members).any(is_hidden)).then(|| failure_tolerance(members));
+    let mut advice = [
+        vec![summary(can_commit, failure_tolerance)],
+        problems,
+        faults,
+    ]
+    .concat();
+    if verdict == Verdict::Healthy && failure_tolerance == Some(0) {
         advice.push("failover takes three voters".to_owned());
     }
-    advice.extend(problems.into_iter().chain(unchecked(members)));
-    if !outsiders.is_empty() {
-        advice.push(format!(
-            "no member has the address {}",
-            outsiders.join(" or ")
-        ));
-    }
+    advice.extend(unchecked(members));
+    let outside = outsiders.join(" or ");
+    advice.extend((!outside.is_empty()).then(|| format!("no member has the address {outside}")));
     Diagnosis {
         verdict,
         advice: advice.join("; "),
@@ -292,7 +299,7 @@ fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
         !is_up(member) || member.disk_state().is_some_and(|state| state != "ok")
     };
     let mut facts = vec![format!("{up} of {} voters answer", count(|_| true))];
-    facts.extend(members.iter().filter(is_cause).filter_map(problem));
+    facts.extend(problems(members.iter().filter(is_cause)));
     let facts = facts.join("; ");
     if up >= majority {
         let advice = format!(
@@ -352,6 +359,20 @@ fn majority(members: &[MemberHealth<'_>]) -> usize {
     voters(members).count() / 2 + 1
 }
 
-fn problem(member: &MemberHealth<'_>) -> Option<String> {
-    Some(format!("{} {}", member.info.address, member.problem()?))
+/// One sentence for each problem. Members that have the same one share it.
+fn problems<'m, 's: 'm>(members: impl IntoIterator<Item = &'m MemberHealth<'s>>) -> Vec<String> {
+    let mut affected = BTreeMap::<String, Vec<&str>>::new();
+    for member in members {
+        if let Some(problem) = member.problem() {
+            affected
+                .entry(problem.to_string())
+                .or_default()
+                .push(&member.info.address);
+        }
+    }
+    let sentence = |(problem, addresses): (String, Vec<&str>)| match addresses[..] {
+        [address] => format!("{address} {problem}"),
+        _ => format!("each of {} {problem}", addresses.join(", ")),
+    };
+    affected.into_iter().map(sentence).collect()
 }

@@ -119,7 +119,13 @@ where
     async fn commit(&mut self, survey: &mut Survey) -> Option<Commit> {
         let leader = survey.leader()?;
         let (raft, address) = (leader.raft()?, leader.address.clone());
-        self.proof = self.proof.and_then(|it| it.renewed(raft, Instant::now()));
+        let voters = survey.members.iter().filter(|it| it.role == Role::Voter);
+        let answering = voters
+            .clone()
+            .filter(|it| survey.answer(&it.address).is_ok());
+        let has_majority = answering.count() > voters.count() / 2;
+        let proof = self.proof.filter(|_| has_majority);
+        self.proof = proof.and_then(|it| it.renewed(raft, Instant::now()));
         if let Some(Proof { term, index, .. }) = self.proof {
             let error = None;
             return Some(Commit { term, index, error });

@@ -205,7 +205,7 @@ async fn each_problem_of_a_voter_costs_the_redundancy() {
 async fn leader_that_cannot_commit_names_who_lacks_its_entry() {
     let cluster = Cluster::new(3).set(1, ("test", "commit_error"), "no commit");
     let cluster = cluster.set(1, ("raft", "stored"), 8);
-    let advice = "no commit; h2:1 is behind: it lacks 1 entry";
+    let advice = "no commit; each of h2:1, h3:1 is behind: it lacks 1 entry";
     let found = cluster.is(Verdict::CannotCommit, advice).await;
     assert_eq!(found.can_commit, Some(false));
 }
@@ -229,11 +229,16 @@ async fn silence_towards_the_caller_is_no_lost_majority() {
     for kind in [Down, Refusing, Unreached] {
         let cluster = two_silent(Some(2), kind);
         cluster.is(Verdict::Unknown, "h1:1 follows h2:1").await;
+        let proved = two_silent(Some(1), kind);
+        let found = proved.is(Verdict::Unknown, "the cluster commits").await;
+        assert_eq!(
+            (found.can_commit, found.failure_tolerance),
+            (Some(true), None)
+        );
     }
     let refusing = "refuses this connection: the reason";
-    let proved = two_silent(Some(1), Refusing);
-    let found = proved.is(Verdict::Unknown, refusing).await;
-    assert_eq!(found.can_commit, Some(true));
+    let one = Cluster::new(3).silent(3, Refusing);
+    one.is(Verdict::Unknown, refusing).await;
     let outsider = two_silent(None, Refusing);
     outsider.is(Verdict::Unknown, refusing).await;
     let all = outsider.silent(1, Refusing);
