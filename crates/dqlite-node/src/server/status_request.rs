@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dqlite_proto::{Response, status_reply};
+use dqlite_raft::Status;
 use serde_json::{Value, json};
 
 use super::Shared;
@@ -47,9 +48,15 @@ pub(super) fn answer(
 
 /// Commits an empty entry, and describes the result.
 fn commit(replica: &Replica, timeout: Duration) -> Value {
-    let begun = Instant::now();
+    let (begun, before) = (Instant::now(), replica.raft.status().committed);
     let error = match replica.barrier_within(timeout) {
-        Some(result) => result.err().map(|error| error.to_string()),
+        Some(Ok(())) => {
+            // Raft publishes its positions a moment later, and the document must show this entry.
+            let is_shown = |status: &Status| status.committed > before;
+            replica.raft.wait_for(begun + timeout, is_shown);
+            None
+        }
+        Some(Err(error)) => Some(error.to_string()),
         None => Some(format!("no commit within {} ms", timeout.as_millis())),
     };
     json!({ "took_ms": begun.elapsed().as_secs_f64() * 1e3, "error": error })
