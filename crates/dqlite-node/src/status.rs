@@ -96,7 +96,7 @@ fn disk(state: &NodeState, replica: Option<&Replica>) -> Value {
         let problem = replica.disk.recent_problem();
         let problem = problem.as_ref();
         disk["state"] = problem.map_or("ok", Problem::state).into();
-        disk["detail"] = problem.map(|it| format!("the disk {it}")).into();
+        disk["detail"] = problem.map(Problem::detail).into();
         disk["ready"] = problem.is_none_or(Problem::allows_readiness).into();
     }
     disk

@@ -44,7 +44,7 @@ struct Check {
     /// The node answers. A restart does not help one that answers.
     #[arg(long)]
     live: bool,
-    /// The node is a member and there is a leader. This is the default.
+    /// The node is a member with a sound disk, and there is a leader. This is the default.
     #[arg(long)]
     ready: bool,
     /// The node leads.
@@ -91,6 +91,11 @@ fn check(config: &Config, node: &Address, check: Check) -> Result<(), String> {
     }
     let name = node.leads_as();
     if let Some(why) = answer.report.as_ref().and_then(Report::refusal) {
+        return Err(format!("{name}: {why}"));
+    }
+    if !check.leader
+        && let Some(why) = answer.report.as_ref().and_then(Report::bad_disk)
+    {
         return Err(format!("{name}: {why}"));
     }
     match (check.leader, &answer.view.leader) {

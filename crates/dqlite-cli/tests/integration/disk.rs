@@ -168,6 +168,13 @@ fn leader_with_full_disk_hands_over_and_catches_up_later() {
     let is_warning =
         |event| matches!(event, Event::Control(FromNode::Warn { code, .. }) if code == "disk_full");
     assert!(events.try_iter().any(is_warning));
+    let check = ["healthcheck", &nodes.cluster.address(0)];
+    let checked = Command::new(EXECUTABLE).args(check).output().unwrap();
+    let said = String::from_utf8(checked.stderr).unwrap();
+    assert!(
+        !checked.status.success() && said.contains("disk full"),
+        "{said}"
+    );
 
     nodes.free(0);
     nodes.cluster.wait_until_caught_up("app").unwrap();
@@ -265,7 +272,7 @@ fn as_root_leader_with_stalling_disk_hands_over() {
     let frozen = Frozen::new(nodes.directory(0));
     let begun = Instant::now();
     let error = connection.execute(SMALL_WRITE, ()).unwrap_err().to_string();
-    assert!(error.contains("stalls"), "{error}");
+    assert!(error.contains("has stalled"), "{error}");
     write_eventually(&nodes);
     println!("writes resumed after {:?}", begun.elapsed());
     nodes.wait_for_disk(0, "stalled");

@@ -111,8 +111,8 @@ impl Pages {
             mark(leader.is_some()),
             leader.unwrap_or(&without),
         );
-        if let Some(detail) = disk["detail"].as_str() {
-            body.extend([mark(is_disk_ready), detail, "\n"]);
+        if let (Some(state), Some(detail)) = (disk["state"].as_str(), disk["detail"].as_str()) {
+            body.extend([mark(is_disk_ready), "disk ", state, ": ", detail, "\n"]);
         }
         if let Some(why) = refusal {
             body.extend([mark(false), why, "\n"]);

@@ -184,33 +184,36 @@ impl Problem {
             Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) => false,
         }
     }
+
+    /// The cause, and what to do about it.
+    pub fn detail(&self) -> String {
+        let lack = match self {
+            Self::Failed(reason) => return format!("{reason}; check the disk, or replace it"),
+            Self::Stalled(time) => {
+                let seconds = time.as_secs_f64();
+                return format!("a write has taken {seconds:.1} s; check the disk and its load");
+            }
+            Self::Full => "no space is left for the log".to_owned(),
+            Self::AlmostFull(free) => {
+                format!("{} KiB are free, so the log uses its reserve", free >> 10)
+            }
+            Self::ReserveLow => "the log has little reserve left".to_owned(),
+            Self::NoRoomForSnapshot(bytes) => {
+                let mebibytes = bytes.div_ceil(1 << 20);
+                format!(
+                    "a snapshot of up to {mebibytes} MiB does not fit, so the log keeps growing"
+                )
+            }
+        };
+        format!("{lack}; free some space")
+    }
 }
 
+/// Continues a sentence that begins with "the disk".
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Full => f.write_str("is full: no space is left for the log; free some space"),
-            Self::Failed(reason) => write!(f, "has failed: {reason}; check it, or replace it"),
-            Self::Stalled(time) => write!(
-                f,
-                "stalls: a write has not ended after {:.1} s; check the disk and its load",
-                time.as_secs_f64()
-            ),
-            Self::AlmostFull(free) => write!(
-                f,
-                "is full: {} KiB are free, and the log is using up its reserve; free some space",
-                free >> 10
-            ),
-            Self::ReserveLow => {
-                f.write_str("is full, and the log has little reserve left; free some space")
-            }
-            Self::NoRoomForSnapshot(bytes) => write!(
-                f,
-                "is too full for a snapshot of up to {} MiB, so the log keeps growing; free some \
-                 space",
-                bytes.div_ceil(1 << 20)
-            ),
-        }
+        let verb = if self.is_lack_of_space() { "is" } else { "has" };
+        write!(f, "{verb} {}: {}", self.state(), self.detail())
     }
 }
 

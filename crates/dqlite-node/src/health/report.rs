@@ -52,6 +52,8 @@ pub(super) struct Disk {
     pub(super) state: Option<String>,
     pub(super) detail: Option<String>,
     pub(super) free_bytes: Option<u64>,
+    #[serde(skip_serializing)]
+    ready: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -79,6 +81,20 @@ impl Report {
     /// Why the node refuses clients, if it disagrees with its peers.
     pub fn refusal(&self) -> Option<&str> {
         self.node.refusal.as_deref()
+    }
+
+    /// Why its disk keeps the node from being ready, if it does.
+    pub fn bad_disk(&self) -> Option<String> {
+        let disk = self
+            .disk
+            .as_ref()
+            .filter(|disk| disk.ready == Some(false))?;
+        let detail = disk.detail.as_deref().map(|detail| format!(": {detail}"));
+        Some(format!(
+            "disk {}{}",
+            disk.state.as_ref()?,
+            detail.unwrap_or_default()
+        ))
     }
 
     pub(super) fn is_ready(&self) -> bool {
