@@ -5,15 +5,17 @@
 //! ```
 //!
 //! First it checks itself: a client that repeats writes with an unknown effect, and one that reads
-//! stale values, must be found. The exit status is 1 if something was lost, doubled or stale, or if
-//! a cluster with a majority stopped serving. Whatever it did ends with it, even if it is killed:
-//! the nodes are its children, and their networks belong to its process.
+//! stale values, must be found. The exit status is 1 if something was lost, doubled or stale, if a
+//! cluster with a majority stopped serving, or if a node ended and no fault explains it. Whatever
+//! it did ends with it, even if it is killed: the nodes are its children, their networks and disks
+//! belong to its process, and a frozen disk is thawed.
 
 #![expect(
     clippy::print_stdout,
     reason = "a program that reports to its terminal"
 )]
 
+use std::io;
 use std::path::PathBuf;
 use std::process::{self, ExitCode};
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -22,9 +24,10 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use dqlite_testkit::chaos::clients::Mistake;
+use dqlite_testkit::chaos::disks::Disks;
 use dqlite_testkit::chaos::faults::Fault;
 use dqlite_testkit::chaos::network::Network;
-use dqlite_testkit::chaos::{Error, Settings, run};
+use dqlite_testkit::chaos::{Error, Machines, Settings, run};
 use nix::sys::signal::{SigSet, Signal};
 
 /// The time in which a mistake must be found.
@@ -81,16 +84,9 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
     if !arguments.faults.is_empty() {
         faults.retain(|fault| arguments.faults.contains(&fault.to_string()));
     }
-    // Before any other thread starts: they inherit network and signals.
+    // Before any other thread starts: they inherit network, mounts and signals.
     let most = arguments.nodes.iter().copied().max().unwrap_or_default();
-    let network = match Network::create(most) {
-        Ok(network) => Some(network),
-        Err(reason) => {
-            println!("no faults of the network, which need root and the command ip: {reason}");
-            faults.retain(|fault| !fault.needs_network());
-            None
-        }
-    };
+    let machines = machines(most, &mut faults);
     let stop = signals()?;
     let seed = arguments.seed.unwrap_or_else(|| fastrand::u64(..1_000_000));
     let sizes = u32::try_from(arguments.nodes.len())?;
@@ -100,6 +96,7 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
         time: Duration::from_secs(arguments.duration) / sizes.max(1),
         seed,
         faults,
+        skip: 0,
         python: arguments.python.clone(),
         mistake: None,
         logs: arguments.logs.clone(),
@@ -107,7 +104,7 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
     };
     if !arguments.no_self_test {
         for mistake in [Mistake::ReadsStaleValues, Mistake::RepeatsUnknownWrites] {
-            let found = finds(mistake, &settings, network.as_ref(), &stop)?;
+            let found = finds(mistake, &settings, &machines, &stop)?;
             if is_stopped(&stop) {
                 println!("stopped before the first run");
                 return Ok(false);
@@ -119,13 +116,15 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
         }
     }
     let mut is_correct = true;
-    for nodes in &arguments.nodes {
+    for (index, nodes) in arguments.nodes.iter().enumerate() {
         println!("\n{nodes} nodes, seed {seed}");
         let settings = Settings {
             nodes: *nodes,
+            // Short runs have no time for all kinds in each cluster.
+            skip: index * settings.faults.len() / arguments.nodes.len(),
             ..settings.clone()
         };
-        let report = run(&settings, network.as_ref(), &stop)?;
+        let report = run(&settings, &machines, &stop)?;
         print!("{report}");
         is_correct &= report.violations.is_empty();
         if is_stopped(&stop) {
@@ -136,11 +135,29 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
     Ok(is_correct)
 }
 
+/// Makes networks and disks if possible, and otherwise leaves out the faults that need them.
+fn machines(nodes: usize, faults: &mut Vec<Fault>) -> Machines {
+    let mut leave_out = |needs: fn(Fault) -> bool, what: &str, reason: io::Error| {
+        let left_out = faults.extract_if(.., |fault| needs(*fault));
+        let names: Vec<String> = left_out.map(|fault| fault.to_string()).collect();
+        if !names.is_empty() {
+            println!("left out: {}; they need {what}: {reason}", names.join(", "));
+        }
+    };
+    let network = Network::create(nodes)
+        .map_err(|reason| leave_out(Fault::needs_network, "root and the command ip", reason))
+        .ok();
+    let disks = Disks::create()
+        .map_err(|reason| leave_out(Fault::needs_disk, "root, loop devices and ext4", reason))
+        .ok();
+    Machines { network, disks }
+}
+
 /// Returns true if the checks find this mistake of the clients.
 fn finds(
     mistake: Mistake,
     settings: &Settings,
-    network: Option<&Network>,
+    machines: &Machines,
     stop: &Receiver<()>,
 ) -> Result<bool, Error> {
     let begun = Instant::now();
@@ -153,7 +170,7 @@ fn finds(
         ..settings.clone()
     };
     while begun.elapsed() < SELF_TEST_TIMEOUT && !is_stopped(stop) {
-        let report = run(&settings, network, stop)?;
+        let report = run(&settings, machines, stop)?;
         if let Some(found) = report.violations.first() {
             println!("self-test, {mistake:?}: found: {found}");
             return Ok(true);

@@ -23,6 +23,8 @@ pub enum ClientKind {
     SqlAlchemy,
     /// A persistent connection of Django.
     Django,
+    /// One asynchronous connection that cancels every second write.
+    Cancelling,
 }
 
 impl ClientKind {
@@ -66,6 +68,7 @@ impl fmt::Display for ClientKind {
             Self::Synchronous => "sync",
             Self::SqlAlchemy => "sqlalchemy",
             Self::Django => "django",
+            Self::Cancelling => "cancelling",
         })
     }
 }

@@ -1,20 +1,9 @@
-//! The faults of a run: a list that depends on the seed only, and what carries it out.
+//! The faults of a run: a list that depends on the seed only.
 
 use std::fmt;
-use std::fs;
-use std::io;
 use std::time::Duration;
 
-use dqlite::{Config, blocking};
 use fastrand::Rng;
-
-use super::network::Network;
-use crate::cluster::{Cluster, ClusterError};
-
-/// The time in which a cluster must be complete after a fault.
-const COMPLETE_TIMEOUT: Duration = Duration::from_mins(1);
-/// One row of a large transaction.
-const ROW_BYTES: usize = 1 << 20;
 
 /// Something that happens to nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,13 +22,19 @@ pub enum Fault {
     PlannedStop,
     /// The process is killed, and its data is gone.
     LostDisk,
+    /// The same for a node with the option `node_id`.
+    LostDiskWithId,
+    /// No block of the disk is free.
+    FullDisk,
+    /// All writes to the disk wait.
+    StallingDisk,
     /// A client commits a large transaction to another database.
     LargeTransaction,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 11] = [
         Self::Kill,
         Self::Freeze,
         Self::CutOff,
@@ -47,12 +42,32 @@ impl Fault {
         Self::PowerLoss,
         Self::PlannedStop,
         Self::LostDisk,
+        Self::LostDiskWithId,
+        Self::FullDisk,
+        Self::StallingDisk,
         Self::LargeTransaction,
     ];
 
-    /// Returns true if it needs a [`Network`].
+    /// Returns true if it needs a [`Network`](super::network::Network).
     pub fn needs_network(self) -> bool {
         matches!(self, Self::CutOff | Self::Partition | Self::PowerLoss)
+    }
+
+    /// Returns true if it needs [`Disks`](super::disks::Disks).
+    pub fn needs_disk(self) -> bool {
+        matches!(self, Self::FullDisk | Self::StallingDisk)
+    }
+
+    /// Returns true if its victims must be started again.
+    pub fn ends_process(self) -> bool {
+        matches!(
+            self,
+            Self::Kill
+                | Self::PowerLoss
+                | Self::PlannedStop
+                | Self::LostDisk
+                | Self::LostDiskWithId
+        )
     }
 }
 
@@ -66,6 +81,9 @@ impl fmt::Display for Fault {
             Self::PowerLoss => "power loss",
             Self::PlannedStop => "planned stop",
             Self::LostDisk => "lost disk",
+            Self::LostDiskWithId => "lost disk with id",
+            Self::FullDisk => "full disk",
+            Self::StallingDisk => "stalling disk",
             Self::LargeTransaction => "large transaction",
         })
     }
@@ -123,7 +141,7 @@ impl Iterator for Schedule {
         let (quiet, lasts) = (millis(300..1500), millis(500..4000));
         let hits_leader = random.u8(0..4) > 0;
         let most = match fault {
-            Fault::LostDisk => 1,
+            Fault::LostDisk | Fault::LostDiskWithId => 1,
             _ => (self.nodes - 1) / 2,
         };
         Some(Step {
@@ -141,129 +159,9 @@ impl Iterator for Schedule {
     }
 }
 
-/// Carries out the faults.
-#[derive(Debug)]
-pub struct Injector<'a> {
-    /// The cluster.
-    pub cluster: &'a Cluster,
-    /// Its network, if it has one of its own.
-    pub network: Option<&'a Network>,
-    /// The database of the large transactions.
-    pub large: Config,
-}
-
-impl Injector<'_> {
-    /// Chooses the victims of a step.
-    pub fn victims(&self, step: &Step) -> Result<Vec<usize>, ClusterError> {
-        let leader = self.cluster.wait_for_leader()?;
-        let size = self.cluster.nodes().len();
-        let first = leader + step.distance;
-        Ok((first..first + step.victims).map(|n| n % size).collect())
-    }
-
-    /// Begins the fault.
-    pub fn begin(&self, step: &Step, victims: &[usize]) -> Result<(), ClusterError> {
-        match (step.fault, self.network) {
-            (Fault::Partition, Some(network)) => network.separate(victims)?,
-            (Fault::LargeTransaction, _) => self.commit(step.rows)?,
-            _ => {
-                for node in victims {
-                    self.begin_one(step.fault, *node)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn begin_one(&self, fault: Fault, node: usize) -> Result<(), ClusterError> {
-        if let Some(network) = self.network
-            && matches!(fault, Fault::CutOff | Fault::PowerLoss)
-        {
-            network.unplug(node)?;
-        }
-        match fault {
-            Fault::Kill | Fault::PowerLoss => drop(self.cluster.kill(node)?),
-            Fault::LostDisk => {
-                self.cluster.kill(node)?;
-                fs::remove_dir_all(self.cluster.node(node).data_dir())?;
-            }
-            Fault::Freeze => self.cluster.pause(node)?,
-            Fault::PlannedStop => drop(self.cluster.stop_node(node)?),
-            Fault::CutOff | Fault::Partition | Fault::LargeTransaction => {}
-        }
-        Ok(())
-    }
-
-    /// Ends the fault, and waits until the cluster is complete.
-    pub fn end(&self, fault: Fault, victims: &[usize]) -> Result<(), ClusterError> {
-        match (fault, self.network) {
-            (Fault::Partition, Some(network)) => network.reunite(victims)?,
-            (Fault::CutOff | Fault::PowerLoss, Some(network)) => {
-                victims.iter().try_for_each(|node| network.plug(*node))?;
-            }
-            (Fault::Freeze, _) => {
-                for node in victims {
-                    self.cluster.resume(*node)?;
-                }
-            }
-            _ => {}
-        }
-        if matches!(
-            fault,
-            Fault::Kill | Fault::PowerLoss | Fault::LostDisk | Fault::PlannedStop
-        ) {
-            for node in victims {
-                self.start(*node)?;
-            }
-        }
-        let waited = self.wait_until_complete();
-        for (index, node) in self.cluster.nodes().iter().enumerate() {
-            if !node.is_running() {
-                let text = format!("node {index} ended by itself: {}", node.why());
-                return Err(io::Error::other(text).into());
-            }
-        }
-        waited
-    }
-
-    /// Waits until the cluster survives the next fault.
-    pub fn wait_until_complete(&self) -> Result<(), ClusterError> {
-        let nodes = self.cluster.nodes();
-        for node in nodes {
-            node.wait_fault_tolerant((nodes.len() - 1) / 2, COMPLETE_TIMEOUT)?;
-        }
-        Ok(())
-    }
-
-    /// Starts a node in its network.
-    pub fn start(&self, node: usize) -> Result<(), ClusterError> {
-        let start = || self.cluster.start_node(node);
-        match self.network {
-            Some(network) => network.within(node, start)?,
-            None => start(),
-        }
-    }
-
-    fn commit(&self, rows: usize) -> io::Result<()> {
-        let row = vec![7_u8; ROW_BYTES];
-        let committed = blocking::Connection::open(&self.large).and_then(|mut connection| {
-            connection.execute(
-                "CREATE TABLE IF NOT EXISTS large (id INTEGER PRIMARY KEY, data BLOB)",
-                (),
-            )?;
-            connection.with_transaction(|transaction| {
-                for id in 0..rows {
-                    let sql = "INSERT OR REPLACE INTO large VALUES (?, ?)";
-                    let id = i64::try_from(id).unwrap_or_default();
-                    transaction.execute(sql, (id, row.as_slice()))?;
-                }
-                Ok::<_, dqlite::Error>(())
-            })
-        });
-        committed.map_err(|error| {
-            io::Error::other(format!("a transaction of {rows} MiB failed: {error}"))
-        })
-    }
+/// The option `node_id` of a node. Every second one has it.
+pub fn node_id(index: usize) -> Option<u64> {
+    index.is_multiple_of(2).then_some(index as u64 + 1)
 }
 
 #[cfg(test)]

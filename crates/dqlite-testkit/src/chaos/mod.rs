@@ -1,7 +1,7 @@
 //! Breaks nodes of a cluster while clients work, and checks that nothing is lost, doubled or stale.
 //!
 //! ```text
-//!  faults: list from a seed ──► cluster, network
+//!  faults: list from a seed ──► cluster, network, disks
 //!                                   ▲
 //!  clients: pool, asynchronous, ────┘
 //!  blocking, Python ──► journals ──► checks, report
@@ -9,14 +9,18 @@
 //!
 //! The program `chaos` runs it.
 
+mod cancellation;
 pub mod checks;
 pub mod clients;
+pub mod disks;
 pub mod faults;
+mod injector;
 pub mod network;
 pub mod read_levels;
 pub mod report;
 pub mod workloads;
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -27,7 +31,9 @@ use std::time::{Duration, Instant};
 use dqlite::{Config, LogLevel};
 
 use self::clients::{ClientKind, Mistake};
-use self::faults::{Fault, Injector, Schedule, Step};
+use self::disks::Disks;
+use self::faults::{Fault, Schedule, Step};
+use self::injector::Injector;
 use self::network::Network;
 use self::read_levels::Reader;
 use self::report::{PastFault, Report};
@@ -56,6 +62,8 @@ pub struct Settings {
     pub seed: u64,
     /// The kinds of faults.
     pub faults: Vec<Fault>,
+    /// How many faults of the list are left out at its beginning.
+    pub skip: usize,
     /// An interpreter that has the packages `dqlite`, `SQLAlchemy` and Django.
     pub python: Option<PathBuf>,
     /// What the clients do wrong on purpose.
@@ -66,31 +74,38 @@ pub struct Settings {
     pub local_reads: bool,
 }
 
+/// What this process can break besides the processes of nodes.
+#[derive(Debug)]
+pub struct Machines {
+    /// A network for each node.
+    pub network: Option<Network>,
+    /// A disk for each node.
+    pub disks: Option<Disks>,
+}
+
 /// Runs the workloads during the faults. The run ends early when the sender of `stop` is dropped.
-pub fn run(
-    settings: &Settings,
-    network: Option<&Network>,
-    stop: &Receiver<()>,
-) -> Result<Report, Error> {
+pub fn run(settings: &Settings, machines: &Machines, stop: &Receiver<()>) -> Result<Report, Error> {
+    let network = machines.network.as_ref();
     let addresses = (0..settings.nodes)
         .map(|index| match network {
             Some(network) => Ok(network.address(index)),
             None => ports::free_address(),
         })
         .collect::<io::Result<Vec<_>>>()?;
-    let voters = u32::try_from(settings.nodes)?;
-    let cluster = Cluster::describe_at(&settings.executable, &addresses, |builder| {
-        let builder = builder.voters(voters).local_reads(settings.local_reads);
-        if settings.logs.is_some() {
-            builder.log_level(LogLevel::Debug)
-        } else {
-            builder
+    let cluster = describe(settings, &addresses)?;
+    let mut disks = Vec::new();
+    if let Some(maker) = &machines.disks
+        && settings.faults.iter().any(|fault| fault.needs_disk())
+    {
+        for node in cluster.nodes() {
+            disks.push(maker.mount(node.data_dir())?);
         }
-    })?;
+    }
     let config = Config::parse(&addresses.join(","))?;
     let injector = Injector {
         cluster: &cluster,
         network,
+        disks: &disks,
         large: config.with_database(LARGE_DATABASE),
     };
     let shared = Shared::new();
@@ -103,8 +118,26 @@ pub fn run(
         }
         injector.start(index)?;
     }
-    injector.wait_until_complete()?;
+    injector.wait_until_complete(&[])?;
     run_clients(settings, &injector, &shared, stop)
+}
+
+fn describe(settings: &Settings, addresses: &[String]) -> Result<Cluster, Error> {
+    let (voters, index) = (u32::try_from(settings.nodes)?, Cell::new(0));
+    Ok(Cluster::describe_at(
+        &settings.executable,
+        addresses,
+        |builder| {
+            let mut builder = builder.voters(voters).local_reads(settings.local_reads);
+            if let Some(id) = faults::node_id(index.replace(index.get() + 1)) {
+                builder = builder.node_id(id);
+            }
+            if settings.logs.is_some() {
+                builder = builder.log_level(LogLevel::Debug);
+            }
+            builder
+        },
+    )?)
 }
 
 /// Lets all clients work on a complete cluster during the faults, and checks what they saw.
@@ -138,6 +171,8 @@ fn run_clients(
                 working.push(scope.spawn(move || Ok(worker.run(&config()?, handle)?)));
             }
         }
+        let cancelling = || Ok(runtime.block_on(cancellation::run(&config()?, shared))?);
+        working.push(scope.spawn(cancelling));
         for client in python_clients {
             working.push(scope.spawn(|| Ok(client.run(shared)?)));
         }
@@ -150,6 +185,8 @@ fn run_clients(
         shared.end();
         (join_all(working), join_all(reading))
     });
+    violations.extend(injector.check_processes().err().map(|it| it.to_string()));
+    violations.dedup();
     let (journals, readers) = (journals?, readers?);
     violations.extend(workloads::check(&config()?, &journals)?);
     violations.extend(read_levels::check(&readers));
@@ -188,14 +225,18 @@ fn break_nodes(
 ) -> Result<(), ClusterError> {
     let until = Instant::now() + settings.time;
     let rest = |time| stop.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
-    for step in Schedule::new(settings.seed, settings.nodes, settings.faults.clone()) {
+    let schedule = Schedule::new(settings.seed, settings.nodes, settings.faults.clone());
+    for step in schedule.skip(settings.skip) {
         if Instant::now() + step.quiet > until || !rest(step.quiet) {
             return Ok(());
         }
+        injector.check_processes()?;
         let victims = injector.victims(&step)?;
         let from = shared.now();
         let begun = injector.begin(&step, &victims);
         let goes_on = begun.is_err() || step.fault == Fault::LargeTransaction || rest(step.lasts);
+        // This frees and thaws the disks.
+        let begun = begun.map(drop);
         let ended = injector.end(step.fault, &victims);
         let until = shared.now();
         past.push(PastFault {
@@ -203,7 +244,8 @@ fn break_nodes(
             from,
             until,
         });
-        announce(&step, &victims, from, until);
+        let restarts = ended.as_deref().unwrap_or_default();
+        announce(&step, &victims, (from, until), restarts);
         begun.and(ended)?;
         if !goes_on {
             return Ok(());
@@ -214,7 +256,12 @@ fn break_nodes(
 }
 
 #[expect(clippy::print_stdout, reason = "shows the progress of a program")]
-fn announce(step: &Step, victims: &[usize], from: Duration, until: Duration) {
+fn announce(
+    step: &Step,
+    victims: &[usize],
+    (from, until): (Duration, Duration),
+    restarts: &[String],
+) {
     println!(
         "{:7.1} s  {:18} nodes {victims:?} for {:.1} s, complete after {:.1} s",
         from.as_secs_f64(),
@@ -222,4 +269,7 @@ fn announce(step: &Step, victims: &[usize], from: Duration, until: Duration) {
         step.lasts.as_secs_f64(),
         until.saturating_sub(from).as_secs_f64(),
     );
+    for restart in restarts {
+        println!("{:11}{}", "", restart.lines().next().unwrap_or_default());
+    }
 }

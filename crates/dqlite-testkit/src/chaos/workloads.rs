@@ -77,7 +77,7 @@ impl Shared {
     }
 
     /// A number that no other call gets.
-    fn unique(&self) -> i64 {
+    pub(super) fn unique(&self) -> i64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 }
@@ -106,7 +106,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    fn new(client: ClientKind) -> Self {
+    pub(super) fn new(client: ClientKind) -> Self {
         Self {
             client,
             calls: 0,
@@ -117,6 +117,17 @@ impl Journal {
             sums: Vec::new(),
             registers: Vec::new(),
         }
+    }
+
+    pub(super) fn note_item(&mut self, item: i64, result: &Result<()>, now: Duration) {
+        let effect = self.note_write(result, now);
+        self.items.push((item, effect));
+    }
+
+    pub(super) fn note_cancelled(&mut self, item: i64, effect: Effect) {
+        self.calls += 1;
+        self.note_error(format!("Cancelled, {effect:?}"), "given up by the client");
+        self.items.push((item, effect));
     }
 
     fn note<T>(&mut self, result: &Result<T>) {
@@ -209,8 +220,7 @@ impl Worker<'_> {
     fn add_item(&self, client: &mut dyn Client, journal: &mut Journal) {
         let item = self.shared.unique();
         let result = client.write(&("INSERT INTO items VALUES (?)", vec![item]));
-        let effect = journal.note_write(&result, self.shared.now());
-        journal.items.push((item, effect));
+        journal.note_item(item, &result, self.shared.now());
     }
 
     fn transfer(&self, client: &mut dyn Client, journal: &mut Journal) {

@@ -1,0 +1,231 @@
+//! Carries out the faults, and notices nodes that end without one.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use dqlite::{Config, Node, blocking};
+use serde_json::Value;
+
+use super::disks::{Disk, Filling, Stall};
+use super::faults::{Fault, Step, node_id};
+use super::network::Network;
+use crate::cluster::{Cluster, ClusterError};
+
+/// The time in which a cluster must be complete after a fault.
+const COMPLETE_TIMEOUT: Duration = Duration::from_mins(1);
+/// The processes are checked this often meanwhile.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
+/// One row of a large transaction.
+const ROW_BYTES: usize = 1 << 20;
+/// More than the space that raft has reserved for its log, so that a full disk is felt.
+const ROWS_BEYOND_RESERVE: usize = 32;
+
+type Result<T, E = ClusterError> = std::result::Result<T, E>;
+
+/// Carries out the faults.
+#[derive(Debug)]
+pub(super) struct Injector<'a> {
+    /// The cluster, whose nodes are not restarted by their supervisors.
+    pub(super) cluster: &'a Cluster,
+    /// Its network, if it has one of its own.
+    pub(super) network: Option<&'a Network>,
+    /// The disk of each node, or none.
+    pub(super) disks: &'a [Disk],
+    /// The database of the large transactions.
+    pub(super) large: Config,
+}
+
+/// What keeps disks full or stalled until it is dropped.
+#[derive(Debug, Default)]
+pub(super) struct DiskFaults {
+    fillings: Vec<Filling>,
+    stalls: Vec<Stall>,
+}
+
+impl Injector<'_> {
+    /// Chooses the victims of a step.
+    pub(super) fn victims(&self, step: &Step) -> Result<Vec<usize>> {
+        let leader = self.cluster.wait_for_leader()?;
+        let size = self.cluster.nodes().len();
+        let nodes = (leader + step.distance..).map(|n| n % size);
+        let suits = |node: &usize| match step.fault {
+            Fault::LostDisk => node_id(*node).is_none(),
+            Fault::LostDiskWithId => node_id(*node).is_some(),
+            _ => true,
+        };
+        Ok(nodes.take(size).filter(suits).take(step.victims).collect())
+    }
+
+    /// Begins the fault.
+    pub(super) fn begin(&self, step: &Step, victims: &[usize]) -> Result<DiskFaults> {
+        let mut held = DiskFaults::default();
+        for node in victims {
+            self.begin_one(step.fault, *node, &mut held)?;
+        }
+        match (step.fault, self.network) {
+            (Fault::Partition, Some(network)) => network.separate(victims)?,
+            (Fault::LargeTransaction, _) => self.commit(step.rows)?,
+            // It may fail with the leader.
+            (Fault::FullDisk, _) => drop(self.commit(ROWS_BEYOND_RESERVE)),
+            _ => {}
+        }
+        Ok(held)
+    }
+
+    fn begin_one(&self, fault: Fault, node: usize, held: &mut DiskFaults) -> Result<()> {
+        if let Some(network) = self.network
+            && matches!(fault, Fault::CutOff | Fault::PowerLoss)
+        {
+            network.unplug(node)?;
+        }
+        match fault {
+            Fault::Kill | Fault::PowerLoss => drop(self.cluster.kill(node)?),
+            Fault::LostDisk | Fault::LostDiskWithId => {
+                self.cluster.kill(node)?;
+                empty(self.cluster.node(node).data_dir())?;
+            }
+            Fault::FullDisk => held.fillings.push(self.disks[node].fill()?),
+            Fault::StallingDisk => held.stalls.push(self.disks[node].stall()?),
+            Fault::Freeze => self.cluster.pause(node)?,
+            Fault::PlannedStop => drop(self.cluster.stop_node(node)?),
+            Fault::CutOff | Fault::Partition | Fault::LargeTransaction => {}
+        }
+        Ok(())
+    }
+
+    /// Ends the fault, and waits until the cluster is complete. Returns the restarts that the fault
+    /// has caused without ending a process itself.
+    pub(super) fn end(&self, fault: Fault, victims: &[usize]) -> Result<Vec<String>> {
+        match (fault, self.network) {
+            (Fault::Partition, Some(network)) => network.reunite(victims)?,
+            (Fault::CutOff | Fault::PowerLoss, Some(network)) => {
+                victims.iter().try_for_each(|node| network.plug(*node))?;
+            }
+            (Fault::Freeze, _) => {
+                for node in victims {
+                    self.cluster.resume(*node)?;
+                }
+            }
+            _ => {}
+        }
+        if fault.ends_process() {
+            victims.iter().try_for_each(|node| self.start(*node))?;
+        }
+        self.wait_until_complete(if fault.needs_disk() { victims } else { &[] })
+    }
+
+    /// Waits until the cluster survives the next fault. Of the nodes whose disks had trouble, it
+    /// starts those that have given up, as their supervisors would, and returns their reasons.
+    pub(super) fn wait_until_complete(&self, troubled: &[usize]) -> Result<Vec<String>> {
+        let deadline = Instant::now() + COMPLETE_TIMEOUT;
+        let positions = self.cluster.nodes().iter().map(status);
+        let committed = positions.map(|it| it["raft"]["committed"].as_u64()).max();
+        let mut restarts = Vec::new();
+        loop {
+            let complete = self.check_complete(troubled, committed.flatten());
+            for (index, why) in self.ended() {
+                // The watchdog and a failed start give their reason, and a crash does not.
+                let crash = self.cluster.node(index).last_crash();
+                if !troubled.contains(&index) || crash.is_none_or(|it| it.evidence.is_none()) {
+                    return Err(unexplained(index, &why));
+                }
+                restarts.push(format!("node {index} was restarted: {why}"));
+                self.start(index)?;
+            }
+            match complete {
+                Err(_) if Instant::now() < deadline => std::thread::sleep(STATUS_INTERVAL),
+                complete => return complete.map(|()| restarts),
+            }
+        }
+    }
+
+    /// Fails if a node has ended. To be called while there is no fault.
+    pub(super) fn check_processes(&self) -> Result<()> {
+        let first = self.ended().into_iter().next();
+        first.map_or(Ok(()), |(index, why)| Err(unexplained(index, &why)))
+    }
+
+    /// Starts a node in its network.
+    pub(super) fn start(&self, node: usize) -> Result<()> {
+        let start = || self.cluster.start_node(node);
+        match self.network {
+            Some(network) => network.within(node, start)?,
+            None => start(),
+        }
+    }
+
+    fn check_complete(&self, troubled: &[usize], committed: Option<u64>) -> Result<()> {
+        let nodes = self.cluster.nodes();
+        for node in nodes {
+            node.wait_fault_tolerant((nodes.len() - 1) / 2, CHECK_INTERVAL)?;
+        }
+        for index in troubled {
+            let status = status(&nodes[*index]);
+            let (disk, raft) = (&status["disk"], &status["raft"]);
+            if disk["state"] != "ok" || raft["stored"].as_u64() < committed {
+                let text = format!("the disk of node {index} stays behind: {disk} {raft}");
+                return Err(ClusterError::TimedOut(text));
+            }
+        }
+        Ok(())
+    }
+
+    /// The nodes whose first process since their start has ended, with the reasons.
+    fn ended(&self) -> Vec<(usize, String)> {
+        let nodes = self.cluster.nodes().iter().enumerate();
+        let ended = nodes.filter(|(_, node)| !node.is_running() || node.restarts() > 0);
+        let why = |node: &Node| {
+            node.last_crash()
+                .map_or_else(|| node.why(), |it| it.to_string())
+        };
+        ended.map(|(index, node)| (index, why(node))).collect()
+    }
+
+    fn commit(&self, rows: usize) -> io::Result<()> {
+        let row = vec![7_u8; ROW_BYTES];
+        let committed = blocking::Connection::open(&self.large).and_then(|mut connection| {
+            connection.execute(
+                "CREATE TABLE IF NOT EXISTS large (id INTEGER PRIMARY KEY, data BLOB)",
+                (),
+            )?;
+            connection.with_transaction(|transaction| {
+                for id in 0..rows {
+                    let sql = "INSERT OR REPLACE INTO large VALUES (?, ?)";
+                    let id = i64::try_from(id).unwrap_or_default();
+                    transaction.execute(sql, (id, row.as_slice()))?;
+                }
+                Ok::<_, dqlite::Error>(())
+            })
+        });
+        committed.map_err(|error| {
+            io::Error::other(format!("a transaction of {rows} MiB failed: {error}"))
+        })
+    }
+}
+
+/// Null if the node does not answer.
+fn status(node: &Node) -> Value {
+    node.status(CHECK_INTERVAL).unwrap_or_default()
+}
+
+fn unexplained(index: usize, why: &str) -> ClusterError {
+    io::Error::other(format!(
+        "node {index} ended, and no fault explains it: {why}"
+    ))
+    .into()
+}
+
+/// Removes the content of a directory, which may be a mount point.
+fn empty(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
