@@ -252,8 +252,8 @@ pub(crate) const fn refusal(_: &io::Error) -> Option<ConnectFailure> {
 /// Detects a server that expects TLS by the first bytes of its reply.
 pub fn answered_in_tls(bytes: &[u8]) -> Option<ConnectFailure> {
     bytes.starts_with(&ALERT).then(|| {
-        let text = "tls: peer needs a secret or a certificate, and this side has none; set the \
-                    cluster's secret (secret_file, DQLITE_SECRET_FILE), or use dqlites://";
+        let text = "tls: peer needs a secret or a certificate: it speaks TLS and this connection \
+                    does not; set secret_file or DQLITE_SECRET_FILE, or use dqlites://";
         (AttemptKind::Tls, text.to_owned())
     })
 }

@@ -108,8 +108,8 @@ fn by_peer(alert: AlertDescription) -> String {
         | AlertDescription::CertificateRevoked
         | AlertDescription::AccessDenied => "peer refuses our certificate",
         AlertDescription::NoApplicationProtocol => {
-            "peer has no secret and no certificate; give it the cluster's, or use dqlite:// \
-             without a secret"
+            "peer has no secret and no certificate: it speaks no TLS here; give it the cluster's \
+             secret, or use dqlite:// without one"
         }
         AlertDescription::DecryptError => {
             "peer refuses our signature: it has another secret, or another CA of the same name"
