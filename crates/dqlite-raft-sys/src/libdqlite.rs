@@ -405,6 +405,9 @@ unsafe extern "C" {
         raft: *mut raft,
         configuration: *mut raft_configuration,
     ) -> c_int;
+    pub fn progressMatchIndex(raft: *mut raft, position: c_uint) -> u64;
+    pub fn progressRebuildArray(raft: *mut raft, members: *const raft_configuration) -> c_int;
+    pub fn recvBumpCurrentTerm(raft: *mut raft, term: u64) -> c_int;
     pub fn uvDecodeMessage(
         kind: u16,
         header: *const raft_buffer,

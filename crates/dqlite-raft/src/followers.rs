@@ -23,6 +23,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Flags in the answers of our followers. Unmodified nodes send none, and ignore them.
 pub(crate) mod features {
+    /// It returns the leader's stamps, in the bits above this one.
+    pub(crate) const STAMPS: u64 = 1 << 39;
     /// It fetches snapshots by ticket.
     pub(crate) const TICKETS: u64 = 1 << 32;
     /// It is fetching or installing a snapshot.
@@ -70,6 +72,8 @@ pub(crate) struct Follower {
     asked: Option<Instant>,
     /// It has followed this leader until then, at least.
     confirmed: Option<Instant>,
+    /// When it last got a stamp.
+    stamped: Option<Instant>,
     queued_messages: u32,
     queued_bytes: u64,
     queued_large_messages: u32,
@@ -90,7 +94,7 @@ impl Follower {
     /// Forgets what belongs to an earlier term.
     pub(crate) const fn begin_term(&mut self) {
         (self.asked, self.confirmed, self.last_large) = (None, None, None);
-        (self.catch_up, self.features) = (None, None);
+        (self.catch_up, self.features, self.stamped) = (None, None, None);
     }
 
     /// It has installed a snapshot up to this index. The leader may have taken newer ones
@@ -121,9 +125,27 @@ impl Follower {
         self.asked.get_or_insert(now);
     }
 
-    /// An answer proves only that the follower has followed when it was asked.
-    pub(crate) fn confirm(&mut self) {
-        self.confirmed = self.asked.take().or(self.confirmed);
+    /// Returns true if a stamp is due, and then counts it as sent.
+    pub(crate) fn take_stamp(&mut self, now: Instant, interval: Duration) -> bool {
+        let returns_stamps = self.features.is_none_or(|it| it & features::STAMPS != 0);
+        // A message that was lost may have been the first.
+        let is_due = self.confirmed.is_none() || self.stamped.is_none_or(|at| now - at >= interval);
+        if returns_stamps && is_due {
+            self.stamped = Some(now);
+        }
+        returns_stamps && is_due
+    }
+
+    /// It has answered a message that was sent at this time, or later.
+    pub(crate) fn confirm(&mut self, sent: Instant) {
+        (self.asked, self.confirmed) = (None, self.confirmed.max(Some(sent)));
+    }
+
+    /// An answer without a stamp is taken for that to the first message since the last answer.
+    pub(crate) fn confirm_question(&mut self) {
+        if let Some(asked) = self.asked {
+            self.confirm(asked);
+        }
     }
 
     pub(crate) fn is_unwritable(&self) -> bool {
@@ -226,8 +248,8 @@ mod tests {
         let (mut follower, start) = (Follower::default(), Instant::now());
         follower.ask(start);
         follower.ask(start + Duration::from_secs(9));
-        follower.confirm();
-        follower.confirm();
+        follower.confirm_question();
+        follower.confirm_question();
         assert_eq!(follower.confirmed(), Some(start));
     }
 

@@ -40,6 +40,7 @@ mod replaced_log;
 #[expect(unsafe_code, reason = "functions that raft calls instead of its own")]
 mod replacements;
 pub mod snapshot_file;
+mod stamp;
 mod status;
 
 pub use compaction::Compaction;

@@ -1,4 +1,4 @@
-//! What a node does while it leads: proposals, barriers and the lease.
+//! What a node does while it leads: proposals and barriers.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -7,13 +7,11 @@ use dqlite_raft_sys as sys;
 
 use super::{Driver, Phase};
 use crate::error::Error;
-use crate::followers::{Follower, PART_BYTES, confirmed_by_majority};
+use crate::followers::{Follower, PART_BYTES};
 use crate::interface::{Content, Done};
 use crate::memory::{self, Buffer, ENTRY_ALIGNMENT};
-use crate::status::{Role, State};
+use crate::status::State;
 
-/// The only voter needs no answers. Its lease is renewed long before this ends.
-const SOLE_VOTER_LEASE: Duration = Duration::from_hours(24);
 /// The pause between two entries that only let a snapshot begin.
 const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,14 +29,10 @@ pub(super) struct Leadership {
     waiters: RefCell<Vec<Waiter>>,
     has_barrier: Cell<bool>,
     last_entry: Cell<Instant>,
-    /// When this thread last ran, and from when on answers of followers count.
-    last_active: Cell<Instant>,
-    trusts_answers_from: Cell<Instant>,
 }
 
 impl Leadership {
     pub(super) fn new(now: Instant) -> Self {
-        let now = Cell::new(now);
         Self {
             is_established: Cell::new(false),
             is_transferring: Cell::new(false),
@@ -46,9 +40,7 @@ impl Leadership {
             uncommitted_bytes: Cell::new(0),
             waiters: RefCell::default(),
             has_barrier: Cell::new(false),
-            last_entry: now.clone(),
-            last_active: now.clone(),
-            trusts_answers_from: now,
+            last_entry: Cell::new(now),
         }
     }
 
@@ -61,12 +53,8 @@ impl Driver {
     /// Begins to lead when all older entries are applied, and proposes what is waiting.
     pub(super) fn lead(&self) {
         let leadership = &self.leadership;
-        // Raft appends a barrier when it wins an election.
-        if self.state() == State::Elected
-            && self.read(|raft| raft.last_applied) == self.last_index()
-        {
-            leadership.is_established.set(true);
-            self.machine.lead();
+        if self.state() == State::Elected {
+            self.establish();
         }
         // A follower may need all uncommitted entries in one message.
         while self.may_propose()
@@ -78,6 +66,20 @@ impl Driver {
         let has_waiters = !leadership.waiters.borrow().is_empty();
         if has_waiters && self.may_propose() && !leadership.has_barrier.get() {
             self.append_barrier();
+        }
+    }
+
+    /// Raft appends a barrier when it wins an election, unless it is the only voter.
+    fn establish(&self) {
+        let (term, applied, log) =
+            self.read(|raft| (raft.current_term, raft.last_applied, raft.log));
+        let last = self.last_index();
+        // SAFETY: raft's log, on its thread. A leader has an entry.
+        if unsafe { sys::logTermOf(log, last) } != term {
+            self.append_barrier();
+        } else if applied == last {
+            self.leadership.is_established.set(true);
+            self.machine.lead();
         }
     }
 
@@ -114,41 +116,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn lease_end(&self) -> Option<Instant> {
-        if !self.may_propose() {
-            return None;
-        }
-        let (members, followers) = (self.members.borrow(), self.followers.borrow());
-        let voters = members.iter().filter(|member| member.role == Role::Voter);
-        let mut others: Vec<_> = (voters.clone())
-            .filter(|voter| voter.id != self.config.own.id)
-            .map(|voter| followers.get(&voter.id).and_then(Follower::confirmed))
-            .collect();
-        if others.len() == voters.count() {
-            // This node is giving up its vote, so it does not count for the majority.
-            others.push(None);
-        }
-        if others.is_empty() {
-            return Some(self.leadership.last_active.get() + SOLE_VOTER_LEASE);
-        }
-        Some(confirmed_by_majority(others)? + self.config.election_timeout)
-    }
-
-    /// Records that this thread runs. Returns false shortly after a pause: a process that was
-    /// frozen finds old answers in its sockets.
-    pub(super) fn notice_pause(&self, now: Instant) -> bool {
-        let Leadership {
-            last_active,
-            trusts_answers_from,
-            ..
-        } = &self.leadership;
-        if now - last_active.replace(now) >= self.config.election_timeout {
-            trusts_answers_from.set(now + self.config.heartbeat);
-        }
-        now >= trusts_answers_from.get()
-    }
-
-    fn may_propose(&self) -> bool {
+    pub(super) fn may_propose(&self) -> bool {
         self.state() == State::Leader && !self.leadership.is_transferring.get()
     }
 
@@ -206,6 +174,9 @@ pub(super) unsafe extern "C" fn state_changed(raft: *mut sys::raft, old: u16, ne
             .borrow_mut()
             .values_mut()
             .for_each(Follower::begin_term);
+    }
+    if new == sys::RAFT_LEADER {
+        driver.begin_own_term();
     }
     if new == sys::RAFT_UNAVAILABLE && driver.phase.get() == Phase::Running {
         // SAFETY: raft's table, whose message ends with NUL.

@@ -8,6 +8,7 @@ use dqlite_raft_sys as sys;
 
 use super::event_loop::EventLoop;
 use super::leader::{self, Leadership};
+use super::lease::Lease;
 use super::snapshots::{self, Snapshots};
 use super::transport::Transport;
 use super::{Driver, Parts, Phase, disk, milliseconds, offers, receive, send, time};
@@ -55,6 +56,9 @@ impl Driver {
             leadership: Leadership::new(host.instant()),
             candidate_since: Cell::new(None),
             has_both_metadata: Cell::new(false),
+            lease: Lease::new(host.instant()),
+            started: host.now(),
+            leader_heard: Cell::new(Duration::ZERO),
             followers: RefCell::default(),
             incoming: RefCell::default(),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),

@@ -5,9 +5,12 @@
 //! happened. [`Driver::settle`] acts on it, each time before the event loop sleeps.
 
 mod disk;
+mod elections;
 mod event_loop;
 mod leader;
+mod lease;
 mod lifecycle;
+mod lost_log;
 mod offers;
 mod promotion;
 mod receive;
@@ -32,6 +35,7 @@ pub(crate) use self::shared::{Call, Shared};
 
 use self::event_loop::EventLoop;
 use self::leader::Leadership;
+use self::lease::Lease;
 use self::lifecycle::Library;
 use self::receive::Incoming;
 use self::snapshots::Snapshots;
@@ -61,6 +65,10 @@ struct Driver {
     library: Library,
     phase: Cell<Phase>,
     leadership: Leadership,
+    lease: Lease,
+    /// When raft has started, and when it has last got a message of a leader, by its own clock.
+    started: Duration,
+    leader_heard: Cell<Duration>,
     /// When this node first asked for votes in the present election.
     candidate_since: Cell<Option<Instant>>,
     /// True once both files for the term and the vote exist.

@@ -52,18 +52,21 @@ unsafe extern "C" fn receive(io: *mut sys::raft_io, message: *mut sys::raft_mess
     unsafe {
         let (driver, message) = (Driver::of_io(io), &mut *message);
         driver.host.heard_from(message.server_id);
-        let accepts = match message.kind {
-            sys::RAFT_IO_INSTALL_SNAPSHOT => return driver.hold_snapshot(message),
-            sys::RAFT_IO_APPEND_ENTRIES => driver.check_entries(message),
+        match message.kind {
+            sys::RAFT_IO_INSTALL_SNAPSHOT => driver.hold_snapshot(message),
+            sys::RAFT_IO_APPEND_ENTRIES => driver.receive_entries(message),
+            // The other messages own no memory.
+            _ if driver.phase.get() != Phase::Running => {}
+            sys::RAFT_IO_APPEND_ENTRIES_RESULT if message.body.append_entries_result.term == 0 => {
+                (driver.lease).receive_stamp(&message.body.append_entries_result);
+            }
             sys::RAFT_IO_APPEND_ENTRIES_RESULT => {
                 driver.note_answer(message.server_id, &message.body.append_entries_result);
-                driver.phase.get() == Phase::Running
+                driver.deliver(message);
             }
-            sys::RAFT_IO_TIMEOUT_NOW if driver.is_unwritable() => false,
-            _ => driver.phase.get() == Phase::Running,
-        };
-        if accepts {
-            driver.deliver(message);
+            sys::RAFT_IO_REQUEST_VOTE => driver.receive_candidate(message),
+            sys::RAFT_IO_TIMEOUT_NOW if driver.is_unwritable() => {}
+            _ => driver.deliver(message),
         }
     }
 }
@@ -130,7 +133,7 @@ impl Driver {
 
     /// # Safety
     /// The message is valid, and raft may take what it points to.
-    unsafe fn deliver(&self, message: &mut sys::raft_message) {
+    pub(super) unsafe fn deliver(&self, message: &mut sys::raft_message) {
         if let Some(deliver) = self.transport.deliver.get() {
             // SAFETY: raft's own function and table, and the caller's message.
             unsafe { deliver(self.library.io.as_ptr(), message) };
@@ -141,13 +144,9 @@ impl Driver {
         if self.read(|raft| (raft.state, raft.current_term)) != (sys::RAFT_LEADER, answer.term) {
             return;
         }
-        let is_recent = self.notice_pause(self.host.instant());
-        let is_back = self.with_follower(id, |follower| {
-            if is_recent {
-                follower.confirm();
-            }
-            follower.features.replace(answer.features).is_none()
-        });
+        self.renew_lease(id, answer.features);
+        self.notice_lost_log(id, answer);
+        let is_back = self.with_follower(id, |it| it.features.replace(answer.features).is_none());
         self.continue_promotion(id);
         self.update_offer(id, answer, is_back);
         if answer.features & features::WANTS_ENTRY != 0 {
@@ -155,7 +154,54 @@ impl Driver {
         }
     }
 
-    /// Returns true if raft may get these entries. Frees them otherwise.
+    /// # Safety
+    /// The message has just arrived, and has entries.
+    unsafe fn receive_entries(&self, message: &mut sys::raft_message) {
+        // SAFETY: the caller's promise.
+        unsafe {
+            if !self.check_entries(message)
+                || !self.skip_compacted(&mut message.body.append_entries)
+            {
+                return free_entries(&message.body.append_entries);
+            }
+            let term = message.body.append_entries.term;
+            if term >= self.read(|raft| raft.current_term) {
+                self.leader_heard.set(self.host.now());
+                self.lease.follow(term);
+            }
+            self.deliver(message);
+        }
+    }
+
+    /// Removes the entries that are applied here from a message that begins with the first entry.
+    /// Raft takes a log that has dropped that entry for an empty one, and appends them again.
+    /// Returns false if the message has no others.
+    ///
+    /// # Safety
+    /// The entries have just arrived.
+    unsafe fn skip_compacted(&self, body: &mut sys::raft_append_entries) -> bool {
+        let (applied, log) = self.read(|raft| (raft.last_applied, raft.log));
+        // SAFETY: raft's log, on its thread. The list has more entries than are skipped, and each
+        // of them knows the block of all their data.
+        unsafe {
+            if body.prev_log_index > 0 || self.last_index() == 0 || sys::logTermOf(log, 1) != 0 {
+                return true;
+            }
+            let Some(skipped @ 1..) = u32::try_from(applied)
+                .ok()
+                .filter(|it| *it < body.n_entries)
+            else {
+                return false;
+            };
+            let rest = body.entries.add(skipped as usize);
+            (body.prev_log_index, body.prev_log_term) = (applied, (*rest.sub(1)).term);
+            body.n_entries -= skipped;
+            body.entries.copy_from(rest, body.n_entries as usize);
+        }
+        true
+    }
+
+    /// Returns true if raft may get these entries.
     ///
     /// # Safety
     /// The message has just arrived, and has entries.
@@ -187,10 +233,6 @@ impl Driver {
                 None => {}
                 Some((index, reason)) => self.refuse_entry(index, &other_node(message), &reason),
             }
-            if let Some(entry) = entries.iter().find(|entry| entry.buf.len > 0) {
-                sys::raft_free(entry.batch);
-            }
-            sys::raft_free(body.entries.cast());
         }
         false
     }
@@ -273,5 +315,19 @@ impl Driver {
         {
             self.snapshot_received(Err(reason));
         }
+    }
+}
+
+/// # Safety
+/// The entries have just arrived, and are not used again.
+unsafe fn free_entries(body: &sys::raft_append_entries) {
+    // SAFETY: the caller's promise. Entries without any data have no addresses. Otherwise all lie
+    // in one block.
+    unsafe {
+        let entries = memory::items(body.entries, body.n_entries as usize);
+        if let Some(entry) = entries.iter().find(|entry| entry.buf.len > 0) {
+            sys::raft_free(entry.batch);
+        }
+        sys::raft_free(body.entries.cast());
     }
 }

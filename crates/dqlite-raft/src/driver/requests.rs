@@ -119,6 +119,9 @@ impl Driver {
             |driver, result| {
                 driver.leadership.is_transferring.set(false);
                 let leads = driver.read(|raft| raft.state) == sys::RAFT_LEADER;
+                if leads && result.is_ok() {
+                    driver.suspend_lease();
+                }
                 report(
                     driver,
                     result.and(if leads {

@@ -50,7 +50,8 @@ pub(super) unsafe extern "C" fn send(
             }
             kind => {
                 if kind == sys::RAFT_IO_APPEND_ENTRIES_RESULT {
-                    message.body.append_entries_result.features |= driver.features();
+                    let answer = &mut message.body.append_entries_result;
+                    answer.features |= driver.features() | driver.lease.features(answer.term);
                 }
                 let again = Some((message, CStr::from_ptr(message.server_address).to_owned()));
                 driver.transmit(&message, (0, 0), again, done);
@@ -98,7 +99,10 @@ impl Driver {
         message.body.append_entries = body;
         let bytes = sizes.take(count).map(|(_, bytes)| bytes).sum();
         // SAFETY: the caller's promise.
-        unsafe { self.transmit(&message, (body.prev_log_index, bytes), None, done) };
+        unsafe {
+            self.send_stamp(&message, body.term);
+            self.transmit(&message, (body.prev_log_index, bytes), None, done);
+        }
     }
 
     /// Hands a message with so many bytes after this index to libdqlite.

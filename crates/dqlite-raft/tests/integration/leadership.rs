@@ -1,13 +1,15 @@
 //! Elections, proposals, barriers, the lease and transfers.
 
 use std::sync::mpsc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dqlite_raft::{Change, Error, State};
 
 use crate::cluster::{Cluster, ELECTION_TIMEOUT, until};
 use crate::machine::KEEP_ALL;
 use crate::network::peer;
+
+const LEASE: Duration = Duration::from_secs(ELECTION_TIMEOUT.as_secs() / 10 * 9);
 
 #[test]
 fn all_nodes_apply_the_proposals_in_order() {
@@ -77,7 +79,7 @@ fn the_lease_grows_only_while_a_majority_answers() {
     let lease_end = || leader.raft.status().lease_end;
     cluster.network.isolate(3);
     let one_lost = Instant::now();
-    until("lease", || lease_end() > Some(one_lost + ELECTION_TIMEOUT));
+    until("lease", || lease_end() > Some(one_lost + LEASE));
 
     // The leader's messages are still sent and seen, but nobody answers them.
     let (sent, messages) = mpsc::channel();
@@ -90,7 +92,7 @@ fn the_lease_grows_only_while_a_majority_answers() {
     });
     let tenth = messages.iter().nth(9).unwrap();
     assert!(messages.iter().nth(9).is_some());
-    assert!(lease_end() < Some(tenth + ELECTION_TIMEOUT));
+    assert!(lease_end() < Some(tenth + LEASE));
     until("step down", || {
         leader.skip_timeout();
         leader.raft.status().state != State::Leader

@@ -4,7 +4,6 @@ mod disk;
 mod io;
 mod message;
 
-use std::ffi::c_int;
 use std::mem::ManuallyDrop;
 use std::rc::Rc;
 
@@ -91,26 +90,24 @@ impl Simulation {
         let is_own_snapshot = |(write, _): &_| matches!(write, Write::Snapshot(_, 1..));
         let passes =
             !snapshot_is_done && self.io.writes.borrow().front().is_some_and(is_own_snapshot);
-        self.end_write(passes.into(), 0);
+        self.end_write(passes.into());
     }
 
     /// Ends the process. So many of the pending writes reach the disk, and the others are lost.
     pub fn crash(self, synchronized: usize) -> Disk {
         self.driver.close();
         for _ in 0..synchronized {
-            self.end_write(0, 0);
+            self.end_write(0);
         }
         self.io.disk.take()
     }
 
-    fn end_write(&self, position: usize, code: c_int) {
+    fn end_write(&self, position: usize) {
         let Some((write, done)) = self.io.writes.borrow_mut().remove(position) else {
             return;
         };
-        if code == 0 {
-            self.io.disk.borrow_mut().write(write);
-        }
-        done(code);
+        self.io.disk.borrow_mut().write(write);
+        done(0);
     }
 
     fn table(&self) -> *mut sys::raft_io {
@@ -124,8 +121,9 @@ impl Drop for Simulation {
             return;
         }
         self.driver.close();
-        while self.pending_writes() > 0 {
-            self.end_write(0, sys::RAFT_CANCELED);
+        // A closed raft tells nobody that they have succeeded, and only frees its memory.
+        for (_, done) in self.io.writes.take() {
+            done(0);
         }
         for (_, done) in self.io.outbox.take() {
             done(sys::RAFT_CANCELED);

@@ -1,0 +1,89 @@
+//! Adds the rules for elections that libdqlite's raft lacks. Raft itself still judges each vote.
+//!
+//! | rule | without it |
+//! |---|---|
+//! | A node votes only an election timeout after its start. | The leader's lease can outlast it. |
+//! | A node votes once in a term. | A leader that hands over also votes for its successor. |
+//! | A member votes whatever its role. | A new voter that lacks its promotion blocks elections. |
+//! | A candidate takes the term of another. | One has the log, the other the term; none wins. |
+//! | The only voter begins a new term. | It can write two entries with one term and index. |
+
+use dqlite_raft_sys as sys;
+
+use super::Driver;
+use crate::error::Error;
+use crate::memory;
+
+impl Driver {
+    /// Gives raft the request of a candidate, unless it must not get this node's vote.
+    ///
+    /// # Safety
+    /// The message has just arrived, and asks for a vote.
+    pub(super) unsafe fn receive_candidate(&self, message: &mut sys::raft_message) {
+        // SAFETY: the caller's promise.
+        let request = unsafe { &mut message.body.request_vote };
+        let (state, term, vote) = self.read(|raft| (raft.state, raft.current_term, raft.voted_for));
+        let (now, timeout) = (self.host.now(), self.config.election_timeout);
+        let is_early = now < self.started + timeout && !request.disrupt_leader;
+        let is_second = request.term == term && ![0, request.candidate_id].contains(&vote);
+        if is_early || (is_second && !request.pre_vote) {
+            return;
+        }
+        // A pre-vote names the term that its candidate would begin.
+        let candidate_term = request.term.saturating_sub(1);
+        if request.pre_vote && state == sys::RAFT_CANDIDATE && candidate_term > term {
+            // SAFETY: a running raft, outside of its callbacks, and a newer term.
+            self.stored(unsafe { sys::recvBumpCurrentTerm(self.raft(), candidate_term) });
+        }
+        let own = self.own_server();
+        // SAFETY: `own` is null or in raft's list, which a request for a vote does not replace.
+        // The rest is the caller's promise.
+        unsafe {
+            let role = own.as_ref().map_or(sys::RAFT_VOTER, |own| own.role);
+            if role == sys::RAFT_VOTER || state != sys::RAFT_FOLLOWER {
+                return self.deliver(message);
+            }
+            // Only a voter forgets its leader after the timeout.
+            request.disrupt_leader |= now >= self.leader_heard.get() + timeout;
+            (*own).role = sys::RAFT_VOTER;
+            self.deliver(message);
+            (*own).role = role;
+        }
+    }
+
+    /// Call this when raft has become the leader. The only voter does so without an election.
+    ///
+    /// Other members may have entries of the present term that this node lacks, because a leader
+    /// sends them before it has stored them. Entries of a new term replace them.
+    pub(super) fn begin_own_term(&self) {
+        // SAFETY: raft's own list.
+        let members = unsafe { memory::members(self.read(|raft| raft.configuration)) };
+        let voters = members.iter().filter(|it| it.role == crate::Role::Voter);
+        if members.len() == 1 || voters.count() > 1 {
+            return;
+        }
+        let (raft, io, id) = (self.raft(), self.library.io.as_ptr(), self.config.own.id);
+        // SAFETY: an initialized raft and its table. It has not used the term as a leader yet.
+        unsafe {
+            let term = (*raft).current_term + 1;
+            if self.stored(((*io).set_term)(io, term)) && self.stored(((*io).set_vote)(io, id)) {
+                ((*raft).current_term, (*raft).voted_for) = (term, id);
+            }
+        }
+    }
+
+    /// This node in raft's list of members, or null.
+    fn own_server(&self) -> *mut sys::raft_server {
+        let list = self.read(|raft| raft.configuration);
+        // SAFETY: raft's own list.
+        let mut servers = unsafe { memory::items(list.servers, list.n as usize) }.iter();
+        let own = servers.position(|server| server.id == self.config.own.id);
+        own.map_or(std::ptr::null_mut(), |own| list.servers.wrapping_add(own))
+    }
+
+    /// Returns true if a write of the term or the vote has succeeded. Raft stops otherwise.
+    fn stored(&self, code: std::ffi::c_int) -> bool {
+        let failed = |reason| self.fail(Error::Other(format!("store a new term: {reason}")));
+        memory::result(code).map_err(failed).is_ok()
+    }
+}

@@ -1,0 +1,52 @@
+//! A leader's time, small enough for the spare bits of an answer. PURE.
+//!
+//! Raft's answers do not say which message they belong to. So a leader sends its time before some
+//! of its messages, and a follower returns the newest one with each answer.
+
+use std::time::Duration;
+
+/// The bits of an answer's features below the stamp.
+const SHIFT: u32 = 40;
+/// Stamps repeat after so many milliseconds, 4.6 hours. 0 means that there is none.
+const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
+
+/// The stamp of a time since the leader's start, in the bits that it has in an answer.
+pub(crate) fn of(time: Duration) -> u64 {
+    let number = u64::try_from(time.as_millis() % PERIOD_MS).expect("less than the period");
+    (number + 1) << SHIFT
+}
+
+/// The bits of this word that belong to a stamp.
+pub(crate) const fn within(word: u64) -> u64 {
+    word >> SHIFT << SHIFT
+}
+
+/// The latest time until `now` that has the stamp in these features, if they have one.
+pub(crate) fn time(features: u64, now: Duration) -> Option<Duration> {
+    let number = u128::from((features >> SHIFT).checked_sub(1)?);
+    let age = (now.as_millis() + PERIOD_MS - number) % PERIOD_MS;
+    let time = now.as_millis().checked_sub(age)?;
+    Some(Duration::from_millis(time.try_into().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stamp_gives_its_time_back_also_across_the_end_of_a_period() {
+        let period = u64::try_from(PERIOD_MS).unwrap();
+        for sent in [0, 1, period - 1, period, 5 * period + 7].map(Duration::from_millis) {
+            for age in [0, 1, 300, period - 1].map(Duration::from_millis) {
+                assert_eq!(time(of(sent) | 0xff_ffff_ffff, sent + age), Some(sent));
+            }
+        }
+    }
+
+    #[test]
+    fn missing_stamps_and_those_from_before_the_start_give_no_time() {
+        let second = Duration::from_secs(1);
+        assert_eq!(time(0xff_ffff_ffff, second), None);
+        assert_eq!(time(of(second * 2), second), None);
+    }
+}
