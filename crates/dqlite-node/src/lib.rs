@@ -34,6 +34,8 @@ mod peer;
 mod replica;
 mod server;
 mod session;
+#[cfg(test)]
+mod simulation;
 mod statement_times;
 mod status;
 pub mod storage;

@@ -1,0 +1,268 @@
+//! Clients that write, and read at all consistency levels.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use dqlite_proto::Role;
+use dqlite_store::rusqlite::{self, OptionalExtension as _};
+use dqlite_store::{Access, Connection, Ending, Error, Interrupt, Store};
+
+use super::history::{DATABASES, Row};
+use super::scenario::{SERVERS, pick};
+use super::{Event, Phase, Step, World};
+
+const MAX_PAUSE: Duration = Duration::from_millis(30);
+const CREATE: &str = "CREATE TABLE IF NOT EXISTS log (number INTEGER PRIMARY KEY, value, filler)";
+const APPEND: &str = "INSERT INTO log (value, filler) VALUES (?1, zeroblob(?1 % 200))";
+const LAST_ROW: &str = "SELECT number, value FROM log ORDER BY number DESC LIMIT 1";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Request {
+    database: usize,
+    operation: Operation,
+    /// A read must see this row.
+    least_row: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Create,
+    Append(i64),
+    LeaderRead,
+    LinearizableRead,
+    /// A read at level `local`, by a client that knows this position in the log.
+    LocalRead(u64),
+}
+
+/// The sessions of one process.
+#[derive(Default)]
+pub(super) struct Sessions {
+    idle: Vec<((usize, Access), Connection)>,
+    waiting: Vec<(Request, Connection, Wait)>,
+}
+
+enum Wait {
+    /// For the commit of a statement, with the number of its row if it has succeeded.
+    Commit(Ending, Option<i64>),
+    Barrier(mpsc::Receiver<Result<(), dqlite_raft::Error>>),
+}
+
+struct NoInterrupt;
+
+impl Interrupt for NoInterrupt {
+    fn is_requested(&self) -> bool {
+        false
+    }
+}
+
+impl World {
+    pub(super) fn send_request(&mut self) {
+        if self.phase == Phase::Quiet {
+            return;
+        }
+        let pause = self.draw_time(MAX_PAUSE).mul_f64(self.random.f64() * 2.0);
+        self.plan(pause, Event::Request);
+        let request = self.draw_request();
+        // A client may also find a leader that was replaced and does not know it.
+        let is_local = matches!(request.operation, Operation::LocalRead(_));
+        let serves = |server: &usize| {
+            let server = &self.servers[*server];
+            server.status().is_elected() || (is_local && server.process.is_some())
+        };
+        let servers: Vec<usize> = (0..SERVERS).filter(serves).collect();
+        if !servers.is_empty() {
+            let server = pick(&mut self.random, &servers);
+            self.plan_step(Duration::ZERO, server, Step::Serve(request));
+        }
+    }
+
+    fn draw_request(&mut self) -> Request {
+        let database = pick(&mut self.random, &[0, 1]);
+        let table = &self.history.tables[database];
+        let (operation, least_row) = match self.random.u8(..8) {
+            _ if !table.exists => (Operation::Create, 0),
+            0..3 => (Operation::Append(self.planned.cast_signed()), 0),
+            3..6 if self.scenario.has_good_clocks() => (Operation::LeaderRead, table.acknowledged),
+            3..6 => (Operation::LeaderRead, 0),
+            6 => (Operation::LinearizableRead, table.newest()),
+            _ => (Operation::LocalRead(self.history.position), table.newest()),
+        };
+        Request {
+            database,
+            operation,
+            least_row,
+        }
+    }
+
+    /// Begins a request. It is dropped where a real session would wait or refuse.
+    pub(super) fn serve(&mut self, server: usize, request: Request) {
+        let status = self.servers[server].status();
+        let may_begin = match request.operation {
+            Operation::LocalRead(position) => status.has_applied(position),
+            Operation::LinearizableRead => true,
+            _ => status.has_lease(self.servers[server].instant(self.now)),
+        };
+        let Some(connection) = may_begin.then(|| self.connect(server, request)).flatten() else {
+            return;
+        };
+        let wait = match request.operation {
+            Operation::Create => write(&connection, CREATE, []),
+            Operation::Append(value) => write(&connection, APPEND, [value]),
+            Operation::LinearizableRead => {
+                let (done, result) = mpsc::channel();
+                let raft = &self.servers[server].running().raft;
+                raft.barrier(Box::new(move |confirmed| drop(done.send(confirmed))));
+                Wait::Barrier(result)
+            }
+            _ => return self.read(server, request, connection),
+        };
+        let waiting = &mut self.sessions[server].waiting;
+        waiting.push((request, connection, wait));
+    }
+
+    /// Ends the requests for which raft has decided.
+    pub(super) fn answer_clients(&mut self, server: usize) {
+        for (request, connection, wait) in std::mem::take(&mut self.sessions[server].waiting) {
+            match wait {
+                Wait::Commit(ending, number) if ending.is_decided() => {
+                    let result = connection.wait(ending).map(|()| number);
+                    self.record_write(server, request, &result);
+                    self.release(server, request, connection);
+                }
+                Wait::Barrier(ref result) if let Ok(confirmed) = result.try_recv() => {
+                    if confirmed.is_ok() && !connection.is_over() {
+                        self.read(server, request, connection);
+                    }
+                }
+                wait => self.sessions[server]
+                    .waiting
+                    .push((request, connection, wait)),
+            }
+        }
+    }
+
+    fn record_write(
+        &mut self,
+        server: usize,
+        request: Request,
+        result: &Result<Option<i64>, Error>,
+    ) {
+        let table = &mut self.history.tables[request.database];
+        match (request.operation, result) {
+            (Operation::Append(value), Ok(Some(number))) => table.record_write((*number, value)),
+            (Operation::Append(value), Ok(None) | Err(Error::NotLeader)) => {
+                return table.record_refusal(value);
+            }
+            (Operation::Create, Ok(Some(_))) => table.exists = true,
+            _ => return,
+        }
+        self.history.counts.writes += 1;
+        self.record_position(server);
+        let members = self.servers[server].members();
+        let voters = members.iter().filter(|it| it.role == Role::Voter).count();
+        let needs_copy = self.phase != Phase::Forming && self.scenario.members >= 3;
+        assert!(
+            voters >= 2 || !needs_copy,
+            "a write has only one copy: {members:?}"
+        );
+    }
+
+    fn read(&mut self, server: usize, request: Request, connection: Connection) {
+        let row = query(&connection, |sqlite| {
+            sqlite.query_row(LAST_ROW, [], as_row).optional()
+        });
+        let number = row.map_or(0, |(number, _)| number);
+        assert!(
+            number >= request.least_row,
+            "server {server} answers {request:?} with the older row {number}"
+        );
+        if let Some(row) = row {
+            self.history.tables[request.database].record_row(row);
+        }
+        self.history.counts.reads += 1;
+        self.record_position(server);
+        self.release(server, request, connection);
+    }
+
+    fn record_position(&mut self, server: usize) {
+        let committed = self.servers[server].status().committed;
+        self.history.position = self.history.position.max(committed);
+    }
+
+    fn connect(&mut self, server: usize, request: Request) -> Option<Connection> {
+        let (idle, key) = (&mut self.sessions[server].idle, request.key());
+        idle.retain(|(_, connection)| !connection.is_over());
+        match idle.iter().position(|(it, _)| *it == key) {
+            Some(found) => Some(idle.swap_remove(found).1),
+            None => open(&self.servers[server].running().machine.store, key),
+        }
+    }
+
+    fn release(&mut self, server: usize, request: Request, connection: Connection) {
+        self.sessions[server].idle.push((request.key(), connection));
+    }
+
+    /// Checks the rows of each replica.
+    pub(super) fn check_replicas(&self) {
+        let holders = self.servers.iter().filter(|it| self.holds_data(it));
+        for store in holders
+            .flat_map(|it| &it.process)
+            .map(|it| &it.machine.store)
+        {
+            for (database, table) in self.history.tables.iter().enumerate() {
+                let connection = open(store, (database, Access::ReadOnly)).expect("it only reads");
+                let rows: BTreeMap<i64, i64> = query(&connection, |sqlite| {
+                    let mut statement = sqlite.prepare("SELECT number, value FROM log")?;
+                    statement.query_map([], as_row)?.collect()
+                });
+                table.check(&rows);
+            }
+        }
+    }
+}
+
+impl Request {
+    /// Requests with the same key can use the same connection.
+    const fn key(self) -> (usize, Access) {
+        match self.operation {
+            Operation::LocalRead(_) => (self.database, Access::ReadOnly),
+            _ => (self.database, Access::ReadWrite),
+        }
+    }
+}
+
+/// `None` if the access needs a leader, and this node is none.
+fn open(store: &Store, (database, access): (usize, Access)) -> Option<Connection> {
+    let (name, interrupt) = (DATABASES[database], Arc::new(NoInterrupt));
+    match Connection::open(store, name, access, Duration::ZERO, interrupt) {
+        Err(Error::NotLeader) => None,
+        opened => Some(opened.expect("a database opens")),
+    }
+}
+
+fn write(connection: &Connection, sql: &str, values: impl rusqlite::Params) -> Wait {
+    let sqlite = connection.sqlite();
+    let number = match sqlite.execute(sql, values) {
+        Ok(_) => Some(sqlite.last_insert_rowid()),
+        // Another writer has the lock.
+        Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy) => None,
+        Err(error) => panic!("{sql}: {error}"),
+    };
+    Wait::Commit(connection.end_statement(number.is_some()), number)
+}
+
+fn query<T>(
+    connection: &Connection,
+    read: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T>,
+) -> T {
+    let result = read(connection.sqlite()).expect("the table was created before");
+    let ending = connection.end_statement(true);
+    assert!(ending.is_decided(), "a read has seen uncommitted pages");
+    connection.wait(ending).expect("a read has no commit");
+    result
+}
+
+fn as_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Row> {
+    Ok((row.get(0)?, row.get(1)?))
+}

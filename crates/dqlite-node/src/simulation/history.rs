@@ -1,0 +1,173 @@
+//! Remembers what clients and replicas have seen, and panics if that breaks a promise.
+//!
+//! Each write appends a row with a value of its own. So the last row tells how new a read is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dqlite_proto::{NodeInfo, Role};
+use dqlite_raft::State;
+
+use super::process::Process;
+use crate::replica::node_info;
+
+pub(super) const DATABASES: [&str; 2] = ["first", "second"];
+
+/// The number of a row, and its value.
+pub(super) type Row = (i64, i64);
+
+#[derive(Debug, Default)]
+pub(super) struct History {
+    pub(super) tables: [Table; DATABASES.len()],
+    /// The newest position in the log that a client has got.
+    pub(super) position: u64,
+    /// The newest members that are known to be committed, and the index at which they were.
+    pub(super) members: Vec<NodeInfo>,
+    members_index: u64,
+    /// A voter that has lost its disk, until a leader has taken its vote.
+    pub(super) lost_voter: Option<u64>,
+    /// The checksum of all pages after each entry, and the leader of each term.
+    pages: BTreeMap<u64, u32>,
+    leaders: BTreeMap<u64, u64>,
+    pub(super) counts: Counts,
+}
+
+/// What is known about the table of one database.
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    pub(super) exists: bool,
+    /// The rows that a client has written or read.
+    rows: BTreeMap<i64, i64>,
+    /// The values whose writes have certainly failed.
+    refused: BTreeSet<i64>,
+    /// The last row whose write was acknowledged.
+    pub(super) acknowledged: i64,
+    /// Progress is a write beyond this row.
+    expected_after: i64,
+}
+
+/// What a run has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts {
+    pub(super) events: u64,
+    pub(super) faults: u64,
+    pub(super) lost_disks: u64,
+    pub(super) terms: u64,
+    pub(super) snapshots: u64,
+    pub(super) writes: u64,
+    pub(super) reads: u64,
+}
+
+impl History {
+    /// Checks that a term has one leader, that a lost vote stays lost, and that all replicas have
+    /// equal pages after an entry.
+    pub(super) fn check_replica(&mut self, process: &mut Process) {
+        let (status, id) = (process.raft.status(), process.own.id);
+        if status.is_elected() {
+            let leader = *self.leaders.entry(status.term).or_insert(id);
+            assert_eq!(leader, id, "term {} has two leaders", status.term);
+        }
+        if let Some(lost) = self.lost_voter {
+            let mut members = process.raft.view().members.into_iter().map(node_info);
+            let votes = members.any(|it| it.id == lost && it.role == Role::Voter);
+            assert!(
+                !votes || id != lost,
+                "node {id} votes again without its files"
+            );
+            self.lost_voter.take_if(|_| !votes && status.is_elected());
+        }
+        let index = status.applied;
+        if std::mem::replace(&mut process.compared, index) == index {
+            return;
+        }
+        let mut checksum = crc32fast::Hasher::new();
+        let snapshot = process.machine.store.snapshot();
+        snapshot.parts().for_each(|part| checksum.update(part));
+        let checksum = checksum.finalize();
+        let first = *self.pages.entry(index).or_insert(checksum);
+        assert_eq!(
+            first, checksum,
+            "node {id} has other pages after entry {index}"
+        );
+
+        let is_idle = process.simulation.pending_writes() == 0 && index == status.stored;
+        if status.state == State::Leader && is_idle && index > self.members_index {
+            let members = process.raft.view().members.into_iter();
+            (self.members, self.members_index) = (members.map(node_info).collect(), index);
+        }
+    }
+
+    pub(super) fn voters(&self) -> usize {
+        let voters = self.members.iter().filter(|it| it.role == Role::Voter);
+        voters.count()
+    }
+
+    /// Only writes from now on count as progress.
+    pub(super) fn expect_new_writes(&mut self) {
+        for table in &mut self.tables {
+            table.expected_after = table.acknowledged;
+        }
+    }
+
+    pub(super) fn has_new_writes(&self) -> bool {
+        self.tables
+            .iter()
+            .all(|it| it.acknowledged > it.expected_after)
+    }
+
+    pub(super) fn record_end(&mut self, events: u64) {
+        (self.counts.events, self.counts.terms) = (events, self.leaders.len() as u64);
+    }
+
+    /// All that tells this run from another.
+    pub(super) fn fingerprint(&self) -> (Counts, &BTreeMap<u64, u32>) {
+        (self.counts, &self.pages)
+    }
+}
+
+impl Table {
+    pub(super) fn record_write(&mut self, row: Row) {
+        self.record_row(row);
+        self.acknowledged = self.acknowledged.max(row.0);
+    }
+
+    pub(super) fn record_refusal(&mut self, value: i64) {
+        self.refused.insert(value);
+    }
+
+    /// A row that a client has seen must stay.
+    pub(super) fn record_row(&mut self, (number, value): Row) {
+        let first = *self.rows.entry(number).or_insert(value);
+        assert_eq!(
+            first, value,
+            "row {number} was lost after a client had seen it"
+        );
+    }
+
+    /// The last row that any client has seen.
+    pub(super) fn newest(&self) -> i64 {
+        self.rows.last_key_value().map_or(0, |(number, _)| *number)
+    }
+
+    /// Checks all rows of a replica at the end.
+    pub(super) fn check(&self, stored: &BTreeMap<i64, i64>) {
+        for (number, value) in &self.rows {
+            assert_eq!(stored.get(number), Some(value), "row {number} was lost");
+        }
+        let values: BTreeSet<i64> = stored.values().copied().collect();
+        assert_eq!(values.len(), stored.len(), "a write was applied twice");
+        let applied = values.intersection(&self.refused).next();
+        assert_eq!(applied, None, "a refused write was applied");
+    }
+}
+
+impl std::ops::AddAssign for Counts {
+    fn add_assign(&mut self, other: Self) {
+        self.events += other.events;
+        self.faults += other.faults;
+        self.lost_disks += other.lost_disks;
+        self.terms += other.terms;
+        self.snapshots += other.snapshots;
+        self.writes += other.writes;
+        self.reads += other.reads;
+    }
+}

@@ -1,0 +1,222 @@
+//! Whole clusters in one thread, on a simulated clock, network and disk. A seed repeats a run.
+//!
+//! | real | simulated |
+//! |---|---|
+//! | raft and its driver: lease, barriers, tickets, compaction | files and streams |
+//! | SQLite and the store | sessions, and the requests of clients |
+//! | the failure detector and raft's clock | its links |
+//! | the decisions about ids, joining and roles | the loops that act on them |
+//! | offering, checking and installing a snapshot | the transport of its bytes |
+//!
+//! A run forms a cluster, injects [`faults`] while [`clients`] work, and repairs everything.
+//! [`history`] checks each result, and panics at the first wrong one.
+
+mod clients;
+mod faults;
+mod history;
+mod membership;
+mod network;
+mod process;
+mod raft;
+mod scenario;
+mod server;
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use dqlite_raft::Message;
+use fastrand::Rng;
+
+use self::clients::{Request, Sessions};
+use self::history::History;
+use self::membership::Membership;
+use self::network::Network;
+use self::process::Fetch;
+use self::scenario::{SERVERS, Scenario};
+use self::server::Server;
+
+const FAULTS_DURATION: Duration = Duration::from_secs(4);
+/// The time to form a cluster, and to recover from the faults.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const CONDITION_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A cluster and all around it.
+struct World {
+    scenario: Scenario,
+    random: Rng,
+    now: Duration,
+    /// By time, and then in the order in which they were planned.
+    events: BTreeMap<(Duration, u64), Event>,
+    planned: u64,
+    servers: Vec<Server>,
+    /// These two belong to the process of the server with the same number.
+    sessions: [Sessions; SERVERS],
+    memberships: [Option<Membership>; SERVERS],
+    network: Network,
+    history: History,
+    phase: Phase,
+    /// The last member that has lost its disk.
+    lost_id: Option<u64>,
+    /// Prints each event.
+    is_traced: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Forming,
+    Faults,
+    Recovery,
+    /// No client works, so that the replicas become equal.
+    Quiet,
+}
+
+#[derive(Debug)]
+enum Event {
+    /// A step of a server. It is dropped if the process with this number has ended.
+    Step(usize, u64, Step),
+    Request,
+    /// The next fault, on this server or on any.
+    Fault(Option<usize>),
+    TurnOn(usize),
+}
+
+#[derive(Debug)]
+enum Step {
+    Tick,
+    Receive(Message),
+    FinishWrite,
+    FinishFetch(Fetch),
+    /// The failure detector looks, unless a later look has replaced the one with this number.
+    Look(u64),
+    /// A voter has explained its silence until this time.
+    Excuse(u64, Duration),
+    /// The process of this node has ended.
+    LinkEnded(u64),
+    Membership,
+    Serve(Request),
+}
+
+/// Runs the scenario of a seed.
+fn run(seed: u64, is_traced: bool) -> History {
+    let mut world = World::new(seed, is_traced);
+    world.trace(format_args!("{:?}", world.scenario));
+    (0..world.scenario.members).for_each(|server| world.install(server));
+    world.plan(Duration::ZERO, Event::Request);
+    world.run_until("no cluster has formed", World::is_complete);
+
+    world.phase = Phase::Faults;
+    world.plan(Duration::ZERO, Event::Fault(None));
+    world.run_for(FAULTS_DURATION);
+
+    world.phase = Phase::Recovery;
+    world.repair_all();
+    world.history.expect_new_writes();
+    world.run_until("the cluster has not recovered", World::is_complete);
+
+    world.phase = Phase::Quiet;
+    world.run_until("the replicas have not caught up", World::is_caught_up);
+    world.check_replicas();
+    world.history.record_end(world.planned);
+    world.history
+}
+
+impl World {
+    fn new(seed: u64, is_traced: bool) -> Self {
+        let (mut random, origin) = (Rng::with_seed(seed), Instant::now());
+        let scenario = Scenario::draw(&mut random);
+        let server = |number| Server::new(number, origin, scenario.draw_clock_rate(&mut random));
+        Self {
+            servers: (0..SERVERS).map(server).collect(),
+            sessions: Default::default(),
+            memberships: Default::default(),
+            network: Network::new(scenario.latency),
+            history: History::default(),
+            scenario,
+            random,
+            now: Duration::ZERO,
+            events: BTreeMap::new(),
+            planned: 0,
+            phase: Phase::Forming,
+            lost_id: None,
+            is_traced,
+        }
+    }
+
+    fn plan(&mut self, delay: Duration, event: Event) {
+        self.planned += 1;
+        self.events.insert((self.now + delay, self.planned), event);
+    }
+
+    /// Plans a step of the process that runs on a server now.
+    fn plan_step(&mut self, delay: Duration, server: usize, step: Step) {
+        self.plan(
+            delay,
+            Event::Step(server, self.servers[server].starts, step),
+        );
+    }
+
+    /// A random time of at most `limit`.
+    fn draw_time(&mut self, limit: Duration) -> Duration {
+        limit.mul_f64(self.random.f64())
+    }
+
+    fn run_until(&mut self, failure: &str, is_done: fn(&Self) -> bool) {
+        let deadline = self.now + RECOVERY_TIMEOUT;
+        while !is_done(self) {
+            assert!(self.now < deadline, "{failure}: {:#?}", self.servers);
+            self.run_for(CONDITION_INTERVAL);
+        }
+    }
+
+    fn run_for(&mut self, time: Duration) {
+        let end = self.now + time;
+        while let Some(next) = self.events.first_entry().filter(|it| it.key().0 <= end) {
+            let ((time, _), event) = next.remove_entry();
+            self.now = time;
+            match event {
+                Event::Step(server, start, step) if start == self.servers[server].starts => {
+                    self.step(server, step);
+                }
+                Event::Step(..) => {}
+                Event::Request => self.send_request(),
+                Event::Fault(server) => self.inject_fault(server),
+                Event::TurnOn(server) => self.turn_on(server),
+            }
+        }
+        self.now = end;
+    }
+
+    fn step(&mut self, server: usize, step: Step) {
+        let stalls = self.servers[server].stalls;
+        let stalled_until = match step {
+            Step::FinishWrite => stalls.raft_until().max(stalls.disk),
+            Step::Tick | Step::Receive(_) => stalls.raft_until(),
+            _ => stalls.process,
+        };
+        if stalled_until > self.now {
+            return self.plan_step(stalled_until - self.now, server, step);
+        }
+        self.trace(format_args!("server {server}: {step:?}"));
+        self.servers[server].set_time(self.now);
+        match step {
+            Step::Tick => self.tick(server),
+            Step::Receive(message) => self.receive(server, message),
+            Step::FinishWrite => self.finish_write(server),
+            Step::FinishFetch(fetch) => self.finish_fetch(server, fetch),
+            Step::Look(number) => return self.look(server, number),
+            Step::Excuse(id, until) => return self.excuse(server, id, until),
+            Step::LinkEnded(id) => return self.link_ended(server, id),
+            Step::Membership => return self.maintain_membership(server),
+            Step::Serve(request) => self.serve(server, request),
+        }
+        self.settle(server);
+    }
+
+    fn trace(&self, text: fmt::Arguments<'_>) {
+        if self.is_traced {
+            println!("{:10.6} {text}", self.now.as_secs_f64());
+        }
+    }
+}

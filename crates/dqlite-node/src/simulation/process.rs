@@ -1,0 +1,184 @@
+//! The parts of a running node, and the host that gives its raft the simulated time.
+
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use dqlite_raft::{Disk, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, Ticket, View};
+use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::config::NodeConfig;
+use crate::failure_detector::detector::Detector;
+use crate::failure_detector::evidence::VoterEvidence;
+use crate::replica::clock::RaftClock;
+use crate::replica::machine::Machine;
+use crate::replica::raft_config;
+
+pub(super) struct Process {
+    pub(super) own: Peer,
+    pub(super) raft: Raft,
+    pub(super) simulation: Simulation,
+    pub(super) machine: Arc<Machine>,
+    pub(super) host: Arc<SimulatedHost>,
+    /// True if it has a log, or has accepted a stream that brings one.
+    pub(super) has_stream: bool,
+    pub(super) detector: Detector,
+    /// The number of the detector's next look.
+    pub(super) looks: u64,
+    /// True while the end of a write is planned.
+    pub(super) is_writing: bool,
+    /// The last entry whose pages were compared with those of the other replicas.
+    pub(super) compared: u64,
+}
+
+pub(super) struct SimulatedHost {
+    origin: Instant,
+    state: Mutex<HostState>,
+}
+
+pub(super) struct HostState {
+    now: Duration,
+    pub(super) clock: RaftClock,
+    /// When raft's thread last ran.
+    pub(super) read_at: Duration,
+    pub(super) view: View,
+    heard: BTreeMap<u64, Duration>,
+    pub(super) excused: BTreeMap<u64, Duration>,
+    pub(super) fetches: Vec<Fetch>,
+}
+
+/// A snapshot that the node wants from its leader.
+pub(super) struct Fetch {
+    pub(super) leader: Peer,
+    pub(super) ticket: Ticket,
+    pub(super) done: Done<io::Result<Arc<dyn Snapshot>>>,
+}
+
+impl Process {
+    /// `origin` and `now` are those of the server's clock.
+    pub(super) fn start(
+        (config, own): (&NodeConfig, Peer),
+        disk: Disk,
+        (origin, now): (Instant, Duration),
+        mut random: Rng,
+    ) -> Self {
+        let raft = Raft::default();
+        let machine = Arc::new(Machine::new(config, raft.clone(), Arc::default()));
+        let state = Mutex::new(HostState {
+            now,
+            clock: RaftClock::new(),
+            read_at: now,
+            view: View::default(),
+            heard: BTreeMap::new(),
+            excused: BTreeMap::new(),
+            fetches: Vec::new(),
+        });
+        let host = Arc::new(SimulatedHost { origin, state });
+        let simulation = raft.simulate(
+            raft_config(config, own.clone(), config.data_dir.clone(), false),
+            machine.clone(),
+            host.clone(),
+            disk,
+            Box::new(move |range| random.i32(range)),
+        );
+        Self {
+            has_stream: raft.status().stored > 0,
+            own,
+            raft,
+            simulation: simulation.expect("a node starts on its own disk"),
+            machine,
+            host,
+            detector: Detector::default(),
+            looks: 0,
+            is_writing: false,
+            compared: 0,
+        }
+    }
+}
+
+impl SimulatedHost {
+    pub(super) fn set_time(&self, now: Duration) {
+        self.state().now = now;
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, HostState> {
+        self.state.lock()
+    }
+}
+
+impl HostState {
+    pub(super) fn leader(&self) -> Option<u64> {
+        self.view.leader.as_ref().map(|leader| leader.id)
+    }
+
+    /// The signs of the other voters; none unless this node votes.
+    pub(super) fn evidence(&self, own: u64) -> Vec<VoterEvidence> {
+        let voters = self.view.members.iter().filter(|it| it.role == Role::Voter);
+        let votes = voters.clone().any(|voter| voter.id == own);
+        let others = voters.filter(|voter| votes && voter.id != own);
+        let evidence = others.map(|voter| VoterEvidence {
+            id: voter.id,
+            message: self.heard.get(&voter.id).copied(),
+            excused: self.excused.get(&voter.id).copied(),
+        });
+        evidence.collect()
+    }
+}
+
+impl Host for SimulatedHost {
+    fn now(&self) -> Duration {
+        let state = &mut *self.state();
+        state.read_at = state.now;
+        state.clock.read(state.now)
+    }
+
+    fn instant(&self) -> Instant {
+        self.origin + self.state().now
+    }
+
+    fn connect(&self, _: &Peer, _: Done<io::Result<OwnedFd>>) {
+        unreachable!("a simulation has no streams");
+    }
+
+    fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
+        self.state().fetches.push(Fetch {
+            leader: leader.clone(),
+            ticket,
+            done,
+        });
+    }
+
+    fn has_room(&self, _: u64) -> bool {
+        true
+    }
+
+    fn view_changed(&self, view: &View) {
+        self.state().view = view.clone();
+    }
+
+    fn heard_from(&self, id: u64) {
+        let state = &mut *self.state();
+        state.heard.insert(id, state.now);
+    }
+
+    fn sending_large_message(&self, _: u64, _: bool) {}
+
+    fn cannot_catch_up(&self, member: &Peer, _: u64) {
+        panic!("{member:?} knows tickets, and gets none");
+    }
+
+    fn writing_snapshot(&self) {}
+
+    fn failed(&self, reason: Error) {
+        panic!("raft has stopped: {reason}");
+    }
+}
+
+impl fmt::Debug for Fetch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} of {}", self.ticket, self.leader.id)
+    }
+}

@@ -1,0 +1,211 @@
+//! Runs the raft and the failure detector of each server.
+
+use std::io;
+use std::time::Duration;
+
+use dqlite_raft::{Message, Peer, State, StateMachine as _};
+
+use super::process::{Fetch, Process};
+use super::{Step, World};
+use crate::failure_detector::detector::Detector;
+use crate::failure_detector::evidence::Observation;
+use crate::replica::clock::{BUSY_INTERVALS, RaftTimes};
+
+/// The longest time that the bytes of a snapshot need.
+const FETCH_TIME: Duration = Duration::from_millis(300);
+
+impl World {
+    /// Starts raft on the disk of a server.
+    pub(super) fn start_raft(&mut self, number: usize, id: u64) {
+        let server = &mut self.servers[number];
+        let address = server.address.clone();
+        server.process = Some(Process::start(
+            (&self.scenario.config, Peer { id, address }),
+            std::mem::take(&mut server.disk),
+            (server.origin(), server.clock(self.now)),
+            self.random.fork(),
+        ));
+        let first_tick = self.draw_time(self.times().heartbeat);
+        self.plan_step(first_tick, number, Step::Tick);
+        self.plan_step(first_tick / 2, number, Step::Look(0));
+        self.settle(number);
+    }
+
+    pub(super) fn tick(&mut self, server: usize) {
+        self.servers[server].running().simulation.tick();
+        let interval = self.servers[server].true_time(self.times().heartbeat);
+        self.plan_step(interval, server, Step::Tick);
+    }
+
+    pub(super) fn receive(&mut self, server: usize, message: Message) {
+        if self.accepts_stream(server, &message.sender) {
+            self.servers[server].running().simulation.receive(message);
+        }
+    }
+
+    pub(super) fn finish_write(&mut self, server: usize) {
+        let process = self.servers[server].running();
+        process.is_writing = false;
+        process.simulation.finish_write(self.random.u8(..4) == 0);
+    }
+
+    pub(super) fn finish_fetch(&mut self, server: usize, fetch: Fetch) {
+        let id = self.servers[server].running().own.id;
+        let leader = self.reach(server, &fetch.leader.address);
+        let leader = leader.and_then(|leader| self.servers[leader].process.as_ref());
+        let offered = leader.and_then(|leader| leader.raft.offered(id, fetch.ticket));
+        let bytes = offered.map(|snapshot| snapshot.parts().collect::<Vec<_>>().concat());
+        self.history.counts.snapshots += u64::from(bytes.is_some());
+        let machine = &self.servers[server].running().machine;
+        (fetch.done)(match bytes {
+            Some(bytes) => machine.read_snapshot(&mut &bytes[..]),
+            None => Err(io::ErrorKind::TimedOut.into()),
+        });
+    }
+
+    /// Lets raft act on what has happened, plans what it has asked for, and checks the results.
+    pub(super) fn settle(&mut self, server: usize) {
+        if self.servers[server].stalls.raft_until() > self.now {
+            return;
+        }
+        self.servers[server].set_time(self.now);
+        let Some(mut process) = self.servers[server].process.take() else {
+            return;
+        };
+        process
+            .simulation
+            .settle(|message| self.send(server, message));
+        if process.simulation.pending_writes() > 0 && !process.is_writing {
+            process.is_writing = true;
+            let time = self.draw_time(self.scenario.write_time);
+            self.plan_step(time, server, Step::FinishWrite);
+        }
+        let fetches = std::mem::take(&mut process.host.state().fetches);
+        for fetch in fetches {
+            let time = self.draw_time(FETCH_TIME);
+            self.plan_step(time, server, Step::FinishFetch(fetch));
+        }
+        self.history.check_replica(&mut process);
+        self.servers[server].process = Some(process);
+        self.check_leases(server);
+        self.answer_clients(server);
+    }
+
+    /// No former leader may have a lease when its successor takes writes.
+    fn check_leases(&self, server: usize) {
+        let status = self.servers[server].status();
+        if status.state != State::Leader || !self.scenario.has_good_clocks() {
+            return;
+        }
+        for other in &self.servers {
+            let former = other.status();
+            let has_lease = former.term < status.term && former.has_lease(other.instant(self.now));
+            assert!(!has_lease, "a replaced leader has a lease: {other:?}");
+        }
+    }
+
+    /// Returns false if no stream can be opened. A stream checks its recipient.
+    fn send(&mut self, from: usize, message: Message) -> bool {
+        let Peer { id, address } = &message.recipient;
+        let to = self.server_at(address);
+        let recipient = self.servers[to].process.as_ref();
+        if recipient.is_none_or(|process| process.own.id != *id) {
+            return false;
+        }
+        if let Some(delay) = self.network.delay((from, to), self.now, &mut self.random) {
+            self.plan_step(delay, to, Step::Receive(message));
+        }
+        true
+    }
+
+    pub(super) fn look(&mut self, server: usize, number: u64) {
+        if number != self.servers[server].running().looks {
+            return;
+        }
+        let decision = self.with_detector(server, Detector::look);
+        let now = self.servers[server].clock(self.now);
+        let is_busy = self.busy_since(server).is_some();
+        let process = self.servers[server].running();
+        decision.apply(&mut process.host.state().clock);
+        process.looks += 1;
+        for id in decision.ask {
+            self.ask_voter(server, id, is_busy);
+        }
+        let pause = self.servers[server].true_time(decision.next.saturating_sub(now));
+        self.plan_step(pause, server, Step::Look(number + 1));
+    }
+
+    /// Asks a voter whether it is alive and busy.
+    fn ask_voter(&mut self, server: usize, id: u64, is_busy: bool) {
+        let voter = self.servers.iter().find(|it| it.id == Some(id));
+        let Some(voter) = voter.and_then(|voter| self.reach(server, &voter.address)) else {
+            return;
+        };
+        if is_busy || self.busy_since(voter).is_some() {
+            let asked = self.servers[server].clock(self.now);
+            let time = self.draw_time(self.scenario.latency * 2);
+            self.plan_step(time, server, Step::Excuse(id, asked));
+        }
+    }
+
+    pub(super) fn excuse(&mut self, server: usize, id: u64, until: Duration) {
+        let host = &self.servers[server].running().host;
+        host.state().excused.insert(id, until);
+    }
+
+    pub(super) fn link_ended(&mut self, server: usize, id: u64) {
+        // The port of a process that was started again is open.
+        let is_closed = self.servers.iter().all(|it| it.id != Some(id) || !it.is_on);
+        let process = self.servers[server].running();
+        let looks = process.looks;
+        if is_closed && process.host.state().leader() == Some(id) {
+            self.with_detector(server, |detector, seen| detector.leader_ended(id, seen));
+            self.look(server, looks);
+        }
+    }
+
+    fn with_detector<T>(
+        &mut self,
+        server: usize,
+        call: impl FnOnce(&mut Detector, &Observation<'_>) -> T,
+    ) -> T {
+        let (times, busy_since) = (self.times(), self.busy_since(server));
+        let now = self.servers[server].clock(self.now);
+        let process = self.servers[server].running();
+        let state = process.host.state();
+        let observed = Observation {
+            now,
+            times,
+            own: process.own.id,
+            term: process.raft.status().term,
+            leader: state.leader(),
+            busy_since,
+            voters: &state.evidence(process.own.id),
+        };
+        call(&mut process.detector, &observed)
+    }
+
+    /// Since when raft's thread has been busy with one thing, on the clock of its server.
+    fn busy_since(&self, server: usize) -> Option<Duration> {
+        let server = &self.servers[server];
+        let read_at = server.process.as_ref()?.host.state().read_at;
+        let is_long = server.clock(self.now) > read_at + self.times().heartbeat * BUSY_INTERVALS;
+        (server.stalls.raft > self.now && is_long).then_some(read_at)
+    }
+
+    /// The server at this address, if it answers requests of the server `from`.
+    pub(super) fn reach(&self, from: usize, address: &str) -> Option<usize> {
+        let to = self.server_at(address);
+        let answers = self.servers[to].is_on && self.servers[to].stalls.process <= self.now;
+        (answers && self.network.connects(from, to, self.now)).then_some(to)
+    }
+
+    fn server_at(&self, address: &str) -> usize {
+        let found = self.servers.iter().position(|it| it.address == address);
+        found.expect("raft knows only the addresses of servers")
+    }
+
+    fn times(&self) -> RaftTimes {
+        RaftTimes::new(self.scenario.config.network_latency_ms)
+    }
+}

@@ -1,0 +1,126 @@
+//! The settings of one run. Each run has only some kinds of faults, so that these meet often.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use serde_json::json;
+
+use crate::config::NodeConfig;
+
+/// The most members of a cluster.
+pub(super) const SERVERS: usize = 5;
+/// The lease is correct while no clock is off by more than this part.
+const TOLERATED_DRIFT: f64 = 0.04;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The process ends, and its port is closed.
+    Kill,
+    /// The machine stops silently, and loses the writes that are not synchronized.
+    PowerLoss,
+    /// That happens to all machines.
+    Blackout,
+    LostDisk,
+    /// This and the next two affect one direction or both.
+    Partition,
+    LostMessages,
+    LateMessages,
+    FrozenProcess,
+    /// Raft's thread stands still, and the node explains that to the others.
+    BusyRaft,
+    StalledDisk,
+    AddMember,
+    RemoveMember,
+    Handover,
+}
+
+const FAULTS: [Fault; 14] = [
+    Fault::Kill,
+    Fault::PowerLoss,
+    Fault::Blackout,
+    Fault::LostDisk,
+    Fault::Partition,
+    Fault::Partition,
+    Fault::LostMessages,
+    Fault::LateMessages,
+    Fault::FrozenProcess,
+    Fault::BusyRaft,
+    Fault::StalledDisk,
+    Fault::AddMember,
+    Fault::RemoveMember,
+    Fault::Handover,
+];
+
+/// How a node with an empty directory gets its id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ids {
+    Drawn,
+    /// It has the option `node_id`.
+    Configured,
+    /// The same without a list of nodes, so it can ask nobody before it starts.
+    Unchecked,
+}
+
+pub(super) struct Scenario {
+    /// The size of the cluster at the beginning.
+    pub(super) members: usize,
+    pub(super) config: NodeConfig,
+    pub(super) ids: Ids,
+    pub(super) faults: Vec<Fault>,
+    /// The longest of these times, while no fault makes them longer.
+    pub(super) fault_interval: Duration,
+    pub(super) latency: Duration,
+    pub(super) write_time: Duration,
+    drift: f64,
+}
+
+impl Scenario {
+    pub(super) fn draw(random: &mut Rng) -> Self {
+        let threshold = pick(random, &[3, 12, 1024]);
+        let options = json!({
+            "address": "simulated:1",
+            "data_dir": "/simulated",
+            "group_commit": random.u8(..4) > 0,
+            "snapshot_threshold": threshold,
+            "snapshot_trailing": threshold + 1,
+            "offline_after": pick(random, &[0.6, 2.0]),
+        });
+        let config = NodeConfig::from_options(options.as_object().expect("an object"));
+        Self {
+            members: pick(random, &[2, 3, 3, 3, 3, 3, 4, 5]),
+            config: config.expect("valid options"),
+            ids: pick(random, &[Ids::Drawn, Ids::Configured, Ids::Unchecked]),
+            faults: FAULTS.into_iter().filter(|_| random.bool()).collect(),
+            fault_interval: Duration::from_millis(pick(random, &[150, 400, 900])),
+            latency: Duration::from_micros(pick(random, &[200, 2000, 20_000])),
+            write_time: Duration::from_micros(pick(random, &[300, 3000, 30_000])),
+            drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),
+        }
+    }
+
+    pub(super) fn draw_clock_rate(&self, random: &mut Rng) -> f64 {
+        1.0 + self.drift * (2.0 * random.f64() - 1.0)
+    }
+
+    /// Returns true if the clocks are as good as the lease assumes.
+    pub(super) fn has_good_clocks(&self) -> bool {
+        self.drift <= TOLERATED_DRIFT
+    }
+}
+
+impl std::fmt::Debug for Scenario {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scenario")
+            .field("members", &self.members)
+            .field("snapshot_threshold", &self.config.snapshot_threshold)
+            .field("ids", &self.ids)
+            .field("faults", &self.faults)
+            .field("drift", &self.drift)
+            .finish_non_exhaustive()
+    }
+}
+
+pub(super) fn pick<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
+    // Unlike `usize`, this draws the same numbers on all platforms.
+    choices[random.u32(..u32::try_from(choices.len()).expect("a short list")) as usize]
+}

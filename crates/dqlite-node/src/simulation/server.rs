@@ -1,0 +1,129 @@
+//! A simulated machine: its clock, its disk, and the process that may run on it.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use dqlite_proto::{NodeInfo, Role};
+use dqlite_raft::{Disk, Status};
+
+use super::process::Process;
+use crate::replica::node_info;
+
+pub(super) struct Server {
+    pub(super) address: String,
+    pub(super) duty: Duty,
+    pub(super) is_on: bool,
+    /// The id in its data directory.
+    pub(super) id: Option<u64>,
+    /// The disk while no process has it.
+    pub(super) disk: Disk,
+    /// `None` while the server is off, or has no id yet.
+    pub(super) process: Option<Process>,
+    /// Changes with each start and end of the process.
+    pub(super) starts: u64,
+    pub(super) stalls: Stalls,
+    origin: Instant,
+    clock_rate: f64,
+}
+
+/// What the operator wants of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Duty {
+    Unused,
+    Member,
+    Leaving,
+}
+
+/// Until when each part stands still.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stalls {
+    pub(super) process: Duration,
+    pub(super) raft: Duration,
+    pub(super) disk: Duration,
+}
+
+impl Stalls {
+    pub(super) fn raft_until(self) -> Duration {
+        self.process.max(self.raft)
+    }
+}
+
+impl Server {
+    pub(super) fn new(number: usize, origin: Instant, clock_rate: f64) -> Self {
+        Self {
+            address: format!("server{number}:1"),
+            duty: Duty::Unused,
+            is_on: false,
+            id: None,
+            disk: Disk::default(),
+            process: None,
+            starts: 0,
+            stalls: Stalls::default(),
+            origin,
+            clock_rate,
+        }
+    }
+
+    /// What its clock shows at this true time.
+    pub(super) fn clock(&self, now: Duration) -> Duration {
+        now.mul_f64(self.clock_rate)
+    }
+
+    pub(super) fn instant(&self, now: Duration) -> Instant {
+        self.origin + self.clock(now)
+    }
+
+    /// The true time in which its clock advances by at least so much.
+    pub(super) fn true_time(&self, time: Duration) -> Duration {
+        time.div_f64(self.clock_rate) + Duration::from_micros(1)
+    }
+
+    pub(super) fn set_time(&self, now: Duration) {
+        if let Some(process) = &self.process {
+            process.host.set_time(self.clock(now));
+        }
+    }
+
+    pub(super) const fn origin(&self) -> Instant {
+        self.origin
+    }
+
+    pub(super) fn running(&mut self) -> &mut Process {
+        self.process.as_mut().expect("steps end with their process")
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let process = self.process.as_ref();
+        process.map(|it| it.raft.status()).unwrap_or_default()
+    }
+
+    /// The members in its log.
+    pub(super) fn members(&self) -> Vec<NodeInfo> {
+        let views = self.process.iter().map(|it| it.raft.view());
+        views.flat_map(|it| it.members).map(node_info).collect()
+    }
+
+    pub(super) fn role_among(&self, members: &[NodeInfo]) -> Option<Role> {
+        let own = members.iter().find(|member| Some(member.id) == self.id);
+        own.map(|member| member.role)
+    }
+}
+
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let roles: Vec<_> = self.members().iter().map(|it| (it.id, it.role)).collect();
+        let Status {
+            state,
+            term,
+            applied,
+            stored,
+            ..
+        } = self.status();
+        write!(
+            f,
+            "{} {:?} {:?}: {state:?}, ",
+            self.address, self.duty, self.id
+        )?;
+        write!(f, "term {term}, applied {applied} of {stored}, {roles:?}")
+    }
+}

@@ -1,0 +1,42 @@
+//! Runs seeds. `DQLITE_SIM_SEED` repeats one and prints its events.
+
+use std::env;
+use std::time::{Duration, Instant};
+
+use super::history::Counts;
+use super::run;
+
+fn setting(name: &str) -> Option<u64> {
+    let text = env::var(name).ok().filter(|text| !text.is_empty())?;
+    Some(text.parse().expect(name))
+}
+
+/// Runs `DQLITE_SIM_SEEDS` seeds from `DQLITE_SIM_FIRST` on, but at most for `DQLITE_SIM_SECONDS`.
+#[test]
+fn clusters_keep_their_promises_under_faults() {
+    if let Some(seed) = setting("DQLITE_SIM_SEED") {
+        return println!("{:?}", run(seed, true).counts);
+    }
+    let first = setting("DQLITE_SIM_FIRST").unwrap_or(0);
+    let seeds = first..first + setting("DQLITE_SIM_SEEDS").unwrap_or(30);
+    let limit = setting("DQLITE_SIM_SECONDS").map_or(Duration::MAX, Duration::from_secs);
+    let (begun, mut total, mut passed) = (Instant::now(), Counts::default(), 0);
+    for seed in seeds.take_while(|_| begun.elapsed() < limit) {
+        // A failed assertion of raft ends the process, so the seed is printed before.
+        print!("\rDQLITE_SIM_SEED={seed} ");
+        std::io::Write::flush(&mut std::io::stdout()).unwrap();
+        total += run(seed, false).counts;
+        passed += 1;
+    }
+    println!("\n{passed} seeds have passed: {total:?}");
+    assert!(total.writes > 0 && total.reads > 0 && total.faults > 0);
+}
+
+#[test]
+fn seed_repeats_its_run() {
+    for seed in 0..5 {
+        let [first, second, other] = [seed, seed, seed + 1].map(|seed| run(seed, false));
+        assert_eq!(first.fingerprint(), second.fingerprint());
+        assert_ne!(first.fingerprint(), other.fingerprint());
+    }
+}
