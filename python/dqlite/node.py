@@ -19,6 +19,7 @@ from dqlite import _native, exceptions
 from dqlite._node.event_thread import EventThread, LogThread
 from dqlite._node.properties import NodeProperties
 from dqlite._node_options import NodeOptions, own_tls, present
+from dqlite._node_types import Engine as Engine  # noqa: PLC0414 - the type of `Node.engine`
 from dqlite._node_types import Stopped, options_json
 from dqlite._sql.parameters import Params, arguments
 from dqlite.connection import Connection, connect

@@ -9,6 +9,7 @@ from typing import Any
 
 from dqlite import node as sync
 from dqlite._node.properties import NodeProperties
+from dqlite._node_types import Engine as Engine  # noqa: PLC0414 - the type of `Node.engine`
 from dqlite._node_types import Stopped
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio.connection import Connecting, connect
