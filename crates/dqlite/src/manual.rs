@@ -10,7 +10,7 @@ pages! {
     backup = "backup.md";
     connections = "connections.md";
     errors = "errors.md";
+    monitoring = "monitoring.md";
     nodes = "nodes.md";
-    operations = "operations.md";
     transactions = "transactions.md";
 }
