@@ -10,6 +10,7 @@ use dqlite_control::State;
 use dqlite_proto::{NodeInfo, Role};
 
 use super::member::MemberHealth;
+use super::report::Report;
 use super::survey::{Answer, Silence, SilenceKind, Survey};
 use crate::config::address::canonical;
 
@@ -141,7 +142,6 @@ fn different_clusters(survey: &Survey) -> Option<(&Answer, &Answer)> {
 
 /// Older nodes have no id of the cluster, and the first nodes of all clusters have the same id.
 fn are_apart(one: &Answer, other: &Answer) -> bool {
-    let cluster_id = |node: &Answer| node.report.as_ref()?.node.cluster_id.clone();
     let (ours, theirs) = (one.members(), other.members());
     if ours.is_empty() || theirs.is_empty() || one.is_at(&other.address) {
         return false;
@@ -152,9 +152,7 @@ fn are_apart(one: &Answer, other: &Answer) -> bool {
     };
     // A deposed leader that has not noticed it yet still agrees with its successor on the members.
     let agree = ours.len() == theirs.len() && ours.iter().all(|member| theirs.contains(member));
-    cluster_id(one)
-        .zip(cluster_id(other))
-        .is_some_and(|(a, b)| a != b)
+    one.has_other_cluster_id(other)
         || !ours.iter().any(is_shared)
         || one.leads() && other.leads() && !agree
 }
@@ -296,7 +294,9 @@ fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
     let unreached = count(|voter| voter.silence() == Some(SilenceKind::Unreached));
     // That the others are not ready is no news.
     let is_cause = |member: &&MemberHealth<'_>| {
-        !is_up(member) || member.disk_state().is_some_and(|state| state != "ok")
+        !is_up(member)
+            || member.disk_state().is_some_and(|state| state != "ok")
+            || stands_apart(member)
     };
     let mut facts = vec![format!("{up} of {} voters answer", count(|_| true))];
     facts.extend(problems(members.iter().filter(is_cause)));
@@ -334,6 +334,7 @@ fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
 /// nodes, only voters would know one, and they do not tell since when.
 fn has_searched_in_vain(member: &MemberHealth<'_>) -> bool {
     is_up(member)
+        && !stands_apart(member)
         && member
             .report()
             .map_or(member.info.role == Role::Voter, |report| {
@@ -341,6 +342,11 @@ fn has_searched_in_vain(member: &MemberHealth<'_>) -> bool {
                 node.state == State::NoLeader.name()
                     || node.state == State::CatchingUp.name() && node.since_s >= LEADER_SEARCH_S
             })
+}
+
+/// Returns true if the member has no leader because it distrusts its own data or its peers.
+fn stands_apart(member: &MemberHealth<'_>) -> bool {
+    member.report().and_then(Report::refusal).is_some()
 }
 
 fn is_up(member: &MemberHealth<'_>) -> bool {

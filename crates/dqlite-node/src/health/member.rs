@@ -49,11 +49,13 @@ impl<'s> MemberHealth<'s> {
 
     /// How many of the leader's entries it lacks. A spare gets none, so it has no lag.
     pub fn lag(&self) -> Option<u64> {
+        let leader = self.survey.leader()?;
         let goal = match self.survey.commit() {
             Some(commit) => commit.index,
-            None => self.survey.leader()?.raft()?.committed,
+            None => leader.raft()?.committed,
         };
-        let follows = self.info.role != Role::Spare && !self.is_stranger();
+        let is_foreign = self.answer.as_ref().ok()?.has_other_cluster_id(leader);
+        let follows = self.info.role != Role::Spare && !self.is_stranger() && !is_foreign;
         Some(goal.saturating_sub(self.position().filter(|_| follows)?))
     }
 
@@ -177,6 +179,8 @@ fn disk_problem(report: &Report) -> Option<Problem> {
     let disk = report.disk.as_ref()?;
     let state = disk.state.as_deref().filter(|state| *state != "ok")?;
     let detail = disk.detail.as_deref().unwrap_or_default();
+    // The words before a colon repeat the state.
+    let detail = detail.split_once(": ").map_or(detail, |(_, rest)| rest);
     Some(Problem::new(format!("has a {state} disk"), detail))
 }
 

@@ -129,6 +129,14 @@ impl Answer {
         members.iter().any(|member| self.is_at(&member.address))
     }
 
+    /// Returns true if both nodes know the id of their cluster, and the ids differ.
+    pub(super) fn has_other_cluster_id(&self, other: &Self) -> bool {
+        let id = |node: &Self| node.report.as_ref()?.node.cluster_id.clone();
+        id(self)
+            .zip(id(other))
+            .is_some_and(|(ours, theirs)| ours != theirs)
+    }
+
     pub(super) fn raft(&self) -> Option<Raft> {
         self.report.as_ref()?.raft
     }

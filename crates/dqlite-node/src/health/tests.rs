@@ -246,6 +246,8 @@ async fn silence_towards_the_caller_is_no_lost_majority() {
         .await;
     let electing = two_silent(None, Unreached).set(1, ("node", "state"), "ready");
     electing.is(Verdict::Unknown, "may be sound").await;
+    let old_copy = two_silent(None, Down).set(1, ("node", "refusal"), "is an old copy");
+    old_copy.is(Verdict::Unknown, "h1:1 is in the state").await;
     let stand_by = Cluster::new(4).role(4, Role::StandBy).led_by(None);
     let stand_by = (1..=3).fold(stand_by.unmodified(), |it, id| it.silent(id, Unreached));
     stand_by.is(Verdict::Unknown, "may be sound").await;
