@@ -61,7 +61,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 .PHONY: test-all
 test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
-	$(MAKE) verify test-valgrind test-wheel test-install chaos simulate bench-counts
+	$(MAKE) verify test-valgrind test-wheel test-install chaos simulate simulate-cluster bench-counts
 	$(MAKE) test-sqlalchemy ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 
@@ -71,7 +71,8 @@ ci: ## what a submission must pass, from a fresh clone
 	$(MAKE) test
 	$(MAKE) --jobs=2 verify-rust verify-python verify-api docs
 	$(MAKE) --jobs=2 test-wheel test-django test-sqlalchemy
-	$(MAKE) test-valgrind chaos
+	$(MAKE) --jobs=2 test-valgrind simulate-cluster
+	$(MAKE) chaos
 
 .PHONY: test-valgrind
 VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \
@@ -147,6 +148,17 @@ chaos: build-tests build ## kills, freezes, cuts off and stops nodes of real clu
 .PHONY: simulate
 simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes under the Rust client
 	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} $(STAGE) simulation cargo nextest run $(TESTED) -E 'test(/^sim::/)'
+
+.PHONY: simulate-cluster
+SIMULATE_CLUSTER := cargo test $(TESTED) --lib -- --nocapture simulation::tests::clusters
+simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute; SEEDS= runs so many, SEED= prints the events of one
+	tools/plant-faults --check
+	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,60) \
+	  $(if $(SEED),,$(STAGE) "simulated clusters") $(SIMULATE_CLUSTER)
+
+.PHONY: plant-faults
+plant-faults: build-tests ## puts faults into the source, one at a time, and shows the seed that finds each (slow)
+	DQLITE_SIM_SEEDS=$(or $(SEEDS),100000) tools/plant-faults $(NAME) -- $(SIMULATE_CLUSTER)
 
 .PHONY: poison
 poison: build-tests ## inputs that kill a stock engine: what they do to one, and to a node of ours (slow, 10 GB of memory)
