@@ -399,6 +399,30 @@ fn voter_without_a_list_never_votes_again_under_its_lost_id() {
 }
 
 #[test]
+fn stand_by_without_a_list_keeps_its_id_only_if_it_is_added_again() {
+    let mut fleet = Fleet::start(1);
+    fleet.fill();
+    let place = ports::free_address().unwrap();
+    fleet.add(&place, |builder| builder.node_id(2));
+    let node = &fleet.nodes[1];
+    for is_removed in [true, false] {
+        node.start().unwrap();
+        fleet.admin().add(2, &place, Role::StandBy).unwrap();
+        fleet.wait_until_equal();
+        assert_eq!(node.id(), 2);
+        fleet.kill(1);
+        fleet.wipe(1);
+        if is_removed {
+            fleet.admin().remove(2).unwrap();
+        }
+    }
+    node.start().unwrap();
+    fleet.wait_until_equal();
+    let members = fleet.wait_for_roles(&[Role::Voter, Role::StandBy]);
+    assert!(members.iter().all(|one| one.id != 2), "{members:?}");
+}
+
+#[test]
 fn node_with_bootstrap_id_joins_through_any_list() {
     let mut fleet = Fleet::start(1);
     let (first, place) = (fleet.addresses(), ports::free_address().unwrap());

@@ -66,6 +66,7 @@ impl Affiliation {
             sender: own.clone(),
             recipient: Some(recipient),
             cluster: self.cluster(),
+            has_answered: false,
         }
     }
 

@@ -4,6 +4,9 @@
 //! of nodes, or a directory that still calls it a spare. But raft makes only a member a voter that
 //! has the log. So a node that is a voter before it has accepted a stream has lost its data. It
 //! cannot vote yet, because raft finds it in no list of members.
+//!
+//! A stand-by or spare may well be new. It has *forgotten* if the sender has had a message from it,
+//! although it has no term: raft stores the term before it sends anything.
 
 use dqlite_proto::{NodeInfo, Role};
 use tokio::sync::watch;
@@ -56,13 +59,18 @@ impl FirstStream {
     }
 
     /// Judges a stream, unless another one has decided meanwhile. Returns true if it is accepted.
-    pub(crate) fn admit(&self, id: u64, members: Vec<NodeInfo>, sender_leads: bool) -> bool {
+    pub(crate) fn admit(
+        &self,
+        id: u64,
+        (members, sender_leads): (Vec<NodeInfo>, bool),
+        has_forgotten: bool,
+    ) -> bool {
         self.0.send_modify(|state| {
             if matches!(state, State::Awaited) {
                 *state = match judge(id, &members, sender_leads) {
-                    Verdict::Accept => State::Accepted,
+                    Verdict::Accept if !has_forgotten => State::Accepted,
                     Verdict::Refuse => State::Awaited,
-                    Verdict::DataLost => State::DataLost(members),
+                    Verdict::Accept | Verdict::DataLost => State::DataLost(members),
                 };
             }
         });
@@ -98,16 +106,16 @@ mod tests {
     #[test]
     fn new_member_accepts_the_leader_and_may_then_vote() {
         let first = FirstStream::new(false);
-        assert!(!first.admit(7, listed_as(Role::Spare), false));
-        assert!(first.admit(7, listed_as(Role::StandBy), true));
-        assert!(first.admit(7, listed_as(Role::Voter), false));
+        assert!(!first.admit(7, (listed_as(Role::Spare), false), false));
+        assert!(first.admit(7, (listed_as(Role::StandBy), true), false));
+        assert!(first.admit(7, (listed_as(Role::Voter), false), false));
     }
 
     #[tokio::test]
     async fn voter_without_a_log_accepts_nobody() {
         let first = FirstStream::new(false);
-        assert!(!first.admit(7, listed_as(Role::Voter), false));
-        assert!(!first.admit(7, listed_as(Role::Spare), true));
+        assert!(!first.admit(7, (listed_as(Role::Voter), false), false));
+        assert!(!first.admit(7, (listed_as(Role::Spare), true), false));
         assert_eq!(first.data_lost().await, listed_as(Role::Voter));
     }
 }

@@ -2,7 +2,8 @@
 //! a snapshot.
 //!
 //! ```text
-//! u64 id of the sender, its address, u64 id of the recipient, u64 id of the cluster or 0
+//! u64 id of the sender, its address, u64 id of the recipient, u64 id of the cluster or 0,
+//! u64 1 if the recipient has answered
 //! ```
 //!
 //! The first two fields are those of CONNECT. Unmodified and earlier nodes send only these, and
@@ -21,6 +22,8 @@ pub(crate) struct Introduction {
     pub(crate) sender: Peer,
     pub(crate) recipient: Option<u64>,
     pub(crate) cluster: Option<ClusterId>,
+    /// True if the sender has had a message of raft from the recipient.
+    pub(crate) has_answered: bool,
 }
 
 impl Introduction {
@@ -31,6 +34,7 @@ impl Introduction {
         put_text(&mut body, self.sender.address.as_bytes());
         put_u64(&mut body, self.recipient.unwrap_or(0));
         put_u64(&mut body, self.cluster.map_or(0, ClusterId::number));
+        put_u64(&mut body, self.has_answered.into());
         let header = Header {
             words: u32::try_from(body.len() / WORD).unwrap_or(u32::MAX),
             kind: kind.0,
@@ -48,6 +52,7 @@ impl Introduction {
             sender: Peer { id, address },
             recipient: reader.u64().ok().filter(|id| *id != 0),
             cluster: reader.u64().ok().and_then(ClusterId::from_number),
+            has_answered: reader.u64().is_ok_and(|word| word == 1),
         })
     }
 
@@ -80,6 +85,7 @@ mod tests {
             },
             recipient: Some(8),
             cluster: ClusterId::from_number(10),
+            has_answered: true,
         }
     }
 

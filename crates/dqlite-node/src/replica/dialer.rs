@@ -23,6 +23,7 @@ use super::clock::RaftTimes;
 use crate::config::{NodeConfig, address};
 use crate::node_state::NodeState;
 use crate::peer::affiliation::{Affiliation, Standing};
+use crate::peer::introduction::Introduction;
 use crate::peer::log_limiter::LogLimiter;
 use crate::tls::Security;
 
@@ -75,14 +76,23 @@ impl Dialer {
         })
     }
 
-    pub(super) fn connect(self: &Arc<Self>, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
+    pub(super) fn connect(
+        self: &Arc<Self>,
+        recipient: &Peer,
+        has_answered: bool,
+        done: Done<io::Result<OwnedFd>>,
+    ) {
         let (dialer, Peer { id, address }) = (Arc::clone(self), recipient.clone());
         self.network.runtime.spawn(async move {
             // The entries of an old copy would contradict those of the other members.
             if let Standing::OldCopy(_) = dialer.affiliation.checked().await {
                 return done(Err(io::ErrorKind::NotConnected.into()));
             }
-            let connected = dialer.open(id, &address).await;
+            let introduction = Introduction {
+                has_answered,
+                ..dialer.affiliation.introduction(&dialer.own, id)
+            };
+            let connected = dialer.open(&introduction, &address).await;
             if let Err(reason) = &connected {
                 if dialer.network.security.tls().is_some() && dialer.logged.is_due(&address) {
                     tracing::warn!("no stream to {address}: {reason}");
@@ -99,8 +109,7 @@ impl Dialer {
         });
     }
 
-    async fn open(&self, id: u64, address: &str) -> io::Result<OwnedFd> {
-        let introduction = self.affiliation.introduction(&self.own, id);
+    async fn open(&self, introduction: &Introduction, address: &str) -> io::Result<OwnedFd> {
         let mut hello = HANDSHAKE.to_le_bytes().to_vec();
         hello.extend(introduction.encode(RequestKind::CONNECT, 0));
         let limit = self.election_timeout.max(MIN_CONNECT_TIMEOUT);

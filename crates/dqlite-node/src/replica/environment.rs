@@ -31,8 +31,9 @@ impl Host for Environment {
     }
 
     fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
+        let has_answered = self.signals.traffic.last_message(recipient.id).is_some();
         match &self.dialer {
-            Some(dialer) => dialer.connect(recipient, done),
+            Some(dialer) => dialer.connect(recipient, has_answered, done),
             None => done(Err(io::ErrorKind::NotConnected.into())),
         }
     }

@@ -35,6 +35,11 @@ impl RaftTraffic {
         self.0.lock().entry(id).or_default().large_until = until;
     }
 
+    /// Forgets a former member, whose id a new node takes.
+    pub(crate) fn forget(&self, id: u64) {
+        self.0.lock().remove(&id);
+    }
+
     pub(crate) fn last_message(&self, id: u64) -> Option<Duration> {
         self.0.lock().get(&id)?.last_message
     }

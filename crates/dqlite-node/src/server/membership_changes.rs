@@ -33,9 +33,16 @@ pub(super) async fn run(
     {
         return Err(why);
     }
-    if let Change::Remove(id) = change {
-        let runs = follows_a_leader(&shared.security, &replica.members(), id).await;
-        *replica.retired.lock() = runs.then_some(id);
+    let members = replica.members();
+    match &change {
+        Change::Add(new) if members.iter().all(|member| member.id != new.id) => {
+            replica.signals.traffic.forget(new.id);
+        }
+        Change::Remove(id) => {
+            let runs = follows_a_leader(&shared.security, &members, *id).await;
+            *replica.retired.lock() = runs.then_some(*id);
+        }
+        _ => {}
     }
     replica.change(change).await.map_err(|error| match error {
         Error::NotLeader => failure(Code::NOT_LEADER, error.to_string()),

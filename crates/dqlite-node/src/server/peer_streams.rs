@@ -126,7 +126,9 @@ async fn check(
         return Err(why);
     }
     let known = (&replica.view(), &replica.first_stream);
-    shared.authorizer.authorize(own, known, &said.sender).await
+    let has_forgotten = said.has_answered && replica.raft.status().term == 0;
+    let claim = (&said.sender, has_forgotten);
+    shared.authorizer.authorize(own, known, claim).await
 }
 
 /// Raft reads a plain socket itself. With TLS this thread decrypts for it.
