@@ -181,15 +181,10 @@ fn death_during_promotion_does_not_block_others() {
     insert(&mut client, 20);
     // The ended voter starts again and is still a voter.
     cluster.start_node(lost).unwrap();
-    // The next leader can change roles.
-    await_that("another leader", || {
-        let now = cluster.wait_for_leader().unwrap();
-        if now != leader {
-            return Ok(());
-        }
-        promotes(cluster.node(now), &way.address)?;
-        let given = cluster.node(now).handover(TIMEOUT, false);
-        given.map_or_else(|error| Err(error.to_string()), |_| Ok(()))
+    // The promotion ends by itself, and the members can be changed again.
+    await_that("the end of the promotion", || {
+        let leader = cluster.node(cluster.wait_for_leader().unwrap());
+        promotes(leader, &way.address).err().ok_or("it goes on")
     })
     .unwrap();
     let mut admin = Admin::new(&config(&cluster));
