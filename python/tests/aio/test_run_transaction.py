@@ -70,6 +70,7 @@ async def test_tokens_older_than_a_week_are_removed(url):
         with dqlite.connect(url) as sync:
             await on_threads("recent")
             sync.execute(age, 6, "recent")
+            sync.execute("insert into _dqlite_tokens values (cast('undated' as blob), 0)")
             for run in (on_threads, lambda token: conn.run_transaction(nothing, token=token)):
                 await run("old")
                 sync.execute(age, 8, "old")
@@ -78,6 +79,7 @@ async def test_tokens_older_than_a_week_are_removed(url):
                     if not sync.fetchval(stored, "old"):
                         break
                 assert (sync.fetchval(stored, "old"), sync.fetchval(stored, "recent")) == (0, 1)
+                assert sync.fetchval(stored, "undated") == 1
 
 
 def test_stop_iteration_of_the_function_reaches_the_caller(conn):

@@ -25,9 +25,12 @@ pub const CREATE: &str = "CREATE TABLE IF NOT EXISTS _dqlite_tokens \
 pub const INSERT: &str = "INSERT INTO _dqlite_tokens (token, at) \
     VALUES (?, CAST(strftime('%s', 'now') AS INTEGER))";
 /// Removes old tokens. The parameters are the minimum age in seconds and the maximum number.
+///
+/// Earlier versions of the Django backend stored the time 0. The age of these tokens is unknown, so
+/// only a call without a maximum, -1, removes them.
 pub const FORGET: &str = "DELETE FROM _dqlite_tokens WHERE token IN \
     (SELECT token FROM _dqlite_tokens \
-     WHERE at < CAST(strftime('%s', 'now') AS INTEGER) - ? LIMIT ?)";
+     WHERE at < CAST(strftime('%s', 'now') AS INTEGER) - ?1 AND (at > 0 OR ?2 < 0) LIMIT ?2)";
 /// The minimum time for which a token is kept.
 pub const RETENTION: Duration = Duration::from_hours(7 * 24);
 /// The maximum number of tokens that one transaction removes.

@@ -162,9 +162,6 @@ impl<D: Driver> ConnectionCore<D> {
         result: Result<T, E>,
     ) -> Option<Result<T, E>> {
         self.rolls_back_if_dropped = true;
-        // The token was new and this transaction holds the write lock, so no earlier attempt took
-        // effect or can still do so.
-        attempts.in_doubt = None;
         let (failure, error) = match result {
             Err(error) => (self.undo(self.last_error).await, error),
             Ok(value) => match self.commit().await {
@@ -182,9 +179,16 @@ impl<D: Driver> ConnectionCore<D> {
             },
         };
         self.rolls_back_if_dropped = false;
+        // The token was new, so no earlier attempt took effect, unless this leader was replaced.
+        attempts
+            .in_doubt
+            .take_if(|_| !failure.commit && failure.retry != Retry::Elsewhere);
         if let Some(pause) = attempts.retry_state.after(failure, clock::now()) {
             D::sleep(pause).await;
             return None;
+        }
+        if attempts.in_doubt.is_some() && !failure.commit {
+            return Some(Err(Error::commit_in_doubt().into()));
         }
         Some(Err(error))
     }
@@ -254,7 +258,7 @@ impl<D: Driver> ConnectionCore<D> {
 
     /// Removes tokens that are older than `older_than`.
     pub(crate) async fn forget_tokens(&mut self, older_than: Duration) -> Result<u64> {
-        let params = (older_than.as_secs(), i64::MAX);
+        let params = (older_than.as_secs(), -1);
         let plan = self.plan(idempotency_token::FORGET, params)?;
         match self.run(plan).await {
             Err(error) if error.is_no_table() => Ok(0),

@@ -296,6 +296,24 @@ fn possibly_applied_attempt_is_not_retried() {
 }
 
 #[test]
+fn commit_stays_unknown_if_only_a_replaced_leader_lacks_its_token() {
+    let mut commits = 0;
+    let server = server(move |call| {
+        commits += u32::from(is(call, "COMMIT"));
+        is(call, "COMMIT").then(|| match commits {
+            1 => Act::close(),
+            _ => Act::failure(Code::NOT_LEADER, "not leader"),
+        })
+    });
+    let (mut policy, token) = (Policy::default(), dqlite_client::Token::random());
+    policy.attempts = 2;
+    let result = open(&server).with_transaction_as(&policy, Some(&token), |transaction| {
+        transaction.execute("DELETE FROM t", ())
+    });
+    assert_eq!(result.unwrap_err().outcome(), Outcome::Unknown);
+}
+
+#[test]
 fn unknown_commit_requires_token_for_retry() {
     let server = server(|call| is(call, "COMMIT").then(Act::close));
     let mut connection = open(&server);
