@@ -238,8 +238,8 @@ fn probes_need_no_token_and_give_no_reason_without_it() {
 }
 
 /// The first line of the answer over HTTPS.
-fn get_with_tls(address: &str, files: Files, path: &str, token: &str) -> String {
-    let identity = Identity::load(&files).unwrap();
+fn get_with_tls(address: &str, files: &Files, path: &str, token: &str) -> String {
+    let identity = Identity::load(files).unwrap();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
         let mut stream = stream::connect(&identity, "", socket).await.unwrap();
@@ -287,7 +287,7 @@ fn node_with_a_secret_serves_probes_and_the_owner_of_the_token() {
             (&anybody, "/metrics", TOKEN, by_token),
             (owner.files(), "/metrics", TOKEN, "200"),
         ] {
-            let answer = get_with_tls(&admin, files.clone(), path, token);
+            let answer = get_with_tls(&admin, &files, path, token);
             assert!(answer.contains(status), "{path} with {token:?}: {answer}");
         }
     }

@@ -57,6 +57,20 @@ fn await_verdict(target: &str, verdict: &str) -> Value {
     .unwrap()
 }
 
+fn assert_healthy(report: &serde_json::Value, leader: &str, follower: &str) {
+    assert_eq!(report["verdict"], "healthy");
+    assert_eq!(report["can_commit"], true);
+    assert_eq!(report["failure_tolerance"], 1);
+    let follower = member(report, follower);
+    assert_eq!(
+        follower["position"],
+        member(report, leader)["raft"]["committed"]
+    );
+    assert_eq!(follower["lag"], 0);
+    assert!(follower["memory"]["rss"].as_u64() > Some(0), "{follower}");
+    assert_eq!(report["leader"]["address"], *leader);
+}
+
 #[test]
 fn cluster_is_operated_from_the_command_line() {
     let options = |builder: dqlite::NodeBuilder| builder.manage_roles(false);
@@ -75,17 +89,7 @@ fn cluster_is_operated_from_the_command_line() {
         json(0, &["cluster", "assign", new, "voter", &lead]);
     }
     let report = json(0, &["cluster", "status", &other]);
-    assert_eq!(report["verdict"], "healthy");
-    assert_eq!(report["can_commit"], true);
-    assert_eq!(report["failure_tolerance"], 1);
-    let follower = member(&report, &gone);
-    assert_eq!(
-        follower["position"],
-        member(&report, &lead)["raft"]["committed"]
-    );
-    assert_eq!(follower["lag"], 0);
-    assert!(follower["memory"]["rss"].as_u64() > Some(0), "{follower}");
-    assert_eq!(report["leader"]["address"], *lead);
+    assert_healthy(&report, &lead, &gone);
     assert_eq!(run(&["healthcheck", &other]), (0, String::new()));
     assert_eq!(run(&["healthcheck", &lead, "--leader"]).0, 0);
     assert_eq!(run(&["healthcheck", &other, "--leader"]).0, 1);

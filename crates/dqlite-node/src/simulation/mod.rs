@@ -196,7 +196,7 @@ impl World {
             _ => stalls.process,
         };
         if stalled_until > self.now {
-            return self.plan_step(stalled_until - self.now, server, step);
+            return self.plan_step(stalled_until.saturating_sub(self.now), server, step);
         }
         self.trace(format_args!("server {server}: {step:?}"));
         self.servers[server].set_time(self.now);

@@ -64,6 +64,6 @@ impl Network {
             }
         }
         link.last_arrival = link.last_arrival.max(now + delay);
-        Some(link.last_arrival - now)
+        Some(link.last_arrival.saturating_sub(now))
     }
 }

@@ -100,13 +100,10 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
             id: number("id"),
             address: &address,
         },
-        "ASSIGN" => {
-            let role = Role::from_wire(number("role")).expect("a role");
-            AnyRequest::Assign {
-                id: number("id"),
-                role,
-            }
-        }
+        "ASSIGN" => AnyRequest::Assign {
+            id: number("id"),
+            role: Role::from_wire(number("role")).expect("a role"),
+        },
         "PROMOTE" => AnyRequest::Promote { id: number("id") },
         "REMOVE" => AnyRequest::Remove { id: number("id") },
         "DUMP" => AnyRequest::Dump { name: &name },
