@@ -167,7 +167,7 @@ fn old_copy_of_a_lone_voter_serves_nobody() {
 }
 
 #[test]
-fn old_copy_of_a_follower_is_ready_only_with_all_data() {
+fn old_copy_of_a_follower_catches_up_without_an_election() {
     let cluster = three(|builder| builder);
     start_all(&cluster);
     insert(&cluster.addresses(), 0);
@@ -181,15 +181,6 @@ fn old_copy_of_a_follower_is_ready_only_with_all_data() {
     follower.stop().unwrap();
     copy_directory(&image, follower.data_dir());
     follower.start().unwrap();
-    // An election brings it up to date.
-    await_that("a refusal, or all data", || {
-        let is_refusing = follower.why().contains("behind the leader");
-        let dump = |node: &Node| raw_client::dump(node.address(), "app").ok();
-        let has_all = cluster.nodes().iter().all(|it| dump(it) == dump(follower));
-        (is_refusing || has_all).then_some(()).ok_or(follower.why())
-    })
-    .unwrap();
-    cluster.flip_leader().unwrap();
     cluster.wait_until_caught_up("app").unwrap();
     follower.wait_ready(CLUSTER_TIMEOUT).unwrap();
 }

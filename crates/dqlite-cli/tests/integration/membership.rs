@@ -423,6 +423,17 @@ fn stand_by_without_a_list_keeps_its_id_only_if_it_is_added_again() {
 }
 
 #[test]
+fn node_that_was_added_before_its_start_keeps_its_id() {
+    let mut fleet = Fleet::start(1);
+    let (first, place) = (fleet.addresses(), ports::free_address().unwrap());
+    fleet.admin().add(7, &place, Role::Spare).unwrap();
+    let index = fleet.add(&place, |builder| builder.node_id(7).cluster(&first));
+    fleet.nodes[index].start().unwrap();
+    fleet.wait_for_roles(&[Role::Voter, Role::StandBy]);
+    assert_eq!(fleet.nodes[index].id(), 7);
+}
+
+#[test]
 fn node_with_bootstrap_id_joins_through_any_list() {
     let mut fleet = Fleet::start(1);
     let (first, place) = (fleet.addresses(), ports::free_address().unwrap());

@@ -42,7 +42,7 @@ pub fn step(members: &[NodeInfo], (id, own): (u64, &str), invited: bool) -> Join
 /// Whether a node without data may take its configured id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum IdUse {
-    /// No member has this id.
+    /// No member has data under this id.
     Free,
     /// The node was a member under this id. Raft may count on its data, so it needs another id.
     Lost,
@@ -63,7 +63,8 @@ pub(crate) struct Answer {
 
 /// Decides for the node `id` at `own`.
 ///
-/// The role in a list proves nothing: a spare may have voted a moment ago, or be about to.
+/// An operator may add a node before its start, so the id of a spare is free. Its
+/// [first stream](crate::peer::first_stream) shows whether it has had data.
 pub(crate) fn id_use(answers: &[Answer], (id, own): (u64, &str)) -> IdUse {
     if !answers.iter().any(|answer| has_majority(answer, answers)) {
         return IdUse::Unknown;
@@ -74,7 +75,9 @@ pub(crate) fn id_use(answers: &[Answer], (id, own): (u64, &str)) -> IdUse {
         if canonical(&member.address) != canonical(own) {
             return IdUse::Taken(member.address.clone());
         }
-        found = IdUse::Lost;
+        if member.role != Role::Spare {
+            found = IdUse::Lost;
+        }
     }
     found
 }
@@ -117,12 +120,12 @@ mod tests {
     }
 
     #[test]
-    fn id_is_free_unless_any_list_has_it() {
+    fn id_is_free_unless_a_list_gives_it_data() {
         let mut answers = [answer("a:1", Some("a:1")), answer("b:1", Some("a:1"))];
         answers[0].members.pop();
         for (node, wanted) in [
             ((3, "c:1"), IdUse::Lost),
-            ((4, "d:1"), IdUse::Lost),
+            ((4, "d:1"), IdUse::Free),
             ((5, "c:1"), IdUse::Free),
             ((2, "e:1"), IdUse::Taken("b:1".to_owned())),
         ] {

@@ -95,8 +95,8 @@ impl PeerCheck<'_> {
         });
     }
 
-    /// Tells if this node gets no entries. A leader never sends again what a member has confirmed,
-    /// so the old copy of a follower stays behind until another node leads.
+    /// Tells if this node gets no entries. An upstream or earlier leader never sends again what a
+    /// member has confirmed, so the old copy of its follower stays behind.
     fn stuck(&mut self, own: &Own) -> Option<String> {
         let fetches_snapshot = self.node.state.current() == State::Joining;
         let end = own.log.end;
