@@ -53,7 +53,7 @@ enum ApplyResult {
 }
 
 /// The result of one change.
-enum ChangeOutcome {
+pub(super) enum ChangeOutcome {
     Made,
     Unnecessary,
     Refused(String),
@@ -165,7 +165,7 @@ async fn apply(
             }
             round
                 .failed
-                .push(Missing::new(&member.address, "does not answer just now"));
+                .push(Missing::new(&member.address, "is currently unreachable"));
             continue;
         }
         let (id, role) = (*id, change.role);
@@ -204,7 +204,8 @@ async fn answers(node: &NodeContext, member: &NodeInfo, probes: &mut MemberProbe
     probes.is_fresh(member.id, Instant::now())
 }
 
-fn judge(answer: Result<(), PeerError>) -> ChangeOutcome {
+/// Interprets the leader's reply to a role change.
+pub(super) fn judge(answer: Result<(), PeerError>) -> ChangeOutcome {
     match answer {
         Ok(()) => ChangeOutcome::Made,
         Err(PeerError::Refused(failure)) => match failure.kind() {

@@ -24,7 +24,7 @@ use dqlite_control::{Missing, State};
 use dqlite_proto::{NodeInfo, Request};
 use tokio::sync::watch;
 
-use self::adjust_roles::Promotion;
+use self::adjust_roles::{ChangeOutcome, Promotion};
 use self::discovery::RetryDelay;
 use self::join::JoinStep;
 use self::member_health::MemberProbes;
@@ -357,12 +357,16 @@ impl MembershipLoop {
             id: self.node.id,
             role,
         };
-        match leader.change(&assign, PROMOTION_TIMEOUT).await {
-            Ok(()) => {
+        match adjust_roles::judge(leader.change(&assign, PROMOTION_TIMEOUT).await) {
+            // The leader may have assigned the role first.
+            ChangeOutcome::Made | ChangeOutcome::Unnecessary => {
                 self.refresh().await;
             }
-            // The leader assigns the role in its next round.
-            Err(reason) => tracing::info!("assume the role of a {role}: {reason}"),
+            // Otherwise the leader assigns the role in its next round.
+            ChangeOutcome::NotLeading => {}
+            ChangeOutcome::Refused(reason) | ChangeOutcome::Unknown(reason) => {
+                tracing::info!("assume the role of a {role}: {reason}");
+            }
         }
     }
 
