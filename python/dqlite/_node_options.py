@@ -20,7 +20,7 @@ class NodeOptions(TypedDict, total=False):
         The directory that stores all data of the node.
     node_id: 64-bit integer from 1
         The id of the node, used at its first start only. By default the node chooses one. A
-        member that has lost its data joins again with a new id.
+        member that has lost its data rejoins with a new id.
     bind_address: HOST:PORT
         The address that the node listens on, if it differs from `address`. The host may be a
         wildcard.
@@ -28,38 +28,39 @@ class NodeOptions(TypedDict, total=False):
         The Unix socket for programs on the same machine: a path, `true` for `node.sock` in the
         data directory, or `false` for none.
     cluster: list of HOST:PORT
-        The addresses of all nodes, in the same order on each node. The first node creates the
-        cluster if none exists yet; the others join it.
+        The addresses of all nodes, in the same order on each node. The first node bootstraps
+        the cluster if none exists yet; the others join it.
     initial_state: auto, new, existing; default auto
-        The behaviour of a node with an empty data directory: `new` creates the cluster even if
-        other nodes do not run, `existing` only joins.
+        The behaviour of a node with an empty data directory: `new` bootstraps the cluster even
+        if other nodes are down, `existing` only joins.
     failure_domain: 64-bit integer from 0; default 0
         Nodes with the same number are expected to fail together, such as those in one rack.
         Voters are spread over the failure domains.
     weight: integer, 0 to 2147483647; default 0
         Nodes with a lower weight are promoted first.
     network_latency_ms: integer, 1 to 3600000; default 20
-        The time that a message takes between two nodes. An election starts after 15 to 30 times
-        as long. All nodes need the same value.
+        The one-way latency between nodes. The election timeout is 15 to 30 times this. All
+        nodes need the same value.
     busy_timeout_ms: integer, 0 to 3600000; default 5000
         How long a write waits while another transaction holds the write lock.
     group_commit: true or false; default true
         Transactions that end while a log entry is replicated share the next entry. With
         `false`, each transaction has its own.
     snapshot_threshold: integer, 1 to 130000; default 1024
-        The maximum number of log entries between two snapshots. With 256 MiB of data or more,
-        it counts for each 128 MiB, up to 65,000 entries. A snapshot is also taken when the log
-        since the last one has a sixth of the size of the data, but at least 32 MiB.
+        The maximum number of log entries between two snapshots. From 256 MiB of data, the
+        threshold is multiplied by size / 128 MiB, up to 65,000 entries. A snapshot is also
+        taken when the log since the last one has a sixth of the size of the data, but at least
+        32 MiB.
     snapshot_trailing: integer, 4 to 130000; default 8192
-        The maximum number of log entries that remain after a snapshot, for nodes that were
-        away. In memory they take at most a sixth of the size of the data, or 32 MiB if that is
-        more. At least `snapshot_threshold`, and raised with it.
+        The maximum number of log entries that remain after a snapshot, for lagging nodes. In
+        memory they take at most a sixth of the size of the data, or 32 MiB if that is more. At
+        least `snapshot_threshold`, and raised with it.
     snapshot_trailing_strategy: static, dynamic; default static
         With `dynamic`, fewer log entries remain if they are larger than the snapshot.
     copy_above_bytes: integer, 65536 to 524288000; default 268435456
-        Has no effect: a member fetches every snapshot in pieces.
+        Has no effect: a member fetches every snapshot in chunks.
     copy_bytes_per_second: integer, 0 to 1099511627776; default 0
-        The maximum speed at which this node fetches a snapshot from the leader; 0 means no
+        The maximum rate at which this node fetches a snapshot from the leader; 0 means no
         limit.
     memory_limit_bytes: integer, 0 to 1125899906842624
         The memory that the node may use. When it is used up, databases cannot grow any more. By
@@ -70,12 +71,12 @@ class NodeOptions(TypedDict, total=False):
         The size of writes to the log. By default the node measures which size the disk
         supports.
     auto_recovery: true or false
-        Lets raft move damaged log segments aside. By default only a single voter does so.
+        Lets raft move corrupt log segments aside. By default only a single voter does so.
     worker_threads: integer, 4 to 128; default 16
-        Has no effect: each client has a thread of its own.
+        Has no effect: each client has its own thread.
     on_damage: rejoin, fail; default rejoin
-        The reaction to damaged data while the other voters have a leader: `rejoin` moves the
-        data aside and joins again, `fail` does not start.
+        What to do with corrupt data while the other voters have a leader: `rejoin` moves the
+        data aside and rejoins, `fail` does not start.
     manage_roles: true or false; default true
         Lets this node assign roles while it is the leader.
     voters: odd integer, 1 to 99; default 3
@@ -85,7 +86,7 @@ class NodeOptions(TypedDict, total=False):
     two_node: standby, spare, voters; default standby
         The role of the second node in a cluster of exactly two.
     roles_interval: seconds, 0.1 to 3600; default 10
-        The time between two checks of the roles.
+        The interval between checks of the roles.
     offline_after: seconds, 0.5 to 3600; default 10
         A member that does not respond for this long loses its role to another one. At least two
         election timeouts.
@@ -104,43 +105,42 @@ class NodeOptions(TypedDict, total=False):
     tls_key: path
         The key of the certificate, a PEM file.
     tls_ca: path
-        The authorities that sign the certificates of clients and other nodes, a PEM file.
+        The CA certificates that sign the certificates of clients and other nodes, a PEM file.
     tls_server_name: host name
         The name in the certificates of all nodes. By default it is the host of the address.
     tls_min_version: 1.3, 1.2; default 1.3
-        The oldest TLS version that is accepted.
+        The minimum TLS version that is accepted.
     tls_admin: list of names, IP addresses or *.DOMAIN
         Only certificates with one of these names may change members and roles and copy
         databases. If empty, all valid certificates may.
     tls_reload_interval: seconds, 1 to 3600; default 10
-        The time between two checks for changed certificate files.
+        The interval between checks for changed certificate files.
     tls_max_stream_age: seconds, 0 to 31536000; default 86400
-        Connections between nodes are opened again after this time, so that certificates are
-        checked again; 0 means never.
+        Connections between nodes are reopened after this time, so that certificates are checked
+        again; 0 disables it.
     watchdog_timeout: seconds, 0 to 3600; default 5
-        The process is ended and started again if raft's thread is stuck for this long; 0 means
-        never. At least two election timeouts.
+        The process is restarted if raft's thread is stuck for this long; 0 disables it. At
+        least two election timeouts.
     max_connections: integer, 1 to 100000; default 1024
         The maximum number of connections that use a database. Operators and other nodes connect
         beyond it.
     max_frame_bytes: integer, 65536 to 1073741824; default 134217728
         The maximum size of a request.
     max_reply_bytes: integer, 67108864 to 1073741824; default 1073741824
-        The maximum size of a row, of a database that is copied, and of all rows that a write
-        returns outside a transaction. Rounded up to a power of two, and at least
-        `max_frame_bytes`.
+        The maximum size of a row, of a dump, and of all rows that a write returns outside a
+        transaction. Rounded up to a power of two, and at least `max_frame_bytes`.
     handshake_timeout: seconds, 0.1 to 3600; default 5
         A new connection is closed if it does not send a valid handshake within this time.
     idle_timeout: seconds, 0 to 604800; default 0
-        A connection without a request for this long is closed; 0 means never.
+        A connection without a request for this long is closed; 0 disables it.
     idle_in_transaction_timeout: seconds, 0 to 604800; default 300
-        A connection without a request for this long is closed if a transaction is open; 0 means
-        never.
+        A connection without a request for this long is closed if a transaction is open; 0
+        disables it.
     progress_timeout: seconds, 0 to 3600; default 30
         A connection is closed if the client stops in the middle of a request, or does not read
-        its reply, for this long; 0 means never.
+        its reply, for this long; 0 disables it.
     statement_timeout: seconds, 0 to 604800; default 0
-        A statement that runs longer is interrupted; 0 means never.
+        A statement that runs longer is interrupted; 0 disables it.
     local_reads: true or false; default true
         Has no effect: every query reads the node's own memory.
     keepalive: three integers, 1 to 32767; default 3, 3, 3
@@ -150,15 +150,15 @@ class NodeOptions(TypedDict, total=False):
         A connection is closed if the client does not acknowledge sent data for this long; 0
         uses the default of the system.
     admin_address: HOST:PORT
-        The address at which the node answers health checks, Prometheus and browsers over HTTP.
-        By default there is none. Beyond loopback it needs TLS or `admin_token`.
+        The address at which the node serves health checks, metrics and the web console over
+        HTTP. By default there is none. Beyond loopback it needs TLS or `admin_token`.
     admin_token: text
         A token of at least 16 characters that requests to `admin_address` must contain, except
         those for `/livez` and `/readyz`. With it they need no client certificate.
     admin_token_file: path
-        A file that contains the token. It is read again every `tls_reload_interval`.
+        A file that contains the token. It is reloaded every `tls_reload_interval`.
     log_level: error, warn, info, debug, trace; default info
-        The least severe messages that are logged.
+        The minimum log level.
     trace_sql: off, error, warn, info, debug, trace; default off
         The log level of executed statements. They are logged with their duration and without
         parameters.
@@ -167,18 +167,18 @@ class NodeOptions(TypedDict, total=False):
     leader_probe_limit: integer, 1 to 256; default 10
         The maximum number of nodes that are asked for the leader at the same time.
     engine: path
-        Has no effect, like `DQLITE_ENGINE`: the engine is part of the executable.
+        Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
         The executable `dqlite`. By default it is searched for.
     start_timeout: seconds, 0.001 to 86400; default 30
-        The time in which a node must start to accept connections. It is extended while the node
+        The timeout for a node to start accepting connections. It is extended while the node
         loads its data.
     ready_grace: seconds, 0 to 3600; default 1
         How long a start then waits for the node to become ready.
     stop_timeout: seconds, 1 to 3600; default 10
-        The time in which a node must stop. After that its process is killed.
+        The timeout for a node to stop. After that its process is killed.
     restart: on-crash, never; default on-crash
-        Starts the process again after a crash.
+        Restarts the process after a crash.
     restart_limit: crashes, seconds; default 5, 60
         The node stays down after more than this number of crashes within this number of
         seconds.

@@ -160,7 +160,7 @@ def test_scheduled_backups_replace_old_ones(cluster, tmp_path):
     # An attempt that fails does not end the command.
     tmp_path.rename(hidden := tmp_path.with_name("hidden"))
     assert backups.stderr is not None
-    assert f"no backup: the folder {tmp_path} is gone" in backups.stderr.readline()
+    assert f"no backup: the directory {tmp_path} is gone" in backups.stderr.readline()
     hidden.rename(tmp_path)
     files += [Path(json.loads(backups.stdout.readline())["file"]) for _ in range(2)]
     backups.send_signal(signal.SIGINT)

@@ -54,7 +54,7 @@ pub(crate) enum Command {
     Backup(BackupCommand),
     /// Fill an empty database with a backup.
     Restore(Restore),
-    /// Look at the engine, or install one.
+    /// Print the versions of the linked libraries.
     #[command(subcommand)]
     Engine(Engine),
     /// Create, show and check certificates.
@@ -76,7 +76,7 @@ pub(crate) struct Node {
     /// How the process receives its options and reports events.
     #[arg(long, value_enum)]
     pub(crate) control: Control,
-    /// Has no effect: the engine is a part of this executable.
+    /// Has no effect: raft and SQLite are part of this executable.
     #[arg(long, value_name = "PATH")]
     pub(crate) engine: Option<PathBuf>,
 }

@@ -16,7 +16,7 @@ const NODES: usize = 3;
 const DATABASE: &str = "play";
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Start three nodes on this machine, with a shell and a page for browsers.
+/// Start three nodes on this machine, with a shell and the web console.
 ///
 /// The data is temporary: it is removed at the end of the shell.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -22,7 +22,7 @@ pub(crate) enum Secret {
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Print the certificate of the authority that a secret stands for.
+    /// Print the CA certificate that is derived from a secret.
     ///
     /// It is no credential. Prometheus or curl verify the HTTPS of a node with it, under the name
     /// `cluster.dqlite.internal`.

@@ -67,7 +67,7 @@ pub enum HostError {
         taken: bool,
     },
     /// Raft refused to start.
-    #[error("start the engine: {0}")]
+    #[error("start raft: {0}")]
     Start(String),
     /// The identity and the cluster contradict each other.
     #[error("{0}")]
@@ -249,7 +249,7 @@ impl HostError {
     /// An error of raft. Reports a full disk as such.
     pub(crate) fn start(path: &Path, reason: &dqlite_raft::Error) -> Self {
         if let dqlite_raft::Error::Damaged(what) = reason {
-            let (path, reason) = (path.to_owned(), format!("the data is damaged: {what}"));
+            let (path, reason) = (path.to_owned(), format!("the data is corrupt: {what}"));
             return Self::Damaged { path, reason };
         }
         let mut reason = reason.to_string();

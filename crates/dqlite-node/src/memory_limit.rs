@@ -86,7 +86,7 @@ fn report(state: &NodeState, change: (Level, Level), used: u64, limit: u64) {
     match change {
         (Level::Normal, _) => state.warn("memory_nearly_full", text),
         (_, Level::Exceeded) => {
-            let text = format!("{text}: databases cannot grow any more while it leads");
+            let text = format!("{text}: databases cannot grow any more while it is the leader");
             state.warn("memory_full", text);
         }
         (Level::Exceeded, _) | (_, Level::Normal) => tracing::info!("{text}"),

@@ -75,7 +75,7 @@ impl StatementBatch {
                     .kind()
                     .is_some_and(StatementKind::controls_transaction)
                 {
-                    let text = "a batch is a transaction of its own, so it cannot begin or end one";
+                    let text = "a batch cannot contain transaction control statements";
                     return Err(errors::programming(py, text));
                 }
                 let params = encode::parameters(&statement, &args, strict)?;

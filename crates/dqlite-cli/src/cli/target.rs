@@ -44,7 +44,7 @@ pub(crate) struct ClusterArgs {
     /// The name that the certificates of all servers contain.
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     pub(crate) tls_server_name: Option<String>,
-    /// The time limit for connecting and for each statement: 2s, 500ms, or milliseconds.
+    /// The timeout for connecting and for each statement: 2s, 500ms, or milliseconds.
     #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEADING)]
     pub(crate) timeout: Option<Duration>,
 }

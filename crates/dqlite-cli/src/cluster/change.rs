@@ -21,7 +21,7 @@ pub(crate) struct Add {
     /// Its role.
     #[arg(long, value_parser = role, default_value = "spare")]
     role: Role,
-    /// Add it although it does not answer.
+    /// Add it even if it is unreachable.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -33,10 +33,10 @@ pub(crate) struct Add {
 pub(crate) struct Remove {
     /// The address or id.
     member: String,
-    /// Remove a voter without a question.
+    /// Remove a voter without confirmation.
     #[arg(long)]
     yes: bool,
-    /// Remove it although a majority of the remaining voters does not answer.
+    /// Remove it even if a majority of the remaining voters is unreachable.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub(crate) struct Assign {
     /// voter, stand-by or spare.
     #[arg(value_parser = role)]
     role: Role,
-    /// Assign the role although the member does not answer.
+    /// Assign the role even if the member is unreachable.
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -17,7 +17,7 @@ const ALERT_RULES: &str = include_str!("alert_rules.yml");
 pub(crate) enum Cluster {
     /// Show the leader, the members and what is wrong.
     ///
-    /// Works without a leader, too. Exit status: 0 healthy, 1 not, 3 no node answers.
+    /// Works without a leader, too. Exit status: 0 healthy, 1 not, 3 no node responds.
     Status(status::Status),
     /// Print a line for each change of the leader, the members and their roles.
     Watch(watch::Watch),
@@ -29,7 +29,7 @@ pub(crate) enum Cluster {
     Remove(change::Remove),
     /// Change the role of a member.
     Assign(change::Assign),
-    /// Give leadership to another voter.
+    /// Transfer leadership to another voter.
     Transfer(change::Transfer),
     /// Set the weight of a member until its restart. Members with a lower weight become voters
     /// first.

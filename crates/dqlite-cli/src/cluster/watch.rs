@@ -17,10 +17,10 @@ use crate::cli::target::duration;
 /// Options of `dqlite cluster watch`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Watch {
-    /// The time between two looks.
+    /// The polling interval.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1s")]
     interval: Duration,
-    /// End after so many lines.
+    /// Exit after this many lines.
     #[arg(long, value_name = "LINES")]
     count: Option<usize>,
     #[command(flatten)]

@@ -14,10 +14,10 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::report::print_json;
 use crate::cli::terminal_text::escaped_line;
 
-/// Explain the data directory of a stopped node: whose it is, how far its data reaches, what is
-/// damaged, and what to do. Changes nothing.
+/// Inspect the data directory of a stopped node: its identity, its last log entry, any corruption,
+/// and what to do. Read-only.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exit status: 0 fine, 1 warnings, 2 damaged, 5 in use by a node.")]
+#[command(after_help = "Exit status: 0 fine, 1 warnings, 2 corrupt, 5 in use by a node.")]
 pub(crate) struct Doctor {
     /// The data directory.
     directory: PathBuf,
@@ -145,7 +145,7 @@ fn print(found: &Inspection) -> anyhow::Result<()> {
 fn results(found: &Inspection) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     for name in &found.kept_damaged {
-        let text = format!("{name}: former, damaged data; the node does not need it");
+        let text = format!("{name}: corrupt data that was moved aside; the node does not need it");
         lines.push(("kept", text));
     }
     for name in &found.unchecked {
@@ -160,7 +160,7 @@ fn results(found: &Inspection) -> Vec<(&'static str, String)> {
     if found.findings.is_empty() && found.used_by.is_none() {
         let result = match found.unchecked[..] {
             [] => "nothing is wrong",
-            _ => "no damage was found, but not all data could be checked",
+            _ => "no corruption was found, but not all data could be checked",
         };
         lines.push(("result", result.to_owned()));
     }

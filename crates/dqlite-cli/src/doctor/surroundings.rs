@@ -14,13 +14,13 @@ const MIN_VALIDITY: Duration = Duration::from_hours(14 * 24);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Surroundings {
-    /// Also check the certificate of the node: its name, its dates, its key and its authority.
+    /// Also check the certificate of the node: its name, its dates, its key and its CA.
     #[arg(long, value_name = "FILE", requires_all = ["key", "ca"])]
     cert: Option<PathBuf>,
     /// The key of the certificate.
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// The authorities that sign the certificates of all nodes.
+    /// The CA certificates that sign the certificates of all nodes.
     #[arg(long, value_name = "FILE", requires = "cert")]
     ca: Option<PathBuf>,
     /// Also connect to the other members.

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 pub(crate) enum Engine {
     /// Show the versions of libdqlite and SQLite in this executable.
     Info(info::Info),
-    /// Does nothing, because the engine is part of this executable.
+    /// Does nothing, because raft and SQLite are part of this executable.
     Install(install::Install),
 }
 

@@ -168,7 +168,7 @@ fn verdict(answer: &str, url: &str, path: &str) -> Result<(), String> {
             "{url}: {body}: set DQLITE_ADMIN_TOKEN or DQLITE_ADMIN_TOKEN_FILE"
         )),
         Some("503") if path == "/leader" && body.is_empty() => Err("there is no leader".to_owned()),
-        Some("503") if path == "/leader" => Err(format!("{body} leads, not this node")),
+        Some("503") if path == "/leader" => Err(format!("the leader is {body}, not this node")),
         Some("503") => Err(body),
         Some(status) => Err(format!("{url}{path} answers with status {status}: {body}")),
         None => Err(format!("{url} is no admin listener")),

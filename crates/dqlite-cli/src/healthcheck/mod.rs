@@ -17,7 +17,7 @@ use crate::cluster::survey::{ask, survey};
 /// Check one node. Prints nothing if the check passes, and the reason if not.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Exit status: 0 passed, 1 not, 64 wrong usage.
+Exit status: 0 passed, 1 not, 64 usage error.
 
 Example, in a Dockerfile:
   HEALTHCHECK CMD dqlite healthcheck /var/lib/app/dqlite --live")]
@@ -41,13 +41,13 @@ pub(crate) struct Healthcheck {
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[group(multiple = false)]
 struct Check {
-    /// The node answers. A restart does not help one that answers.
+    /// The node responds. A restart does not help one that responds.
     #[arg(long)]
     live: bool,
-    /// The node is a member with a sound disk, and there is a leader. This is the default.
+    /// The node is a member with a healthy disk, and there is a leader. This is the default.
     #[arg(long)]
     ready: bool,
-    /// The node leads.
+    /// The node is the leader.
     #[arg(long)]
     leader: bool,
 }
@@ -100,9 +100,9 @@ fn check(config: &Config, node: &Address, check: Check) -> Result<(), String> {
     }
     match (check.leader, &answer.view.leader) {
         (true, _) if answer.leads() => Ok(()),
-        (true, Some(leader)) => Err(format!("{} leads, not {name}", leader.address)),
+        (true, Some(leader)) => Err(format!("the leader is {}, not {name}", leader.address)),
         (false, Some(_)) => Ok(()),
-        (true, None) => Err(format!("{name} does not lead")),
+        (true, None) => Err(format!("{name} is not the leader")),
         (false, None) => without_leader(config, name, &answer),
     }
 }
@@ -121,6 +121,6 @@ fn without_leader(config: &Config, name: &str, answer: &Answer) -> Result<(), St
     match found.leaders().first() {
         Some((_, leader)) if leader.view.members.iter().any(is_it) => Ok(()),
         Some((leader, _)) => Err(format!("{name} is no member of the cluster of {leader}")),
-        None => Err("no node leads".to_owned()),
+        None => Err("there is no leader".to_owned()),
     }
 }

@@ -17,10 +17,10 @@ use self::readdress::NewAddress;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::node_address;
 
-/// Continue with the data that is left after a majority of the nodes was lost for ever.
+/// Recover from permanent quorum loss.
 ///
 /// Reads the directories, says which one is most advanced and what may be missing, and shows what
-/// it would do. With --apply, the node of that directory becomes a cluster of its own, and the
+/// it would do. With --apply, the node of that directory becomes a single-node cluster, and the
 /// nodes of the other directories join it when they start. The former directories are kept.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -29,10 +29,10 @@ use crate::cli::target::node_address;
     reason = "each is an option of the command line"
 )]
 pub(crate) struct Recover {
-    /// The data directories that are left, of stopped nodes.
+    /// The data directories of the surviving nodes, which must be stopped.
     #[arg(required = true, value_name = "DIR")]
     directories: Vec<PathBuf>,
-    /// Do it. Without this option nothing is changed.
+    /// Apply the plan. The default is a dry run.
     #[arg(long)]
     apply: bool,
     /// The address of a node has changed. Can be given several times.
@@ -44,7 +44,7 @@ pub(crate) struct Recover {
     /// The address of the node, if its directory has no info.yaml.
     #[arg(long, value_name = "HOST:PORT", value_parser = node_address)]
     node: Option<String>,
-    /// Continue with the readable part of a damaged log.
+    /// Continue with the readable part of a corrupt log.
     #[arg(long)]
     salvage: bool,
     /// Recover although the nodes of these directories are a majority.
@@ -53,15 +53,15 @@ pub(crate) struct Recover {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Has no effect: the engine is a part of this executable.
+    /// Has no effect: raft and SQLite are part of this executable.
     #[arg(long, value_name = "PATH")]
     engine: Option<PathBuf>,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  dqlite recover data/n3             show what would be done with the last directory
-  dqlite recover data/n3 --apply     do it; then start the node as before
+  dqlite recover data/n3             show the plan for the last directory
+  dqlite recover data/n3 --apply     apply it; then start the node as before
   dqlite recover data/n2 --join 10.0.0.3:9001 --apply
                                      on another machine: join the recovered cluster
   dqlite recover data/n1 data/n2 data/n3 --readdress 10.0.0.1:9001=10.1.0.1:9001 ... --apply
@@ -108,7 +108,7 @@ pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
     }
     if best.is_damaged() && !options.salvage {
         let text = format!(
-            "{} is damaged, see `dqlite doctor`; --salvage continues with the readable part, up to \
+            "{} is corrupt, see `dqlite doctor`; --salvage continues with the readable part, up to \
              {}",
             best.path.display(),
             crate::doctor::end(best)

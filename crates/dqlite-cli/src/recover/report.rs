@@ -35,7 +35,7 @@ impl Advice<'_> {
             }
             None => {
                 let address = readdress::of(self.readdress, best).unwrap_or_default();
-                let text = format!("{address} becomes a cluster of its own, with a new id");
+                let text = format!("{address} becomes a single-node cluster, with a new id");
                 lines.push(("--apply", text));
                 if self.directories.len() > 1 {
                     let text = "the other nodes join it when they start, and get its data";
@@ -58,7 +58,7 @@ impl Advice<'_> {
             notes.push("most advanced");
         }
         if directory.is_damaged() {
-            notes.push("damaged");
+            notes.push("corrupt");
         }
         if directory.contents.left.is_some() {
             notes.push("had left the cluster");
@@ -85,7 +85,7 @@ impl Advice<'_> {
             format!("nothing that was acknowledged ({compared} of {voters} voters compared)")
         };
         if best.log.cut {
-            text = format!("everything after {}, where the log is damaged", end(best));
+            text = format!("everything after {}, where the log is corrupt", end(best));
         }
         text
     }
@@ -149,7 +149,7 @@ fn done(applied: &Applied, directories: usize) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     if let Some(member) = &applied.member {
         let text = format!(
-            "{} is a cluster of its own, with the id {}",
+            "{} is a single-node cluster, with the id {}",
             member.address, member.id
         );
         lines.push(("done", text));

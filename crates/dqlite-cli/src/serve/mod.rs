@@ -39,8 +39,8 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Run a node as a service, without an application.
 ///
-/// SIGTERM stops the node after it has given leadership away. SIGHUP reads the configuration file
-/// and the certificates again.
+/// SIGTERM stops the node after it has transferred leadership. SIGHUP reloads the configuration
+/// file and the certificates.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

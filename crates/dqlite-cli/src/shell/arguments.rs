@@ -20,8 +20,8 @@ Examples:
   dqlite -s localhost:9001 app .cluster                as with go-dqlite
 
 Without a target, DQLITE_URL or DQLITE_HOSTS is used, or else localhost:9001.
-Exit status: 0 done, 1 refused, 3 no server or leader, 4 a write got no reply, 5 refused for
-safety, 64 wrong usage, 130 Ctrl-C.";
+Exit status: 0 done, 1 refused, 3 no server or leader, 4 outcome unknown, 5 refused for
+safety, 64 usage error, 130 Ctrl-C.";
 
 /// Run SQL and dot commands, from a terminal, the command line, files or stdin.
 #[derive(Args, Debug)]

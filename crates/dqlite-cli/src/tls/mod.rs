@@ -35,7 +35,7 @@ const CLIENT: &str = "client";
 pub(crate) enum Tls {
     /// Create a certificate authority, a certificate for each node, and one for applications.
     Init(CertificateOptions),
-    /// Create more certificates with the authority of an earlier `init`.
+    /// Create more certificates with the CA of an earlier `init`.
     Issue(CertificateOptions),
     /// Print the content of certificates. The exit status is 3 if one is not valid today.
     Show {

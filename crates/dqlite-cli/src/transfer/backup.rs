@@ -125,7 +125,7 @@ pub(super) fn digest_path(path: &Path) -> PathBuf {
 
 fn refuse_existing(path: &Path, options: &BackupOptions) -> Result<()> {
     if path.is_dir() {
-        let text = format!("{} is a folder; name a file in it", path.display());
+        let text = format!("{} is a directory; name a file in it", path.display());
         return Err(Failure::usage(text));
     }
     if options.overwrites || !path.exists() {
@@ -240,7 +240,7 @@ fn check(copy: &LocalCopy, path: &Path, progress: &mut Progress) -> Result<()> {
     kept.push(".bad");
     fs::rename(copy.path(), &kept)?;
     Err(Failure::bad_data(format!(
-        "the copy from {} is damaged: {}. It is kept as {}. Try another node with --from",
+        "the copy from {} is corrupt: {}. It is kept as {}. Try another node with --from",
         copy.stamp().address,
         findings.join("; "),
         kept.display(),

@@ -135,7 +135,7 @@ impl From<rusqlite::Error> for Failure {
         match error.sqlite_error_code() {
             Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => Self::bad_data(text),
             Some(ErrorCode::DiskFull) => {
-                Self::refused("no space left for temporary files; TMPDIR names another folder")
+                Self::refused("no space left for temporary files; TMPDIR names another directory")
             }
             _ => Self::refused(text),
         }

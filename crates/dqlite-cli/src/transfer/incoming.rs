@@ -47,10 +47,10 @@ pub(crate) struct Import {
     common: Common,
     #[command(flatten)]
     text: TextOptions,
-    /// Begin anew if an earlier import of this file was interrupted.
+    /// Start over if an earlier import of this file was interrupted.
     #[arg(long)]
     restart: bool,
-    /// Do not read everything back and compare it.
+    /// Do not verify the data by reading it back.
     #[arg(long)]
     no_compare: bool,
 }
@@ -66,7 +66,7 @@ pub(crate) struct Restore {
     /// Replace what the database contains. It is saved to a file first.
     #[arg(long)]
     force: bool,
-    /// Do not read everything back and compare it.
+    /// Do not verify the data by reading it back.
     #[arg(long)]
     no_compare: bool,
     /// Create the data directory of a new cluster's first node, without a running cluster. Large

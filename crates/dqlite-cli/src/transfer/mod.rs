@@ -44,7 +44,7 @@ struct Common {
     words: Vec<String>,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// How long to go on trying when nodes fail, such as 30s or 5m.
+    /// How long to retry when nodes fail, such as 30s or 5m.
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     patience: Duration,
     /// How progress is shown on stderr.

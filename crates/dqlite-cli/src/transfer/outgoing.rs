@@ -42,7 +42,7 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
 pub(crate) struct BackupCommand {
     #[command(flatten)]
     common: Common,
-    /// The new file, or a folder, where the file gets a name with the time.
+    /// The new file, or a directory, where the file gets a timestamped name.
     #[arg(short, long, value_name = "PATH")]
     output: PathBuf,
     /// The node to copy from: any (a follower with every acknowledged write, else the leader),
@@ -59,10 +59,10 @@ pub(crate) struct BackupCommand {
     #[arg(long)]
     force: bool,
     /// Repeat the backup at this interval, such as 1h, until the command is stopped. The output is
-    /// a folder.
+    /// a directory.
     #[arg(long, value_name = "TIME", value_parser = interval)]
     every: Option<Duration>,
-    /// Remove older backups from the folder: last=N, hourly=N, daily=N, weekly=N, monthly=N.
+    /// Remove older backups from the directory: last=N, hourly=N, daily=N, weekly=N, monthly=N.
     #[arg(long, value_name = "RULES")]
     keep: Option<Retention>,
 }
@@ -103,7 +103,7 @@ impl BackupCommand {
             };
             if !self.output.is_dir() {
                 let text = format!(
-                    "--every needs a folder, and {} is none",
+                    "--every needs a directory, and {} is not one",
                     self.output.display()
                 );
                 return Err(Failure::usage(text));
@@ -143,7 +143,7 @@ impl BackupCommand {
         let begun = Instant::now();
         let is_folder = self.output.is_dir();
         if self.every.is_some() && !is_folder {
-            let text = format!("the folder {} is gone", self.output.display());
+            let text = format!("the directory {} is gone", self.output.display());
             return Err(Failure::refused(text));
         }
         let now = OffsetDateTime::now_utc();
@@ -158,7 +158,7 @@ impl BackupCommand {
             Some(rules) if is_folder => remove_expired(&self.output, rules, &config.database)?,
             Some(_) => {
                 let text =
-                    "--keep needs a folder as output. The backup is made; nothing is removed";
+                    "--keep needs a directory as output. The backup is made; nothing is removed";
                 return Err(Failure::usage(text));
             }
             None => {}

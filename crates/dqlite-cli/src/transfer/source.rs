@@ -80,7 +80,7 @@ impl Source {
         let mut to = BufWriter::new(File::create(&copy)?);
         digest::copy(&mut from, &mut to, progress).map_err(|error| match error.raw_os_error() {
             Some(_) => Failure::from(error),
-            None => Failure::bad_data(format!("damaged or incomplete: {error}")),
+            None => Failure::bad_data(format!("corrupt or incomplete: {error}")),
         })?;
         to.flush()?;
         // The open file stays readable without its name.
@@ -111,7 +111,7 @@ impl Source {
         if findings != ["ok"] {
             let findings = findings.join("; ");
             return Err(Failure::bad_data(format!(
-                "the database is damaged: {findings}"
+                "the database is corrupt: {findings}"
             )));
         }
         progress.begin("reading", Unit::Bytes, 0, fs::metadata(path)?.len());

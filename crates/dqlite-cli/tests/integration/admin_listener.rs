@@ -125,7 +125,10 @@ fn members_and_leader_are_watched() {
     let refused = healthcheck(&admins[other], &["--leader"]);
     let text = String::from_utf8(refused.stderr).unwrap();
     assert!(
-        text.contains(&format!("{} leads, not this node", cluster.address(leader))),
+        text.contains(&format!(
+            "the leader is {}, not this node",
+            cluster.address(leader)
+        )),
         "{text}"
     );
 

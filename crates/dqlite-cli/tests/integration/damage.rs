@@ -554,7 +554,7 @@ fn damaged_member_without_leader_keeps_data() {
     let before = contents(&directory);
     let error = cluster.node(victim).start().unwrap_err();
     let said = text(&error, Stage::DataDir);
-    assert!(said.contains("no other member leads"), "{said}");
+    assert!(said.contains("no other member is the leader"), "{said}");
     assert_eq!(contents(&directory), before);
     assert!(files(cluster.directory(), ".damaged-").is_empty());
 }

@@ -733,7 +733,7 @@ fn unresponsive_member_does_not_block_cluster() {
     let role = Role::Voter;
     let promoted = raw_client::ask(at, &Request::Assign { id, role });
     let error = promoted.expect_err("a frozen member was promoted");
-    assert!(error.to_string().contains("does not answer"), "{error}");
+    assert!(error.to_string().contains("is unreachable"), "{error}");
     println!("refused after {:?}: {error}", begun.elapsed());
     fleet.admin().remove(id).unwrap();
     assert_eq!(fleet.count(), 1000);

@@ -270,7 +270,7 @@ impl Error {
     pub(crate) fn ended_after(mut self, after: Duration) -> Self {
         self.0.kind = ErrorKind::Timeout;
         let seconds = after.as_secs_f64();
-        self.0.text = format!("{}: ended at the time limit of {seconds:.1} s", self.0.text);
+        self.0.text = format!("{}: timed out after {seconds:.1} s", self.0.text);
         self
     }
 

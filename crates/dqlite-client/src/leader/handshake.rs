@@ -267,7 +267,7 @@ fn is_at_limit(failure: &Failure) -> bool {
 }
 
 fn no_local_reads() -> HandshakeResult {
-    let text = "does not answer local reads".to_owned();
+    let text = "does not serve local reads".to_owned();
     HandshakeResult::NotLeader(ProbeAnswer::Failed(AttemptKind::NoLocalReads, text))
 }
 

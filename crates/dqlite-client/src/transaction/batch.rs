@@ -63,7 +63,7 @@ impl Batch {
     pub fn statement(mut self, sql: &str, params: impl Params) -> Result<Self> {
         let statement = only_statement(sql)?;
         if statement.kind.controls_transaction() {
-            let text = "a batch is a transaction of its own, so it cannot begin or end one";
+            let text = "a batch cannot contain transaction control statements";
             return Err(Error::usage(text));
         }
         self.statements.push(BatchStatement {

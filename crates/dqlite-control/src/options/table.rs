@@ -69,7 +69,7 @@ options! {
         /// The directory that stores all data of the node.
         data_dir: PathBuf = PathBuf::new(), Path;
         /// The id of the node, used at its first start only. By default the node chooses one. A
-        /// member that has lost its data joins again with a new id.
+        /// member that has lost its data rejoins with a new id.
         node_id: Option<Id> = None, UnsignedId { min: 1 };
         /// The address that the node listens on, if it differs from `address`. The host may be a
         /// wildcard.
@@ -77,39 +77,40 @@ options! {
         /// The Unix socket for programs on the same machine: a path, `true` for `node.sock` in the
         /// data directory, or `false` for none.
         unix_socket: UnixSocket = UnixSocket::Enabled(true), PathOrBool;
-        /// The addresses of all nodes, in the same order on each node. The first node creates the
-        /// cluster if none exists yet; the others join it.
+        /// The addresses of all nodes, in the same order on each node. The first node bootstraps
+        /// the cluster if none exists yet; the others join it.
         cluster: Vec<String> = Vec::new(), AddressList;
-        /// The behaviour of a node with an empty data directory: `new` creates the cluster even if
-        /// other nodes do not run, `existing` only joins.
+        /// The behaviour of a node with an empty data directory: `new` bootstraps the cluster even
+        /// if other nodes are down, `existing` only joins.
         initial_state: InitialState = InitialState::Auto, Keyword(InitialState::KEYWORDS);
         /// Nodes with the same number are expected to fail together, such as those in one rack.
         /// Voters are spread over the failure domains.
         failure_domain: Id = Id(0), UnsignedId { min: 0 };
         /// Nodes with a lower weight are promoted first.
         weight: u32 = 0, Integer(0, (1 << 31) - 1);
-        /// The time that a message takes between two nodes. An election starts after 15 to 30 times
-        /// as long. All nodes need the same value.
+        /// The one-way latency between nodes. The election timeout is 15 to 30 times this. All
+        /// nodes need the same value.
         network_latency_ms: u32 = 20, Integer(1, HOUR_MS);
         /// How long a write waits while another transaction holds the write lock.
         busy_timeout_ms: u32 = 5000, Integer(0, HOUR_MS);
         /// Transactions that end while a log entry is replicated share the next entry. With
         /// `false`, each transaction has its own.
         group_commit: bool = true, Bool;
-        /// The maximum number of log entries between two snapshots. With 256 MiB of data or more,
-        /// it counts for each 128 MiB, up to 65,000 entries. A snapshot is also taken when the log
-        /// since the last one has a sixth of the size of the data, but at least 32 MiB.
+        /// The maximum number of log entries between two snapshots. From 256 MiB of data, the
+        /// threshold is multiplied by size / 128 MiB, up to 65,000 entries. A snapshot is also
+        /// taken when the log since the last one has a sixth of the size of the data, but at least
+        /// 32 MiB.
         snapshot_threshold: u32 = 1024, Integer(1, MAX_LOG_ENTRIES);
-        /// The maximum number of log entries that remain after a snapshot, for nodes that were
-        /// away. In memory they take at most a sixth of the size of the data, or 32 MiB if that is
-        /// more. At least `snapshot_threshold`, and raised with it.
+        /// The maximum number of log entries that remain after a snapshot, for lagging nodes. In
+        /// memory they take at most a sixth of the size of the data, or 32 MiB if that is more. At
+        /// least `snapshot_threshold`, and raised with it.
         snapshot_trailing: u32 = 8192, Integer(4, MAX_LOG_ENTRIES);
         /// With `dynamic`, fewer log entries remain if they are larger than the snapshot.
         snapshot_trailing_strategy: TrailingStrategy = TrailingStrategy::Static,
             Keyword(TrailingStrategy::KEYWORDS);
-        /// Has no effect: a member fetches every snapshot in pieces.
+        /// Has no effect: a member fetches every snapshot in chunks.
         copy_above_bytes: u32 = 256 << 20, Integer(64 * KIB, 500 * MIB);
-        /// The maximum speed at which this node fetches a snapshot from the leader; 0 means no
+        /// The maximum rate at which this node fetches a snapshot from the leader; 0 means no
         /// limit.
         copy_bytes_per_second: u64 = 0, Integer(0, 1 << 40);
         /// The memory that the node may use. When it is used up, databases cannot grow any more. By
@@ -120,12 +121,12 @@ options! {
         /// The size of writes to the log. By default the node measures which size the disk
         /// supports.
         block_size_bytes: Option<u32> = None, PowerOfTwo(512, 256 * KIB);
-        /// Lets raft move damaged log segments aside. By default only a single voter does so.
+        /// Lets raft move corrupt log segments aside. By default only a single voter does so.
         auto_recovery: Option<bool> = None, Bool;
-        /// Has no effect: each client has a thread of its own.
+        /// Has no effect: each client has its own thread.
         worker_threads: u32 = 16, Integer(4, 128);
-        /// The reaction to damaged data while the other voters have a leader: `rejoin` moves the
-        /// data aside and joins again, `fail` does not start.
+        /// What to do with corrupt data while the other voters have a leader: `rejoin` moves the
+        /// data aside and rejoins, `fail` does not start.
         on_damage: OnDamage = OnDamage::Rejoin, Keyword(OnDamage::KEYWORDS);
         /// Lets this node assign roles while it is the leader.
         manage_roles: bool = true, Bool;
@@ -135,7 +136,7 @@ options! {
         standbys: u32 = 3, Integer(0, 99);
         /// The role of the second node in a cluster of exactly two.
         two_node: TwoNode = TwoNode::StandBy, Keyword(TwoNode::KEYWORDS);
-        /// The time between two checks of the roles.
+        /// The interval between checks of the roles.
         roles_interval: f64 = 10.0, Seconds(0.1, HOUR);
         /// A member that does not respond for this long loses its role to another one. At least two
         /// election timeouts.
@@ -154,43 +155,42 @@ options! {
         tls_cert: Option<PathBuf> = None, Path;
         /// The key of the certificate, a PEM file.
         tls_key: Option<PathBuf> = None, Path;
-        /// The authorities that sign the certificates of clients and other nodes, a PEM file.
+        /// The CA certificates that sign the certificates of clients and other nodes, a PEM file.
         tls_ca: Option<PathBuf> = None, Path;
         /// The name in the certificates of all nodes. By default it is the host of the address.
         tls_server_name: Option<String> = None, DnsName;
-        /// The oldest TLS version that is accepted.
+        /// The minimum TLS version that is accepted.
         tls_min_version: TlsVersion = TlsVersion::Tls13, Keyword(TlsVersion::KEYWORDS);
         /// Only certificates with one of these names may change members and roles and copy
         /// databases. If empty, all valid certificates may.
         tls_admin: Vec<String> = Vec::new(), NamePatterns;
-        /// The time between two checks for changed certificate files.
+        /// The interval between checks for changed certificate files.
         tls_reload_interval: f64 = 10.0, Seconds(1.0, HOUR);
-        /// Connections between nodes are opened again after this time, so that certificates are
-        /// checked again; 0 means never.
+        /// Connections between nodes are reopened after this time, so that certificates are checked
+        /// again; 0 disables it.
         tls_max_stream_age: f64 = 86_400.0, Seconds(0.0, YEAR);
-        /// The process is ended and started again if raft's thread is stuck for this long; 0 means
-        /// never. At least two election timeouts.
+        /// The process is restarted if raft's thread is stuck for this long; 0 disables it. At
+        /// least two election timeouts.
         watchdog_timeout: f64 = 5.0, Seconds(0.0, HOUR);
         /// The maximum number of connections that use a database. Operators and other nodes connect
         /// beyond it.
         max_connections: u32 = 1024, Integer(1, 100_000);
         /// The maximum size of a request.
         max_frame_bytes: u32 = 128 << 20, Integer(64 * KIB, 1024 * MIB);
-        /// The maximum size of a row, of a database that is copied, and of all rows that a write
-        /// returns outside a transaction. Rounded up to a power of two, and at least
-        /// `max_frame_bytes`.
+        /// The maximum size of a row, of a dump, and of all rows that a write returns outside a
+        /// transaction. Rounded up to a power of two, and at least `max_frame_bytes`.
         max_reply_bytes: u32 = 1 << 30, Integer(64 * MIB, 1024 * MIB);
         /// A new connection is closed if it does not send a valid handshake within this time.
         handshake_timeout: f64 = 5.0, Seconds(0.1, HOUR);
-        /// A connection without a request for this long is closed; 0 means never.
+        /// A connection without a request for this long is closed; 0 disables it.
         idle_timeout: f64 = 0.0, Seconds(0.0, WEEK);
-        /// A connection without a request for this long is closed if a transaction is open; 0 means
-        /// never.
+        /// A connection without a request for this long is closed if a transaction is open; 0
+        /// disables it.
         idle_in_transaction_timeout: f64 = 300.0, Seconds(0.0, WEEK);
         /// A connection is closed if the client stops in the middle of a request, or does not read
-        /// its reply, for this long; 0 means never.
+        /// its reply, for this long; 0 disables it.
         progress_timeout: f64 = 30.0, Seconds(0.0, HOUR);
-        /// A statement that runs longer is interrupted; 0 means never.
+        /// A statement that runs longer is interrupted; 0 disables it.
         statement_timeout: f64 = 0.0, Seconds(0.0, WEEK);
         /// Has no effect: every query reads the node's own memory.
         local_reads: bool = true, Bool;
@@ -200,15 +200,15 @@ options! {
         /// A connection is closed if the client does not acknowledge sent data for this long; 0
         /// uses the default of the system.
         user_timeout_ms: u32 = 30_000, Integer(0, u32::MAX as u64);
-        /// The address at which the node answers health checks, Prometheus and browsers over HTTP.
-        /// By default there is none. Beyond loopback it needs TLS or `admin_token`.
+        /// The address at which the node serves health checks, metrics and the web console over
+        /// HTTP. By default there is none. Beyond loopback it needs TLS or `admin_token`.
         admin_address: Option<String> = None, ListenAddress;
         /// A token of at least 16 characters that requests to `admin_address` must contain, except
         /// those for `/livez` and `/readyz`. With it they need no client certificate.
         admin_token: Option<String> = None, Secret;
-        /// A file that contains the token. It is read again every `tls_reload_interval`.
+        /// A file that contains the token. It is reloaded every `tls_reload_interval`.
         admin_token_file: Option<PathBuf> = None, Path;
-        /// The least severe messages that are logged.
+        /// The minimum log level.
         log_level: LogLevel = LogLevel::Info, Keyword(LogLevel::KEYWORDS), at_runtime;
         /// The log level of executed statements. They are logged with their duration and without
         /// parameters.
@@ -223,18 +223,18 @@ options! {
 options! {
     /// Options of the supervisor, which starts and monitors the node process.
     SupervisorOptions {
-        /// Has no effect, like `DQLITE_ENGINE`: the engine is part of the executable.
+        /// Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
         engine: Option<PathBuf> = None, Path;
         /// The executable `dqlite`. By default it is searched for.
         executable: Option<PathBuf> = None, Path;
-        /// The time in which a node must start to accept connections. It is extended while the node
+        /// The timeout for a node to start accepting connections. It is extended while the node
         /// loads its data.
         start_timeout: f64 = 30.0, Seconds(0.001, 86_400.0);
         /// How long a start then waits for the node to become ready.
         ready_grace: f64 = 1.0, Seconds(0.0, HOUR);
-        /// The time in which a node must stop. After that its process is killed.
+        /// The timeout for a node to stop. After that its process is killed.
         stop_timeout: f64 = 10.0, Seconds(1.0, HOUR);
-        /// Starts the process again after a crash.
+        /// Restarts the process after a crash.
         restart: RestartPolicy = RestartPolicy::OnCrash, Keyword(RestartPolicy::KEYWORDS);
         /// The node stays down after more than this number of crashes within this number of
         /// seconds.

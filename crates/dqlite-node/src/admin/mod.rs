@@ -6,8 +6,8 @@
 //!  thread dqlite-admin:  requests ─► access ─► pages ◄────┴── NodeState
 //! ```
 //!
-//! It runs in a thread of its own and never waits for the engine or another node, so it answers
-//! while both are busy.
+//! It runs in a thread of its own and never waits for raft or another node, so it answers while
+//! both are busy.
 
 mod access;
 mod console;

@@ -1,4 +1,4 @@
-//! The answer to each path. No answer waits for the engine, the disk or another node.
+//! The answer to each path. No answer waits for raft, the disk or another node.
 
 use std::sync::Arc;
 use std::time::Duration;

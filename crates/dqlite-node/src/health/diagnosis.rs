@@ -113,7 +113,7 @@ pub fn diagnose(survey: &Survey) -> Diagnosis {
         Some(leader) => with_leader(survey, leader, &members),
         None if members.is_empty() => {
             let advice =
-                "the nodes that answer have no cluster yet: start the other nodes of their list";
+                "the reachable nodes have no cluster yet: start the other nodes of their list";
             Diagnosis::stopped(Verdict::Forming, advice.to_owned())
         }
         None => behind_silence(survey).unwrap_or_else(|| without_leader(&members)),
@@ -127,7 +127,9 @@ fn unreachable(survey: &Survey) -> Diagnosis {
             "a node runs and refuses this connection, so the cluster may be sound: {}",
             silence.reason
         ),
-        None => "no node answers from here: check the addresses, and that the nodes run".to_owned(),
+        None => {
+            "no node is reachable from here: check the addresses, and that the nodes run".to_owned()
+        }
     };
     Diagnosis::open(Verdict::Unreachable, advice)
 }
@@ -269,7 +271,7 @@ fn unchecked(members: &[MemberHealth<'_>]) -> Option<String> {
     };
     let names: Vec<&str> = old.iter().map(|member| &*member.info.address).collect();
     let names = names.join(", ");
-    (!old.is_empty()).then(|| format!("not checked on {names} (older or unmodified): {what}"))
+    (!old.is_empty()).then(|| format!("not checked on {names} (older or upstream): {what}"))
 }
 
 /// The diagnosis if a node follows a leader that does not answer the caller.
@@ -280,7 +282,7 @@ fn behind_silence(survey: &Survey) -> Option<Diagnosis> {
         let leader = named.or_else(found)?;
         let reason = survey.answer(leader).err()?.reason;
         let advice = format!(
-            "{} follows {leader}, which does not answer from here ({reason}). The cluster may be \
+            "{} follows {leader}, which is unreachable from here ({reason}). The cluster may be \
              sound",
             node.address
         );
@@ -298,7 +300,7 @@ fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
             || member.disk_state().is_some_and(|state| state != "ok")
             || stands_apart(member)
     };
-    let mut facts = vec![format!("{up} of {} voters answer", count(|_| true))];
+    let mut facts = vec![format!("{up} of {} voters respond", count(|_| true))];
     facts.extend(problems(members.iter().filter(is_cause)));
     let facts = facts.join("; ");
     if up >= majority {
@@ -318,7 +320,7 @@ fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
         }
         Some(_) if up + refusing < majority => {
             let advice = format!(
-                "{facts}. Only if they are lost for ever, run `dqlite recover` with the \
+                "{facts}. Only if they are permanently lost, run `dqlite recover` with the \
                  directories that are left"
             );
             Diagnosis::stopped(Verdict::NoQuorum, advice)

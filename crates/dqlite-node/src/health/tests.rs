@@ -272,7 +272,9 @@ async fn recovery_is_mentioned_only_if_no_majority_can_be_working() {
         cluster.is(Verdict::NoQuorum, advice).await;
     }
     let majority = Cluster::new(3).led_by(None).silent(3, Down);
-    majority.is(Verdict::NoLeader, "2 of 3 voters answer").await;
+    majority
+        .is(Verdict::NoLeader, "2 of 3 voters respond")
+        .await;
 }
 
 #[tokio::test]

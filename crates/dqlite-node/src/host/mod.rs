@@ -172,7 +172,7 @@ async fn start_anew(
     server: &mut Server,
 ) -> Result<NodeIdentity, HostError> {
     if let StartPlan::Lost { id } = plan {
-        let text = format!("the data of node {id} is gone: starting anew");
+        let text = format!("the data of node {id} is gone: starting with empty data");
         state.warn("data_lost", text);
         dir.set_aside()?;
     }

@@ -108,7 +108,7 @@ pub(crate) async fn rejoin(
         .is_err()
     {
         return Err(stay(
-            "no other member leads: this may be the best copy; start the others first",
+            "no other member is the leader: this may be the best copy; start the others first",
         ));
     }
     // The data stays until then. With an empty directory, the next start might found a cluster.
@@ -116,7 +116,7 @@ pub(crate) async fn rejoin(
     let aside = damaged_data::move_aside(dir.path());
     let aside = aside.map_err(|reason| HostError::data_dir(dir.path(), &reason))?;
     identity.store(dir, &config.address)?;
-    let text = format!("{reason}; moved to {}, joining anew", aside.display());
+    let text = format!("{reason}; moved to {}, rejoining", aside.display());
     state.warn("data_damaged", text);
     Ok((identity, config))
 }
@@ -134,7 +134,7 @@ async fn identify_again(
     config.initial_state = InitialState::Existing;
     config.node_id = None;
     let found = timeout(REJOIN_TIMEOUT, discovery::identify(&config, state, reach)).await;
-    let late = |_| HostError::Identity("the others do not answer any more".to_owned());
+    let late = |_| HostError::Identity("the other members no longer respond".to_owned());
     let identity = found.map_err(late)??;
     Ok((identity, config))
 }
@@ -169,7 +169,7 @@ fn damaged(dir: &DataDir, found: &[Damage], words: &str) -> HostError {
     };
     HostError::Damaged {
         path: dir.path().to_owned(),
-        reason: format!("the data is damaged: {}{raft}", list.join("; ")),
+        reason: format!("the data is corrupt: {}{raft}", list.join("; ")),
     }
 }
 

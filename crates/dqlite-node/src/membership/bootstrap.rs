@@ -44,9 +44,9 @@ pub enum BootstrapStep {
     Claim,
     /// Withdraw the claim, then probe again after a pause.
     Withdraw,
-    /// Create the cluster: start the engine with the bootstrap id.
+    /// Create the cluster: start raft with the bootstrap id.
     Bootstrap,
-    /// Start the engine with a new id and join the members found. Withdraws a claim.
+    /// Start raft with a new id and join the members found. Withdraws a claim.
     Join,
     /// These two addresses lead clusters without a common member.
     Conflict(String, String),

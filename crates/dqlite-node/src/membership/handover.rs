@@ -68,7 +68,7 @@ async fn give(
             leader: known,
         });
     }
-    let members = leader.members().await.ok_or("the leader does not answer")?;
+    let members = leader.members().await.ok_or("the leader is unreachable")?;
     let (mut plan, followers) = tokio::join!(plan(node, &members), followers(node, &members));
     caught_up_first(&mut plan.leadership, &followers);
     let taken = match plan.role.filter(|_| with_role) {

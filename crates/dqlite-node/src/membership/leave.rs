@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  transfer role and leadership ─► REMOVE(self) at the leader ─► read the list again
-//!        ▲ while a member can take them   (then the engine is stopped, and `left` is written)
+//!        ▲ while a member can take them   (then raft is stopped, and `left` is written)
 //! ```
 //!
 //! [`step`] decides from the current state. The loop calls it again after each step.
@@ -40,10 +40,10 @@ pub enum LeaveRefusal {
     #[error("this is the only member: stop it, or delete its directory, to end the cluster")]
     OnlyMember,
     /// No other member votes, and none that answers could.
-    #[error("this is the last voter, and no other member answers that could take its place")]
+    #[error("this is the last voter, and no other member responds that could take its place")]
     LastVoter,
     /// The remaining voters would have no majority.
-    #[error("only {online} of the {voters} other voters answer: without this one nothing works")]
+    #[error("only {online} of the {voters} other voters respond: without this one nothing works")]
     NoMajority {
         /// Number of other voters that answer.
         online: usize,
@@ -152,7 +152,7 @@ async fn advance(node: &NodeContext, tried: &mut bool, left: Duration) -> Result
     let mut leader = found.map_err(|_| LeaveError::Temporary("no leader found".to_owned()))?;
     let listed = leader.members().await;
     let listed =
-        listed.ok_or_else(|| LeaveError::Temporary("the leader does not answer".to_owned()))?;
+        listed.ok_or_else(|| LeaveError::Temporary("the leader is unreachable".to_owned()))?;
     let view = look(node, &listed).await;
     let next = step(
         Targets::from(&node.config),

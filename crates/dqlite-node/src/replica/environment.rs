@@ -78,7 +78,7 @@ impl Host for Environment {
     fn cannot_catch_up(&self, member: &Peer, bytes: u64) {
         let text = format!(
             "{} needs all data, {} MiB, which exceeds a message of 500 MiB or the free memory of \
-             this node; it cannot fetch a snapshot in pieces, so update it",
+             this node; it cannot fetch a snapshot in chunks, so upgrade it",
             member.address,
             bytes >> 20
         );

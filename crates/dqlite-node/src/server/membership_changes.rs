@@ -115,7 +115,7 @@ async fn silent(security: &Security, members: &[NodeInfo], id: u64) -> Option<Fa
         Err(reason) => Some(reason),
     }?;
     Some(refused(format_args!(
-        "{address} cannot become a voter while it does not answer ({reason})"
+        "{address} cannot become a voter while it is unreachable ({reason})"
     )))
 }
 

@@ -77,8 +77,8 @@ pub(super) fn bad_parameters() -> Failure {
 }
 
 pub(super) fn read_only() -> Failure {
-    let message = "refused: this connection only reads, from the memory of its own node (level \
-                   `local`); write on a connection with the level `leader`";
+    let message = "refused: this connection is read-only (consistency level `local`); write on a \
+                   connection with the consistency level `leader`";
     failure(Code::READONLY, message)
 }
 

@@ -352,7 +352,7 @@ impl<'a> Session<'a> {
         let text = self.checked(body.text())?;
         let why = match str::from_utf8(text) {
             Ok(sql) if sql.len() <= MAX_SQL_BYTES => return Ok(sql),
-            Ok(_) => "the SQL text is too long",
+            Ok(_) => "the SQL text is too long: the limit is 4 MiB",
             Err(_) => "the SQL text is not UTF-8; send such text as a parameter",
         };
         Err(self.refusal(RefusalReason::Sql, refused(why)))

@@ -5,18 +5,18 @@
 //! cluster.yaml  last known members, in the format of go-dqlite
 //! cluster-id    the id of the cluster, once the node knows it
 //! join          exists until the cluster has added the node
-//! forming       exists while the first start of the engine is unfinished
+//! forming       exists while the first start of raft is unfinished
 //! left          exists after this node has left or was removed
 //! node.lock     locked while the node process runs
 //! copy.part     an incomplete copy of another member's data
-//! copy          a complete one that replaces the engine's files
+//! copy          a complete one that replaces raft's files
 //! ```
 //!
 //! Files are written under a temporary name, synced and renamed, so they are complete or absent.
 //!
 //! A spare holds no raft data. So an identity without raft files only means lost data if the node
 //! was a voter or a stand-by; the directory of a spare starts as it is. Raft data without its
-//! metadata files is never started, because the engine would begin at term 0 over entries of later
+//! metadata files is never started, because raft would begin at term 0 over entries of later
 //! terms; see [`integrity`](crate::storage::integrity).
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -34,7 +34,7 @@ use crate::storage::raft_files;
 use crate::time::unix_ms;
 
 pub(crate) const CLUSTER_ID_FILE: &str = "cluster-id";
-/// The engine silently cuts longer paths when it appends file names.
+/// libdqlite silently cuts longer paths when it appends file names.
 const MAX_PATH_BYTES: usize = 894;
 /// Much more than any list of members needs.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -60,7 +60,7 @@ pub struct DirectoryContents {
     pub forming: bool,
     /// The content of `left`.
     pub left: Option<String>,
-    /// True if metadata, closed segments or snapshots of the engine exist.
+    /// True if metadata, closed segments or snapshots of raft exist.
     pub raft: bool,
 }
 
@@ -85,7 +85,7 @@ pub enum StartPlan {
         /// The lost identity.
         id: u64,
     },
-    /// Start the engine at once with this identity.
+    /// Start raft at once with this identity.
     Restart {
         /// The identity on disk.
         info: StoredIdentity,
@@ -94,7 +94,7 @@ pub enum StartPlan {
         /// True if the cluster has not added the node yet.
         joining: bool,
     },
-    /// Change the address in the engine's log, because this seems to be the only member.
+    /// Change the address in raft's log, because this seems to be the only member.
     NewAddress {
         /// The identity on disk, with the old address.
         info: StoredIdentity,
@@ -168,10 +168,10 @@ pub fn plan(
     }
 }
 
-/// The engine creates a new cluster in an empty directory if it has one of these ids.
+/// Raft creates a new cluster in an empty directory if it has one of these ids.
 pub const BOOTSTRAP_IDS: [u64; 2] = [0x2dc1_7185_8c31_55be, 1];
 
-/// Returns true if the engine creates a cluster with this id.
+/// Returns true if raft creates a cluster with this id.
 pub fn is_bootstrap(id: u64) -> bool {
     BOOTSTRAP_IDS.contains(&id)
 }
@@ -186,7 +186,7 @@ impl DataDir {
         let path = std::path::absolute(path).map_err(fail)?;
         let bytes = path.as_os_str().len();
         if bytes > MAX_PATH_BYTES {
-            let text = format!("the path has {bytes} bytes, the engine takes {MAX_PATH_BYTES}");
+            let text = format!("the path has {bytes} bytes, raft's limit is {MAX_PATH_BYTES}");
             return Err(HostError::data_dir(&path, &io::Error::other(text)));
         }
         DirBuilder::new()
@@ -264,7 +264,7 @@ impl DataDir {
             .map_err(fail)
     }
 
-    /// Call this after the first start of the engine.
+    /// Call this after the first start of raft.
     pub fn formed(&self) -> Result<(), HostError> {
         self.remove("forming")
             .map_err(|reason| HostError::data_dir(&self.path, &reason))
@@ -331,7 +331,7 @@ impl DataDir {
         }
     }
 
-    /// Returns true if metadata, closed segments or snapshots of the engine exist.
+    /// Returns true if metadata, closed segments or snapshots of raft exist.
     pub(crate) fn has_raft(&self) -> io::Result<bool> {
         for entry in fs::read_dir(&self.path)? {
             let name = entry?.file_name();

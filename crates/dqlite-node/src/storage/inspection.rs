@@ -121,7 +121,7 @@ impl Inspection {
             match StoredIdentity::parse(&text) {
                 Ok(info) => contents.info = Some(info),
                 Err(reason) => {
-                    let advice = "restore the file, or write it anew: ID, Address and Role";
+                    let advice = "restore the file, or recreate it: ID, Address and Role";
                     self.find(Severity::Damage, "info.yaml", reason, advice);
                 }
             }
@@ -130,7 +130,7 @@ impl Inspection {
             match parse_yaml(&text) {
                 Ok(members) => contents.cluster = Some(members),
                 Err(reason) => {
-                    let advice = "move the file aside; the node writes it anew";
+                    let advice = "move the file aside; the node recreates it";
                     self.find(Severity::Damage, "cluster.yaml", reason.to_string(), advice);
                 }
             }
@@ -161,8 +161,8 @@ impl Inspection {
             let advice = if numbers.is_some_and(|(_, index, _)| Some(index) < loaded) {
                 "check the disk; the node starts without this older snapshot, and replaces it"
             } else {
-                "if other members lead, start the node: it joins again with their data; otherwise \
-                 see `dqlite recover`"
+                "if the others have a leader, start the node: it rejoins with their data; \
+                 otherwise see `dqlite recover`"
             };
             self.find(Severity::Damage, &file, what, advice);
         }

@@ -456,16 +456,16 @@ fn explain_lists_each_rule() {
             "A3: no domain lacks a voter that it could have",
             "A4: 3 voters online, 3 wanted",
             "A5: no voter is offline",
-            "A6: 1 of 3 stand-bys present, and no spare answers",
+            "A6: 1 of 3 stand-bys present, and no spare responds",
         ]
     );
     assert_eq!(
         text(&[voter(1), voter(2), member(3, Role::Voter, Health::Offline)]),
-        ["A2: 2 of 3 voters present, and no other member answers"]
+        ["A2: 2 of 3 voters present, and no other member responds"]
     );
     assert_eq!(
         text(&[voter(1), member(2, Role::Spare, Health::Offline)]),
-        ["A1: 10.0.0.2:9001 (spare, offline for 14 s) should be a stand-by and does not answer"]
+        ["A1: 10.0.0.2:9001 (spare, offline for 14 s) should be a stand-by and is unreachable"]
     );
     assert_eq!(text(&[voter(1)]), ["A0: a lone member keeps its role"]);
 }

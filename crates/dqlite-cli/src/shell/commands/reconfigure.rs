@@ -28,7 +28,7 @@ pub(super) fn run(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     // Scripts for go-dqlite do not know the option.
     if is_confirmed.is_empty() && !shell.is_go_dqlite {
         let path = directory.display();
-        let danger = format!("the node of {path} becomes a cluster of its own");
+        let danger = format!("the node of {path} becomes a single-node cluster");
         if !shell.session.options().is_interactive {
             let text = format!("{danger}; --yes behind the command confirms that");
             return Err(ExitStatus::Unsafe.error(text));

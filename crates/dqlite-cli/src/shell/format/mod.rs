@@ -21,9 +21,9 @@ pub(crate) use value::{literal, quoted_name, text};
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Mode {
-    /// A table with lines, for people.
+    /// A human-readable table with borders.
     Table,
-    /// The same with Unicode lines.
+    /// The same with Unicode borders.
     Box,
     /// Aligned columns.
     Column,

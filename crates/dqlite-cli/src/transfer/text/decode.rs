@@ -90,7 +90,7 @@ impl TextReader {
                 let hint = if self.decoder.encoding() == UTF_8 {
                     ""
                 } else {
-                    " or a damaged file"
+                    " or a corrupt file"
                 };
                 return Err(Failure::bad_data(format!(
                     "the text is not {name} near byte {}: name another --encoding{hint}",

@@ -65,13 +65,13 @@ pub(super) struct TextOptions {
     /// this, it has the name of the file.
     #[arg(long, value_name = "TABLE")]
     pub(super) table: Option<String>,
-    /// The character between values. Without it, the file is examined.
+    /// The field separator. By default it is detected.
     #[arg(long, value_name = "CHARACTER")]
     pub(super) separator: Option<char>,
     /// The encoding of the file, such as windows-1252 or utf-16le.
     #[arg(long, value_name = "NAME")]
     pub(super) encoding: Option<String>,
-    /// The sign before decimals, for files that do not show it.
+    /// The decimal separator, for files that do not show it.
     #[arg(long, value_enum)]
     pub(super) decimal: Option<Decimal>,
     /// The number of lines above the header. Without it, a title is recognized.

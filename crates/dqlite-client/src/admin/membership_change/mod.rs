@@ -128,7 +128,7 @@ impl MembershipChange {
                 None => Err(rejected(format!("no member has the id {id}"))),
                 Some(_) if leader.id == *id => Ok(None),
                 Some(known) if known.role != Role::Voter => Err(rejected(format!(
-                    "{} is a {} and cannot lead",
+                    "{} is a {} and cannot become the leader",
                     known.address, known.role
                 ))),
                 Some(_) => Ok(Some(Request::Transfer { id: *id })),
@@ -136,7 +136,7 @@ impl MembershipChange {
             Self::Transfer { to: None } if leader.id != first_leader => Ok(None),
             Self::Transfer { to: None } if is_last_voter(leader, members) => {
                 Err(rejected(format!(
-                    "{} is the only voter; no other node can lead",
+                    "{} is the only voter; no other node can become the leader",
                     leader.address
                 )))
             }

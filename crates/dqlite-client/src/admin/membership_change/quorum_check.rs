@@ -72,7 +72,7 @@ impl QuorumCheck {
                     return Ok(Precondition::No);
                 }
                 Err(rejected(format!(
-                    "{address} does not answer, so it cannot catch up as a voter; start it first, \
+                    "{address} is unreachable, so it cannot catch up as a voter; start it first, \
                      or force it"
                 )))
             }

@@ -150,7 +150,7 @@ fn invalid_membership_changes_are_rejected() {
         ),
         (
             MembershipChange::Transfer { to: Some(3) },
-            "h3:1 is a spare and cannot lead",
+            "h3:1 is a spare and cannot become the leader",
         ),
     ] {
         let error = play(change, three(), 1).unwrap_err();
@@ -205,7 +205,7 @@ fn unreachable_node_is_not_promoted() {
     let add = || ChangeOperation::new(MembershipChange::add(4, "h4:1", Role::Voter).unwrap(), 1);
     let error = play_with(add(), three(), 1, &[4]).unwrap_err();
     assert!(
-        error.to_string().starts_with("h4:1 does not answer"),
+        error.to_string().starts_with("h4:1 is unreachable"),
         "{error}"
     );
     assert_eq!(

@@ -124,7 +124,7 @@ impl Search {
             return None;
         }
         let advice = if leaderless > 0 && unseen * 2 <= all {
-            ": no quorum. Start them again; only if they are lost for ever, run `dqlite recover`"
+            ": no quorum. Start them again; only if they are permanently lost, run `dqlite recover`"
         } else {
             " from here. Check that they run, and the network"
         };

@@ -280,8 +280,8 @@ fn search_error_lists_each_address() {
          h2:1  knows no leader (voter, election under way)\n  \
          h3:1  no answer in time\n  \
          db.example:9001  says h1:1 leads: connection refused\n  \
-         2 of 3 voters unreachable: no quorum. Start them again; only if they are lost for ever, \
-         run `dqlite recover`"
+         2 of 3 voters unreachable: no quorum. Start them again; only if they are permanently \
+         lost, run `dqlite recover`"
     );
     assert_eq!(error.attempts().len(), 4);
     assert!(error.is_retryable());

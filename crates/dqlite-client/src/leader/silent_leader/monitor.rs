@@ -61,7 +61,7 @@ fn ask_while_silent(config: &Config) {
                         target: "dqlite",
                         server = server.as_str(),
                         leader = leader.as_str(),
-                        "the server does not answer, and another one leads"
+                        "the server is unresponsive, and there is a new leader"
                     );
                     config.leader_cache.replaced(server, leader);
                     connection.end(leader);

@@ -155,7 +155,7 @@ fn server_without_local_reads_is_reported_at_once() {
     let error = Connection::open(&config).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoLeader);
     let text = error.to_string();
-    assert!(text.contains("does not answer local reads"), "{text}");
+    assert!(text.contains("does not serve local reads"), "{text}");
 }
 
 #[test]

@@ -41,7 +41,7 @@ pub enum PlanError {
     NoData(Vec<PathBuf>),
     /// Two directories belong to different clusters.
     #[error(
-        "{} and {} belong to different clusters: recover each cluster by itself",
+        "{} and {} belong to different clusters: recover each cluster separately",
         .0.display(), .1.display()
     )]
     DifferentClusters(PathBuf, PathBuf),

@@ -139,10 +139,7 @@ impl<'a> MemberView<'a> {
         }
         let other = other.describe();
         if is_promotion(from, to) {
-            return waits(
-                PAIR,
-                format!("{other} should be a {to} and does not answer"),
-            );
+            return waits(PAIR, format!("{other} should be a {to} and is unreachable"));
         }
         holds(PAIR, format!("{other} keeps its role: {reason}"))
     }
@@ -155,7 +152,7 @@ impl<'a> MemberView<'a> {
         }
         let able = self.of(|member| member.role != Role::Voter && member.is_online());
         if able.is_empty() {
-            return waits("A2", format!("{reason}, and no other member answers"));
+            return waits("A2", format!("{reason}, and no other member responds"));
         }
         let able = self.promotion_order(Role::Voter, able);
         self.ask(Role::Voter, &able, "A2", &reason)
@@ -209,7 +206,7 @@ impl<'a> MemberView<'a> {
             None => holds("A5", "no voter is offline"),
             Some(first) if online < wanted => {
                 let why = format!(
-                    "{} stays a voter until {wanted} others answer",
+                    "{} stays a voter until {wanted} others respond",
                     first.describe()
                 );
                 holds("A5", why)
@@ -228,7 +225,7 @@ impl<'a> MemberView<'a> {
         }
         let able = self.online(Role::Spare);
         if able.is_empty() {
-            return waits("A6", format!("{reason}, and no spare answers"));
+            return waits("A6", format!("{reason}, and no spare responds"));
         }
         let able = self.promotion_order(Role::StandBy, able);
         self.ask(Role::StandBy, &able, "A6", &reason)

@@ -126,7 +126,7 @@ pub fn report(names: &BTreeSet<String>) -> Option<String> {
     let list: Vec<String> = names.iter().map(lost).collect();
     (!list.is_empty()).then(|| {
         format!(
-            "the log was damaged; put aside: {}; writes that were acknowledged may be missing",
+            "the log was corrupt; moved aside: {}; writes that were acknowledged may be missing",
             list.join(", ")
         )
     })

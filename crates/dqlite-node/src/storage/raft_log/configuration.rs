@@ -1,4 +1,4 @@
-//! The members in a log, as the engine stores them.
+//! The members in a log, as raft stores them.
 
 use dqlite_proto::{NodeInfo, Role};
 
