@@ -128,7 +128,14 @@ class Cluster:
 
     def pause(self, node: Node | None = None) -> Node:
         """Pause the process of a node, by default of the leader, with SIGSTOP."""
-        return self._signal(node, signal.SIGSTOP)
+        paused = self._signal(node, signal.SIGSTOP)
+        # On a busy machine, threads still answer for a moment after the signal.
+        self._until(
+            lambda: set(_thread_states(paused)) <= set("TtDZ") or None,
+            PATIENCE_S,
+            f"node {paused.address} still runs",
+        )
+        return paused
 
     def resume(self, node: Node) -> None:
         """Continue a paused node; nothing happens if it is not paused."""
@@ -172,12 +179,7 @@ class Cluster:
 
     def _is_runnable(self) -> bool:
         """Return whether a thread of a node runs or waits for a CPU."""
-        for node in self.nodes:
-            with contextlib.suppress(OSError):
-                threads = Path(f"/proc/{node.pid}/task").iterdir()
-                if any(_stat(thread)[0] == "R" for thread in threads):
-                    return True
-        return False
+        return any("R" in _thread_states(node) for node in self.nodes)
 
     def _signal(self, node: Node | None, number: signal.Signals) -> Node:
         chosen = self.wait_for_leader() if node is None else node
@@ -219,6 +221,15 @@ def free_addresses(count: int) -> list[str]:
                 dialled.recv(1)
         addresses.append(f"{host}:{port}")
     return addresses
+
+
+def _thread_states(node: Node) -> list[str]:
+    """Return the letter that the kernel shows for each thread of a node."""
+    states: list[str] = []
+    with contextlib.suppress(OSError):
+        for thread in Path(f"/proc/{node.pid}/task").iterdir():
+            states.append(_stat(thread)[0])  # noqa: PERF401 - a thread may end meanwhile
+    return states
 
 
 def _stat(task: Path) -> list[str]:

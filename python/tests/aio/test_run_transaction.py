@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
 import time
 
 import pytest
@@ -192,11 +190,10 @@ async def test_silent_leader_leaves_time_for_another(own_trio):
         await conn.execute("create table t(a)")
         with dqlite.connect(own_trio.addresses, database="app") as sync:
             assert sync.fetchval("select 1") == 1
-            leader = own_trio.leader()
-            os.kill(leader.pid, signal.SIGSTOP)
+            leader = own_trio.pause()
             try:
                 await conn.run_transaction(add, timeout=40)
                 sync.run_transaction(lambda c: c.execute("insert into t values (2)"), timeout=40)
             finally:
-                os.kill(leader.pid, signal.SIGCONT)
+                own_trio.resume(leader)
             assert sync.fetchval("select count(*) from t") == 2

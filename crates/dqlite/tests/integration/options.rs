@@ -202,11 +202,13 @@ fn id_is_known_before_start() {
     );
     let joins = || builder().cluster(["127.0.0.1:9001", "127.0.0.1:9002"]);
     assert_eq!(joins().build().unwrap().id(), 0);
+    assert_eq!(joins().node_id(5).build().unwrap().id(), 5);
     std::fs::write(
         data.join("info.yaml"),
         "ID: 77\nAddress: 127.0.0.1:9001\nRole: 0\n",
     )
     .unwrap();
     assert_eq!(joins().build().unwrap().id(), 77);
-    assert_eq!(joins().node_id(5).build().unwrap().id(), 5);
+    // The option counts at the first start only.
+    assert_eq!(joins().node_id(5).build().unwrap().id(), 77);
 }

@@ -179,10 +179,11 @@ impl<D: Driver> ConnectionCore<D> {
             },
         };
         self.rolls_back_if_dropped = false;
-        // The token was new, so no earlier attempt took effect, unless this leader was replaced.
+        // The token was new, so no earlier attempt took effect. But an error that allows another
+        // attempt may mean that this leader was replaced, and knows only old tokens.
         attempts
             .in_doubt
-            .take_if(|_| !failure.commit && failure.retry != Retry::Elsewhere);
+            .take_if(|_| !failure.commit && failure.retry == Retry::No);
         if let Some(pause) = attempts.retry_state.after(failure, clock::now()) {
             D::sleep(pause).await;
             return None;
