@@ -57,7 +57,7 @@ fn await_verdict(target: &str, verdict: &str) -> Value {
     .unwrap()
 }
 
-fn assert_healthy(report: &serde_json::Value, leader: &str, follower: &str) {
+fn assert_healthy(report: &Value, leader: &str, follower: &str) {
     assert_eq!(report["verdict"], "healthy");
     assert_eq!(report["can_commit"], true);
     assert_eq!(report["failure_tolerance"], 1);

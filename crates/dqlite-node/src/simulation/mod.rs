@@ -18,6 +18,7 @@ mod membership;
 mod network;
 mod process;
 mod raft;
+mod rare_orders;
 mod scenario;
 mod server;
 mod tests;
@@ -101,10 +102,7 @@ enum Step {
 /// Runs the scenario of a seed.
 fn run(seed: u64, is_traced: bool) -> History {
     let mut world = World::new(seed, is_traced);
-    world.trace(format_args!("{:?}", world.scenario));
-    (0..world.scenario.members).for_each(|server| world.install(server));
-    world.plan(Duration::ZERO, Event::Request);
-    world.run_until("no cluster has formed", World::is_complete);
+    world.form_cluster();
 
     world.phase = Phase::Faults;
     world.plan(Duration::ZERO, Event::Fault(None));
@@ -142,6 +140,13 @@ impl World {
             lost_id: None,
             is_traced,
         }
+    }
+
+    fn form_cluster(&mut self) {
+        self.trace(format_args!("{:?}", self.scenario));
+        (0..self.scenario.members).for_each(|server| self.install(server));
+        self.plan(Duration::ZERO, Event::Request);
+        self.run_until("no cluster has formed", Self::is_complete);
     }
 
     fn plan(&mut self, delay: Duration, event: Event) {

@@ -1,0 +1,87 @@
+//! Orders of faults that random runs seldom reach. The checks of each step apply here, too.
+
+use std::time::Duration;
+
+use dqlite_raft::Change;
+
+use super::{Phase, World};
+
+const LEADER: usize = 0;
+const FOR_EVER: Duration = Duration::from_hours(1);
+
+/// Idle clusters of three with good clocks, and with different timing.
+fn clusters() -> impl Iterator<Item = World> {
+    let worlds = (0..).map(|seed| World::new(seed, false));
+    let fits = |world: &World| world.scenario.members == 3 && world.scenario.has_good_clocks();
+    worlds.filter(fits).take(12).map(|mut world| {
+        world.form_cluster();
+        world.phase = Phase::Quiet;
+        world.run_until("the replicas have not caught up", World::is_caught_up);
+        assert!(world.servers[LEADER].status().is_elected());
+        world
+    })
+}
+
+fn separate(world: &mut World, one: usize, other: usize) {
+    world.network.link(one, other).cut = FOR_EVER;
+    world.network.link(other, one).cut = FOR_EVER;
+}
+
+fn has_successor(world: &World) -> bool {
+    (1..3).any(|server| world.servers[server].status().is_elected())
+}
+
+const fn ms(milliseconds: u64) -> Duration {
+    Duration::from_millis(milliseconds)
+}
+
+#[test]
+fn restarted_voter_elects_nobody_during_the_lease() {
+    for mut world in clusters() {
+        separate(&mut world, LEADER, 2);
+        world.run_for(ms(1000));
+        separate(&mut world, LEADER, 1);
+        world.turn_off(1, Duration::ZERO);
+        world.run_until("no successor", has_successor);
+        world.run_for(ms(300));
+    }
+}
+
+#[test]
+fn late_message_of_a_failed_transfer_elects_nobody_during_the_lease() {
+    for mut world in clusters() {
+        let successor = world.servers[2].running().own.id;
+        world.network.link(LEADER, 2).late = (world.now + ms(1), ms(450));
+        world.network.link(2, LEADER).cut = FOR_EVER;
+        let raft = &world.servers[LEADER].running().raft;
+        raft.change(Change::Transfer(successor), Box::new(drop));
+        // It keeps its leader while it waits for the message.
+        world.servers[2].stalls.raft = world.now + ms(440);
+        world.settle(LEADER);
+        world.run_for(ms(430));
+        separate(&mut world, LEADER, 1);
+        separate(&mut world, LEADER, 2);
+        world.run_until("no successor", has_successor);
+        world.run_for(ms(300));
+    }
+}
+
+#[test]
+fn voter_with_the_longer_log_and_the_older_term_is_elected() {
+    for mut world in clusters() {
+        for other in 1..3 {
+            separate(&mut world, LEADER, other);
+            world.servers[other].stalls.disk = FOR_EVER;
+        }
+        world.servers[LEADER].running().raft.barrier(Box::new(drop));
+        world.run_until("no successor", has_successor);
+        for server in 1..3 {
+            let leads = world.servers[server].status().is_elected();
+            world.turn_off(server, if leads { FOR_EVER } else { Duration::ZERO });
+        }
+        world.run_for(ms(1000));
+        world.network.repair();
+        let has_leader = |world: &World| world.servers.iter().any(|it| it.status().is_elected());
+        world.run_until("two of three elect no leader", has_leader);
+    }
+}
