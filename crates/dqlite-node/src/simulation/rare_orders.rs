@@ -13,7 +13,7 @@ const FOR_EVER: Duration = Duration::from_hours(1);
 fn clusters() -> impl Iterator<Item = World> {
     let worlds = (0..).map(|seed| World::new(seed, false));
     let fits = |world: &World| world.scenario.members == 3 && world.scenario.has_good_clocks();
-    worlds.filter(fits).take(12).map(|mut world| {
+    worlds.filter(fits).take(30).map(|mut world| {
         world.form_cluster();
         world.phase = Phase::Quiet;
         world.run_until("the replicas have not caught up", World::is_caught_up);
@@ -69,12 +69,17 @@ fn late_message_of_a_failed_transfer_elects_nobody_during_the_lease() {
 #[test]
 fn voter_with_the_longer_log_and_the_older_term_is_elected() {
     for mut world in clusters() {
-        for other in 1..3 {
-            separate(&mut world, LEADER, other);
-            world.servers[other].stalls.disk = FOR_EVER;
-        }
+        (1..3).for_each(|other| separate(&mut world, LEADER, other));
         world.servers[LEADER].running().raft.barrier(Box::new(drop));
-        world.run_until("no successor", has_successor);
+        // The others begin two terms, and may lose the first entry of each.
+        for _ in 0..2 {
+            for other in 1..3 {
+                world.turn_off(other, Duration::ZERO);
+                world.turn_on(other);
+                world.servers[other].stalls.disk = FOR_EVER;
+            }
+            world.run_until("no successor", has_successor);
+        }
         for server in 1..3 {
             let leads = world.servers[server].status().is_elected();
             world.turn_off(server, if leads { FOR_EVER } else { Duration::ZERO });
