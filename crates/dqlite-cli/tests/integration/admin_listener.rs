@@ -290,7 +290,7 @@ fn node_with_a_secret_serves_probes_and_the_owner_of_the_token() {
             (&anybody, "/metrics", TOKEN, by_token),
             (owner.files(), "/metrics", TOKEN, "200"),
         ] {
-            let answer = get_with_tls(&admin, &files, path, token);
+            let answer = get_with_tls(&admin, files, path, token);
             assert!(answer.contains(status), "{path} with {token:?}: {answer}");
         }
     }
