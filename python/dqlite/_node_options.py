@@ -155,8 +155,6 @@ class NodeOptions(TypedDict, total=False):
     admin_token: text
         A token of at least 16 characters that requests to `admin_address` must contain, except
         those for `/livez` and `/readyz`. With it they need no client certificate.
-    admin_token_file: path
-        A file that contains the token. It is reloaded every `tls_reload_interval`.
     log_level: error, warn, info, debug, trace; default info
         The minimum log level.
     trace_sql: off, error, warn, info, debug, trace; default off
@@ -166,6 +164,8 @@ class NodeOptions(TypedDict, total=False):
         Logs statements that take longer than this; 0 logs none.
     leader_probe_limit: integer, 1 to 256; default 10
         The maximum number of nodes that are asked for the leader at the same time.
+    admin_token_file: path
+        A file that contains the admin token. It is reloaded every `tls_reload_interval`.
     engine: path
         Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
@@ -231,11 +231,11 @@ class NodeOptions(TypedDict, total=False):
     user_timeout_ms: int | None
     admin_address: str | None
     admin_token: str | None
-    admin_token_file: Path | None
     log_level: Literal["error", "warn", "info", "debug", "trace"] | None
     trace_sql: Literal["off", "error", "warn", "info", "debug", "trace"] | None
     slow_statement_ms: int | None
     leader_probe_limit: int | None
+    admin_token_file: Path | None
     engine: Path | None
     executable: Path | None
     start_timeout: float | None

@@ -20,6 +20,7 @@ use dqlite_control::{
     write as write_message,
 };
 use dqlite_node::command::Command;
+use dqlite_node::config::ExtraConfig;
 use dqlite_node::config::runtime::RuntimeChanges;
 use dqlite_node::in_flight::InFlight;
 use dqlite_node::{ENGINE_VERSION, HostError, exit_now, host};
@@ -84,14 +85,14 @@ fn serve(parent: &Parent, started: Instant) -> i32 {
 
 /// Reads the options and configures the process. Returns `None` if the application ended before it
 /// sent options.
-fn prepare(lines: &mut impl BufRead) -> Result<Option<NodeConfig>, HostError> {
+fn prepare(lines: &mut impl BufRead) -> Result<Option<(NodeConfig, ExtraConfig)>, HostError> {
     let Some(options) = read_options(lines)? else {
         return Ok(None);
     };
     let config = NodeConfig::from_options(&options).map_err(HostError::Config)?;
     log::to_stderr(config.log_level);
     raise_descriptor_limit();
-    Ok(Some(config))
+    Ok(Some((config, ExtraConfig::read_checked(&options))))
 }
 
 /// The event about libdqlite, which is a part of this executable.
@@ -148,7 +149,7 @@ fn raise_descriptor_limit() {
 
 /// Runs the host, with one thread that reads commands and one that writes events.
 fn run_host(
-    config: NodeConfig,
+    config: (NodeConfig, ExtraConfig),
     process: host::ProcessResources,
     lines: BufReader<Stdin>,
     parent: &Parent,

@@ -192,7 +192,7 @@ mod tests {
             (
                 "HTTP/1.0 503 x\r\n\r\nh:2\n",
                 "/leader",
-                "h:2 leads, not this node",
+                "the leader is h:2, not this node",
             ),
             (
                 "HTTP/1.0 404 x\r\n\r\nno",

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::{InitialState, NodeConfig, OptionSpec, ValueType, find, is_given};
+use super::{ExtraConfig, InitialState, NodeConfig, OptionSpec, ValueType, find, is_given};
 use crate::{Options, address};
 
 /// The shortest valid `admin_token`.
@@ -134,12 +134,15 @@ fn contradictions(options: &Options) -> Vec<Complaint> {
         found.push(Complaint::missing("secret", &reason));
     }
     found.extend(missing_tls_files(options));
-    found.extend(wrong_admin_token(&config));
+    found.extend(wrong_admin_token(
+        &config,
+        &ExtraConfig::read_checked(options),
+    ));
     found
 }
 
-fn wrong_admin_token(config: &NodeConfig) -> Option<Complaint> {
-    let (option, reason) = match (&config.admin_token, &config.admin_token_file) {
+fn wrong_admin_token(config: &NodeConfig, extra: &ExtraConfig) -> Option<Complaint> {
+    let (option, reason) = match (&config.admin_token, &extra.admin_token_file) {
         (Some(_), Some(_)) => ("admin_token", "and admin_token_file exclude each other"),
         (Some(token), _) if token.len() < MIN_TOKEN_BYTES => {
             ("admin_token", "must have at least 16 characters")

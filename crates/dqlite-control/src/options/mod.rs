@@ -1,8 +1,8 @@
 //! The options of a node: one table of names, types, ranges and defaults.
 //!
-//! An option is a row in `table.rs`. The row defines the field of [`NodeConfig`] or
-//! [`SupervisorOptions`], the check of its value, and its entry in `dqlite node --help` and in the
-//! manual. `cargo test -p dqlite-control` says which generated documentation is out of date.
+//! An option is a row in `table.rs`. The row defines the field of [`NodeConfig`], [`ExtraConfig`]
+//! or [`SupervisorOptions`], the check of its value, and its entry in `dqlite node --help` and in
+//! the manual. `cargo test -p dqlite-control` says which generated documentation is out of date.
 
 mod check;
 mod documentation;
@@ -22,7 +22,7 @@ pub use enums::{
     InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TrailingStrategy,
     TwoNode,
 };
-pub use table::{Id, NodeConfig, SupervisorOptions, UnixSocket};
+pub use table::{ExtraConfig, Id, NodeConfig, SupervisorOptions, UnixSocket};
 pub use value_type::ValueType;
 
 /// The id of a node that creates a cluster without knowing any other node. go-dqlite uses the same

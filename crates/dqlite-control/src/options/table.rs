@@ -28,40 +28,45 @@ const YEAR: f64 = 31_536_000.0;
 /// may need all missing entries in one message: those behind the last snapshot and those since.
 const MAX_LOG_ENTRIES: u64 = 130_000;
 
-/// Defines a struct with one field for each option, and the table of their definitions.
+/// Defines structs with one field for each option, and in one of them the table of all rows.
 ///
 /// A row is: description, name, type, default, range, and `at_runtime` if the option can be changed
 /// while the node runs.
 macro_rules! options {
-    ($(#[$about:meta])* $config:ident { $(
+    ($table:ident; $($(#[$about:meta])* $config:ident { $(
         $(#[doc = $description:literal])+
         $name:ident: $type:ty = $default:expr, $value_type:expr $(, $at_runtime:ident)?;
-    )* }) => {
-        $(#[$about])*
-        #[derive(Clone, Debug, PartialEq)]
-        pub struct $config {
-            $($(#[doc = $description])+ pub $name: $type,)*
-        }
+    )* })+) => {
+        $(
+            $(#[$about])*
+            #[derive(Clone, Debug, PartialEq)]
+            pub struct $config {
+                $($(#[doc = $description])+ pub $name: $type,)*
+            }
 
-        impl $config {
-            /// The definitions of these options.
-            pub const OPTIONS: &[OptionSpec] = &[$(OptionSpec {
+            impl $config {
+                fn read(options: &Options) -> Self {
+                    Self { $($name: read(options, stringify!($name), $default),)* }
+                }
+            }
+        )+
+
+        impl $table {
+            /// The definitions of the options.
+            pub const OPTIONS: &[OptionSpec] = &[$($(OptionSpec {
                 name: stringify!($name),
                 value_type: $value_type,
                 changes_at_runtime: <[&str]>::len(&[$(stringify!($at_runtime))?]) > 0,
                 description: concat!($($description),+).trim_ascii(),
                 default: || to_json::<$type>(&$default),
                 parse: |value| parse::<$type>(value).map(drop),
-            }),*];
-
-            fn read(options: &Options) -> Self {
-                Self { $($name: read(options, stringify!($name), $default),)* }
-            }
+            },)*)+];
         }
     };
 }
 
 options! {
+    NodeConfig;
     /// Options of the node process.
     NodeConfig {
         /// The address that clients and other nodes connect to.
@@ -206,8 +211,6 @@ options! {
         /// A token of at least 16 characters that requests to `admin_address` must contain, except
         /// those for `/livez` and `/readyz`. With it they need no client certificate.
         admin_token: Option<String> = None, Secret;
-        /// A file that contains the token. It is reloaded every `tls_reload_interval`.
-        admin_token_file: Option<PathBuf> = None, Path;
         /// The minimum log level.
         log_level: LogLevel = LogLevel::Info, Keyword(LogLevel::KEYWORDS), at_runtime;
         /// The log level of executed statements. They are logged with their duration and without
@@ -218,9 +221,17 @@ options! {
         /// The maximum number of nodes that are asked for the leader at the same time.
         leader_probe_limit: u32 = 10, Integer(1, 256), at_runtime;
     }
+    /// Further options of the node process. Programs may name all fields of [`NodeConfig`], so that
+    /// gets no more.
+    #[non_exhaustive]
+    ExtraConfig {
+        /// A file that contains the admin token. It is reloaded every `tls_reload_interval`.
+        admin_token_file: Option<PathBuf> = None, Path;
+    }
 }
 
 options! {
+    SupervisorOptions;
     /// Options of the supervisor, which starts and monitors the node process.
     SupervisorOptions {
         /// Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
@@ -322,6 +333,13 @@ impl NodeConfig {
             UnixSocket::Enabled(true) => Some(self.data_dir.join("node.sock")),
             UnixSocket::At(path) => Some(path.clone()),
         }
+    }
+}
+
+impl ExtraConfig {
+    /// Reads options that were checked against [`NodeConfig::OPTIONS`].
+    pub fn read_checked(options: &Options) -> Self {
+        Self::read(options)
     }
 }
 

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use dqlite_client::tls::Tls;
 
 use super::token::Token;
-use crate::config::{Complaint, NodeConfig, address};
+use crate::config::{Complaint, ExtraConfig, NodeConfig, address};
 use crate::error::HostError;
 use crate::tls::{Security, is_loopback};
 
@@ -49,13 +49,17 @@ pub(super) enum Refusal {
 
 impl Access {
     /// Reads the options. Returns `None` if there is no admin listener.
-    pub(super) fn new(config: &NodeConfig, security: &Security) -> Result<Option<Self>, HostError> {
+    pub(super) fn new(
+        config: &NodeConfig,
+        extra: &ExtraConfig,
+        security: &Security,
+    ) -> Result<Option<Self>, HostError> {
         let Some(given) = &config.admin_address else {
             return Ok(None);
         };
         let address = address::to_listen_on(given).unwrap_or_else(|_| given.clone());
         let host = address::host(&address);
-        let token = Token::new(config)?;
+        let token = Token::new(config, extra)?;
         let tls = security.tls().filter(|_| !is_loopback(&host)).cloned();
         if !is_loopback(&host) && tls.is_none() && token.is_none() {
             let reason = "other machines can reach it: set admin_token, or secret or tls_cert";
@@ -136,7 +140,12 @@ mod tests {
             "address": "db1:9001", "data_dir": "/n", "admin_address": address, "admin_token": token,
         });
         let config = NodeConfig::from_options(options.as_object().unwrap()).unwrap();
-        Access::new(&config, &Security::default()).map(Option::unwrap)
+        Access::new(
+            &config,
+            &ExtraConfig::read_checked(options.as_object().unwrap()),
+            &Security::default(),
+        )
+        .map(Option::unwrap)
     }
 
     #[test]
@@ -200,7 +209,11 @@ mod tests {
                 "admin_token": token, "secret": "7f3c1be09a5d4e2288c46f0b1d9e3a57",
             });
             let config = NodeConfig::from_options(options.as_object().unwrap()).unwrap();
-            let access = Access::new(&config, &Security::load(&config).unwrap());
+            let access = Access::new(
+                &config,
+                &ExtraConfig::read_checked(options.as_object().unwrap()),
+                &Security::load(&config).unwrap(),
+            );
             let checked = access.unwrap().unwrap().check(transport, header, None);
             assert_eq!(checked, verdict, "{token:?} {transport:?} {header:?}");
         }

@@ -28,8 +28,8 @@ use tokio::sync::oneshot;
 use self::access::Access;
 use self::observations::Observations;
 use self::pages::Pages;
-use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
+use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
 use crate::node_context::NodeContext;
 use crate::node_state::NodeState;
@@ -45,12 +45,12 @@ pub(crate) struct AdminListener {
 impl AdminListener {
     /// Starts to listen if the options contain an address for it.
     pub(crate) fn start(
-        config: &NodeConfig,
+        (config, extra): (&NodeConfig, &ExtraConfig),
         state: &Arc<NodeState>,
         security: &Security,
         live: &Arc<RuntimeOptions>,
     ) -> Result<Option<Self>, HostError> {
-        let Some(access) = Access::new(config, security)? else {
+        let Some(access) = Access::new(config, extra, security)? else {
             return Ok(None);
         };
         let address = access.address().to_owned();

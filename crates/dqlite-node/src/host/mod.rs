@@ -28,7 +28,7 @@ use self::running_node::{BEAT, End, RunningNode};
 use self::stop::StopPlan;
 use crate::admin::AdminListener;
 use crate::command::{Bye, Command};
-use crate::config::{Id, NodeConfig};
+use crate::config::{ExtraConfig, Id, NodeConfig};
 use crate::error::HostError;
 use crate::in_flight::InFlight;
 use crate::membership::discovery::{self, NodeIdentity};
@@ -55,7 +55,7 @@ pub struct ProcessResources {
 /// socket and the lock are then released, unless raft did not stop in time. It then
 /// keeps a thread for ever, so the process must exit without waiting for it.
 pub async fn run(
-    config: NodeConfig,
+    (config, extra): (NodeConfig, ExtraConfig),
     process: ProcessResources,
     events: mpsc::Sender<FromNode>,
     mut commands: mpsc::Receiver<Command>,
@@ -69,7 +69,7 @@ pub async fn run(
     let _renewal = CertificateReloader::begin(every, &security, &state);
     let sessions = SessionSettings::new(&config, Arc::clone(&handler.live), process.in_flight);
     let mut server = Server::bind(&config, Arc::clone(&state), security.clone(), sessions).await?;
-    let admin = AdminListener::start(&config, &state, &security, &handler.live)?;
+    let admin = AdminListener::start((&config, &extra), &state, &security, &handler.live)?;
     warn_if_exposed(&security, &state);
     let (identity, joining) = match plan {
         StartPlan::Restart {
