@@ -135,6 +135,15 @@ pub struct raft_request_vote {
     pub pre_vote: bool,
 }
 
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct raft_request_vote_result {
+    pub version: c_int,
+    pub term: u64,
+    pub vote_granted: bool,
+    pub pre_vote: bool,
+}
+
 /// `install_snapshot` is the largest of all kinds.
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -142,6 +151,7 @@ pub union raft_message_body {
     pub append_entries: raft_append_entries,
     pub append_entries_result: raft_append_entries_result,
     pub request_vote: raft_request_vote,
+    pub request_vote_result: raft_request_vote_result,
     pub install_snapshot: raft_install_snapshot,
 }
 
@@ -407,7 +417,6 @@ unsafe extern "C" {
     ) -> c_int;
     pub fn progressMatchIndex(raft: *mut raft, position: c_uint) -> u64;
     pub fn progressRebuildArray(raft: *mut raft, members: *const raft_configuration) -> c_int;
-    pub fn recvBumpCurrentTerm(raft: *mut raft, term: u64) -> c_int;
     pub fn uvDecodeMessage(
         kind: u16,
         header: *const raft_buffer,

@@ -5,7 +5,7 @@
 //! | A node votes only an election timeout after its start. | The leader's lease can outlast it. |
 //! | A node votes once in a term. | A leader that hands over also votes for its successor. |
 //! | A member votes whatever its role. | A new voter that lacks its promotion blocks elections. |
-//! | A candidate takes the term of another. | One has the log, the other the term; none wins. |
+//! | A refusal tells a newer term. | One voter has the log, the other the term, and none wins. |
 //! | The only voter begins a new term. | It can write two entries with one term and index. |
 
 use dqlite_raft_sys as sys;
@@ -29,12 +29,6 @@ impl Driver {
         if is_early || (is_second && !request.pre_vote) {
             return;
         }
-        // A pre-vote names the term that its candidate would begin.
-        let candidate_term = request.term.saturating_sub(1);
-        if request.pre_vote && state == sys::RAFT_CANDIDATE && candidate_term > term {
-            // SAFETY: a running raft, outside of its callbacks, and a newer term.
-            self.stored(unsafe { sys::recvBumpCurrentTerm(self.raft(), candidate_term) });
-        }
         let own = self.own_server();
         // SAFETY: `own` is null or in raft's list, which a request for a vote does not replace.
         // The rest is the caller's promise.
@@ -49,6 +43,11 @@ impl Driver {
             self.deliver(message);
             (*own).role = role;
         }
+    }
+
+    /// Raft answers a pre-vote with the term that was asked for, even if its own is newer.
+    pub(super) fn complete_vote(&self, answer: &mut sys::raft_request_vote_result) {
+        answer.term = answer.term.max(self.read(|raft| raft.current_term));
     }
 
     /// Call this when raft has become the leader. The only voter does so without an election.

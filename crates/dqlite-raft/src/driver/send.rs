@@ -52,6 +52,8 @@ pub(super) unsafe extern "C" fn send(
                 if kind == sys::RAFT_IO_APPEND_ENTRIES_RESULT {
                     let answer = &mut message.body.append_entries_result;
                     answer.features |= driver.features() | driver.lease.features(answer.term);
+                } else if kind == sys::RAFT_IO_REQUEST_VOTE_RESULT {
+                    driver.complete_vote(&mut message.body.request_vote_result);
                 }
                 let again = Some((message, CStr::from_ptr(message.server_address).to_owned()));
                 driver.transmit(&message, (0, 0), again, done);
