@@ -40,3 +40,11 @@ fn seed_repeats_its_run() {
         assert_ne!(first.fingerprint(), other.fingerprint());
     }
 }
+
+/// Another order of events gives these seeds other runs, so they guard only as long as that stays.
+#[test]
+fn seeds_that_have_found_rare_faults_pass() {
+    for seed in [22_828, 34_754, 36_374] {
+        assert!(run(seed, false).counts.terms > 1);
+    }
+}

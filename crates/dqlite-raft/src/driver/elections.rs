@@ -6,6 +6,7 @@
 //! | A node votes once in a term. | A leader that hands over also votes for its successor. |
 //! | A member votes whatever its role. | A new voter that lacks its promotion blocks elections. |
 //! | A refusal tells a newer term. | One voter has the log, the other the term, and none wins. |
+//! | A node that still hands over does not take over. | Raft stops when it has won. |
 //! | The only voter begins a new term. | It can write two entries with one term and index. |
 
 use dqlite_raft_sys as sys;
@@ -43,6 +44,11 @@ impl Driver {
             self.deliver(message);
             (*own).role = role;
         }
+    }
+
+    /// Returns true if this node may follow a leader's request to become its successor.
+    pub(super) fn may_take_over(&self) -> bool {
+        !self.is_unwritable() && !self.leadership.is_transferring.get()
     }
 
     /// Raft answers a pre-vote with the term that was asked for, even if its own is newer.

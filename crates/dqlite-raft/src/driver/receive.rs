@@ -65,7 +65,7 @@ unsafe extern "C" fn receive(io: *mut sys::raft_io, message: *mut sys::raft_mess
                 driver.deliver(message);
             }
             sys::RAFT_IO_REQUEST_VOTE => driver.receive_candidate(message),
-            sys::RAFT_IO_TIMEOUT_NOW if driver.is_unwritable() => {}
+            sys::RAFT_IO_TIMEOUT_NOW if !driver.may_take_over() => {}
             _ => driver.deliver(message),
         }
     }
