@@ -4,11 +4,11 @@
 //! chaos EXECUTABLE --duration 300 --seed 7 --nodes 3 --python .venv/bin/python
 //! ```
 //!
-//! First it checks itself: a client that repeats writes with an unknown effect, and one that reads
-//! stale values, must be found. The exit status is 1 if something was lost, doubled or stale, if a
-//! cluster with a majority stopped serving, or if a node ended and no fault explains it. Whatever
-//! it did ends with it, even if it is killed: the nodes are its children, their networks and disks
-//! belong to its process, and a frozen disk is thawed.
+//! First it checks itself: clients that repeat writes with an unknown effect, read stale values, or
+//! split their transactions must be found. The exit status is 1 if something was lost, doubled,
+//! stale or not serializable, if a cluster with a majority stopped serving, or if a node ended and
+//! no fault explains it. Whatever it did ends with it, even if it is killed: the nodes are its
+//! children, their networks and disks belong to its process, and a frozen disk is thawed.
 
 #![expect(
     clippy::print_stdout,
@@ -30,9 +30,9 @@ use dqlite_testkit::chaos::network::Network;
 use dqlite_testkit::chaos::{Error, Machines, Settings, run};
 use nix::sys::signal::{SigSet, Signal};
 
-/// The time in which a mistake must be found.
+/// The time in which the mistakes must be found.
 const SELF_TEST_TIMEOUT: Duration = Duration::from_mins(1);
-/// One attempt to find it.
+/// One attempt to find them.
 const SELF_TEST_TIME: Duration = Duration::from_secs(3);
 /// The exit status that shells use for Ctrl-C.
 const STOPPED: i32 = 130;
@@ -98,21 +98,19 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
         faults,
         skip: 0,
         python: arguments.python.clone(),
-        mistake: None,
+        makes_mistakes: false,
         logs: arguments.logs.clone(),
         local_reads: !arguments.no_local_reads,
     };
     if !arguments.no_self_test {
-        for mistake in [Mistake::ReadsStaleValues, Mistake::RepeatsUnknownWrites] {
-            let found = finds(mistake, &settings, &machines, &stop)?;
-            if is_stopped(&stop) {
-                println!("stopped before the first run");
-                return Ok(false);
-            }
-            if !found {
-                println!("FAILED: the checks do not find a client that {mistake:?}");
-                return Ok(false);
-            }
+        let missed = missed_mistakes(&settings, &machines, &stop)?;
+        if is_stopped(&stop) {
+            println!("stopped before the first run");
+            return Ok(false);
+        }
+        if !missed.is_empty() {
+            println!("FAILED: the checks do not find clients with the mistakes {missed:?}");
+            return Ok(false);
         }
     }
     let mut is_correct = true;
@@ -153,30 +151,33 @@ fn machines(nodes: usize, faults: &mut Vec<Fault>) -> Machines {
     Machines { network, disks }
 }
 
-/// Returns true if the checks find this mistake of the clients.
-fn finds(
-    mistake: Mistake,
+/// Lets the clients make all mistakes, and returns those that the checks do not find.
+fn missed_mistakes(
     settings: &Settings,
     machines: &Machines,
     stop: &Receiver<()>,
-) -> Result<bool, Error> {
+) -> Result<Vec<Mistake>, Error> {
     let begun = Instant::now();
     let settings = Settings {
         time: SELF_TEST_TIME,
         faults: vec![Fault::Kill],
         python: None,
-        mistake: Some(mistake),
+        makes_mistakes: true,
         logs: None,
         ..settings.clone()
     };
-    while begun.elapsed() < SELF_TEST_TIMEOUT && !is_stopped(stop) {
-        let report = run(&settings, machines, stop)?;
-        if let Some(found) = report.violations.first() {
-            println!("self-test, {mistake:?}: found: {found}");
-            return Ok(true);
-        }
+    let mut missed = Mistake::ALL.to_vec();
+    while !missed.is_empty() && begun.elapsed() < SELF_TEST_TIMEOUT && !is_stopped(stop) {
+        let violations = run(&settings, machines, stop)?.violations;
+        missed.retain(|mistake| {
+            let found = violations.iter().find(|text| mistake.explains(text));
+            if let Some(found) = found {
+                println!("self-test, {mistake:?}: found: {found}");
+            }
+            found.is_none()
+        });
     }
-    Ok(false)
+    Ok(missed)
 }
 
 /// Closes the channel at the first Ctrl-C or SIGTERM, which ends the current run. The second one

@@ -1,4 +1,4 @@
-//! The kinds of clients that the workloads use, and two that are wrong on purpose.
+//! The kinds of clients that the workloads use, and the mistakes that they make on purpose.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -205,6 +205,26 @@ pub enum Mistake {
     RepeatsUnknownWrites,
     /// Some reads return what the client read before.
     ReadsStaleValues,
+    /// A deferred transaction ends after its reads, and another one writes.
+    SplitsTransactions,
+}
+
+impl Mistake {
+    /// All mistakes.
+    pub const ALL: [Self; 3] = [
+        Self::RepeatsUnknownWrites,
+        Self::ReadsStaleValues,
+        Self::SplitsTransactions,
+    ];
+
+    /// Whether this violation comes from the check that must find the mistake.
+    pub fn explains(self, violation: &str) -> bool {
+        violation.starts_with(match self {
+            Self::RepeatsUnknownWrites => "counter: ",
+            Self::ReadsStaleValues => "register: ",
+            Self::SplitsTransactions => "cycle: ",
+        })
+    }
 }
 
 /// A client that makes a mistake.

@@ -12,12 +12,14 @@
 mod cancellation;
 pub mod checks;
 pub mod clients;
+pub mod deferred;
 pub mod disks;
 pub mod faults;
 mod injector;
 pub mod network;
 pub mod read_levels;
 pub mod report;
+pub mod serializability;
 pub mod workloads;
 
 use std::cell::Cell;
@@ -30,7 +32,8 @@ use std::time::{Duration, Instant};
 
 use dqlite::{Config, LogLevel};
 
-use self::clients::{ClientKind, Mistake};
+use self::clients::ClientKind;
+use self::deferred::Summary;
 use self::disks::Disks;
 use self::faults::{Fault, Schedule, Step};
 use self::injector::Injector;
@@ -66,8 +69,8 @@ pub struct Settings {
     pub skip: usize,
     /// An interpreter that has the packages `dqlite`, `SQLAlchemy` and Django.
     pub python: Option<PathBuf>,
-    /// What the clients do wrong on purpose.
-    pub mistake: Option<Mistake>,
+    /// The clients make each [`Mistake`](clients::Mistake) on purpose.
+    pub makes_mistakes: bool,
     /// A directory for the logs of the nodes.
     pub logs: Option<PathBuf>,
     /// Leaders answer queries from their own memory.
@@ -151,20 +154,21 @@ fn run_clients(
     // Clients that share a configuration also share what they know about the leader.
     let config = || Config::parse(&addresses.join(",")).map(|new| new.with_database(DATABASE));
     workloads::prepare(&config()?)?;
+    deferred::prepare(&config()?)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut python_clients = start_python_clients(settings, &addresses)?;
     python_clients
         .iter_mut()
         .try_for_each(PythonClient::wait_ready)?;
     let (mut violations, mut past) = (Vec::new(), Vec::new());
-    let (journals, readers) = thread::scope(|scope| {
+    let (journals, readers, attempts) = thread::scope(|scope| {
         let mut working = Vec::new();
         for client in ClientKind::RUST {
             for workload in Workload::ALL {
                 let worker = Worker {
                     workload,
                     client,
-                    mistake: settings.mistake,
+                    mistake: workload.mistake().filter(|_| settings.makes_mistakes),
                     shared,
                 };
                 let handle = runtime.handle();
@@ -178,19 +182,24 @@ fn run_clients(
         }
         let reading = Reader::ALL
             .map(|reader| scope.spawn(move || Ok((reader, reader.run(&config()?, shared)))));
+        let appending = [(); deferred::CLIENTS].map(|()| {
+            scope.spawn(|| Ok(deferred::run(&config()?, shared, settings.makes_mistakes)?))
+        });
         if let Err(reason) = break_nodes(settings, injector, shared, stop, &mut past) {
             violations.push(reason.to_string());
         }
         thread::sleep(SETTLED);
         shared.end();
-        (join_all(working), join_all(reading))
+        (join_all(working), join_all(reading), join_all(appending))
     });
     violations.extend(injector.check_processes().err().map(|it| it.to_string()));
     violations.dedup();
     let (journals, readers) = (journals?, readers?);
     violations.extend(workloads::check(&config()?, &journals)?);
     violations.extend(read_levels::check(&readers));
-    let mut report = Report::new(&past, &journals, violations);
+    let attempts: Vec<_> = attempts?.into_iter().flatten().collect();
+    violations.extend(deferred::check(&config()?, &attempts)?);
+    let mut report = Report::new(&past, &journals, Summary::new(&attempts), violations);
     report.calls += readers.iter().map(|(_, seen)| seen.len()).sum::<usize>();
     Ok(report)
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::clients::ClientKind;
+use super::deferred::Summary;
 use super::faults::Fault;
 use super::workloads::Journal;
 
@@ -31,13 +32,20 @@ pub struct Report {
     pub calls: usize,
     /// The number of failed calls and the text of one, by kind of client and of error.
     pub errors: BTreeMap<(ClientKind, String), (usize, String)>,
+    /// How the deferred transactions ended.
+    pub deferred: Summary,
     /// What a correct database does not do.
     pub violations: Vec<String>,
 }
 
 impl Report {
     /// Evaluates a run.
-    pub fn new(faults: &[PastFault], journals: &[Journal], mut violations: Vec<String>) -> Self {
+    pub fn new(
+        faults: &[PastFault],
+        journals: &[Journal],
+        deferred: Summary,
+        mut violations: Vec<String>,
+    ) -> Self {
         let mut outages: BTreeMap<_, (usize, BTreeMap<_, Duration>)> = BTreeMap::new();
         for fault in faults {
             let (count, longest) = outages.entry(fault.fault).or_default();
@@ -68,6 +76,7 @@ impl Report {
             outages,
             calls: journals.iter().map(|journal| journal.calls).sum(),
             errors,
+            deferred,
             violations,
         }
     }
@@ -116,6 +125,7 @@ impl fmt::Display for Report {
             let text = text.lines().next().unwrap_or_default();
             writeln!(f, "  {client:12}{count:5}  {kind}, such as: {text}")?;
         }
+        write!(f, "{}", self.deferred)?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION: {violation}")?;
         }

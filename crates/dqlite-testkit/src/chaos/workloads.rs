@@ -41,6 +41,16 @@ pub enum Workload {
 impl Workload {
     /// All workloads.
     pub const ALL: [Self; 4] = [Self::Counter, Self::Set, Self::Bank, Self::Register];
+
+    /// The mistake that its clients make in the self-test. Each has its own workload, so that one
+    /// run shows which of them the checks find.
+    pub const fn mistake(self) -> Option<Mistake> {
+        match self {
+            Self::Counter => Some(Mistake::RepeatsUnknownWrites),
+            Self::Register => Some(Mistake::ReadsStaleValues),
+            Self::Set | Self::Bank => None,
+        }
+    }
 }
 
 /// What all clients of a run share.
