@@ -107,10 +107,37 @@ def test_orphans_are_kept(url, database):
     original.close()
 
 
-def test_contentless_table_is_refused(url):
+@pytest.mark.parametrize(
+    "options",
+    [
+        "",
+        ", tokenize=porter",
+        ", tokenize=trigram",
+        ", detail=none",
+        ", columnsize=0",
+        ", prefix=2",
+    ],
+)
+def test_index_without_content_finds_the_same_after_a_dump(url, options):
+    search = "SELECT rowid, rank FROM words WHERE words MATCH ? ORDER BY rowid"
+    rows = [(3, "Databases agreed", "universal\nreplication"), (7, None, "DATABASES")]
+    if "columnsize" not in options:
+        rows.append((9, "", ""))  # it changes the ranks, and only its size is stored
     with dqlite.connect(url) as conn:
-        conn.execute("CREATE VIRTUAL TABLE words USING fts5(body, content='')")
-        with pytest.raises(dqlite.NotSupportedError, match="'words' does not store its content"):
+        conn.execute(f"CREATE VIRTUAL TABLE words USING fts5(title, body, content=''{options})")
+        conn.executemany("INSERT INTO words (rowid, title, body) VALUES (?, ?, ?)", rows)
+        with closing(sqlite3.connect(":memory:")) as copy:
+            copy.executescript("\n".join(conn.iterdump()))
+            for word in "databases", "agreed", "universal AND replication":
+                found = [tuple(row) for row in conn.fetch(search, word)]
+                assert found
+                assert copy.execute(search, (word,)).fetchall() == found
+
+
+def test_index_that_cannot_be_recovered_is_refused(url):
+    with dqlite.connect(url) as conn:
+        conn.execute("CREATE VIRTUAL TABLE words USING fts4(body, content='')")
+        with pytest.raises(dqlite.NotSupportedError, match="words does not store its content"):
             list(conn.iterdump())
 
 

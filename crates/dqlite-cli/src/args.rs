@@ -18,6 +18,7 @@ use crate::secret::Secret;
 use crate::serve::Serve;
 use crate::shell::ShellArgs;
 use crate::tls::Tls;
+use crate::transfer::dump::DumpFile;
 use crate::transfer::{BackupCommand, ExportCommand, Import, Restore};
 
 const FORMS: &str = "\
@@ -68,6 +69,8 @@ pub(crate) enum Command {
     Wire(Wire),
     Completions(Completions),
     Man(Man),
+    #[command(hide = true)]
+    DumpFile(DumpFile),
 }
 
 #[derive(Debug, clap::Args)]

@@ -93,8 +93,12 @@ def next_lines(lines: Iterator[str]) -> list[str]:
 
 
 def _lines(connection: HasFiles, options: dict[str, Any]) -> Iterator[str]:
-    with _folder() as folder, _opened(connection, "main", folder) as source:
-        yield from source.iterdump(**options) if options else dump.dump(source)
+    with _folder() as folder:
+        if not options:
+            yield from dump.dump(_fetch(connection, "main", folder))
+            return
+        with _opened(connection, "main", folder) as source:
+            yield from source.iterdump(**options)
 
 
 @contextmanager

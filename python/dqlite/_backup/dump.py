@@ -8,61 +8,58 @@ tables are restored with ``PRAGMA writable_schema``, which nodes refuse.
 from __future__ import annotations
 
 import sqlite3
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
-from itertools import pairwise
 from pathlib import Path
 from typing import Final, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._native import quote_identifier
+from dqlite._node.diagnostics import executable
 from dqlite._sql.text import unquoted, words
 
 Statements: TypeAlias = list[tuple[int, str]]
 """Statements of a script, each with its line number."""
 
 _DEFER: Final = "PRAGMA defer_foreign_keys=ON"
-_FULL_TEXT: Final = {("using", module) for module in ("fts3", "fts4", "fts5")}
-_SHADOW_SUFFIXES: Final = (
-    *("_config", "_content", "_data", "_docsize", "_idx", "_segdir", "_segments", "_stat"),
-    *("_node", "_parent", "_rowid"),
-)
+_FOREIGN_KEYS_OFF: Final = "PRAGMA foreign_keys=OFF;"
 
 
-def dump(source: sqlite3.Connection) -> Iterator[str]:
-    """Yield a database as SQL text; the same as ``iterdump`` of ``sqlite3`` where that loads."""
-    tables: dict[str, str] = dict(
-        source.execute(
-            "SELECT name, sql FROM sqlite_master "
-            "WHERE type = 'table' AND sql NOT NULL AND name NOT LIKE 'sqlite_%' ORDER BY rowid"
-        )
-    )
-    virtual = {name for name, sql in tables.items() if words(sql, 2) == ["create", "virtual"]}
-    has_foreign_keys = any(
-        source.execute(f"PRAGMA foreign_key_list({quote_identifier(name)})").fetchone()
-        for name in tables.keys() - virtual
-    )
-    if not virtual and not has_foreign_keys:
-        yield from source.iterdump()
-        return
-    shadows = {name + suffix for name in virtual for suffix in _SHADOW_SUFFIXES}
-    tables = {name: sql for name, sql in tables.items() if name not in shadows}
-    if has_foreign_keys and source.execute("PRAGMA foreign_key_check").fetchone():
-        yield "PRAGMA foreign_keys=OFF;"
-    yield "BEGIN TRANSACTION;"
-    if has_foreign_keys:
-        yield f"{_DEFER};"
-    yield from (f"{sql};" for sql in tables.values())
-    # The index of a table with external content is built when that content is complete.
-    for name, sql in sorted(tables.items(), key=lambda table: _has_external_content(table[1])):
-        yield from _rows(source, name, sql)
-    if source.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'").fetchone():
-        yield 'DELETE FROM "sqlite_sequence";'
-        yield from _rows(source, "sqlite_sequence", "")
-    others = "SELECT sql FROM sqlite_master WHERE type != 'table' AND sql NOT NULL ORDER BY rowid"
-    yield from (f"{sql};" for (sql,) in source.execute(others))
-    yield "COMMIT;"
+def dump(file: Path) -> Iterator[str]:
+    """Yield a database as SQL text: as ``sqlite3`` does where that loads, else as ``.dump``."""
+    # With asyncio, each batch of lines is read in another thread.
+    with closing(sqlite3.connect(file, check_same_thread=False)) as source:
+        virtual = "SELECT 1 FROM sqlite_master WHERE sql LIKE 'CREATE VIRTUAL %'"
+        keys = "SELECT 1 FROM sqlite_master, pragma_foreign_key_list(name) WHERE type = 'table'"
+        has_foreign_keys = source.execute(keys).fetchone()
+        if not has_foreign_keys and not source.execute(virtual).fetchone():
+            yield from source.iterdump()
+            return
+        has_orphans = source.execute("PRAGMA foreign_key_check").fetchone()
+    for sql in _dump_of_shell(file):
+        # Programs that run these statements one by one keep their foreign keys, if possible.
+        if sql != _FOREIGN_KEYS_OFF or has_orphans:
+            yield sql
+        if sql == "BEGIN TRANSACTION;" and has_foreign_keys:
+            yield f"{_DEFER};"
+
+
+def _dump_of_shell(file: Path) -> Iterator[str]:
+    pipe = subprocess.PIPE
+    with subprocess.Popen(  # noqa: S603 - our own executable
+        [executable(), "dump-file", file], stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe
+    ) as process:
+        sql = ""
+        for line in process.stdout or ():
+            sql += line.decode()
+            if line.endswith(b";\n") and sqlite3.complete_statement(sql):
+                yield sql.removesuffix("\n")
+                sql = ""
+        reason = process.communicate()[1].decode(errors="replace").removeprefix("dqlite: ")
+    if process.returncode:
+        raise exceptions.NotSupportedError(reason.strip() or "the dump was interrupted")
 
 
 def loadable(statements: Statements) -> Statements:
@@ -112,45 +109,7 @@ def _without_writable_schema(statements: Statements) -> Statements:
                 for _, sql in statements:
                     if not sql.startswith(doubled):
                         local.execute(sql)
-            with closing(sqlite3.connect(file)) as local:
-                return [(1, sql.removesuffix(";")) for sql in dump(local)]
+            return [(1, sql.removesuffix(";")) for sql in dump(file)]
         except sqlite3.Error as error:
             text = f"this dump needs PRAGMA writable_schema, and cannot be converted: {error}"
             raise exceptions.NotSupportedError(text, outcome="not_sent") from error
-
-
-def _rows(source: sqlite3.Connection, name: str, sql: str) -> Iterator[str]:
-    """Yield an INSERT for each row."""
-    table = quote_identifier(name)
-    columns = [column[1] for column in source.execute(f"PRAGMA table_info({table})")]
-    named = ""
-    if _is_full_text(sql):
-        if _content(sql) == "":
-            text = f"the full-text table {name!r} does not store its content: use backup()"
-            raise exceptions.NotSupportedError(text)
-        if _has_external_content(sql):
-            yield f"INSERT INTO {table}({table}) VALUES('rebuild');"
-            return
-        columns = ["rowid", *columns]
-        named = f"({', '.join(map(quote_identifier, columns))})"
-    values = "||','||".join(f"quote({quote_identifier(column)})" for column in columns)
-    start = f"INSERT INTO {table}{named} VALUES(".replace("'", "''")
-    for (row,) in source.execute(f"SELECT '{start}'||{values}||')' FROM {table}"):  # noqa: S608
-        yield f"{row};"
-
-
-def _is_full_text(sql: str) -> bool:
-    return not _FULL_TEXT.isdisjoint(pairwise(words(sql)))
-
-
-def _content(sql: str) -> str | None:
-    """Return the option ``content`` of a full-text table, or None."""
-    tokens = words(sql)
-    values = (
-        tokens[at + 2] for at, pair in enumerate(pairwise(tokens)) if pair == ("content", "=")
-    )
-    return next(map(unquoted, values), None)
-
-
-def _has_external_content(sql: str) -> bool:
-    return _is_full_text(sql) and _content(sql) is not None

@@ -16,7 +16,7 @@ pub(crate) enum ExitStatus {
     Success = 0,
     /// A statement, a request or a check failed.
     Failed = 1,
-    /// The data is damaged: a backup, a dump or a directory.
+    /// The data is corrupt: a backup, a dump or a directory.
     Damaged = 2,
     /// No server or no leader was found, or TLS failed. Nothing was executed.
     Unreachable = 3,

@@ -68,7 +68,7 @@ fn check_certificate(files: Files, address: Option<&str>) -> Option<Finding> {
             format!("expires in {days} days")
         }
     };
-    let advice = "create a new one with dqlite tls, or ask your certificate authority";
+    let advice = "create a new one with dqlite tls, or ask your CA";
     Some(warning("certificate", problem, advice))
 }
 

@@ -170,7 +170,7 @@ fn verdict(answer: &str, url: &str, path: &str) -> Result<(), String> {
         Some("503") if path == "/leader" && body.is_empty() => Err("there is no leader".to_owned()),
         Some("503") if path == "/leader" => Err(format!("the leader is {body}, not this node")),
         Some("503") => Err(body),
-        Some(status) => Err(format!("{url}{path} answers with status {status}: {body}")),
+        Some(status) => Err(format!("{url}{path} responds with status {status}: {body}")),
         None => Err(format!("{url} is no admin listener")),
     }
 }
@@ -197,7 +197,7 @@ mod tests {
             (
                 "HTTP/1.0 404 x\r\n\r\nno",
                 "/livez",
-                "http://h:1/livez answers with status 404: no",
+                "http://h:1/livez responds with status 404: no",
             ),
             ("", "/livez", "http://h:1 is no admin listener"),
             ("SSH-2.0 200", "/livez", "http://h:1 is no admin listener"),

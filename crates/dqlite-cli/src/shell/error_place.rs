@@ -22,7 +22,7 @@ pub(crate) fn reason(error: &anyhow::Error) -> String {
     text
 }
 
-/// The place of the error in a statement: where it begins, or the word that the engine names.
+/// The place of the error in a statement: where it begins, or the word that SQLite names.
 pub(crate) fn position(reason: &str, statement: &str, start: Position) -> Position {
     let Some(at) = named_word(reason, statement) else {
         return start;
@@ -43,7 +43,7 @@ pub(crate) fn position(reason: &str, statement: &str, start: Position) -> Positi
     }
 }
 
-/// The line of the error and a mark below the place; empty if the engine names no word.
+/// The line of the error and a mark below the place; empty if SQLite names no word.
 pub(crate) fn excerpt(reason: &str, statement: &str) -> String {
     let Some(at) = named_word(reason, statement) else {
         return String::new();

@@ -15,7 +15,7 @@ use crate::cli::terminal_text::escaped_line;
 /// The time in which a locked database is tried again.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The measurements of the network, and the time limit of each.
+/// The measurements of the network, and the timeout of each.
 const ROUND_TRIPS: usize = 3;
 const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -29,7 +29,7 @@ pub(crate) struct Session {
     /// The server of the last connection, and when it was lost.
     last: Option<(String, Option<Instant>)>,
     options: SessionOptions,
-    /// The time limit of the next statement, if it is not the configured one.
+    /// The timeout of the next statement, if it is not the configured one.
     limit: Option<Duration>,
     /// The time that a request needs on the network, by the server.
     round_trip: Option<(String, Duration)>,
@@ -169,7 +169,7 @@ impl Session {
         }
     }
 
-    /// The same with a time limit.
+    /// The same with a timeout.
     pub(crate) fn open_within(&mut self, limit: Duration) -> Result<()> {
         self.limit = Some(limit);
         let opened = self.open();
@@ -187,7 +187,7 @@ impl Session {
         Ok(rows)
     }
 
-    /// The same with a time limit.
+    /// The same with a timeout.
     pub(crate) fn query_within(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>> {
         self.limit = Some(limit);
         let rows = self.query(sql);

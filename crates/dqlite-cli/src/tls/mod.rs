@@ -33,7 +33,7 @@ const CLIENT: &str = "client";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Tls {
-    /// Create a certificate authority, a certificate for each node, and one for applications.
+    /// Create a CA, a certificate for each node, and one for applications.
     Init(CertificateOptions),
     /// Create more certificates with the CA of an earlier `init`.
     Issue(CertificateOptions),

@@ -15,8 +15,10 @@ use super::database::Database;
 use super::digest::{self, Hashed};
 use super::failure::{Failure, Result};
 use super::fresh::Mark;
-use super::partial::PartialFolder;
+use super::partial::PartialDirectory;
 use super::progress::{Progress, Unit, size};
+use super::source::check_integrity;
+use crate::cli::exit_status::ExitStatus;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// A follower usually has a write after this time.
@@ -70,10 +72,10 @@ pub(super) fn run(
     progress: &mut Progress,
 ) -> Result<Backup> {
     refuse_existing(path, options)?;
-    let folder = PartialFolder::beside(path)?;
-    let copy = fetch_fresh(config, &folder, path, options, progress)?;
+    let directory = PartialDirectory::beside(path)?;
+    let copy = fetch_fresh(config, &directory, path, options, progress)?;
     check(&copy, path, progress)?;
-    let finished = folder.path().join("finished");
+    let finished = directory.path().join("finished");
     let stored = store(copy.path(), &finished, options.compresses, progress);
     let (file, sha256) = stored.map_err(|error| Failure::unwritten(path, &error))?;
     // Another process may have created the file meanwhile.
@@ -107,7 +109,7 @@ fn store(
         compress(copy, finished, progress)?
     } else {
         progress.begin("storing", Unit::Bytes, 0, fs::metadata(copy)?.len());
-        // Both names are in the same folder. File systems without hard links copy the data.
+        // Both names are in the same directory. File systems without hard links copy the data.
         fs::hard_link(copy, finished).or_else(|_| fs::copy(copy, finished).map(drop))?;
         digest::of_file(finished, progress)?
     };
@@ -138,7 +140,7 @@ fn refuse_existing(path: &Path, options: &BackupOptions) -> Result<()> {
 /// Copies the database. A follower that lags behind is copied again, if that matters.
 fn fetch_fresh(
     config: &Config,
-    folder: &PartialFolder,
+    directory: &PartialDirectory,
     path: &Path,
     options: &BackupOptions,
     progress: &mut Progress,
@@ -152,7 +154,7 @@ fn fetch_fresh(
     };
     let begun = Instant::now();
     loop {
-        let copy = fetch(config, folder.path(), options, progress)
+        let copy = fetch(config, directory.path(), options, progress)
             .inspect_err(|error| {
                 if error.kind() == ErrorKind::NoLeader {
                     progress.note("without a leader, --from HOST:PORT copies what that node has");
@@ -176,13 +178,13 @@ fn fetch_fresh(
 /// Copies the database from the first node that stays alive until the end.
 fn fetch(
     config: &Config,
-    folder: &Path,
+    directory: &Path,
     options: &BackupOptions,
     progress: &mut Progress,
 ) -> dqlite_client::Result<LocalCopy> {
     let arrived = Arc::new(Mutex::new((0, 0)));
     let seen = Arc::clone(&arrived);
-    let copies = LocalCopies::new(config, folder).with_progress(move |bytes, total| {
+    let copies = LocalCopies::new(config, directory).with_progress(move |bytes, total| {
         *seen.lock().unwrap_or_else(PoisonError::into_inner) = (bytes, total);
     });
     progress.begin("copying", Unit::Bytes, 0, 0);
@@ -232,17 +234,16 @@ fn leader(config: &Config) -> dqlite_client::Result<Address> {
 /// Runs SQLite's own check. A copy that fails it is kept under another name.
 fn check(copy: &LocalCopy, path: &Path, progress: &mut Progress) -> Result<()> {
     progress.begin("checking", Unit::Bytes, 0, 0);
-    let findings = Database::open(copy.path())?.texts("PRAGMA integrity_check(3)")?;
-    if findings == ["ok"] {
-        return Ok(());
-    }
+    let finding = match check_integrity(&Database::open(copy.path())?, "integrity_check") {
+        Err(failure) if failure.status == ExitStatus::Damaged => failure.message,
+        checked => return checked,
+    };
     let mut kept = path.as_os_str().to_owned();
     kept.push(".bad");
     fs::rename(copy.path(), &kept)?;
     Err(Failure::bad_data(format!(
-        "the copy from {} is corrupt: {}. It is kept as {}. Try another node with --from",
+        "the copy from {}: {finding}. It is kept as {}. Try another node with --from",
         copy.stamp().address,
-        findings.join("; "),
         kept.display(),
     )))
 }

@@ -23,7 +23,9 @@ pub(super) fn tables(
 ) -> Result<()> {
     let total = progress.total();
     progress.begin("comparing", Unit::Rows, 0, total);
-    for table in tables.iter().filter(|table| table.content != Content::None) {
+    // An index without content has no rows to read back.
+    let has_rows = |table: &&Table| matches!(table.content, Content::Rows);
+    for table in tables.iter().filter(has_rows) {
         progress.item(&table.name);
         let sql = table.select(0);
         let mut query = source.prepare(&sql)?;

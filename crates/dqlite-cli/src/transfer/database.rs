@@ -6,6 +6,8 @@ use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, OpenFlags, Result, Statement};
 
+use super::reader::{OnRow, Reader};
+
 /// A connection to one file. Its statements cannot attach other files.
 pub(super) struct Database(Connection);
 
@@ -19,6 +21,11 @@ impl Database {
     pub(super) fn create(path: &Path) -> Result<Self> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
         Self::open_with(path, flags)
+    }
+
+    /// Creates a database that ends with its connection. SQLite moves it to a file if it is large.
+    pub(super) fn temporary() -> Result<Self> {
+        Self::create(Path::new(""))
     }
 
     fn open_with(path: &Path, flags: OpenFlags) -> Result<Self> {
@@ -38,28 +45,6 @@ impl Database {
         self.0.prepare(sql)
     }
 
-    /// The first column of the first row as an integer; 0 without a row or for NULL.
-    pub(super) fn integer(&self, sql: &str) -> Result<i64> {
-        let mut query = self.prepare(sql)?;
-        let mut rows = query.raw_query();
-        let number = rows.next()?.map(|row| row.get(0)).transpose()?;
-        Ok(number.flatten().unwrap_or(0))
-    }
-
-    /// The first `N` columns of all rows, as by [`text`].
-    pub(super) fn text_rows<const N: usize>(&self, sql: &str) -> Result<Vec<[String; N]>> {
-        let mut query = self.prepare(sql)?;
-        let rows = query.query_map((), |row| {
-            Ok(std::array::from_fn(|at| text(row.get_ref_unwrap(at))))
-        })?;
-        rows.collect()
-    }
-
-    /// The first column of all rows, as by [`text`].
-    pub(super) fn texts(&self, sql: &str) -> Result<Vec<String>> {
-        Ok(self.text_rows::<1>(sql)?.into_flattened())
-    }
-
     /// Writes the committed state to a new file, without free pages. Row ids stay as they are.
     pub(super) fn vacuum_into(&self, path: &Path) -> Result<()> {
         // SQLite attaches the new file for this statement.
@@ -76,11 +61,16 @@ impl Database {
     }
 }
 
-/// A text with its invalid bytes replaced. Other values give an empty text.
-pub(super) fn text(value: ValueRef<'_>) -> String {
-    match value {
-        ValueRef::Text(text) => String::from_utf8_lossy(text).into_owned(),
-        _ => String::new(),
+impl Reader for &Database {
+    fn each_row(&mut self, sql: &str, on_row: OnRow<'_>) -> anyhow::Result<()> {
+        let mut query = self.prepare(sql)?;
+        let columns = 0..query.column_count();
+        let mut rows = query.raw_query();
+        while let Some(row) = rows.next()? {
+            let values = columns.clone().map(|at| row.get_ref(at));
+            on_row(&values.collect::<Result<Vec<_>>>()?)?;
+        }
+        Ok(())
     }
 }
 

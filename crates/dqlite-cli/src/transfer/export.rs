@@ -14,10 +14,10 @@ use dqlite_proto::ValueRef;
 
 use super::failure::{Failure, Result};
 use super::formulas;
-use super::partial::PartialFolder;
+use super::partial::PartialDirectory;
 use super::progress::{Progress, Unit};
-use super::schema::{literal, quoted};
-use crate::shell::format::{Mode, Record, Style};
+use super::schema::quoted;
+use crate::shell::format::{Mode, Record, Style, quoted_text};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const REPORTED_ROWS: u64 = 1024;
@@ -72,8 +72,8 @@ impl Export<'_> {
     /// Writes a file, and begins again if the connection is lost.
     pub(super) fn to_file(&self, path: &Path, progress: &mut Progress) -> Result<Exported> {
         self.refuse_existing(path)?;
-        let folder = PartialFolder::beside(path)?;
-        let unfinished = folder.path().join("rows");
+        let directory = PartialDirectory::beside(path)?;
+        let unfinished = directory.path().join("rows");
         let mut failed: Option<Instant> = None;
         let (exported, file) = loop {
             let mut file = BufWriter::new(File::create(&unfinished)?);
@@ -177,7 +177,7 @@ impl Export<'_> {
         let Some(table) = self.table else {
             return Ok(());
         };
-        let sql = format!("SELECT name FROM pragma_table_info({})", literal(table));
+        let sql = format!("SELECT name FROM pragma_table_info({})", quoted_text(table));
         let names: Vec<(String,)> = connection.query_as(&sql, ())?;
         let quote =
             |(name,): &(String,)| format!("\"{}\"", formulas::escape(name).replace('"', "\"\""));

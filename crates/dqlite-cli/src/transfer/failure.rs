@@ -69,6 +69,15 @@ impl Failure {
         self
     }
 
+    /// Says that a database is corrupt if that is the cause. SQLite's own text may only name what
+    /// it was doing, such as "vtable constructor failed".
+    pub(super) fn of_check(self) -> Self {
+        match self.status {
+            ExitStatus::Damaged => self.during("the database is corrupt"),
+            _ => self,
+        }
+    }
+
     /// Adds a line to the message.
     pub(super) fn followed_by(mut self, line: &str) -> Self {
         self.message = format!("{}\n{line}", self.message);
@@ -125,7 +134,11 @@ impl From<Error> for Failure {
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
-        Self::new(ExitStatus::of(&error), describe(&error))
+        let status = match error.downcast_ref() {
+            Some(error) if is_corruption(error) => ExitStatus::Damaged,
+            _ => ExitStatus::of(&error),
+        };
+        Self::new(status, describe(&error))
     }
 }
 
@@ -133,7 +146,7 @@ impl From<rusqlite::Error> for Failure {
     fn from(error: rusqlite::Error) -> Self {
         let text = message(&error);
         match error.sqlite_error_code() {
-            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => Self::bad_data(text),
+            _ if is_corruption(&error) => Self::bad_data(text),
             Some(ErrorCode::DiskFull) => {
                 Self::refused("no space left for temporary files; TMPDIR names another directory")
             }
@@ -146,6 +159,14 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self::refused(reason(&error))
     }
+}
+
+fn is_corruption(error: &rusqlite::Error) -> bool {
+    let code = error.sqlite_error_code();
+    matches!(
+        code,
+        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
+    )
 }
 
 fn reason(error: &io::Error) -> String {

@@ -12,12 +12,13 @@ use super::copy::{self, ClusterCopy, Copied, CopyOptions, Existing};
 use super::failure::{Failure, Result};
 use super::new_node::NewNode;
 use super::progress::{Progress, Unit, counted};
-use super::schema::{Schema, literal};
+use super::schema::Schema;
 use super::source::{self, Content, Source};
 use super::text::{self, BadRows, FileFormat, LoadedTable, TargetColumn, TextOptions, rejected};
 use super::{Common, Report, digest, partial};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::node_address;
+use crate::shell::format::quoted_text;
 
 const IMPORT_EXAMPLES: &str = "\
 Examples:
@@ -143,7 +144,8 @@ fn copy_file(
     partial::remove_at_signals(". What was copied is kept; the same command continues")?;
     let begun = Instant::now();
     let (source, loaded) = open(config, file, text, progress)?;
-    let schema = Schema::read(&source.database)?;
+    let schema = Schema::read(&mut &source.database, None)?;
+    schema.require_all_rows()?;
     let copy = ClusterCopy {
         config,
         source: &source.database,
@@ -203,7 +205,7 @@ fn open(
 
 /// The columns of a table of the cluster that store values; none if it does not exist.
 fn table_columns(connection: &mut Connection, table: &str) -> Result<Vec<TargetColumn>> {
-    let table = literal(table);
+    let table = quoted_text(table);
     let sql = format!("SELECT name, type FROM pragma_table_xinfo({table}) WHERE hidden = 0");
     let columns: Vec<(String, String)> = connection.query_as(&sql, ())?;
     let target = |(name, kind): (String, String)| {

@@ -14,14 +14,15 @@ use serde_json::json;
 
 use super::database::Database;
 use super::failure::{Failure, Result};
-use super::partial::{self, PartialFolder};
+use super::partial::{self, PartialDirectory};
 use super::progress::{Progress, Unit, size};
+use super::reader::Reader as _;
 use super::schema::OWN_TABLES;
 use super::source::Source;
 use super::{Report, digest};
 
 /// The place of the two bytes in the header that tell how the database is written, and those of a
-/// write-ahead log, which the engine expects.
+/// write-ahead log, which nodes expect.
 const VERSIONS_AT: u64 = 18;
 const WITH_LOG: [u8; 2] = [2, 2];
 
@@ -40,13 +41,13 @@ impl NewNode<'_> {
         let source = Source::open(file, progress)?;
         let directory = self.open()?;
         // The finished snapshot is only renamed, so it is written on the same file system.
-        let folder = PartialFolder::beside(&self.directory.join("snapshot"))?;
+        let partial = PartialDirectory::beside(&self.directory.join("snapshot"))?;
         let unwritten = |error: Failure| error.during(self.directory.display());
-        let copy = folder.path().join("database");
+        let copy = partial.path().join("database");
         progress.begin("copying", Unit::Bytes, 0, 0);
         copy_pages(&source, &copy).map_err(unwritten)?;
         let bytes = fs::metadata(&copy)?.len();
-        let snapshot = folder.path().join("snapshot");
+        let snapshot = partial.path().join("snapshot");
         progress.begin("compressing", Unit::Bytes, 0, bytes);
         let written = self.write_snapshot(&copy, bytes, &snapshot, progress);
         written.map_err(|error| unwritten(error.into()))?;
@@ -105,9 +106,9 @@ impl NewNode<'_> {
     }
 }
 
-/// Copies the database with the engine's page size, and without the tables of its former cluster.
+/// Copies the database with the page size of nodes, and without the tables of its former cluster.
 fn copy_pages(source: &Source, copy: &Path) -> Result<()> {
-    let database = &source.database;
+    let mut database = &source.database;
     if database.texts("PRAGMA encoding")? != ["UTF-8"] {
         let text = "the database stores text as UTF-16, which nodes do not. Restore it into a \
                     running cluster, which converts it";

@@ -141,13 +141,13 @@ impl BackupCommand {
             patience: self.common.patience,
         };
         let begun = Instant::now();
-        let is_folder = self.output.is_dir();
-        if self.every.is_some() && !is_folder {
+        let is_directory = self.output.is_dir();
+        if self.every.is_some() && !is_directory {
             let text = format!("the directory {} is gone", self.output.display());
             return Err(Failure::refused(text));
         }
         let now = OffsetDateTime::now_utc();
-        let path = if is_folder {
+        let path = if is_directory {
             let name = retention::file_name(&config.database, now, self.compress);
             self.output.join(name)
         } else {
@@ -155,7 +155,7 @@ impl BackupCommand {
         };
         let backup = backup::run(config, &path, &options, progress)?;
         match &self.keep {
-            Some(rules) if is_folder => remove_expired(&self.output, rules, &config.database)?,
+            Some(rules) if is_directory => remove_expired(&self.output, rules, &config.database)?,
             Some(_) => {
                 let text =
                     "--keep needs a directory as output. The backup is made; nothing is removed";
@@ -177,13 +177,13 @@ fn interval(text: &str) -> Result<Duration, String> {
 }
 
 /// Removes the backups that the rules do not keep.
-fn remove_expired(folder: &Path, rules: &Retention, database: &str) -> Result<()> {
-    let entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
+fn remove_expired(directory: &Path, rules: &Retention, database: &str) -> Result<()> {
+    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
     let names = entries
         .iter()
         .filter_map(|entry| entry.file_name().into_string().ok());
     for name in rules.expired(&names.collect::<Vec<_>>(), database) {
-        let path = folder.join(name);
+        let path = directory.join(name);
         fs::remove_file(&path)?;
         match fs::remove_file(backup::digest_path(&path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 const PREFIX: &str = ".dqlite-";
-/// A file in each folder that is locked as long as the folder is in use.
+/// A file in each directory that is locked as long as the directory is in use.
 const LOCK: &str = "lock";
 
 static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
@@ -20,15 +20,15 @@ fn unfinished() -> MutexGuard<'static, Vec<PathBuf>> {
     UNFINISHED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A folder for unfinished files. It is removed with everything in it.
+/// A directory for unfinished files. It is removed with everything in it.
 #[derive(Debug)]
-pub(super) struct PartialFolder {
+pub(super) struct PartialDirectory {
     path: PathBuf,
     _lock: File,
 }
 
-impl PartialFolder {
-    /// Creates a folder beside `file`, so that a finished file can be moved to its place.
+impl PartialDirectory {
+    /// Creates a directory beside `file`, so that a finished file can be moved to its place.
     pub(super) fn beside(file: &Path) -> io::Result<Self> {
         let directory = match file.parent() {
             Some(parent) if parent != Path::new("") => parent,
@@ -37,20 +37,18 @@ impl PartialFolder {
         Self::within(directory)
     }
 
-    /// Creates a folder in the directory for temporary files.
+    /// Creates a directory in the directory for temporary files.
     pub(super) fn temporary() -> io::Result<Self> {
         Self::within(&std::env::temp_dir())
     }
 
-    fn within(directory: &Path) -> io::Result<Self> {
+    fn within(parent: &Path) -> io::Result<Self> {
         let named = |error: io::Error| {
-            io::Error::new(error.kind(), format!("{}: {error}", directory.display()))
+            io::Error::new(error.kind(), format!("{}: {error}", parent.display()))
         };
-        remove_abandoned(directory);
-        let folder = tempfile::Builder::new()
-            .prefix(PREFIX)
-            .tempdir_in(directory);
-        let path = folder.map_err(named)?.keep();
+        remove_abandoned(parent);
+        let directory = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent);
+        let path = directory.map_err(named)?.keep();
         unfinished().push(path.clone());
         // The file gets its name when it is locked.
         let unlocked = path.join("new");
@@ -65,7 +63,7 @@ impl PartialFolder {
     }
 }
 
-impl Drop for PartialFolder {
+impl Drop for PartialDirectory {
     fn drop(&mut self) {
         unfinished().retain(|path| *path != self.path);
         // What cannot be removed stays behind under a name that says what it is.
@@ -73,7 +71,7 @@ impl Drop for PartialFolder {
     }
 }
 
-/// Removes the folders of killed processes.
+/// Removes the directories of killed processes.
 fn remove_abandoned(directory: &Path) {
     let Ok(entries) = fs::read_dir(directory) else {
         return;
@@ -129,13 +127,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_of_killed_processes_are_removed() {
+    fn directories_of_killed_processes_are_removed() {
         let directory = tempfile::tempdir().unwrap();
-        let used = PartialFolder::within(directory.path()).unwrap();
+        let used = PartialDirectory::within(directory.path()).unwrap();
         let abandoned = directory.path().join(".dqlite-killed");
         fs::create_dir(&abandoned).unwrap();
         fs::write(abandoned.join(LOCK), "").unwrap();
-        let next = PartialFolder::within(directory.path()).unwrap();
+        let next = PartialDirectory::within(directory.path()).unwrap();
         assert!(!abandoned.exists() && used.path().exists() && next.path().exists());
         drop((used, next));
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);

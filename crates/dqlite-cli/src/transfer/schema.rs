@@ -1,10 +1,13 @@
-//! The schema of a database file, and the order in which it is copied.
+//! What a database consists of, and how its rows are read. Imports and dumps share these rules.
 
+use anyhow::{Context as _, Result, bail};
 pub(super) use dqlite_proto::sql::quote_identifier as quoted;
 use dqlite_proto::sql::{Token, TokenKind, Tokens};
 
 use super::database::Database;
-use super::failure::{Failure, Result};
+use super::full_text::Index;
+use super::reader::Reader;
+use crate::shell::format::quoted_text;
 
 /// Tables of this client. They describe one cluster and are not copied.
 pub(super) const OWN_TABLES: [&str; 3] = [STATE_TABLE, REJECTED, "_dqlite_fence"];
@@ -12,17 +15,22 @@ pub(super) const OWN_TABLES: [&str; 3] = [STATE_TABLE, REJECTED, "_dqlite_fence"
 pub(super) const STATE_TABLE: &str = "_dqlite_import";
 /// The table with the rows of a text file that are left out. It exists only in temporary databases.
 pub(super) const REJECTED: &str = "_dqlite_rejected";
+/// Selects the rows of `sqlite_schema` that users created, and not SQLite or a virtual table.
+pub(super) const OF_USERS: &str = "name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT IN \
+     (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow')";
 
-/// Everything that a copy consists of.
-#[derive(Debug)]
+/// Everything that a copy consists of, in the order in which it is created.
+#[derive(Default)]
 pub(super) struct Schema {
     pub(super) tables: Vec<Table>,
+    /// Statements for the settings of full-text tables and the sequences of AUTOINCREMENT.
+    pub(super) settings: Vec<String>,
     /// Each is a transaction of its own, because an index can be large.
     pub(super) indexes: Vec<Object>,
     /// Views, then triggers.
     pub(super) others: Vec<Object>,
-    pub(super) user_version: i64,
-    pub(super) application_id: i64,
+    /// The PRAGMAs that programs set in the header, with their values.
+    pub(super) numbers: [(&'static str, i64); 2],
 }
 
 /// A named object with its statement.
@@ -33,78 +41,111 @@ pub(super) struct Object {
 }
 
 /// A table, and how its rows are read and written.
-#[derive(Clone, Debug)]
 pub(super) struct Table {
     pub(super) name: String,
     pub(super) sql: String,
     /// The columns to copy, as they are quoted. The first one may be the row id.
     pub(super) columns: Vec<String>,
     /// The end of a query that reads all rows in the same order in each database.
-    order: &'static str,
+    order: String,
     pub(super) content: Content,
 }
 
 /// What has to be copied besides the statement that creates a table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     Rows,
-    /// A full-text index of FTS5, which also has settings.
-    Fts5,
+    /// A full-text index without content. This database has documents that give the same index.
+    Recovered(Database),
+    /// A full-text index without content, for which no such documents were found.
+    Unreadable,
     /// A virtual table that shows other data.
     None,
 }
+
+const ROW_ID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 impl Table {
     /// The query that reads all rows after the first `skip`. Values keep their storage class: the
     /// sign hides the declared type from the server.
     pub(super) fn select(&self, skip: u64) -> String {
-        let columns: Vec<String> = self
-            .columns
-            .iter()
-            .map(|name| format!("+{name} c"))
-            .collect();
-        let limit = match skip {
-            0 => String::new(),
-            skip => format!(" LIMIT -1 OFFSET {skip}"),
-        };
-        let (columns, name) = (columns.join(", "), quoted(&self.name));
-        format!("SELECT {columns} FROM {name}{}{limit}", self.order)
+        let all = self.select_as(self.columns.iter().map(|name| format!("+{name} c")));
+        match skip {
+            0 => all,
+            skip => format!("{all} LIMIT -1 OFFSET {skip}"),
+        }
+    }
+
+    /// The query that reads these expressions for all rows.
+    pub(super) fn select_as(&self, values: impl Iterator<Item = String>) -> String {
+        let (values, name) = (values.collect::<Vec<_>>().join(", "), quoted(&self.name));
+        format!("SELECT {values} FROM {name}{}", self.order)
+    }
+
+    /// The database that has the rows of this table of a file; `None` if there are none to copy.
+    pub(super) const fn rows_in<'d>(&'d self, file: &'d Database) -> Option<&'d Database> {
+        match &self.content {
+            Content::Rows => Some(file),
+            Content::Recovered(documents) => Some(documents),
+            Content::Unreadable | Content::None => None,
+        }
+    }
+
+    /// The first column, if it is a row id that the table does not declare.
+    pub(super) fn hidden_row_id(&self) -> Option<&str> {
+        let first = self.columns.first().map(String::as_str);
+        first.filter(|name| ROW_ID_NAMES.contains(name))
+    }
+
+    pub(super) fn is_virtual(&self) -> bool {
+        module(&self.sql).is_some()
     }
 }
 
-/// A quoted text.
-pub(super) fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
 impl Schema {
-    /// Reads the schema of a file.
-    pub(super) fn read(source: &Database) -> Result<Self> {
-        let mut schema = Self {
-            tables: Vec::new(),
-            indexes: Vec::new(),
-            others: Vec::new(),
-            user_version: source.integer("PRAGMA user_version")?,
-            application_id: source.integer("PRAGMA application_id")?,
-        };
-        let shadows = source.texts(
-            "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow'",
-        )?;
-        let objects = "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL \
-                       AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY type = 'trigger', rowid";
-        for [kind, name, sql] in source.text_rows(objects)? {
-            if OWN_TABLES.contains(&name.as_str()) || shadows.contains(&name) {
-                continue;
-            }
+    /// Reads all objects, or those of the tables whose names match a pattern of LIKE.
+    pub(super) fn read(source: &mut impl Reader, pattern: Option<&str>) -> Result<Self> {
+        let mut schema = Self::default();
+        let pattern = quoted_text(pattern.unwrap_or("%"));
+        let objects = format!(
+            "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND {OF_USERS} \
+             AND tbl_name LIKE {pattern} ORDER BY type = 'trigger', rowid"
+        );
+        for [kind, name, sql] in source.text_rows(&objects)? {
             match kind.as_str() {
-                "table" => schema.tables.push(table(source, name, sql)?),
+                _ if OWN_TABLES.contains(&name.as_str()) => {}
+                "table" => {
+                    let table = table(source, &name, sql);
+                    let table = table.with_context(|| format!("cannot read the table {name}"))?;
+                    schema.tables.push(table);
+                }
                 "index" => schema.indexes.push(Object { name, sql }),
                 _ => schema.others.push(Object { name, sql }),
             }
         }
         // Virtual tables may refer to the others.
-        schema.tables.sort_by_key(|table| is_virtual(&table.sql));
+        schema.tables.sort_by_key(Table::is_virtual);
+        schema.settings = settings(source, &schema.tables)?;
+        let mut number = |name| {
+            let value = source.integer(&format!("SELECT * FROM pragma_{name}"));
+            value.map(|value| (name, value))
+        };
+        schema.numbers = [number("user_version")?, number("application_id")?];
         Ok(schema)
+    }
+
+    /// Fails if a copy would lack the rows of a table.
+    pub(super) fn require_all_rows(&self) -> Result<()> {
+        let is_unreadable = |table: &&Table| matches!(table.content, Content::Unreadable);
+        let unreadable = self.tables.iter().filter(is_unreadable);
+        let names: Vec<&str> = unreadable.map(|table| table.name.as_str()).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        bail!(
+            "the full-text table {} does not store its content (content=''), and its index cannot \
+             be copied through SQL. dqlite backup and dqlite restore --into copy it",
+            names.join(", ")
+        )
     }
 
     /// The names of all objects.
@@ -115,36 +156,40 @@ impl Schema {
     }
 }
 
-fn table(source: &Database, name: String, sql: String) -> Result<Table> {
-    let Some(module) = module(&sql) else {
-        return ordinary_table(source, name, sql);
-    };
-    let mut columns = column_names(source, &name)?;
-    let (order, content) = match module.as_str() {
-        "fts3" | "fts4" | "fts5" => {
-            if is_contentless(&sql) {
-                return Err(Failure::refused(format!(
-                    "the full-text table {name} keeps no text (content=''), so it cannot be copied \
-                     through SQL. Drop it in a copy of the file and create it again in the cluster"
-                )));
+fn table(source: &mut impl Reader, name: &str, sql: String) -> Result<Table> {
+    let literal = quoted_text(name);
+    let names = source.texts(&format!(
+        "SELECT name FROM pragma_table_xinfo({literal}) WHERE hidden = 0 ORDER BY cid"
+    ))?;
+    let mut columns: Vec<String> = names.iter().map(|name| quoted(name)).collect();
+    let module = module(&sql);
+    let (order, content) = match module.as_deref() {
+        None => {
+            if has_hidden_row_id(source, &literal)? {
+                // Full-text tables and programs may refer to row ids that no column shows.
+                let is_free = |id: &&str| !names.iter().any(|name| name.eq_ignore_ascii_case(id));
+                let row_id = ROW_ID_NAMES.into_iter().find(is_free);
+                columns.splice(0..0, row_id.map(str::to_owned));
             }
-            columns.insert(0, "rowid".into());
-            let content = if module == "fts5" {
-                Content::Fts5
-            } else {
-                Content::Rows
+            // The table itself is read, in the order of its key, and not an index.
+            (" NOT INDEXED".to_owned(), Content::Rows)
+        }
+        Some("fts3" | "fts4" | "fts5" | "geopoly") => {
+            columns.insert(0, "rowid".to_owned());
+            columns.extend(option(&sql, "languageid").map(|name| quoted(&name)));
+            let index = Index {
+                name,
+                sql: &sql,
+                columns: &names,
+                tokenizer: &option(&sql, "tokenize").unwrap_or_default(),
             };
-            (" ORDER BY rowid", content)
+            documents(source, &index)?
         }
-        "rtree" | "rtree_i32" => (" ORDER BY 1", Content::Rows),
-        "geopoly" => {
-            columns.insert(0, "rowid".into());
-            (" ORDER BY rowid", Content::Rows)
-        }
-        _ => ("", Content::None),
+        Some("rtree" | "rtree_i32") => (" ORDER BY 1".to_owned(), Content::Rows),
+        Some(_) => (String::new(), Content::None),
     };
     Ok(Table {
-        name,
+        name: name.to_owned(),
         sql,
         columns,
         order,
@@ -152,49 +197,68 @@ fn table(source: &Database, name: String, sql: String) -> Result<Table> {
     })
 }
 
-fn ordinary_table(source: &Database, name: String, sql: String) -> Result<Table> {
-    let mut columns = column_names(source, &name)?;
-    let table = literal(&name);
-    let has_row_id = source.integer(&format!(
-        "SELECT NOT wr FROM pragma_table_list WHERE schema = 'main' AND name = {table}"
-    ))? != 0;
-    let integer_key = source.integer(&format!(
-        "SELECT count(*) = 1 AND max(upper(type)) = 'INTEGER' FROM pragma_table_xinfo({table}) \
-         WHERE pk > 0"
-    ))? != 0;
-    if has_row_id && !integer_key {
-        // Full-text tables and programs may refer to row ids that no column shows.
-        let names = ["rowid", "_rowid_", "oid"];
-        let free = names.into_iter().find(|alias| {
-            let alias = quoted(alias);
-            !columns
-                .iter()
-                .any(|column| column.eq_ignore_ascii_case(&alias))
-        });
-        if let Some(alias) = free {
-            columns.insert(0, alias.to_owned());
+fn has_hidden_row_id(source: &mut impl Reader, table: &str) -> Result<bool> {
+    // A primary key that is not the row id has an index.
+    let sql = format!(
+        "SELECT NOT wr AND (NOT EXISTS (SELECT * FROM pragma_table_xinfo({table}) WHERE pk) \
+         OR EXISTS (SELECT * FROM pragma_index_list({table}) WHERE origin = 'pk')) \
+         FROM pragma_table_list({table}) WHERE schema = 'main'"
+    );
+    Ok(source.integer(&sql)? != 0)
+}
+
+/// The end of the query for the documents that an index has, and where they are.
+fn documents(source: &mut impl Reader, index: &Index<'_>) -> Result<(String, Content)> {
+    let all = " ORDER BY rowid".to_owned();
+    let sizes = format!("{}_docsize", index.name);
+    let has_sizes = format!(
+        "SELECT count(*) FROM pragma_table_list({})",
+        quoted_text(&sizes)
+    );
+    Ok(match option(index.sql, "content").as_deref() {
+        Some("") if module(index.sql).as_deref() == Some("fts5") => {
+            let documents = index.documents(source)?;
+            (
+                all,
+                documents.map_or(Content::Unreadable, Content::Recovered),
+            )
         }
-    }
-    Ok(Table {
-        name,
-        sql,
-        columns,
-        // The table itself is read, in the order of its key, and not an index.
-        order: " NOT INDEXED",
-        content: Content::Rows,
+        Some("") => (all, Content::Unreadable),
+        // The table shows all rows of its external content, also those that it has not indexed.
+        Some(_) if source.integer(&has_sizes)? != 0 => {
+            let indexed = format!(" WHERE rowid IN (SELECT rowid FROM {})", quoted(&sizes));
+            (indexed + &all, Content::Rows)
+        }
+        _ => (all, Content::Rows),
     })
 }
 
-/// The quoted names of the columns that store values.
-fn column_names(source: &Database, table: &str) -> Result<Vec<String>> {
-    let table = literal(table);
-    let sql = format!("SELECT name FROM pragma_table_xinfo({table}) WHERE hidden = 0 ORDER BY cid");
-    let names = source.texts(&sql)?;
-    Ok(names.iter().map(|name| quoted(name)).collect())
-}
-
-fn is_virtual(sql: &str) -> bool {
-    module(sql).is_some()
+fn settings(source: &mut impl Reader, tables: &[Table]) -> Result<Vec<String>> {
+    let mut script = Vec::new();
+    let is_fts5 = |table: &&Table| module(&table.sql).as_deref() == Some("fts5");
+    for table in tables.iter().filter(is_fts5) {
+        let (name, config) = (quoted(&table.name), format!("{}_config", table.name));
+        let config = quoted(&config);
+        let sql = format!("SELECT quote(k), quote(v) FROM {config} WHERE k <> 'version'");
+        for [key, value] in source.text_rows(&sql)? {
+            script.push(format!(
+                "INSERT INTO {name} ({name}, rank) VALUES ({key}, {value})"
+            ));
+        }
+    }
+    if source.integer("SELECT count(*) FROM pragma_table_list('sqlite_sequence')")? == 0 {
+        return Ok(script);
+    }
+    for [name, last] in source.text_rows("SELECT name, quote(seq) FROM sqlite_sequence")? {
+        if tables.iter().any(|table| table.name == name) {
+            let name = quoted_text(&name);
+            script.push(format!("DELETE FROM sqlite_sequence WHERE name = {name}"));
+            script.push(format!(
+                "INSERT INTO sqlite_sequence(name,seq) VALUES({name},{last})"
+            ));
+        }
+    }
+    Ok(script)
 }
 
 /// The module of a virtual table in lower case.
@@ -203,20 +267,24 @@ fn module(sql: &str) -> Option<String> {
     tokens.next().filter(|token| token.is("CREATE"))?;
     tokens.next().filter(|token| token.is("VIRTUAL"))?;
     tokens.find(|token| token.is("USING"))?;
-    let name = String::from_utf8_lossy(tokens.next()?.text).to_lowercase();
-    Some(name.trim_matches(['"', '`', '[', ']', '\'']).to_owned())
+    Some(word(&tokens.next()?))
 }
 
-/// Returns true if a full-text table has the option `content=''`.
-fn is_contentless(sql: &str) -> bool {
+/// An option of a full-text table in lower case. Nothing behind `=` is an empty value.
+fn option(sql: &str, name: &str) -> Option<String> {
     let tokens: Vec<Token<'_>> = tokens(sql).collect();
-    tokens.windows(3).any(|option| {
-        option.first().is_some_and(|name| name.is("content"))
-            && option.get(1).is_some_and(|sign| sign.text == b"=")
-            && option
-                .get(2)
-                .is_some_and(|value| matches!(value.text, b"''" | b"\"\""))
+    tokens.windows(3).find_map(|option| match option {
+        [key, sign, value] if key.is(name) && sign.text == b"=" => Some(match value.text {
+            b"," | b")" => String::new(),
+            _ => word(value),
+        }),
+        _ => None,
     })
+}
+
+fn word(token: &Token<'_>) -> String {
+    let word = String::from_utf8_lossy(token.text).to_ascii_lowercase();
+    word.trim_matches(['"', '`', '[', ']', '\'']).to_owned()
 }
 
 fn tokens(sql: &str) -> impl Iterator<Item = Token<'_>> {
@@ -231,10 +299,9 @@ mod tests {
     fn virtual_tables_are_recognized() {
         let sql = "CREATE VIRTUAL TABLE \"using\" USING FTS5(a, content='', tokenize=porter)";
         assert_eq!(module(sql).as_deref(), Some("fts5"));
-        assert!(is_contentless(sql));
-        assert!(!is_contentless(
-            "CREATE VIRTUAL TABLE f USING fts5(content, content='t')"
-        ));
+        assert_eq!(option(sql, "content").as_deref(), Some(""));
+        let external = "CREATE VIRTUAL TABLE f USING fts5(content, content='t')";
+        assert_eq!(option(external, "content").as_deref(), Some("t"));
         assert_eq!(module("CREATE TABLE t (using)"), None);
     }
 }

@@ -10,8 +10,9 @@ use rusqlite::ffi;
 use super::database::Database;
 use super::digest;
 use super::failure::{Failure, Result};
-use super::partial::PartialFolder;
+use super::partial::PartialDirectory;
 use super::progress::{Progress, Unit};
+use super::reader::Reader as _;
 
 const SQLITE: &[u8] = b"SQLite format 3\0";
 const START_BYTES: u64 = 4096;
@@ -51,6 +52,16 @@ pub(super) fn content(path: &Path) -> Result<(Content, Vec<u8>)> {
     Ok((content, start))
 }
 
+/// Runs `PRAGMA quick_check` or `PRAGMA integrity_check`.
+pub(super) fn check_integrity(mut database: &Database, pragma: &str) -> Result<()> {
+    let findings = database.texts(&format!("PRAGMA {pragma}(3)"));
+    let findings = findings.map_err(|error| Failure::from(error).of_check())?;
+    if findings == ["ok"] {
+        return Ok(());
+    }
+    Err(Failure::bad_data(findings.join("; ")).of_check())
+}
+
 impl Source {
     /// Opens and checks a database file, or a compressed one.
     pub(super) fn open(path: &Path, progress: &mut Progress) -> Result<Self> {
@@ -73,8 +84,8 @@ impl Source {
     }
 
     fn decompressed(path: &Path, progress: &mut Progress) -> Result<Self> {
-        let folder = PartialFolder::temporary()?;
-        let copy = folder.path().join("database");
+        let directory = PartialDirectory::temporary()?;
+        let copy = directory.path().join("database");
         progress.begin("decompressing", Unit::Bytes, 0, 0);
         let mut from = FrameDecoder::new(BufReader::new(File::open(path)?));
         let mut to = BufWriter::new(File::create(&copy)?);
@@ -104,16 +115,10 @@ impl Source {
                             once with that program or with sqlite3, which repairs it";
                 return Failure::refused(format!("{error}: {text}"));
             }
-            error.into()
+            Failure::from(error).of_check()
         })?;
         progress.begin("checking", Unit::Bytes, 0, 0);
-        let findings = database.texts("PRAGMA quick_check(3)")?;
-        if findings != ["ok"] {
-            let findings = findings.join("; ");
-            return Err(Failure::bad_data(format!(
-                "the database is corrupt: {findings}"
-            )));
-        }
+        check_integrity(&database, "quick_check")?;
         progress.begin("reading", Unit::Bytes, 0, fs::metadata(path)?.len());
         let mut id = digest::of_file(path, progress)?;
         // Recent changes are in the log until SQLite moves them to the file.

@@ -250,7 +250,7 @@ fn damaged_files_are_refused() {
     fs::write(here.join("empty.db"), "").unwrap();
     // Nothing is sent, so no server is needed.
     for (file, status, reason) in [
-        ("damaged.db", 2, "damaged"),
+        ("damaged.db", 2, "damaged.db: the database is corrupt: "),
         ("text.db", 2, "not an SQLite database"),
         ("empty.db", 2, "the file is empty"),
         ("none.db", 1, "No such file"),

@@ -83,8 +83,8 @@ commands! {
     "add" "ID ADDRESS" cluster::add, "Add a node as a spare";
     "assign" "ADDRESS ROLE" cluster::assign, "Make a node a voter, stand-by or spare";
     "remove" "ADDRESS" cluster::remove, "Remove a node from the cluster";
-    "transfer" "[ADDRESS]" cluster::transfer, "Give leadership to another voter";
-    "reconfigure" "DIR CLUSTERYAML" reconfigure::run, "Continue with one node of a lost majority";
+    "transfer" "[ADDRESS]" cluster::transfer, "Transfer leadership to another voter";
+    "reconfigure" "DIR CLUSTERYAML" reconfigure::run, "Recover from quorum loss with one node";
     "help" "[COMMAND]" help, "Print this list";
     "quit" "" quit, "End the shell";
 }

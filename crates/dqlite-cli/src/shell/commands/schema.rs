@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use super::super::Shell;
 use super::super::format::quoted_name;
+use super::super::format::quoted_text;
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::terminal_text::{escaped_line, width};
@@ -44,15 +45,11 @@ fn names(
 }
 
 /// The condition for the objects with a name.
-pub(super) fn filter(column: &str, pattern: Option<&str>) -> String {
+fn filter(column: &str, pattern: Option<&str>) -> String {
     pattern.map_or_else(
         || INTERNAL.to_owned(),
         |pattern| format!("{column} LIKE {}", quoted_text(pattern)),
     )
-}
-
-pub(super) fn quoted_text(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Prints a name per line, or several on a terminal.

@@ -16,7 +16,7 @@ use clap::ValueEnum;
 use dqlite_client::Row;
 use dqlite_client::proto::ValueRef;
 
-pub(crate) use value::{literal, quoted_name, text};
+pub(crate) use value::{literal, quoted_name, quoted_text, text};
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::value::{literal, quoted_name};
+use super::value::{literal, quoted_name, quoted_text};
 use super::{Format, Record, Style};
 
 /// Writes INSERT statements.
@@ -52,9 +52,7 @@ impl Format for Quote {
     fn row(&mut self, record: &Record<'_>, out: &mut dyn Write) -> io::Result<()> {
         if std::mem::take(&mut self.has_header) {
             let names = record.names.iter();
-            let names: Vec<String> = names
-                .map(|name| format!("'{}'", name.replace('\'', "''")))
-                .collect();
+            let names: Vec<String> = names.map(|name| quoted_text(name)).collect();
             writeln!(out, "{}", names.join(","))?;
         }
         let mut line = Vec::new();

@@ -43,7 +43,9 @@ pub(crate) fn text(value: ValueRef<'_>) -> Option<String> {
 pub(crate) fn literal(value: ValueRef<'_>) -> Cow<'_, [u8]> {
     match value {
         ValueRef::Null => Cow::Borrowed(b"NULL"),
-        ValueRef::Text(text) | ValueRef::Iso8601(text) if std::str::from_utf8(text).is_err() => {
+        ValueRef::Text(text) | ValueRef::Iso8601(text)
+            if text.contains(&0) || str::from_utf8(text).is_err() =>
+        {
             format!("CAST(X'{}' AS TEXT)", hex(text))
                 .into_bytes()
                 .into()
@@ -69,6 +71,11 @@ pub(crate) fn quoted_name(name: &str) -> String {
         return name.to_owned();
     }
     dqlite_proto::sql::quote_identifier(name)
+}
+
+/// A text as an SQL literal.
+pub(crate) fn quoted_text(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
 }
 
 fn quoted(text: &[u8], quote: u8) -> Vec<u8> {

@@ -10,6 +10,7 @@ use super::target::stored_position;
 use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT};
 use crate::transfer::batch::Batch;
 use crate::transfer::compare;
+use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::progress::Progress;
 use crate::transfer::schema::{STATE_TABLE, Table, quoted};
@@ -47,7 +48,7 @@ impl Attempt<'_> {
             .iter()
             .take(passed)
             .filter_map(|step| match step {
-                Step::Rows(index, _) => self.counts.get(*index),
+                Step::Rows(index, ..) => self.counts.get(*index),
                 _ => None,
             });
         self.progress.reach(finished.sum::<u64>() + at.rows());
@@ -57,7 +58,7 @@ impl Attempt<'_> {
                     self.progress.item(what);
                     self.script(connection, at, statements)?;
                 }
-                Step::Rows(_, table) => self.rows(connection, &mut at, table)?,
+                Step::Rows(_, table, source) => self.rows(connection, &mut at, table, source)?,
                 Step::Numbers => self.numbers(connection, at)?,
                 Step::Append(appended) => self.append(connection, at, appended)?,
             }
@@ -159,13 +160,9 @@ impl Attempt<'_> {
 
     /// Sets `user_version` and `application_id`, but not those of a database that was in use.
     fn numbers(&mut self, connection: &mut Connection, at: Position) -> Result<()> {
-        let schema = self.copy.schema;
         let mut transaction = connection.transaction()?;
         self.advance(&mut transaction, at, at.next_step())?;
-        for (pragma, value) in [
-            ("user_version", schema.user_version),
-            ("application_id", schema.application_id),
-        ] {
+        for (pragma, value) in self.copy.schema.numbers {
             let present: i64 = transaction.query_scalar(&format!("PRAGMA {pragma}"), ())?;
             let is_free = present == 0 || self.copy.options.existing != Existing::Keep;
             if present != value && is_free {
@@ -181,9 +178,10 @@ impl Attempt<'_> {
         connection: &mut Connection,
         at: &mut Position,
         table: &Table,
+        source: &Database,
     ) -> Result<()> {
         self.progress.item(&table.name);
-        let mut query = self.copy.source.prepare(&table.select(at.rows()))?;
+        let mut query = source.prepare(&table.select(at.rows()))?;
         let mut source = query.raw_query();
         loop {
             let batch = Batch::read(&mut source, table.columns.len())?;

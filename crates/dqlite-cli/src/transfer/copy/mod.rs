@@ -12,6 +12,7 @@ mod attempt;
 mod steps;
 mod target;
 
+use std::iter;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,8 @@ use self::target::{drop_objects, objects, stored_position};
 use super::database::Database;
 use super::failure::{Failure, Result};
 use super::progress::{Progress, Unit};
-use super::schema::{Content, STATE_TABLE, Schema, Table, quoted};
+use super::reader::Reader as _;
+use super::schema::{STATE_TABLE, Schema, Table};
 use super::text::Appended;
 
 pub(super) use self::target::is_unfinished;
@@ -49,7 +51,7 @@ pub(super) enum Existing {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CopyOptions {
     pub(super) existing: Existing,
-    /// Begins anew if an earlier copy of the file was interrupted.
+    /// Starts over if an earlier copy of the file was interrupted.
     pub(super) restart: bool,
     pub(super) compares: bool,
     /// How long to wait for a leader after the first connection.
@@ -83,7 +85,7 @@ pub(super) struct ClusterCopy<'a> {
 impl ClusterCopy<'_> {
     /// Copies everything that an earlier run has not.
     pub(super) fn run(&self, progress: &mut Progress) -> Result<Copied> {
-        let mut steps = steps(self.source, self.schema)?;
+        let mut steps = steps(self.source, self.schema);
         steps.extend(self.appended.map(Step::Append));
         let counts = self.schema.tables.iter().map(|table| self.count(table));
         let counts: Vec<u64> = counts.collect::<Result<_>>()?;
@@ -154,11 +156,11 @@ impl ClusterCopy<'_> {
     }
 
     fn count(&self, table: &Table) -> Result<u64> {
-        if table.content == Content::None {
+        let Some(mut source) = table.rows_in(self.source) else {
             return Ok(0);
-        }
-        let sql = format!("SELECT count(*) FROM {}", quoted(&table.name));
-        Ok(u64::try_from(self.source.integer(&sql)?).unwrap_or(0))
+        };
+        let count = source.integer(&table.select_as(iter::once("count(*)".to_owned())))?;
+        Ok(u64::try_from(count).unwrap_or(0))
     }
 
     /// Records the copy in the cluster, unless it was begun earlier. Returns true if it was.

@@ -4,16 +4,16 @@ use dqlite_client::blocking::{Connection, Transaction};
 
 use super::STATEMENT_TIMEOUT;
 use super::steps::Position;
+use crate::shell::format::quoted_text;
 use crate::transfer::failure::Result;
-use crate::transfer::schema::{OWN_TABLES, STATE_TABLE, literal, quoted};
+use crate::transfer::schema::{OF_USERS, OWN_TABLES, STATE_TABLE, quoted};
 
 /// The type and name of all objects that users created.
 pub(super) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, String)>> {
-    let own = OWN_TABLES.map(literal).join(", ");
+    let own = OWN_TABLES.map(quoted_text).join(", ");
     let sql = format!(
-        "SELECT type, name FROM sqlite_schema WHERE name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
-         AND name NOT IN ({own}) AND name NOT IN (SELECT name FROM pragma_table_list \
-         WHERE schema = 'main' AND type = 'shadow') ORDER BY rowid"
+        "SELECT type, name FROM sqlite_schema WHERE {OF_USERS} AND name NOT IN ({own}) \
+         ORDER BY rowid"
     );
     Ok(transaction.query_as(&sql, ())?)
 }

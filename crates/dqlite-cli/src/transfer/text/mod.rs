@@ -17,7 +17,7 @@ use clap::ValueEnum;
 
 use super::database::Database;
 use super::failure::{Failure, Result};
-use super::partial::PartialFolder;
+use super::partial::PartialDirectory;
 use super::progress::Progress;
 
 pub(super) use table::{Appended, LoadedTable};
@@ -130,17 +130,17 @@ impl TextOptions {
 
 /// A temporary database.
 pub(super) struct Scratch {
-    folder: PartialFolder,
+    directory: PartialDirectory,
 }
 
 impl Scratch {
     fn new() -> Result<Self> {
-        let folder = PartialFolder::temporary()?;
-        Ok(Self { folder })
+        let directory = PartialDirectory::temporary()?;
+        Ok(Self { directory })
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.path().join("database")
+        self.directory.path().join("database")
     }
 
     /// Creates the database. A crash only costs the temporary file, so nothing is synced. The

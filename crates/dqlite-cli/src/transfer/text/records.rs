@@ -1,4 +1,7 @@
 //! Splits text with separators into records.
+//!
+//! The crate `csv-core` hides what an import must know: it reads `""` like an empty field, drops
+//! empty lines, and accepts a quote without an end, which swallows the rest of the file.
 
 use crate::transfer::failure::{Failure, Result};
 

@@ -9,9 +9,10 @@ use rusqlite::types::ValueRef;
 
 use super::records::Field;
 use super::table::LoadedTable;
-use crate::transfer::database::{Database, text};
+use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
-use crate::transfer::partial::PartialFolder;
+use crate::transfer::partial::PartialDirectory;
+use crate::transfer::reader::text;
 use crate::transfer::schema::{REJECTED, quoted};
 
 /// Creates the table for rows of a wrong length, and the statement that inserts the line, the
@@ -45,8 +46,8 @@ pub(in crate::transfer) fn write(
     loaded: &LoadedTable,
     refused: &[(i64, String)],
 ) -> Result<()> {
-    let folder = PartialFolder::beside(path)?;
-    let unfinished = folder.path().join("rejects");
+    let directory = PartialDirectory::beside(path)?;
+    let unfinished = directory.path().join("rejects");
     let mut out = BufWriter::new(File::create(&unfinished)?);
     let names = loaded.names.iter().map(|name| value(Some(name)));
     let names: Vec<String> = names.collect();

@@ -10,11 +10,12 @@ use dqlite_proto::sql::{Tokens, statements};
 use crate::transfer::database::{Database, message};
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::progress::{Progress, Unit};
+use crate::transfer::reader::Reader as _;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Runs the statements of a file.
-pub(super) fn load(database: &Database, path: &Path, progress: &mut Progress) -> Result<()> {
+pub(super) fn load(mut database: &Database, path: &Path, progress: &mut Progress) -> Result<()> {
     progress.begin("loading", Unit::Bytes, 0, fs::metadata(path)?.len());
     let mut lines = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
     let mut text = Vec::new();
