@@ -210,9 +210,15 @@ build-release:
 	$(MAKE) build PROFILE=release
 
 .PHONY: bench
-bench: build-release ## this project beside others, in turns, as docs/performance.md has it (10 minutes); PARTS= for some
+bench: build-release target/bench/venv/.installed ## this project beside others, in turns, as docs/performance.md has it (10 minutes); PARTS= for some
 	cargo build --locked --release -p dqlite-testkit --bin workload
 	$(BIN)/python bench/run.py $(PARTS)
+
+# dqlite-client needs Python 3.13; with an older one the comparison leaves it out.
+target/bench/venv/.installed: bench/requirements.txt
+	$(or $(shell tools/find-python 3.13),$(PYTHON)) -m venv $(@D)
+	$(STAGE) "packages of the benchmarks" $(@D)/bin/pip install --requirement $<
+	touch $@
 
 .PHONY: bench-hiqlite
 bench-hiqlite: ## builds hiqlite, so that `make bench` compares with it

@@ -2,8 +2,8 @@
 
     clients.py CLIENT WORK URL [--clients N] [--seconds S]
 
-Prints one line of JSON: finished operations, seconds, CPU seconds of this process, median and 99th
-percentile of the latency. The first tenth of the time is a warm-up and does not count.
+Prints one line of JSON: operations per second, and the median of their latency. A warm-up of a
+tenth of the time does not count.
 """
 
 from __future__ import annotations
@@ -11,13 +11,10 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import sqlite3
 import time
 from array import array
-from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-from socket import AF_INET, AF_UNIX, IPPROTO_TCP, TCP_NODELAY, socket
+from collections.abc import Callable
+from statistics import median
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -27,8 +24,6 @@ ROWS = "SELECT id, name FROM point"
 INSERT = "INSERT INTO t (v) VALUES (?)"
 MANY = 10_000
 """Rows of one `executemany`."""
-MESSAGE_BYTES = 64
-"""The size of requests and replies of the echo server; a point query needs about as much."""
 TIMEOUT_S = 120
 
 Operation = Callable[[int], Any]
@@ -57,23 +52,13 @@ class Asyncio:
         }[work]
 
 
-class Pool(Asyncio):
-    """`dqlite.create_pool`: the clients share a pool with as many connections."""
-
-    async def connect(self, url: str, clients: int) -> list[Any]:
-        import dqlite
-
-        pool = await dqlite.create_pool(url, min_size=clients, max_size=clients)
-        return [pool] * clients
-
-
 class DqliteClient:
     """The package dqlite-client: each client has a connection."""
 
     async def connect(self, url: str, clients: int) -> list[Any]:
         import dqliteclient
 
-        target, database = urlsplit(url).netloc.split(",")[0], urlsplit(url).path[1:]
+        target, database = urlsplit(url).netloc, urlsplit(url).path[1:]
         # Its ten seconds are not enough for all rows on a busy machine.
         options = {"database": database, "timeout": TIMEOUT_S}
         return [await dqliteclient.connect(target, **options) for _ in range(clients)]
@@ -92,118 +77,26 @@ class DqliteClient:
         }[work]
 
 
-class Echo:
-    """The least that an event loop can do: send bytes to an echo server and await as many."""
-
-    async def connect(self, url: str, clients: int) -> list[Any]:
-        return [EchoSocket(url) for _ in range(clients)]
-
-    def operation(self, connection: Any, work: str) -> Operation:
-        assert work == "point"
-        return connection.ask
-
-
-class EchoSocket:
-    def __init__(self, target: str) -> None:
-        is_path = target.startswith("/")
-        self.socket = socket(AF_UNIX if is_path else AF_INET)
-        if is_path:
-            self.socket.connect(target)
-        else:
-            host, port = target.split(":")
-            self.socket.connect((host, int(port)))
-            self.socket.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)
-        self.socket.setblocking(False)
-        self.loop = asyncio.get_running_loop()
-        self.loop.add_reader(self.socket.fileno(), self.readable)
-        self.reply: asyncio.Future[bytes] = self.loop.create_future()
-
-    def readable(self) -> None:
-        self.reply.set_result(self.socket.recv(MESSAGE_BYTES))
-
-    def ask(self, key: int) -> Awaitable[bytes]:
-        self.reply = self.loop.create_future()
-        self.socket.send(key.to_bytes(MESSAGE_BYTES, "little"))
-        return self.reply
-
-
 class Synchronous:
-    """`dqlite.connect`: each client has a connection and a thread."""
+    """`dqlite.connect`: one client, for point queries."""
 
-    def connect(self, url: str, clients: int) -> list[Any]:
+    def connect(self, url: str) -> Any:
         import dqlite
 
-        return [dqlite.connect(url) for _ in range(clients)]
-
-    def operation(self, connection: Any, work: str) -> Operation:
-        cursor = connection.cursor()
-        sql = {"point": POINT, "rows": ROWS, "insert": INSERT}[work]
-
-        def operation(key: int) -> Any:
-            cursor.execute(sql, (key,) if "?" in sql else ())
-            return cursor.fetchall() if work != "insert" else None
-
-        return operation
+        return dqlite.connect(url)
 
 
-class DqliteDbapi(Synchronous):
-    """The package dqlite-dbapi."""
+class DqliteDbapi:
+    """The package dqlite-dbapi: one client, for point queries."""
 
-    def connect(self, url: str, clients: int) -> list[Any]:
+    def connect(self, url: str) -> Any:
         import dqlitedbapi
 
-        target, database = urlsplit(url).netloc.split(",")[0], urlsplit(url).path[1:]
-        return [dqlitedbapi.connect(target, database=database) for _ in range(clients)]
+        return dqlitedbapi.connect(urlsplit(url).netloc, database=urlsplit(url).path[1:])
 
 
-class Sqlite(Synchronous):
-    """Python's `sqlite3` with a file, without replication."""
-
-    def connect(self, url: str, clients: int) -> list[Any]:
-        return [sqlite3.connect(url, check_same_thread=False) for _ in range(clients)]
-
-
-class SqlAlchemy:
-    """Threads that share an engine in AUTOCOMMIT mode, as the workers of a web service do."""
-
-    def connect(self, url: str, clients: int) -> list[Any]:
-        import sqlalchemy
-        from sqlalchemy.dialects import registry
-
-        import dqlite.sqlalchemy
-
-        registry.register("dqlite", "dqlite.sqlalchemy", "DqliteDialect")
-        engine = sqlalchemy.create_engine(
-            dqlite.sqlalchemy.url(url), isolation_level="AUTOCOMMIT", pool_size=clients
-        )
-        return [engine] * clients
-
-    def operation(self, engine: Any, work: str) -> Operation:
-        import sqlalchemy
-
-        assert work == "insert"
-        insert = sqlalchemy.text("INSERT INTO t (v) VALUES (:v)")
-
-        def operation(key: int) -> None:
-            with engine.connect() as connection:
-                connection.execute(insert, {"v": key})
-
-        return operation
-
-
-ASYNCHRONOUS = {
-    "asyncio": Asyncio,
-    "uvloop": Asyncio,
-    "pool": Pool,
-    "dqlite-client": DqliteClient,
-    "echo": Echo,
-}
-SYNCHRONOUS = {
-    "sync": Synchronous,
-    "dqlite-dbapi": DqliteDbapi,
-    "sqlite3": Sqlite,
-    "sqlalchemy": SqlAlchemy,
-}
+ASYNCHRONOUS = {"asyncio": Asyncio, "dqlite-client": DqliteClient}
+SYNCHRONOUS = {"sync": Synchronous, "dqlite-dbapi": DqliteDbapi}
 
 
 class Tally:
@@ -213,8 +106,6 @@ class Tally:
         self.begin = time.perf_counter() + seconds / 10
         self.end = self.begin + seconds
         self.latencies = array("d")
-        self.cpu = time.process_time()
-        self.is_warm = False
 
     def keys(self, client: int) -> Any:
         """Keys for one client; the time between two of them is the latency of its operation."""
@@ -223,21 +114,14 @@ class Tally:
             key = (key + 37) % KEYS
             yield key + 1
             answered = time.perf_counter()
-            if asked >= self.begin:
+            if answered >= self.begin:
                 self.latencies.append(answered - asked)
-            elif not self.is_warm and answered >= self.begin:
-                self.is_warm, self.cpu = True, time.process_time()
             asked = answered
 
-    def result(self) -> dict[str, Any]:
-        cpu = time.process_time() - self.cpu
-        ordered = sorted(self.latencies)
+    def result(self) -> dict[str, float]:
         return {
-            "count": len(ordered),
-            "seconds": time.perf_counter() - self.begin,
-            "cpu": cpu,
-            "median_us": ordered[len(ordered) // 2] * 1e6,
-            "p99_us": ordered[(len(ordered) - 1) * 99 // 100] * 1e6,
+            "per_second": len(self.latencies) / (time.perf_counter() - self.begin),
+            "median_ms": median(self.latencies) * 1000,
         }
 
 
@@ -252,26 +136,17 @@ async def run_tasks(side: Any, work: str, url: str, clients: int, seconds: float
     tally = Tally(seconds)
     await asyncio.gather(*map(client, range(clients)))
     result = tally.result()
-    for connection in set(connections):
-        with suppress(AttributeError):
-            await connection.close()
+    for connection in connections:
+        await connection.close()
     return result
 
 
-def run_threads(side: Any, work: str, url: str, clients: int, seconds: float) -> Any:
-    connections = side.connect(url, clients)
-
-    def client(number: int) -> None:
-        operation = side.operation(connections[number], work)
-        for key in tally.keys(number):
-            operation(key)
-
+def run_points(side: Any, url: str, seconds: float) -> Any:
+    cursor = side.connect(url).cursor()
     tally = Tally(seconds)
-    if clients == 1:  # connections of dqlite-dbapi stay in their thread
-        client(0)
-    else:
-        with ThreadPoolExecutor(clients) as threads:
-            list(threads.map(client, range(clients)))
+    for key in tally.keys(0):
+        cursor.execute(POINT, (key,))
+        cursor.fetchall()
     return tally.result()
 
 
@@ -283,18 +158,13 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=1)
     parser.add_argument("--seconds", type=float, default=2.0)
     given = parser.parse_args()
-    arguments = (given.work, given.url, given.clients, given.seconds)
-    if given.client in SYNCHRONOUS:
-        result = run_threads(SYNCHRONOUS[given.client](), *arguments)
+    if given.client in ASYNCHRONOUS:
+        side = ASYNCHRONOUS[given.client]()
+        result = asyncio.run(run_tasks(side, given.work, given.url, given.clients, given.seconds))
+    elif (given.work, given.clients) == ("point", 1):
+        result = run_points(SYNCHRONOUS[given.client](), given.url, given.seconds)
     else:
-        factory = asyncio.new_event_loop
-        if given.client == "uvloop":
-            import uvloop
-
-            factory = uvloop.new_event_loop
-        runner = factory()
-        result = runner.run_until_complete(run_tasks(ASYNCHRONOUS[given.client](), *arguments))
-        runner.close()
+        parser.error(f"{given.client} has only point queries by one client")
     print(json.dumps(result))
 
 

@@ -1,195 +1,194 @@
-"""Turns, medians and tables, and the programs that do the work of the benchmarks."""
+"""Turns, medians, tables and targets, and the programs that do the work of the benchmarks."""
 
 from __future__ import annotations
 
 import json
 import math
 import os
+import signal
 import subprocess
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
-from statistics import median
-from typing import Any
+from statistics import mean, median
 
-from clusters import BUILT, ROOT, WORKLOAD, Hiqlite
+ROOT = Path(__file__).resolve().parents[1]
+OURS = "dqlite"
+"""The name of the nodes under test. Rows and columns about a version begin with its name."""
+CLIENT_TIMEOUT_S = 30
+"""A client may take so much longer than it measures."""
 
-EXECUTABLE = ROOT / "python" / "dqlite" / "_bin" / "dqlite"
-PYTHON = BUILT / "venv" / "bin" / "python"
-"""CPython 3.13 with the packages that are compared."""
-MANY_ROWS = 10_000
-"""Rows that `clients.py` inserts with one `executemany`."""
-
-
-@dataclass(frozen=True)
-class Result:
-    """What the clients achieved together."""
-
-    per_second: float
-    median_ms: float
-    p99_ms: float
-    cpu_us: float | None = None
-    """Of the clients, for each operation."""
-
-
-NOTHING = Result(math.nan, math.nan, math.nan)
-"""The result if nothing was finished."""
-
-Measure = Callable[[], Result]
+Figures = Mapping[str, float]
+"""The result of one measurement, such as `per_second`, `median_ms` and `p99_ms`."""
+Side = tuple[str, str]
+"""The row and the column of a measurement in its table."""
+Sides = dict[Side, Callable[[], Figures]]
+Taken = Mapping[Side, Figures]
 
 
 @dataclass(frozen=True)
-class Requirement:
-    """A ratio that `--check` compares with its limit."""
+class Target:
+    """A ratio and its limit."""
 
     text: str
+    ratio: float
     limit: float
-    measured: float
     at_most: bool
 
     @property
-    def is_missed(self) -> bool:
-        holds = self.measured <= self.limit if self.at_most else self.measured >= self.limit
-        return not holds
+    def is_met(self) -> bool:
+        return self.ratio <= self.limit if self.at_most else self.ratio >= self.limit
 
-    def __str__(self) -> str:
-        word = "at most" if self.at_most else "at least"
-        end = " (missed)" if self.is_missed else ""
-        return f"{self.text}: {self.measured:.2f}, {word} {self.limit:g}{end}"
+    def cells(self) -> list[str]:
+        verdict = "not measured" if math.isnan(self.ratio) else "met" if self.is_met else "MISSED"
+        limit = f"{'at most' if self.at_most else 'at least'} {self.limit:.3g}"
+        return [self.text, digits(self.ratio), limit, verdict]
 
 
 @dataclass
 class Bench:
-    """The options of the run, and its results."""
+    """The programs and options of the run, and its results."""
 
     executable: Path
     others: Mapping[str, Path]
-    """Other versions of the executable by name."""
+    """Older versions of the executable by name. They are printed, but not published."""
+    workload: Path
+    hiqlite: Path
+    postgres: Path
+    python: Path
     turns: int
     seconds: float
-    figures: dict[str, list[Result]] = field(default_factory=dict)
-    requirements: list[Requirement] = field(default_factory=list)
+    mebibytes: int
+    figures: dict[str, list[Figures]] = field(default_factory=dict)
+    targets: list[Target] = field(default_factory=list)
+    failures: list[str] = field(default_factory=list)
     tables: dict[str, str] = field(default_factory=dict)
+    """What the manual shows, by the name of its marker."""
+    headlines: dict[str, str] = field(default_factory=dict)
+    """What the README shows, by the first cell of its row."""
+    chart: str | None = None
 
     @property
-    def has_packages(self) -> bool:
-        """Whether dqlite-client and dqlite-dbapi are installed."""
-        return PYTHON.exists()
+    def versions(self) -> dict[str, Path]:
+        return {OURS: self.executable, **self.others}
 
-    def in_turns(self, case: str, sides: Mapping[str, Measure]) -> dict[str, Result]:
-        """Measures all sides once in each turn, in rotating order, and returns the medians."""
-        results: dict[str, list[Result]] = {name: [] for name in sides}
-        names = list(sides)
-        print(case, end=" ", file=sys.stderr)
-        for turn in range(self.turns):
-            at = turn % len(names)
-            for name in names[at:] + names[:at]:
-                try:
-                    results[name].append(sides[name]())
+    def is_published(self, label: str) -> bool:
+        return label.partition(",")[0] not in self.others
+
+    @contextmanager
+    def attempt(self, what: str) -> Iterator[None]:
+        """Notes an error and goes on, so that it does not cost the other figures."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001
+            self.failures.append(f"{what}: {type(error).__name__}: {error}")
+            print(f"\n{self.failures[-1]}", file=sys.stderr)
+
+    def in_turns(self, sides: Sides, most_turns: int = sys.maxsize) -> Taken:
+        """Measures each side once in each turn, in rotating order, and returns the medians.
+
+        A side that fails is out of the later turns. A figure that was not measured is NaN.
+        """
+        results: dict[Side, list[Figures]] = {side: [] for side in sides}
+        for turn in range(min(self.turns, most_turns)):
+            order = [side for side in sides if len(results[side]) == turn]
+            for side in order[turn:] + order[:turn]:
+                with self.attempt(": ".join(side)):
+                    results[side].append(sides[side]())
                     print(".", end="", file=sys.stderr, flush=True)
-                except (RuntimeError, TimeoutError, subprocess.TimeoutExpired) as error:
-                    print(f"\n{name}: {error}", file=sys.stderr)
         print(file=sys.stderr)
-        self.figures |= {f"{case}: {name}": taken for name, taken in results.items()}
-        return {name: middle(taken) for name, taken in results.items()}
+        self.figures |= {": ".join(side): turns for side, turns in results.items()}
+        return defaultdict(lambda: middle([]), {side: middle(results[side]) for side in sides})
+
+    def grid(self, name: str, corner: str, taken: Taken, cell: Callable[[Figures], str]) -> None:
+        """A table with one cell for each side."""
+        rows, columns = (list(dict.fromkeys(labels)) for labels in zip(*taken, strict=True))
+        cells = {side: cell(figures) for side, figures in taken.items()}
+        body = [[row, *(cells.get((row, column), "-") for column in columns)] for row in rows]
+        self.table(name, [corner, *columns], body)
 
     def table(self, name: str, head: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-        """Prints a table as docs/performance.md has it."""
-        first, *others = (f"| {' | '.join(cells)} |\n" for cells in [head, *rows])
-        self.tables[name] = "".join([first, "|---" * len(head) + "|\n", *others])
-        print(self.tables[name], flush=True)
+        """Prints a table, and keeps it for the manual without the rows of older versions."""
+        print(markdown(head, rows), flush=True)
+        self.tables[name] = markdown(head, [row for row in rows if self.is_published(row[0])])
 
-    def require(self, text: str, limit: float, measured: float, *, at_most: bool = False) -> None:
-        self.requirements.append(Requirement(text, limit, measured, at_most))
+    def target(self, text: str, ratio: float, limit: float, *, at_most: bool = False) -> None:
+        self.targets.append(Target(text, ratio, limit, at_most))
 
+    def faster(self, taken: Taken, side: Side, than: str, limit: float) -> None:
+        """The throughput of a side must be so many times that of another row."""
+        ratio = taken[side]["per_second"] / taken[than, side[1]]["per_second"]
+        self.target(f"{side[1]}: throughput over {than}", ratio, limit)
 
-def middle(results: Sequence[Result]) -> Result:
-    if not results:
-        return NOTHING
-    cpu = [result.cpu_us for result in results if result.cpu_us is not None]
-    return Result(
-        median(result.per_second for result in results),
-        median(result.median_ms for result in results),
-        median(result.p99_ms for result in results),
-        median(cpu) if cpu else None,
-    )
+    def shorter(self, taken: Taken, side: Side, than: str, limit: float) -> None:
+        """The time of a side may be so many times that of another row."""
+        ratio = taken[side]["median_ms"] / taken[than, side[1]]["median_ms"]
+        self.target(f"{side[1]}: time over {than}", ratio, limit, at_most=True)
 
+    def rust(self, work: str, target: str, clients: int = 1, databases: int = 1) -> Figures:
+        """Clients of the program `workload`."""
+        numbers = ["--clients", clients, "--databases", databases, "--seconds", self.seconds]
+        return json.loads(self.output([self.workload, "run", work, target, *numbers]))
 
-def rust(
-    work: str, urls: Sequence[str], clients: int, seconds: float, databases: int = 1
-) -> Result:
-    """The Rust client, in a process of its own."""
-    return finished(start_rust(work, urls, clients, seconds, databases))
+    def script(self, name: str, *arguments: object, uses_checkout: bool = True) -> Figures:
+        """Clients of a Python program in this directory."""
+        path = str(ROOT / "python") if uses_checkout else ""
+        command = [self.python, ROOT / "bench" / name, *arguments]
+        return json.loads(self.output(command, PYTHONPATH=path))
 
-
-def start_rust(
-    work: str, urls: Sequence[str], clients: int, seconds: float, databases: int = 1
-) -> subprocess.Popen[str]:
-    numbers = ["--clients", clients, "--databases", databases, "--seconds", seconds]
-    return start([WORKLOAD, "run", work, *urls, *numbers])
-
-
-def embedded(
-    cluster: Hiqlite, work: str, clients: int, seconds: float, *, everywhere: bool = False
-) -> Result:
-    """Clients in the process of the leader, or spread over the processes of all nodes."""
-    parts = [result(told) for told in cluster.run(work, clients, seconds, everywhere=everywhere)]
-    return replace(middle(parts), per_second=sum(part.per_second for part in parts))
-
-
-def python(client: str, work: str, url: str, clients: int, seconds: float) -> Result:
-    """A client of `clients.py`."""
-    interpreter = PYTHON if PYTHON.exists() else sys.executable
-    script = ROOT / "bench" / "clients.py"
-    numbers = ["--clients", clients, "--seconds", seconds]
-    # This checkout has modules with the same names as those packages.
-    path = "" if client.startswith("dqlite-") else str(ROOT / "python")
-    return finished(start([interpreter, script, client, work, url, *numbers], PYTHONPATH=path))
+    def output(self, command: Sequence[object], **environment: str) -> str:
+        """What a program prints. It ends with its workers if it takes too long."""
+        words, env = list(map(str, command)), os.environ | environment
+        pipe = subprocess.PIPE
+        with subprocess.Popen(words, stdout=pipe, text=True, env=env, process_group=0) as process:
+            try:
+                printed, _ = process.communicate(timeout=2 * self.seconds + CLIENT_TIMEOUT_S)
+            finally:
+                if process.returncode is None:
+                    os.killpg(process.pid, signal.SIGKILL)
+        if process.returncode:
+            text = f"{words[0]} ended with status {process.returncode}"
+            raise RuntimeError(text)
+        return printed
 
 
-def start(command: Sequence[object], **environment: str) -> subprocess.Popen[str]:
-    return subprocess.Popen(
-        list(map(str, command)),
-        stdout=subprocess.PIPE,
-        text=True,
-        env=os.environ | environment,
-    )
+def middle(turns: Sequence[Figures]) -> Figures:
+    """The median of each figure. Errors are averaged, because a median would hide rare ones."""
+    figures: dict[str, float] = defaultdict(lambda: math.nan)
+    for name in turns[0] if turns else ():
+        figures[name] = (mean if name.endswith("failed") else median)(one[name] for one in turns)
+    return figures
 
 
-def finished(process: subprocess.Popen[str], timeout: float = 300) -> Result:
-    try:
-        output, _ = process.communicate(timeout=timeout)
-    finally:
-        process.kill()
-    if process.returncode:
-        text = f"{process.args!r} ended with status {process.returncode}"
-        raise RuntimeError(text)
-    return result(json.loads(output))
-
-
-def result(told: Mapping[str, Any]) -> Result:
-    """What a program reports about its clients."""
-    if told.get("errors"):
-        print(f"\n{told['errors']} errors, the first: {told['error']}", file=sys.stderr)
-    count = told["count"]
-    if not count:
-        return NOTHING
-    cpu = told["cpu"] / count * 1e6 if "cpu" in told else None
-    return Result(count / told["seconds"], told["median_us"] / 1000, told["p99_us"] / 1000, cpu)
+def markdown(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    first, *others = (f"| {' | '.join(cells)} |\n" for cells in [head, *rows])
+    return "".join([first, "|---" * len(head) + "|\n", *others])
 
 
 def digits(value: float, unit: str = "") -> str:
-    """Three significant digits, without an exponent."""
+    """At least three significant digits, without an exponent."""
     if math.isnan(value):
         return "-"
-    places = 0 if value >= 100 else 1 if value >= 10 else 2
+    places = 0 if value >= 100 or value == 0 else 1 if value >= 10 else 2
     return f"{value:,.{places}f}{unit}"
 
 
-def milliseconds(value: float) -> str:
-    return digits(value, " ms")
+def duration(milliseconds: float) -> str:
+    if milliseconds < 1:
+        return digits(milliseconds * 1000, " µs")
+    if milliseconds < 1000:
+        return digits(milliseconds, " ms")
+    return digits(milliseconds / 1000, " s")
 
 
-def microseconds(milliseconds: float) -> str:
-    return digits(milliseconds * 1000, " µs")
+def latency(figures: Figures) -> str:
+    return duration(figures["median_ms"])
+
+
+def rate_and_latency(figures: Figures) -> str:
+    if math.isnan(figures["per_second"]):
+        return "-"
+    return f"{digits(figures['per_second'])}/s, {latency(figures)}"

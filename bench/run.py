@@ -1,7 +1,8 @@
 """Measures this project and others in turns, and prints the tables of docs/performance.md.
 
 All sides of a table run on the same machine and disk at the same time. Each turn measures every
-side once, in rotating order, and the tables contain the medians of the turns.
+side once, in rotating order, and the tables contain the medians of the turns. Everything runs in a
+network namespace that has only the loopback interface.
 """
 
 from __future__ import annotations
@@ -10,116 +11,142 @@ import argparse
 import json
 import os
 import platform
-import shutil
-import subprocess
+import re
 import sys
 import time
-from collections.abc import Mapping
-from dataclasses import asdict
 from itertools import dropwhile
 from pathlib import Path
 
+import applications
+import large
+import postgres
 import reads
 import writes
-from measure import BUILT, EXECUTABLE, PYTHON, WORKLOAD, Bench
-
-import dqlite
+from measure import OURS, ROOT, Bench, markdown
 
 PARTS = {
     "writers": writes.writers,
     "transactions": writes.transactions,
-    "clients": writes.clients,
-    "idle": writes.idle,
+    "applications": applications.applications,
     "reads": reads.reads,
-    "beside": reads.beside_reads,
-    "packages": reads.packages,
+    "commit": large.commit,
+    "python": reads.python,
+    "start": large.start,
 }
-PACKAGES = ("dqlite-client==0.8.0", "dqlite-dbapi==0.8.0", "uvloop>=0.23", "sqlalchemy>=2.1,<2.2")
+PROGRAMS = {
+    "executable": ("the nodes to measure", "python/dqlite/_bin/dqlite"),
+    "workload": ("the Rust clients, the floor and the relay", "target/release/workload"),
+    "python": ("the interpreter with requirements.txt", "target/bench/venv/bin/python"),
+    "hiqlite": ("the nodes of hiqlite", "target/bench/hiqlite/release/hiqlite-bench"),
+}
+ISOLATED = "--isolated"
+"""The first argument of this program, once it is in its network namespace."""
 
 
 def main() -> int:
+    is_isolated = sys.argv[1:2] == [ISOLATED]
+    given, bench = options(sys.argv[1 + is_isolated :])
+    if not is_isolated:
+        isolate()
+    describe_machine(bench)
+    for name in given.parts or PARTS:
+        begun = time.monotonic()
+        with bench.attempt(name):
+            PARTS[name](bench)
+        took, load = time.monotonic() - begun, os.getloadavg()[0]
+        print(f"{name}: {took:.0f} s, load average {load:.1f}", file=sys.stderr)
+        # An interrupted run keeps its finished parts.
+        for page in given.update:
+            update(page, bench)
+        if given.json:
+            given.json.write_text(json.dumps(bench.figures, indent=1))
+    print(markdown(["target", "ratio", "limit", ""], [one.cells() for one in bench.targets]))
+    for failure in bench.failures:
+        print(f"FAILED: {failure}")
+    is_missed = given.check and not all(one.is_met for one in bench.targets)
+    return 1 if bench.failures or is_missed else 0
+
+
+def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
     described = "\n".join(f"  {name:14}{part.__doc__}" for name, part in PARTS.items())
     parser = argparse.ArgumentParser(
         description=__doc__,
         epilog=f"parts:\n{described}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("parts", nargs="*", metavar="PART", help="parts to run, by default all")
-    parser.add_argument("--turns", type=int, default=3, help="turns of each table (default: 3)")
-    parser.add_argument("--seconds", type=float, default=1.5, help="of each measurement; 1.5")
-    parser.add_argument("--executable", type=Path, default=EXECUTABLE, help="the nodes to measure")
-    parser.add_argument(
-        "--other",
-        action="append",
-        default=[],
-        metavar="NAME=EXECUTABLE",
-        help="another version of the executable `dqlite`, to compare with; may be repeated",
-    )
-    parser.add_argument("--one-cpu", action="store_true", help="run everything on one CPU")
-    parser.add_argument("--update", type=Path, help="a Markdown file whose tables are replaced")
-    parser.add_argument("--json", type=Path, help="a file for the figures of all turns")
-    parser.add_argument("--check", action="store_true", help="status 1 if a ratio is missed")
-    given = parser.parse_args()
+    add = parser.add_argument
+    add("parts", nargs="*", metavar="PART", help="parts to run, by default all")
+    add("--turns", type=int, default=5, help="turns of each table; 5")
+    add("--seconds", type=float, default=0.7, help="of each measurement; 0.7")
+    add("--mebibytes", type=int, default=2000, help="the data for the part start; 2000")
+    for name, (text, default) in PROGRAMS.items():
+        add(f"--{name}", type=Path, default=ROOT / default, help=f"{text}; {default}")
+    newest = max(Path("/usr/lib/postgresql").glob("??/bin"), default=Path("/usr/bin"))
+    add("--postgres", type=Path, default=newest, help="the directory of its programs; Debian's")
+    text = "an older version of the executable `dqlite`, to compare with; may be repeated"
+    add("--other", action="append", default=[], metavar="NAME=EXECUTABLE", help=text)
+    text = "a Markdown file whose figures are replaced; may be repeated"
+    add("--update", action="append", default=[], type=Path, metavar="FILE", help=text)
+    add("--json", type=Path, help="a file for the figures of all turns")
+    add("--check", action="store_true", help="status 1 if a target is missed")
+    given = parser.parse_args(arguments)
     if unknown := set(given.parts) - set(PARTS):
         parser.error(f"unknown part {min(unknown)!r}; there are {', '.join(PARTS)}")
     others = dict(other.partition("=")[::2] for other in given.other)
+    if any(name == OURS or "," in name for name in others):
+        parser.error(f"the name of another version cannot be {OURS} or contain a comma")
     bench = Bench(
-        executable=given.executable.absolute(),
         others={name: Path(path).absolute() for name, path in others.items()},
         turns=given.turns,
         seconds=given.seconds,
+        mebibytes=given.mebibytes,
+        **{name: getattr(given, name).absolute() for name in [*PROGRAMS, "postgres"]},
     )
-    for path in (bench.executable, WORKLOAD, *bench.others.values()):
+    for path in (*bench.versions.values(), bench.workload, bench.python, *given.update):
         if not path.is_file():
             parser.error(f"there is no file {path}; `make bench` builds what it needs")
-    if given.one_cpu:
-        os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
-    install_packages()
-    failed: list[str] = []
-    for name in given.parts or PARTS:
-        begun = time.monotonic()
-        try:
-            PARTS[name](bench)
-        except (RuntimeError, OSError, dqlite.Error) as error:
-            failed.append(name)
-            print(f"\n{name} failed: {error}", file=sys.stderr)
-        took, load = time.monotonic() - begun, os.getloadavg()[0]
-        print(f"{name}: {took:.0f} s, load average {load:.1f}", file=sys.stderr)
-    print(f"{platform.platform()}, {given.turns} turns of {given.seconds:g} s")
-    if given.update:
-        given.update.write_text(updated(given.update.read_text(), bench.tables))
-    if given.json:
-        figures = {name: [asdict(one) for one in taken] for name, taken in bench.figures.items()}
-        given.json.write_text(json.dumps(figures, indent=1))
-    for requirement in bench.requirements:
-        print(requirement)
-    is_missed = given.check and any(one.is_missed for one in bench.requirements)
-    return 1 if failed or is_missed else 0
+    return given, bench
 
 
-def updated(page: str, tables: Mapping[str, str]) -> str:
-    """Puts each table behind the comment with its name, in place of the one that is there."""
-    for name, text in tables.items():
-        mark = f"<!-- make bench: {name} -->\n"
-        before, found, after = page.partition(mark)
-        lines = after.splitlines(keepends=True)
-        rest = "".join(dropwhile(lambda line: line.startswith("|"), lines))
-        page = before + found + (text + rest if found else after)
-    return page
+def isolate() -> None:
+    """Runs this program again, where other projects' programs cannot reach any other host.
+
+    Unlike `tools/loopback-only`, it keeps the user, because PostgreSQL does not run as root.
+    """
+    user = [] if os.geteuid() == 0 else ["--map-current-user", "--keep-caps"]
+    shell = ["sh", "-ec", 'ip link set lo up; exec "$@"', "bench"]
+    again = [sys.executable, __file__, ISOLATED, *sys.argv[1:]]
+    os.execvp("unshare", ["unshare", "--net", *user, *shell, *again])
 
 
-def install_packages() -> None:
-    """Creates an environment of CPython 3.13 with the packages to compare with."""
-    if PYTHON.exists():
-        return
-    found = os.environ.get("PYTHON313") or shutil.which("python3.13")
-    found = max(map(str, Path.home().glob(".pyenv/versions/3.13.*/bin/python")), default=found)
-    if not found:
-        text = "dqlite-client is skipped: it needs CPython 3.13, which PYTHON313 can name"
-        print(text, file=sys.stderr)
-        return
-    subprocess.run([found, "-m", "venv", BUILT / "venv"], check=True)
-    subprocess.run([PYTHON, "-m", "pip", "install", "--quiet", *PACKAGES], check=True)
+def describe_machine(bench: Bench) -> None:
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    cells = {
+        "CPUs": f"{os.cpu_count()}, {model[1] if model else platform.machine()}",
+        "memory": f"{memory:.0f} GiB",
+        "system": platform.freedesktop_os_release()["PRETTY_NAME"],
+        "PostgreSQL": postgres.version(bench) or "-",
+        "Python": bench.output([bench.python, "--version"]).split()[1],
+        "turns": f"{bench.turns} of {bench.seconds:g} s",
+    }
+    bench.table("machine", list(cells), [list(cells.values())])
+
+
+def update(page: Path, bench: Bench) -> None:
+    """Replaces the tables behind their markers, the rows of the headlines, and the chart."""
+    text = page.read_text()
+    for name, table in bench.tables.items():
+        before, marker, after = text.partition(f"<!-- make bench: {name} -->\n")
+        rest = dropwhile(lambda line: line.startswith("|"), after.splitlines(keepends=True))
+        text = before + marker + (table + "".join(rest) if marker else "")
+    for label, figure in bench.headlines.items():
+        row = rf"^\| {re.escape(label)} \|[^|]*\|$"
+        text = re.sub(row, f"| {label} | {figure} |", text, flags=re.MULTILINE)
+    page.write_text(text)
+    image = re.search(r"<!-- make bench: chart -->\n!\[.*\]\((.*)\)", text)
+    if image and bench.chart:
+        (page.parent / image[1]).write_text(bench.chart)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,5 @@
 //! Builds the unmodified node: a small C program and Debian's static libraries, nothing replaced.
+//! Also links SQLite into the program `workload`.
 
 use std::env;
 use std::path::Path;
@@ -29,7 +30,19 @@ fn main() {
     compiler.args([dqlite_build::NO_RELAXATION, "-Wl,--undefined=dqlite_fail"]);
     for library in LIBRARIES {
         let directory = dqlite_build::unpack(library).directory;
-        compiler.arg(directory.join(library.archive()));
+        let archive = directory.join(library.archive());
+        if matches!(library, Library::Sqlite) {
+            // Only this program runs SQLite itself, so the users of the crate do not link it.
+            for argument in [
+                &archive.to_string_lossy(),
+                dqlite_build::NO_RELAXATION,
+                "-lm",
+                "-lc",
+            ] {
+                println!("cargo::rustc-link-arg-bin=workload={argument}");
+            }
+        }
+        compiler.arg(archive);
     }
     let status = compiler.args(["-lm", "-ldl", "-pthread"]).status();
     assert!(

@@ -1,0 +1,94 @@
+"""Benchmarks with much data: small writes beside a large commit, and the start of a node."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+
+import scale
+from clusters import DATABASE, Nodes, directory, our_nodes
+from measure import OURS, Bench, Figures, Sides, duration, latency
+from writes import ROWS
+
+import dqlite
+from dqlite.testing import free_addresses
+
+TIMEOUT_S = 120
+LARGE_COMMIT = (
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 64) "
+    "REPLACE INTO t SELECT i, randomblob(1024 * 1024) FROM n"
+)
+AFTERMATH_S = 0.5
+"""Followers still apply a large commit after its acknowledgement."""
+LONGEST = "longest small write"
+
+
+def commit(bench: Bench) -> None:
+    """the longest small write beside a commit of 64 MiB"""
+    with ExitStack() as stack:
+        sides: Sides = {}
+        for name, cluster in our_nodes(stack, bench, ROWS).items():
+            cluster.execute(ROWS, "large")
+            sides[name, LONGEST] = partial(write_beside_commit, cluster)
+        taken = bench.in_turns(sides)
+    rows = [[name, duration(one["commit_ms"]), latency(one)] for (name, _), one in taken.items()]
+    bench.table("commit", ["64 MiB", "large transaction", LONGEST], rows)
+    for other in bench.others:
+        bench.shorter(taken, (OURS, LONGEST), other, 1 / 5)
+
+
+def write_beside_commit(cluster: Nodes) -> Figures:
+    """One client inserts small rows, while another one writes to another database."""
+
+    def large_transaction() -> float:
+        with dqlite.connect(cluster.url("large"), timeout=TIMEOUT_S) as large:
+            took = scale.timed(lambda: large.execute(LARGE_COMMIT))
+        time.sleep(AFTERMATH_S)
+        return took
+
+    with dqlite.connect(cluster.url(), timeout=TIMEOUT_S) as small, ThreadPoolExecutor() as thread:
+        insert = partial(small.execute, "INSERT INTO t (v) VALUES (1)")
+        insert()
+        running, longest = thread.submit(large_transaction), 0.0
+        while not running.done():
+            longest = max(longest, scale.timed(insert))
+    return {"median_ms": longest * 1000, "commit_ms": running.result() * 1000}
+
+
+def start(bench: Bench) -> None:
+    """the start of a single node with 2,000 MiB; at most 3 turns"""
+    column = f"start with {bench.mebibytes:,} MiB"
+    with ExitStack() as stack:
+        sides: Sides = {}
+        for name, executable in bench.versions.items():
+            address, path = free_addresses(1)[0], directory(stack)
+            node = dqlite.Node(address, path, executable=str(executable))
+            stack.callback(node.stop)
+            with bench.attempt(name):
+                with started(node) as connection:
+                    scale.fill(connection, bench.mebibytes)
+                node.stop(TIMEOUT_S)
+                sides[name, column] = partial(restart, node, bench.mebibytes)
+        taken = bench.in_turns(sides, most_turns=3)
+    bench.grid("start", "one node", taken, latency)
+    for other in bench.others:
+        bench.shorter(taken, (OURS, column), other, 1 / 3)
+
+
+def restart(node: dqlite.Node, mebibytes: int) -> Figures:
+    """The time until a stopped node has answered a query for its last row."""
+    begin = time.perf_counter()
+    with started(node) as connection:
+        last = connection.fetchval("SELECT max(id) FROM data")
+        took = time.perf_counter() - begin
+    node.stop(TIMEOUT_S)
+    assert last == mebibytes * scale.ROWS_PER_MEBIBYTE
+    return {"median_ms": took * 1000}
+
+
+def started(node: dqlite.Node) -> dqlite.Connection:
+    node.start(TIMEOUT_S)
+    node.wait_ready(TIMEOUT_S)
+    return node.connect(DATABASE, timeout=TIMEOUT_S)

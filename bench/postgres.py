@@ -1,0 +1,136 @@
+"""PostgreSQL with two standbys, of which one must have a commit on disk, and its client pgbench."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from clusters import START_TIMEOUT_S, child, directory, relay, wait_for
+from measure import Bench, Figures
+
+from dqlite.testing import free_addresses
+
+POSTGRES = "PostgreSQL"
+OLDEST_VERSION = 15
+USER = "nobody" if os.geteuid() == 0 else None
+"""The servers do not run as root."""
+ORDER_SCRIPT = r"""
+\set key random(1, 100000)
+BEGIN;
+INSERT INTO orders (customer) VALUES (:key) RETURNING id \gset
+INSERT INTO lines (order_id, article) VALUES (:id, 'tea');
+COMMIT;
+"""
+WARM_UP_S = 0.3
+"""New sessions load the catalog and plan their statements."""
+
+
+class Postgres:
+    """A primary and two standbys. Only replication differs from the default configuration."""
+
+    def __init__(self, stack: ExitStack, bench: Bench, *, delayed: bool) -> None:
+        self.bench, self.home = bench, directory(stack)
+        if USER:
+            shutil.chown(self.home, USER)
+        primary, *standbys, relayed = free_addresses(4)
+        self.port = port_of(primary)
+        if delayed:
+            relay(stack, bench, relayed, primary)
+        source = f"host=127.0.0.1 port={port_of(relayed if delayed else primary)} user=postgres"
+        self.as_server(bench.postgres / "initdb", "-U", "postgres", "-A", "trust", "-N", self.port)
+        for port in map(port_of, standbys):
+            self.as_server("cp", "-a", self.port, port)
+            self.as_server("touch", f"{port}/standby.signal")
+        os.sync()
+        self.start(stack, self.port, "synchronous_standby_names=ANY 1 (*)")
+        # A standby that comes too early waits for seconds before it tries again.
+        wait_for(lambda: self.psql("SELECT 1").returncode == 0, "the primary does not respond")
+        for port in map(port_of, standbys):
+            self.start(stack, port, f"primary_conninfo={source}")
+        count = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+        wait_for(lambda: self.psql(count).stdout == "2\n", "a standby is missing")
+
+    def url(self) -> str:
+        return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
+
+    def unix_url(self) -> str:
+        return f"postgresql://postgres@/postgres?host={self.home}&port={self.port}"
+
+    def execute(self, statements: Sequence[str]) -> None:
+        """Runs statements that were written for SQLite."""
+        for sql in statements:
+            done = self.psql(sql.replace("INTEGER PRIMARY KEY", "bigserial PRIMARY KEY"))
+            if done.returncode:
+                raise RuntimeError(done.stderr)
+
+    def orders(self, clients: int) -> Figures:
+        """BEGIN, two inserts and COMMIT, as prepared statements over TCP."""
+        seconds = math.ceil(self.bench.seconds + WARM_UP_S)
+        with tempfile.TemporaryDirectory(prefix="bench-") as name:
+            script = Path(name, "order.sql")
+            script.write_text(ORDER_SCRIPT)
+            options = ["--no-vacuum", "--protocol=prepared", f"--file={script}", "--log"]
+            numbers = ["--client", clients, "--jobs", os.cpu_count(), "--time", seconds]
+            program = self.bench.postgres / "pgbench"
+            self.bench.output([program, *options, *numbers, f"--log-prefix={name}/log", self.url()])
+            logs = "".join(log.read_text() for log in Path(name).glob("log.*"))
+        # A line has the client, a number, the latency, the script, and the end in seconds and µs.
+        lines = [list(map(int, line.split())) for line in logs.splitlines()]
+        ends = [(line[4] + line[5] / 1e6, line[2] / 1000) for line in lines]
+        begin = min(ends)[0] + WARM_UP_S
+        took = min(self.bench.seconds, max(ends)[0] - begin)
+        times = sorted(time for end, time in ends if begin < end <= begin + took)
+        return {
+            "per_second": len(times) / took,
+            "median_ms": times[len(times) // 2],
+            "p99_ms": times[(len(times) - 1) * 99 // 100],
+        }
+
+    def start(self, stack: ExitStack, port: str, setting: str) -> None:
+        command = [self.bench.postgres / "postgres", "-D", port, "-p", port, "-k", self.home]
+        log = stack.enter_context((self.home / f"{port}.log").open("w"))
+        options = {"user": USER, "cwd": self.home, "stderr": log}
+        child(stack, [*command, "-c", setting], signal.SIGQUIT, **options)
+
+    def as_server(self, *command: str | Path) -> None:
+        subprocess.check_output(command, user=USER, cwd=self.home, timeout=START_TIMEOUT_S)
+
+    def psql(self, sql: str) -> subprocess.CompletedProcess[str]:
+        command = [self.bench.postgres / "psql", "-XAt", "-c", sql, self.url()]
+        return subprocess.run(
+            command, capture_output=True, text=True, check=False, timeout=START_TIMEOUT_S
+        )
+
+
+def postgres_nodes(
+    stack: ExitStack, bench: Bench, tables: Sequence[str], *, delayed: bool = False
+) -> dict[str, Postgres]:
+    if version(bench) is None:
+        text = f"PostgreSQL is skipped: {bench.postgres} has no version {OLDEST_VERSION} or newer"
+        print(text, file=sys.stderr)
+        return {}
+    with bench.attempt(POSTGRES):
+        cluster = Postgres(stack, bench, delayed=delayed)
+        cluster.execute(tables)
+        return {POSTGRES: cluster}
+    return {}
+
+
+def version(bench: Bench) -> str | None:
+    """The version of PostgreSQL, if it is installed and new enough."""
+    program = bench.postgres / "postgres"
+    found = program.exists() and re.search(r"(\d+)[.\w]*", bench.output([program, "--version"]))
+    return found[0] if found and int(found[1]) >= OLDEST_VERSION else None
+
+
+def port_of(address: str) -> str:
+    return address.rpartition(":")[2]

@@ -1,0 +1,163 @@
+//! The native programs of the benchmarks. `bench/run.py` starts them.
+//!
+//! ```text
+//! workload run insert dqlite://127.0.0.1:9001/app --clients 64 --seconds 2
+//! workload stock
+//! workload relay 127.0.0.1:9001 127.0.0.1:9101 --milliseconds 1
+//! ```
+//!
+//! `run` prints one line of JSON: operations per second, and the median and the 99th percentile of
+//! their latency. The others print one line when they are ready, and end with their standard input.
+
+#![expect(clippy::print_stdout, reason = "a program that reports to its caller")]
+
+mod floor;
+mod relay;
+mod work;
+
+use std::error::Error;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+use dqlite_testkit::stock_cluster::{StockCluster, StockOptions};
+use serde_json::{Value, json};
+
+use self::work::{KEYS, Operation, Work};
+
+type Result<T, E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E>;
+
+/// Clients, upstream nodes and a slow network for benchmarks.
+#[derive(Debug, Parser)]
+enum Command {
+    /// Runs clients for some seconds and prints what they achieved.
+    Run(Run),
+    /// Runs three upstream nodes and prints their addresses.
+    Stock,
+    /// Forwards TCP connections, and delays their data.
+    Relay {
+        /// The address to listen on.
+        from: SocketAddr,
+        /// The address to forward to.
+        to: SocketAddr,
+        /// The delay in each direction.
+        #[arg(long, default_value_t = 1)]
+        milliseconds: u64,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Run {
+    /// What each client does again and again.
+    work: Work,
+    /// A URL of dqlite; for `sqlite-rows` a database file, and for `floor` a directory.
+    target: String,
+    /// The number of clients; each has its own connection and thread.
+    #[arg(long, default_value_t = 1)]
+    clients: u32,
+    /// The clients are spread over so many databases.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    databases: u32,
+    /// The time to measure, after a warm-up of a tenth of it.
+    #[arg(long, default_value_t = 2.0)]
+    seconds: f64,
+}
+
+fn main() -> ExitCode {
+    let result = match Command::parse() {
+        Command::Run(run) => run.measure().map(|figures| println!("{figures}")),
+        Command::Stock => host_upstream_nodes(),
+        Command::Relay {
+            from,
+            to,
+            milliseconds,
+        } => host_relay(from, to, Duration::from_millis(milliseconds)),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(reason) => {
+            eprintln!("workload: {reason}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+impl Run {
+    fn measure(&self) -> Result<Value> {
+        let connect = |client| -> Result<Operation> {
+            let mut operation = self.work.connect(&self.target, client, self.databases)?;
+            // The first one prepares the statements and loads the schema.
+            operation(1)?;
+            Ok(operation)
+        };
+        let operations = (0..self.clients).map(connect).collect::<Result<Vec<_>>>()?;
+        let time = Duration::try_from_secs_f64(self.seconds)?;
+        let begin = Instant::now() + time / 10;
+        let start = |(client, operation)| {
+            thread::spawn(move || repeat(operation, client, begin, begin + time))
+        };
+        let clients: Vec<_> = (0..).zip(operations).map(start).collect();
+        let mut latencies = Vec::new();
+        for client in clients {
+            latencies.append(&mut client.join().map_err(|_| "a client panicked")??);
+        }
+        latencies.sort();
+        let count = u32::try_from(latencies.len())?;
+        let too_short = "no operation finished in the time; raise --seconds";
+        let last = latencies.len().checked_sub(1).ok_or(too_short)?;
+        let percentile = |percent: usize| latencies[last * percent / 100].as_secs_f64() * 1e3;
+        Ok(json!({
+            "per_second": f64::from(count) / self.seconds,
+            "median_ms": percentile(50),
+            "p99_ms": percentile(99),
+        }))
+    }
+}
+
+/// Works until `end`, and returns the latencies of the operations that finished after `begin`.
+///
+/// Upstream refuses a writer while another one writes. That client tries again at once, and its
+/// latency includes the refusals.
+fn repeat(
+    mut operation: Operation,
+    client: i64,
+    begin: Instant,
+    end: Instant,
+) -> Result<Vec<Duration>> {
+    let (mut latencies, mut key) = (Vec::new(), client * 7919);
+    let mut asked = Instant::now();
+    loop {
+        key = (key + 37) % KEYS;
+        let result = operation(key + 1);
+        let answered = Instant::now();
+        match result {
+            Err(error) if !work::is_busy(&*error) => return Err(error),
+            _ if answered > end => return Ok(latencies),
+            Err(_) => continue,
+            Ok(()) if answered > begin => latencies.push(answered - asked),
+            Ok(()) => {}
+        }
+        asked = answered;
+    }
+}
+
+fn host_upstream_nodes() -> Result<()> {
+    let cluster = StockCluster::start(3, &StockOptions::default())?;
+    let addresses: Vec<_> = cluster.nodes().iter().map(|node| &node.address).collect();
+    announce_and_wait(&json!(addresses))
+}
+
+fn host_relay(from: SocketAddr, to: SocketAddr, delay: Duration) -> Result<()> {
+    let listener = TcpListener::bind(from)?;
+    thread::spawn(move || relay::serve(&listener, to, delay));
+    announce_and_wait(&json!(from.to_string()))
+}
+
+fn announce_and_wait(line: &Value) -> Result<()> {
+    println!("{line}");
+    io::copy(&mut io::stdin(), &mut io::sink())?;
+    Ok(())
+}

@@ -1,0 +1,129 @@
+//! What the clients of the benchmarks do.
+
+use std::error::Error;
+use std::path::Path;
+
+use clap::ValueEnum;
+use dqlite::blocking::Connection;
+use dqlite::{Batch, Config, Row, params};
+use dqlite_proto::{Code, ValueRef};
+
+use crate::Result;
+use crate::floor::Leader;
+
+/// The table `point` has a row for each number up to this one.
+pub(crate) const KEYS: i64 = 100_000;
+/// All names in it begin with this.
+const NAME: &[u8] = b"name ";
+const POINT: &str = "SELECT id, name FROM point WHERE id = ?";
+const ROWS: &str = "SELECT id, name FROM point";
+const ORDER: &str = "INSERT INTO orders (customer) VALUES (?)";
+
+/// Does one piece of work with a key.
+pub(crate) type Operation = Box<dyn FnMut(i64) -> Result<()> + Send>;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Work {
+    /// Inserts one row.
+    Insert,
+    /// Inserts two related rows between BEGIN and COMMIT.
+    Transaction,
+    /// Inserts two related rows with one batch.
+    Batch,
+    /// Reads one row by its key.
+    Point,
+    /// Reads 100,000 rows.
+    Rows,
+    /// As `rows`, with SQLite in this process.
+    SqliteRows,
+    /// Sends a page to two peers, and syncs it on all three.
+    Floor,
+}
+
+impl Work {
+    /// Connects one client. Its tables must exist.
+    pub(crate) fn connect(self, target: &str, client: u32, databases: u32) -> Result<Operation> {
+        let remote = |once: fn(&mut Connection, i64) -> Result<()>| -> Result<Operation> {
+            let mut config = Config::parse(target)?;
+            if databases > 1 {
+                config.database = format!("{}-{}", config.database, client % databases);
+            }
+            let mut connection = Connection::open(&config)?;
+            Ok(Box::new(move |key| once(&mut connection, key)))
+        };
+        match self {
+            Self::Insert => remote(insert),
+            Self::Transaction => remote(transaction),
+            Self::Batch => remote(batch),
+            Self::Point => remote(point),
+            Self::Rows => remote(rows),
+            Self::SqliteRows => {
+                let connection = rusqlite::Connection::open(target)?;
+                // Like a node, it holds all pages in memory.
+                connection.execute_batch("PRAGMA cache_size = -65536")?;
+                Ok(Box::new(move |_| sqlite_rows(&connection)))
+            }
+            Self::Floor => {
+                let mut leader = Leader::start(Path::new(target))?;
+                Ok(Box::new(move |key| Ok(leader.commit(key)?)))
+            }
+        }
+    }
+}
+
+/// Whether the operation was refused because another client writes.
+pub(crate) fn is_busy(error: &(dyn Error + 'static)) -> bool {
+    error.downcast_ref().and_then(dqlite::Error::code) == Some(Code::BUSY)
+}
+
+fn insert(connection: &mut Connection, key: i64) -> Result<()> {
+    connection.execute("INSERT INTO t (v) VALUES (?)", (key,))?;
+    Ok(())
+}
+
+fn transaction(connection: &mut Connection, key: i64) -> Result<()> {
+    let mut transaction = connection.transaction()?;
+    let order = transaction.execute(ORDER, (key,))?.last_insert_id;
+    let line = "INSERT INTO lines (order_id, article) VALUES (?, ?)";
+    transaction.execute(line, params![order, "tea"])?;
+    Ok(transaction.commit()?)
+}
+
+fn batch(connection: &mut Connection, key: i64) -> Result<()> {
+    let line = "INSERT INTO lines (order_id, article) VALUES (last_insert_rowid(), ?)";
+    let batch = Batch::new().statement(ORDER, (key,))?;
+    connection.run_batch(&batch.statement(line, ("tea",))?)?;
+    Ok(())
+}
+
+fn point(connection: &mut Connection, key: i64) -> Result<()> {
+    let row = connection.query_one(POINT, (key,))?;
+    assert_eq!(id_of(&row)?, key);
+    Ok(())
+}
+
+fn rows(connection: &mut Connection, _: i64) -> Result<()> {
+    let mut sum = 0;
+    for row in connection.query_stream(ROWS, ())? {
+        sum += id_of(&row?)?;
+    }
+    assert_eq!(sum, KEYS * (KEYS + 1) / 2);
+    Ok(())
+}
+
+fn sqlite_rows(connection: &rusqlite::Connection) -> Result<()> {
+    let mut statement = connection.prepare(ROWS)?;
+    let (mut rows, mut sum) = (statement.query([])?, 0);
+    while let Some(row) = rows.next()? {
+        assert!(row.get_ref(1)?.as_bytes()?.starts_with(NAME));
+        sum += row.get::<_, i64>(0)?;
+    }
+    assert_eq!(sum, KEYS * (KEYS + 1) / 2);
+    Ok(())
+}
+
+/// Looks at both columns of a row of `point`, as the client of SQLite does.
+fn id_of(row: &Row) -> Result<i64> {
+    assert!(matches!(row.get_ref(1)?, ValueRef::Text(name) if name.starts_with(NAME)));
+    Ok(row.get(0)?)
+}
