@@ -67,12 +67,22 @@ test-all: test-tools build-tests build test-upgrade ## every check: those of `ma
 
 .PHONY: ci
 ci: ## what a submission must pass, from a fresh clone
-	$(MAKE) --jobs=2 test-tools lint-tools build-tests
-	$(MAKE) test
-	$(MAKE) --jobs=2 verify-rust verify-python verify-api docs
-	$(MAKE) --jobs=2 test-wheel test-django test-sqlalchemy
-	$(MAKE) --jobs=2 test-valgrind simulate-cluster
-	$(MAKE) chaos
+	$(MAKE) --jobs=2 test-tools lint-tools build-tests $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1)
+	$(MAKE) --jobs=2 ci-lints test
+	$(MAKE) --jobs=2 ci-wheel ci-suites
+
+# Tests often wait, and compilers never do. So a compiler runs beside each series of tests, with the
+# lowest priority. The wheel comes after `make test`, because it replaces the executable.
+.PHONY: ci-lints ci-wheel ci-suites
+ci-lints:
+	nice -n 19 $(MAKE) --jobs=2 verify-rust verify-api
+
+ci-wheel:
+	nice -n 19 $(MAKE) wheel
+	$(MAKE) --assume-old=wheel test-wheel verify-python docs
+
+ci-suites:
+	$(MAKE) chaos test-django test-sqlalchemy test-valgrind simulate-cluster
 
 .PHONY: test-valgrind
 VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \
