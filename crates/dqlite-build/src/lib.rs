@@ -30,9 +30,10 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The functions of libdqlite that the crate `dqlite-raft` replaces. It says why.
-const REPLACED: [&str; 4] = [
+const REPLACED: [&str; 5] = [
     "byteCrc32",
     "UvOsIoDestroy",
+    "UvFsAllocateFile",
     "UvFsMakeCompressedFile",
     "UvFsReadCompressedFile",
 ];
@@ -43,7 +44,7 @@ const REPLACED: [&str; 4] = [
 /// rewrite. GNU ld 2.40 takes it for a call, without a warning, and SQLite then crashes.
 pub const NO_RELAXATION: &str = "-Wl,--no-relax";
 
-/// Makes the linker send libdqlite's calls of four functions to the crate `dqlite-raft`.
+/// Makes the linker send libdqlite's calls of five functions to the crate `dqlite-raft`.
 ///
 /// Cargo does not pass link arguments on to dependents. So each package whose executables or tests
 /// contain `dqlite-raft` calls this in its build script. It also gets [`NO_RELAXATION`].

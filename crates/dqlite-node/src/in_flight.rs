@@ -4,18 +4,21 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd as _, RawFd};
-use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 
 use dqlite_proto::encoding::WORD;
 use dqlite_proto::suspects::{BYTES, HEADER_WORDS, MAGIC, Note, SLOT_WORDS, SLOTS, UNLISTED_WORD};
 use parking_lot::Mutex;
 // A system call of its own: glibc has the function only from 2.27 on.
 use rustix::fs::{MemfdFlags, memfd_create};
+use vm_memory::{Bytes as _, FileOffset, MmapRegion, VolatileMemory as _};
 
 /// The running requests of all sessions.
 #[derive(Debug)]
 pub struct InFlight {
-    file: File,
+    file: Arc<File>,
+    /// The file. A system call for each statement would make all sessions take turns.
+    memory: MmapRegion,
     slots: Mutex<Slots>,
 }
 
@@ -37,18 +40,25 @@ pub(crate) struct Recorded<'a> {
 impl InFlight {
     /// Creates an empty record.
     pub fn new() -> io::Result<Self> {
-        let file = File::from(memfd_create(c"dqlite-in-flight", MemfdFlags::CLOEXEC)?);
+        let file = Arc::new(File::from(memfd_create(
+            c"dqlite-in-flight",
+            MemfdFlags::CLOEXEC,
+        )?));
         file.set_len(BYTES as u64)?;
-        file.write_all_at(&MAGIC.to_le_bytes(), 0)?;
+        let start = FileOffset::from_arc(Arc::clone(&file), 0);
+        let memory = MmapRegion::from_file(start, BYTES).map_err(io::Error::other)?;
         let slots = Slots {
             free: (0..SLOTS).rev().collect(),
             begun: 0,
             unlisted: 0,
         };
-        Ok(Self {
+        let all = Self {
             file,
+            memory,
             slots: Mutex::new(slots),
-        })
+        };
+        all.write(0, [MAGIC]);
+        Ok(all)
     }
 
     /// The descriptor through which a supervisor reads the records after this process has ended.
@@ -72,10 +82,11 @@ impl InFlight {
 
     fn write<const N: usize>(&self, first: usize, words: [u64; N]) {
         let bytes = words.map(u64::to_le_bytes);
-        // Without it, a crash report lists fewer statements.
-        let _ = self
-            .file
-            .write_all_at(bytes.as_flattened(), (first * WORD) as u64);
+        let written = self
+            .memory
+            .as_volatile_slice()
+            .write_slice(bytes.as_flattened(), first * WORD);
+        written.expect("the file has room for all slots");
     }
 }
 

@@ -34,11 +34,14 @@ mod handle;
 mod interface;
 #[expect(unsafe_code, reason = "memory that raft owns or frees")]
 mod memory;
+mod paced;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
+mod read_ahead;
 mod replaced_log;
 #[expect(unsafe_code, reason = "functions that raft calls instead of its own")]
 mod replacements;
+mod segment_file;
 pub mod snapshot_file;
 mod stamp;
 mod status;
@@ -51,4 +54,5 @@ pub use error::Error;
 pub use handle::Raft;
 pub use interface::{Change, Config, Content, Done, Host, Snapshot, StateMachine, Ticket};
 pub use process::{exit_now, release_free_memory};
+pub use replacements::checksum;
 pub use status::{Member, Peer, Role, State, Status, View};

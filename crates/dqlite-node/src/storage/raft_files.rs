@@ -18,7 +18,6 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crc::{CRC_32_MPEG_2, Crc};
 use dqlite_raft::snapshot_file::CHECKSUM_PREFIX;
 
 pub(super) const METADATA: [&str; 2] = ["metadata1", "metadata2"];
@@ -97,8 +96,5 @@ pub(super) fn word(bytes: &[u8], at: usize) -> Option<u64> {
 }
 
 pub(crate) fn sum(bytes: &[u8]) -> u32 {
-    static CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_MPEG_2);
-    let mut digest = CRC.digest_with_initial(0);
-    digest.update(bytes);
-    digest.finalize()
+    dqlite_raft::checksum(bytes, 0)
 }

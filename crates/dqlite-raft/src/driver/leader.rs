@@ -8,12 +8,15 @@ use dqlite_raft_sys as sys;
 use super::{Driver, Phase};
 use crate::error::Error;
 use crate::followers::{Follower, PART_BYTES};
-use crate::interface::{Content, Done};
+use crate::interface::Done;
 use crate::memory::{self, Buffer, ENTRY_ALIGNMENT};
 use crate::status::State;
 
 /// The pause between two entries that only let a snapshot begin.
 const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Entries share a write until they have this size.
+const ROUND_BYTES: u64 = 1 << 20;
 
 type Waiter = Done<Result<(), Error>>;
 
@@ -56,12 +59,12 @@ impl Driver {
         if self.state() == State::Elected {
             self.establish();
         }
-        // A follower may need all uncommitted entries in one message.
         while self.may_propose()
-            && leadership.uncommitted_bytes.get() < PART_BYTES
-            && let Some(entry) = self.machine.next_entry()
+            && !self.is_round_running()
+            && let entries = self.next_entries()
+            && !entries.is_empty()
         {
-            self.propose(&*entry);
+            self.propose(entries);
         }
         let has_waiters = !leadership.waiters.borrow().is_empty();
         if has_waiters && self.may_propose() && !leadership.has_barrier.get() {
@@ -120,18 +123,41 @@ impl Driver {
         self.state() == State::Leader && !self.leadership.is_transferring.get()
     }
 
-    fn propose(&self, entry: &dyn Content) {
-        let (bytes, buffer) = (entry.size(), Buffer::of(entry).into_raw());
-        assert!(
-            bytes > 0 && buffer.len.is_multiple_of(ENTRY_ALIGNMENT),
-            "raft cannot store an entry of {bytes} bytes"
-        );
+    /// Returns true while the newest entry is neither on this node's disk nor committed. The entries
+    /// of other databases wait for that, and then share one write and one message.
+    fn is_round_running(&self) -> bool {
+        self.read(|raft| raft.last_stored.max(raft.commit_index)) < self.last_index()
+    }
+
+    /// The waiting entries. A follower may need all uncommitted ones in one message.
+    fn next_entries(&self) -> Vec<Buffer> {
+        let room = PART_BYTES.saturating_sub(self.leadership.uncommitted_bytes.get());
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while bytes < room.min(ROUND_BYTES)
+            && let Some(entry) = self.machine.next_entry()
+        {
+            let size = entry.size();
+            assert!(
+                size > 0 && size.is_multiple_of(ENTRY_ALIGNMENT as u64),
+                "raft cannot store an entry of {size} bytes"
+            );
+            entries.push(Buffer::of(&*entry));
+            bytes += size;
+        }
+        entries
+    }
+
+    /// Raft reports the end of the first entry only. The others can fail only with the leadership.
+    fn propose(&self, entries: Vec<Buffer>) {
+        let buffers: Vec<_> = entries.into_iter().map(Buffer::into_raw).collect();
+        let bytes: u64 = buffers.iter().map(|buffer| buffer.len as u64).sum();
+        let count = u32::try_from(buffers.len()).expect("the size of a round is limited");
         self.leadership.uncommitted_bytes.update(|sum| sum + bytes);
         self.leadership.last_entry.set(self.host.instant());
         self.request(
-            // SAFETY: a leading raft, outside of its callbacks. Its log takes the buffer.
+            // SAFETY: a leading raft, outside of its callbacks. Its log takes the buffers.
             |request, cb| unsafe {
-                sys::raft_apply(self.raft(), request, &raw const buffer, 1, cb)
+                sys::raft_apply(self.raft(), request, buffers.as_ptr(), count, cb)
             },
             move |driver, result| {
                 driver

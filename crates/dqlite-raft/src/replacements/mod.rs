@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `byteCrc32` | takes one byte at a time | `append` and `load` call it midway |
 //! | `UvOsIoDestroy` | stops raft's thread for 30 ms after each segment | the same |
+//! | `UvFsAllocateFile` | leaves each write a change of metadata | `append` calls it midway |
 //! | `UvFsMakeCompressedFile` | fills the cache, so commits wait | `snapshot_put` calls it midway |
 //! | `UvFsReadCompressedFile` | doubles the memory at a start | `load` calls it midway |
 //!
@@ -18,15 +19,23 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use crc::{CRC_32_MPEG_2, Crc, Table};
+use crc_fast::{CrcAlgorithm, Digest};
 use dqlite_raft_sys as sys;
 
 use crate::interface::{Host, Snapshot};
 use crate::memory::{self, Buffer};
-use crate::snapshot_file;
+use crate::{segment_file, snapshot_file};
 
 unsafe extern "C" {
     fn __real_UvOsIoDestroy(context: c_ulong) -> c_int;
+    fn __real_UvFsAllocateFile(
+        directory: *const c_char,
+        name: *const c_char,
+        bytes: usize,
+        file: *mut c_int,
+        fallocate: bool,
+        errmsg: *mut c_char,
+    ) -> c_int;
 }
 
 /// What raft's only buffer points to when it writes a snapshot.
@@ -37,11 +46,10 @@ pub(crate) struct SnapshotJob {
 }
 
 /// The checksum of raft's files.
-pub(crate) fn checksum(bytes: &[u8], initial: u32) -> u32 {
-    static CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_MPEG_2);
-    let mut digest = CRC.digest_with_initial(initial);
+pub fn checksum(bytes: &[u8], initial: u32) -> u32 {
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Mpeg2, initial.into());
     digest.update(bytes);
-    digest.finalize()
+    u32::try_from(digest.finalize()).expect("the checksum has 32 bits")
 }
 
 #[unsafe(no_mangle)]
@@ -57,6 +65,27 @@ unsafe extern "C" fn __wrap_UvOsIoDestroy(context: c_ulong) -> c_int {
     let destroy = move || unsafe { __real_UvOsIoDestroy(context) };
     let thread = thread::Builder::new().name("dqlite-aio-end".to_owned());
     thread.spawn(destroy).map_or_else(|_| destroy(), |_| 0)
+}
+
+/// Creates a segment, on a worker thread of libuv.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_UvFsAllocateFile(
+    directory: *const c_char,
+    name: *const c_char,
+    bytes: usize,
+    file: *mut c_int,
+    fallocate: bool,
+    errmsg: *mut c_char,
+) -> c_int {
+    // SAFETY: raft's own arguments, of which the first two are texts.
+    unsafe {
+        let code = __real_UvFsAllocateFile(directory, name, bytes, file, fallocate, errmsg);
+        // Without `fallocate`, the original has written the zeros.
+        if code == 0 && fallocate {
+            segment_file::prepare(&path(directory).join(path(name)), bytes, write_out);
+        }
+        code
+    }
 }
 
 /// Runs on a worker thread of libuv.

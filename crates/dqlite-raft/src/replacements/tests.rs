@@ -2,6 +2,8 @@
 
 use std::ffi::CString;
 use std::io::Read as _;
+use std::os::fd::FromRawFd as _;
+use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
 use lz4_sys as _;
@@ -83,6 +85,28 @@ fn a_context_is_destroyed_as_by_the_original() {
             thread::sleep(Duration::from_millis(5));
         }
     }
+}
+
+#[test]
+fn a_filled_segment_has_the_size_and_the_zeros_of_the_original() {
+    const BYTES: usize = 600 << 10;
+    let directory = tempfile::tempdir().unwrap();
+    let (place, path) = (c_path(directory.path()), directory.path().join("open-1"));
+    let (mut file, mut errmsg) = (0, [0; sys::RAFT_ERRMSG_BUF_SIZE]);
+    // SAFETY: two texts, and places for a descriptor, which nobody else has, and for a message.
+    let file = unsafe {
+        let (name, errmsg) = (c"open-1".as_ptr(), errmsg.as_mut_ptr());
+        let code =
+            __wrap_UvFsAllocateFile(place.as_ptr(), name, BYTES, &raw mut file, true, errmsg);
+        assert_eq!(code, 0, "{}", memory::string(errmsg));
+        File::from_raw_fd(file)
+    };
+    let original = std::fs::read(&path).unwrap();
+    assert_eq!(original.len(), BYTES);
+    file.write_all_at(b"this must go", BYTES as u64 - 12)
+        .unwrap();
+    segment_file::fill(&path, BYTES, write_out).unwrap();
+    assert!(std::fs::read(&path).unwrap() == original);
 }
 
 #[test]
