@@ -11,9 +11,9 @@ use crate::host::Interrupt;
 use crate::readers::Access;
 use crate::store::Store;
 use crate::sync::lock;
-use crate::vfs;
 use crate::view::{Ending, View};
 use crate::write_lock::WriteLock;
+use crate::{upgrade, vfs};
 
 /// The largest value or row. A message between nodes is limited to 500 MiB.
 const MAX_LENGTH_BYTES: i32 = 480 << 20;
@@ -101,6 +101,27 @@ impl Connection {
         lock(&self.view).is_writing()
     }
 
+    /// Moves a read transaction to the newest state, after its write has failed with
+    /// `SQLITE_BUSY_SNAPSHOT`. It waits for the write lock. Call it before
+    /// [`Self::finish_statement`], and run the write again if it succeeds.
+    ///
+    /// `control` has the transaction's BEGIN and its statements about savepoints. If a page has
+    /// changed that the transaction has read, `repeat_queries` runs on the newest state, and
+    /// returns true if all results are the same. Otherwise the transaction keeps its state.
+    pub fn upgrade(
+        &self,
+        control: &[Box<str>],
+        repeat_queries: Option<impl FnOnce() -> bool>,
+    ) -> Result<(), Error> {
+        upgrade::run(&self.sqlite, &self.view, control, repeat_queries)
+    }
+
+    /// Makes `PRAGMA data_version` change only with the commits of others. Otherwise each deferred
+    /// transaction empties the page cache, to learn exactly which pages it reads.
+    pub fn keep_data_version(&self) {
+        lock(&self.view).keep_data_version();
+    }
+
     /// Sets the result of `last_insert_rowid()`, which a rollback does not restore.
     pub fn set_last_insert_rowid(&self, rowid: i64) {
         vfs::set_last_insert_rowid(&self.sqlite, rowid);
@@ -117,7 +138,7 @@ impl Connection {
 
     /// The first half of [`Self::finish_statement`], which never blocks. Call [`Self::wait`] next.
     pub fn end_statement(&self, succeeded: bool) -> Ending {
-        lock(&self.view).end_statement(succeeded)
+        lock(&self.view).end_statement(succeeded, !self.sqlite.is_autocommit())
     }
 
     /// The second half of [`Self::finish_statement`].

@@ -8,8 +8,10 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
+use crate::commit::{Commit, Outcome};
 use crate::error::Error;
 use crate::format::FormatError;
 use crate::format::entry::{Entry, Frames};
@@ -24,6 +26,8 @@ use crate::write_lock::WriteLock;
 const MAX_BATCH_PAGES: usize = (4 << 20) / PAGE_BYTES;
 /// With more uncommitted pages, the next writer waits.
 const MAX_BACKLOG_PAGES: usize = (16 << 20) / PAGE_BYTES;
+/// The longest that a batch waits for more transactions, like PostgreSQL's `commit_delay`.
+const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 pub(crate) struct Database {
     pub(crate) name: Vec<u8>,
@@ -61,37 +65,8 @@ pub(crate) struct Published {
     /// The database had no entry to propose before, and has one now.
     pub(crate) became_ready: bool,
     pub(crate) has_backlog: bool,
-}
-
-/// The future outcome of a batch. Only its own waiters wake.
-#[derive(Clone, Default)]
-pub(crate) struct Commit(Arc<OnceLock<Outcome>>);
-
-#[derive(Clone, Copy)]
-enum Outcome {
-    Committed,
-    Unknown,
-    Refused,
-}
-
-impl Commit {
-    /// The wait ends at the latest with the leadership.
-    pub(crate) fn wait(&self) -> Result<(), Error> {
-        match self.0.wait() {
-            Outcome::Committed => Ok(()),
-            Outcome::Unknown => Err(Error::LeadershipLost),
-            Outcome::Refused => Err(Error::NotLeader),
-        }
-    }
-
-    pub(crate) fn has_ended(&self) -> bool {
-        self.0.get().is_some()
-    }
-
-    fn end(&self, outcome: Outcome) {
-        let is_first = self.0.set(outcome).is_ok();
-        debug_assert!(is_first, "a batch has one outcome");
-    }
+    /// The caller must call [`Database::release`] at this time, unless the commit has ended.
+    pub(crate) held_until: Option<Instant>,
 }
 
 /// The transactions of one entry.
@@ -100,6 +75,9 @@ struct Batch {
     number: u64,
     transactions: u64,
     commit: Commit,
+    /// It waits for more transactions, but not beyond its deadline.
+    is_held: bool,
+    deadline: Instant,
 }
 
 struct History {
@@ -120,7 +98,30 @@ impl History {
     }
 
     fn is_ready(&self) -> bool {
-        self.proposed.is_none() && !self.queued.is_empty()
+        let is_complete = |first: &Batch| !first.is_held || self.queued.len() > 1;
+        self.proposed.is_none() && self.queued.front().is_some_and(is_complete)
+    }
+
+    /// Adds a transaction to the last batch or to a new one, and returns that.
+    fn enqueue(&mut self, changes: Changes, number: u64, now: Instant) -> &mut Batch {
+        let fits = |last: &&mut Batch| {
+            last.changes.numbers.len() + changes.numbers.len() <= MAX_BATCH_PAGES
+        };
+        if let Some(last) = self.queued.back_mut().filter(fits) {
+            last.changes.merge(changes);
+            last.number = number;
+            last.transactions += 1;
+        } else {
+            self.queued.push_back(Batch {
+                changes,
+                number,
+                transactions: 1,
+                commit: Commit::default(),
+                is_held: false,
+                deadline: now + COMMIT_DELAY,
+            });
+        }
+        self.queued.back_mut().expect("it has the transaction")
     }
 
     fn next_number(&mut self) -> u64 {
@@ -201,36 +202,27 @@ impl Database {
     }
 
     /// Moves the tip. The caller holds `write_lock`, and has made its changes to the tip.
+    ///
+    /// If it `expects_more` transactions at once, the batch waits a moment for them.
     pub(crate) fn publish(
         &self,
         changes: Changes,
         write_lock: &WriteLock,
+        expects_more: bool,
     ) -> Result<Published, Error> {
-        let mut history = lock(&self.history);
+        let (now, mut history) = (Instant::now(), lock(&self.history));
         if write_lock.is_closed() {
             return Err(Error::NotLeader);
         }
         let was_ready = history.is_ready();
         let number = history.next_number();
-        let fits = |last: &&mut Batch| {
-            last.changes.numbers.len() + changes.numbers.len() <= MAX_BATCH_PAGES
-        };
-        let commit = if let Some(last) = history.queued.back_mut().filter(fits) {
-            last.changes.merge(changes);
-            last.number = number;
-            last.transactions += 1;
-            last.commit.clone()
-        } else {
-            let commit = Commit::default();
-            let batch = Batch {
-                changes,
-                number,
-                transactions: 1,
-                commit: commit.clone(),
-            };
-            history.queued.push_back(batch);
-            commit
-        };
+        let last = history.enqueue(changes, number, now);
+        let is_held = expects_more && now < last.deadline;
+        let was_held = mem::replace(&mut last.is_held, is_held);
+        let (commit, held_until) = (
+            last.commit.clone(),
+            (is_held && !was_held).then_some(last.deadline),
+        );
         let backlog: usize = history
             .batches()
             .map(|batch| batch.changes.numbers.len())
@@ -238,9 +230,24 @@ impl Database {
         Ok(Published {
             number,
             commit,
+            held_until,
             became_ready: history.is_ready() && !was_ready,
             has_backlog: backlog > MAX_BACKLOG_PAGES,
         })
+    }
+
+    /// Ends the wait for more transactions. Returns true if that makes an entry ready.
+    pub(crate) fn release(&self) -> bool {
+        let mut history = lock(&self.history);
+        let was_ready = history.is_ready();
+        let due = history
+            .queued
+            .back_mut()
+            .filter(|last| last.deadline <= Instant::now());
+        if let Some(last) = due {
+            last.is_held = false;
+        }
+        history.is_ready() && !was_ready
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -250,7 +257,7 @@ impl Database {
     /// Closes the oldest batch, unless an entry is on its way.
     pub(crate) fn propose(&self) -> Option<Entry> {
         let mut history = lock(&self.history);
-        if history.proposed.is_some() {
+        if !history.is_ready() {
             return None;
         }
         let batch = Arc::new(history.queued.pop_front()?);

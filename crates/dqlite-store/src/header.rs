@@ -21,6 +21,7 @@ const FILE_FORMAT: Range<usize> = 18..20;
 const PAYLOAD_FRACTIONS: Range<usize> = 21..24;
 const CHANGE_COUNTER: usize = 24;
 const PAGE_COUNT: usize = 28;
+const SCHEMA_VERSION: usize = 40;
 /// SQLite believes the page count only if this field equals the change counter.
 const VERSION_VALID_FOR: usize = 92;
 const SQLITE_VERSION: usize = 96;
@@ -62,18 +63,36 @@ pub(crate) fn has_our_page_size(first: &Bytes) -> bool {
     first[PAGE_SIZE] == OUR_PAGE_SIZE
 }
 
-/// The first page as SQLite sees it.
-pub(crate) fn shown(stored: &Bytes, change_counter: u32) -> Bytes {
-    let mut page = *stored;
-    stamp(&mut page, FORMAT_JOURNAL, change_counter);
-    page
+/// Changes a copy of the first page, from `offset` on, into what SQLite sees.
+pub(crate) fn show(stored: &Bytes, change_counter: u32, offset: usize, copy: &mut [u8]) {
+    let mut header: [u8; SCHEMA_TABLE.start] = std::array::from_fn(|index| stored[index]);
+    stamp(&mut header, FORMAT_JOURNAL, change_counter);
+    for (byte, shown) in copy.iter_mut().zip(header.into_iter().skip(offset)) {
+        *byte = shown;
+    }
 }
 
 /// The first page as it is stored. It equals `before` if SQLite has only counted a change.
 pub(crate) fn stored(written: &Bytes, before: &Bytes) -> Page {
     let mut page = new_page(written);
-    stamp(Arc::make_mut(&mut page), FORMAT_WAL, change_counter(before));
+    stamp(
+        Arc::<Bytes>::make_mut(&mut page),
+        FORMAT_WAL,
+        change_counter(before),
+    );
     page
+}
+
+/// Returns true if two first pages differ only in the size of the file and its free pages.
+pub(crate) fn is_same_content(one: &Bytes, other: &Bytes) -> bool {
+    let parts = [
+        0..CHANGE_COUNTER,
+        SCHEMA_VERSION..VERSION_VALID_FOR,
+        SCHEMA_TABLE.start..PAGE_BYTES,
+    ];
+    parts
+        .into_iter()
+        .all(|part| one[part.clone()] == other[part])
 }
 
 /// Reads a number of SQLite's file format.
@@ -81,11 +100,11 @@ pub(crate) fn field(bytes: &[u8], offset: usize) -> u32 {
     u32::from_be_bytes(std::array::from_fn(|index| bytes[offset + index]))
 }
 
-fn set_field(page: &mut Bytes, offset: usize, value: u32) {
+fn set_field(page: &mut [u8], offset: usize, value: u32) {
     page[offset..offset + 4].copy_from_slice(&value.to_be_bytes());
 }
 
-fn stamp(page: &mut Bytes, format: u8, change_counter: u32) {
+fn stamp(page: &mut [u8], format: u8, change_counter: u32) {
     page[FILE_FORMAT].fill(format);
     set_field(page, CHANGE_COUNTER, change_counter);
     set_field(page, VERSION_VALID_FOR, change_counter);

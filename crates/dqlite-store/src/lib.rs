@@ -18,18 +18,22 @@
 //! that may have seen it.
 
 mod authorizer;
+mod commit;
 mod connection;
 mod database;
 mod error;
 mod format;
 mod header;
 mod host;
+mod page_cache;
+mod read_set;
 mod readers;
 mod state;
 mod store;
 mod sync;
 mod temp_directory;
 mod transaction;
+mod upgrade;
 mod vfs;
 mod view;
 mod write_lock;

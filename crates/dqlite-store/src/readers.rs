@@ -41,7 +41,7 @@ impl Reader {
 
     fn expire_if_too_old(&self, committed: &State) {
         let mut state = lock(&self.state);
-        let _expired = state.take_if(|state| state.pages_beside(committed) > MAX_KEPT_PAGES);
+        let _expired = state.take_if(|state| state.replaced_in(committed).count() > MAX_KEPT_PAGES);
         drop(state);
     }
 }

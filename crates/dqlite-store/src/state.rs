@@ -67,21 +67,12 @@ impl State {
         self.page_count += 1;
     }
 
-    /// Counts the pages that this state keeps in memory beside those of `other`.
-    pub(crate) fn pages_beside(&self, other: &Self) -> usize {
-        let mut other_leaves = other.leaves();
-        let count = |leaf: &Leaf| match other_leaves.next() {
-            Some(other) if Arc::ptr_eq(leaf, other) => 0,
-            Some(other) => {
-                let pairs = leaf.iter().zip(other.iter());
-                leaf.len()
-                    - pairs
-                        .filter(|(ours, theirs)| Arc::ptr_eq(ours, theirs))
-                        .count()
-            }
-            None => leaf.len(),
-        };
-        self.leaves().map(count).sum()
+    /// The numbers of the pages that this state does not share with `other`.
+    pub(crate) fn replaced_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = u32> + 'a {
+        unshared(&self.root, Some(&other.root), 0)
+            .flat_map(|(index, branch, other)| unshared(branch, other, index))
+            .flat_map(|(index, leaf, other)| unshared(leaf, other, index))
+            .filter_map(|(index, ..)| u32::try_from(index + 1).ok())
     }
 
     fn leaves(&self) -> impl Iterator<Item = &Leaf> {
@@ -133,6 +124,22 @@ pub(crate) fn new_page(bytes: &[u8; PAGE_BYTES]) -> Page {
 pub(crate) fn zero_page() -> Page {
     static ZEROS: LazyLock<Page> = LazyLock::new(|| new_page(&[0; PAGE_BYTES]));
     Arc::clone(&ZEROS)
+}
+
+/// The children of the node with this index that `other` does not have in the same place. Each
+/// comes with its index in its level, and with its counterpart.
+fn unshared<'a, T>(
+    node: &'a Arc<Vec<Arc<T>>>,
+    other: Option<&'a Arc<Vec<Arc<T>>>>,
+    index: usize,
+) -> impl Iterator<Item = (usize, &'a Arc<T>, Option<&'a Arc<T>>)> {
+    node.iter()
+        .enumerate()
+        .filter_map(move |(position, child)| {
+            let other = other.and_then(|other| other.get(position));
+            let is_shared = other.is_some_and(|other| Arc::ptr_eq(child, other));
+            (!is_shared).then_some((index * FAN_OUT + position, child, other))
+        })
 }
 
 /// The positions in the root, the branch and the leaf.

@@ -10,17 +10,23 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::database::{Commit, Database};
+use crate::commit::Commit;
+use crate::database::Database;
 use crate::error::Error;
 use crate::header;
 use crate::host::Interrupt;
+use crate::page_cache::{PageCache, Purpose};
 use crate::readers::{Access, Reader};
 use crate::state::{PAGE_BYTES, Page, State};
 use crate::store::Shared;
 use crate::transaction::{Changes, Transaction};
 use crate::write_lock::{Ticket, WriteLock};
+
+/// While so many writers wait for the lock, it limits them, and raft does not. Fewer and larger
+/// entries then leave more CPU time to its holder.
+const COMMIT_SIBLINGS: usize = 4;
 
 /// Why a call on the file fails.
 #[derive(Clone, Copy)]
@@ -55,7 +61,13 @@ pub(crate) struct View {
     busy_timeout: Duration,
     interrupt: Arc<dyn Interrupt>,
     activity: Activity,
-    cache: Cache,
+    cache: PageCache,
+    /// See [`Version::deletions`](crate::database::Version::deletions). `None` before any read.
+    deletions: Option<u64>,
+    /// That of the next SHARED lock.
+    purpose: Purpose,
+    /// The state for the next SHARED lock, after an upgrade has failed.
+    returns_to: Option<Origin>,
     /// Present while the view holds the write lock.
     ticket: Option<Ticket>,
     /// What SQLite has committed during the present statement.
@@ -71,8 +83,14 @@ pub(crate) struct View {
 pub struct Ending(Awaited);
 
 enum Awaited {
-    /// Its own changes, and the write lock if it is kept until they are committed.
-    Published(Commit, Option<Ticket>),
+    /// Its own changes.
+    Published {
+        commit: Commit,
+        /// The write lock, if it is kept until they are committed.
+        _ticket: Option<Ticket>,
+        /// See [`Published::held_until`](crate::database::Published::held_until).
+        held_until: Option<Instant>,
+    },
     /// The uncommitted state that it has seen, and its own failure.
     Seen(Option<Commit>, Option<Error>),
 }
@@ -81,23 +99,20 @@ impl Ending {
     /// Returns true if [`Connection::wait`](crate::Connection::wait) returns at once.
     pub fn is_decided(&self) -> bool {
         match &self.0 {
-            Awaited::Published(commit, _) | Awaited::Seen(Some(commit), _) => commit.has_ended(),
+            Awaited::Published { commit, .. } | Awaited::Seen(Some(commit), _) => {
+                commit.has_ended()
+            }
             Awaited::Seen(None, _) => true,
         }
     }
 }
 
-/// What SQLite remembers between transactions.
-struct Cache {
-    /// The number of the state in the page cache, apart from staged changes.
-    number: Option<u64>,
-    /// SQLite empties its page cache when it finds another counter. It only compares with the last
-    /// one, so each view counts for itself, and an overflow does no harm.
-    change_counter: u32,
-    /// See [`Version::deletions`](crate::database::Version::deletions). `None` before any read.
-    deletions: Option<u64>,
-    /// The schema may be that of a lost state. Its version can come back with another meaning.
-    has_stale_schema: bool,
+/// The state that a read transaction has left for the tip.
+pub(crate) struct Origin {
+    state: State,
+    number: u64,
+    /// True if no page that the transaction has read is another one in the tip.
+    pub(crate) is_unchanged: bool,
 }
 
 impl View {
@@ -117,12 +132,10 @@ impl View {
             busy_timeout,
             interrupt,
             activity: Activity::Idle,
-            cache: Cache {
-                number: None,
-                change_counter: 0,
-                deletions: None,
-                has_stale_schema: false,
-            },
+            cache: PageCache::new(),
+            deletions: None,
+            purpose: Purpose::Statement,
+            returns_to: None,
             ticket: None,
             staged: None,
             seen: None,
@@ -139,7 +152,12 @@ impl View {
     }
 
     /// Does the part of the end of a statement that does not wait.
-    pub(crate) fn end_statement(&mut self, succeeded: bool) -> Ending {
+    pub(crate) fn end_statement(&mut self, succeeded: bool, in_transaction: bool) -> Ending {
+        self.purpose = if in_transaction {
+            Purpose::Transaction
+        } else {
+            Purpose::Statement
+        };
         let failure = self.failure.take();
         let succeeded = succeeded && failure.is_none();
         if matches!(self.activity, Activity::Reading) {
@@ -150,7 +168,7 @@ impl View {
                 let refused = |error| Awaited::Seen(None, Some(error));
                 return Ending(self.publish(changes).unwrap_or_else(refused));
             }
-            Some(_) => self.forget_cache(),
+            Some(_) => self.cache.forget(),
             None => {}
         }
         let is_open = matches!(self.activity, Activity::Writing(_));
@@ -165,8 +183,15 @@ impl View {
     /// Waits for raft, and returns the result of the statement.
     pub(crate) fn wait(&mut self, Ending(awaited): Ending) -> Result<(), Error> {
         match awaited {
-            Awaited::Published(commit, _ticket) => {
-                commit.wait().inspect_err(|_| self.forget_cache())
+            Awaited::Published {
+                commit,
+                _ticket,
+                held_until,
+            } => {
+                if held_until.is_some_and(|it| !commit.ends_before(it)) && self.database.release() {
+                    self.store.announce(&self.database);
+                }
+                commit.wait().inspect_err(|_| self.cache.forget())
             }
             Awaited::Seen(commit, failure) => {
                 commit.as_ref().map_or(Ok(()), Commit::wait)?;
@@ -177,7 +202,7 @@ impl View {
 
     /// Returns true once if SQLite must forget its schema.
     pub(crate) fn take_stale_schema(&mut self) -> bool {
-        mem::take(&mut self.cache.has_stale_schema)
+        self.cache.take_stale_schema()
     }
 
     /// SQLite's busy handler: returns true if another attempt will see the tip.
@@ -189,9 +214,13 @@ impl View {
         if self.should_retry() {
             self.failure = None;
         }
-        let state = match &self.staged {
-            Some(staged) => staged.state.clone(),
-            None => self.newest_state()?,
+        let state = match (&self.staged, self.returns_to.take()) {
+            (Some(staged), _) => staged.state.clone(),
+            (None, Some(origin)) => {
+                self.cache.begin(origin.number, Purpose::Upgrade);
+                origin.state
+            }
+            (None, None) => self.newest_state()?,
         };
         self.reader.set(Some(state));
         self.activity = Activity::Reading;
@@ -204,26 +233,42 @@ impl View {
     }
 
     pub(crate) fn begin_write(&mut self) -> Result<(), Refusal> {
-        let write_lock = self.write_lock.clone().ok_or(Refusal::ReadOnly)?;
-        if self.ticket.is_none() {
-            if matches!(self.activity, Activity::ReadTransaction) {
-                // Waiting cannot help an outdated transaction.
-                self.check_shows_tip()?;
-            }
-            self.ticket = write_lock.acquire(self.busy_timeout, &*self.interrupt);
+        if self.write_lock.is_some() && matches!(self.activity, Activity::ReadTransaction) {
+            // Waiting cannot help an outdated transaction. Its session may try an upgrade.
+            self.check_shows_tip()?;
         }
-        if write_lock.is_closed() {
-            return Err(self.fail(Error::NotLeader));
-        }
-        if self.ticket.is_none() {
-            return Err(Refusal::Busy);
-        }
+        self.take_lock()?;
         let transaction = match &self.staged {
             Some(staged) => Transaction::new(staged.state.clone(), staged.numbers.len()),
             None => Transaction::new(self.check_shows_tip()?, 0),
         };
         self.activity = Activity::Writing(transaction);
         Ok(())
+    }
+
+    /// Takes the write lock for an outdated read transaction. Its next SHARED lock shows the tip.
+    pub(crate) fn begin_upgrade(&mut self) -> Result<Origin, Refusal> {
+        self.failure = None;
+        self.take_lock()?;
+        let (state, number) = (self.reader.with_state(State::clone).zip(self.cache.number))
+            .ok_or_else(|| self.fail(Error::StateExpired))?;
+        let tip = self.database.tip();
+        self.seen = tip.commit.or(self.seen.take());
+        self.purpose = Purpose::Upgrade;
+        Ok(Origin {
+            is_unchanged: self.cache.pages.is_unchanged(&state, &tip.state),
+            state,
+            number,
+        })
+    }
+
+    /// Makes the next SHARED lock show the state that the transaction had before.
+    pub(crate) fn return_to(&mut self, origin: Origin) {
+        self.returns_to = Some(origin);
+    }
+
+    pub(crate) const fn keep_data_version(&mut self) {
+        self.cache.has_data_version = true;
     }
 
     /// Forgets the pages of a transaction that was not committed.
@@ -263,11 +308,13 @@ impl View {
         offset: usize,
         output: &mut [u8],
     ) -> Result<bool, Refusal> {
-        let part = offset..offset + output.len();
+        self.cache.pages.insert(number);
         let change_counter = self.cache.change_counter;
-        let copy = |page: &Page| match number {
-            1 => output.copy_from_slice(&header::shown(page, change_counter)[part]),
-            _ => output.copy_from_slice(&page[part]),
+        let copy = |page: &Page| {
+            output.copy_from_slice(&page[offset..offset + output.len()]);
+            if number == 1 {
+                header::show(page, change_counter, offset, output);
+            }
         };
         let copied = match &self.activity {
             Activity::Writing(transaction) => Some(transaction.page(number).map(copy)),
@@ -282,6 +329,7 @@ impl View {
         let Activity::Writing(transaction) = &mut self.activity else {
             return Err(Refusal::ReadOnly);
         };
+        self.cache.pages.insert(number);
         let written = transaction.write(number, page, &*self.store.host);
         written.map_err(|error| self.fail(error))
     }
@@ -298,6 +346,17 @@ impl View {
         self.write_lock.as_deref().is_some_and(WriteLock::is_closed)
     }
 
+    fn take_lock(&mut self) -> Result<(), Refusal> {
+        let write_lock = self.write_lock.clone().ok_or(Refusal::ReadOnly)?;
+        if self.ticket.is_none() {
+            self.ticket = write_lock.acquire(self.busy_timeout, &*self.interrupt);
+        }
+        if write_lock.is_closed() {
+            return Err(self.fail(Error::NotLeader));
+        }
+        self.ticket.as_ref().map(drop).ok_or(Refusal::Busy)
+    }
+
     /// Chooses the state for a new transaction, and invalidates a cache of another one.
     fn newest_state(&mut self) -> Result<State, Refusal> {
         let version = if self.is_writing() {
@@ -305,15 +364,12 @@ impl View {
         } else {
             self.database.committed()
         };
-        let known = self.cache.deletions.replace(version.deletions);
+        let known = self.deletions.replace(version.deletions);
         if known.is_some_and(|known| known != version.deletions) {
-            self.forget_cache();
+            self.cache.forget();
             return Err(self.fail(Error::StateExpired));
         }
-        if self.cache.number.replace(version.number) != Some(version.number) {
-            // After a failed commit, SQLite may remember the next value.
-            self.cache.change_counter = self.cache.change_counter.wrapping_add(2);
-        }
+        self.cache.begin(version.number, self.purpose);
         self.seen = version.commit.or(self.seen.take());
         Ok(version.state)
     }
@@ -335,21 +391,23 @@ impl View {
         let is_open = matches!(self.activity, Activity::Writing(_));
         let ticket = self.ticket.take_if(|_| !is_open);
         let write_lock = self.write_lock.as_deref().ok_or(Error::NotLeader);
-        let published = write_lock.and_then(|lock| self.database.publish(changes, lock));
-        let published = published.inspect_err(|_| self.forget_cache())?;
+        let group_commit = self.store.settings.group_commit;
+        let published = write_lock.and_then(|lock| {
+            let expects_more = group_commit && lock.waiters() >= COMMIT_SIBLINGS;
+            self.database.publish(changes, lock, expects_more)
+        });
+        let published = published.inspect_err(|_| self.cache.forget())?;
         self.cache.number = Some(published.number);
         self.seen = None;
-        let ticket = ticket.filter(|_| !self.store.settings.group_commit || published.has_backlog);
+        let ticket = ticket.filter(|_| !group_commit || published.has_backlog);
         if published.became_ready {
             self.store.announce(&self.database);
         }
-        Ok(Awaited::Published(published.commit, ticket))
-    }
-
-    /// Call this if SQLite has seen a state that will never be committed.
-    fn forget_cache(&mut self) {
-        self.cache.number = None;
-        self.cache.has_stale_schema = true;
+        Ok(Awaited::Published {
+            commit: published.commit,
+            _ticket: ticket,
+            held_until: published.held_until,
+        })
     }
 
     /// Keeps the reason for the end of the statement.

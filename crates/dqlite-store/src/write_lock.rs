@@ -64,6 +64,11 @@ impl WriteLock {
         self.is_closed.load(Ordering::Acquire)
     }
 
+    /// The number of writers behind the one that holds the lock.
+    pub(crate) fn waiters(&self) -> usize {
+        lock(&self.queue).tickets.len().saturating_sub(1)
+    }
+
     fn enqueue(self: &Arc<Self>) -> Ticket {
         let mut queue = lock(&self.queue);
         queue.last_ticket += 1;

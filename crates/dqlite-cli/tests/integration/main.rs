@@ -13,6 +13,7 @@ mod crash;
 mod crash_inputs;
 mod damage;
 mod decode_capture;
+mod deferred_transactions;
 mod disk;
 mod failover;
 mod failover_downtime;

@@ -75,7 +75,7 @@ impl<'a> Batch<'a> {
         let mut run = |sql: &str, params: ParamsRef<'_>| {
             let mut message = Vec::new();
             statements.with_first(executor, sql, |statement, _| {
-                let has_rows = statement.column_count() > 0;
+                let has_rows = statement.0.column_count() > 0;
                 let output = if has_rows {
                     Output::Message(&mut message, room)
                 } else {

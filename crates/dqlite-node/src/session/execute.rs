@@ -2,12 +2,15 @@
 
 use std::cell::RefCell;
 
-use dqlite_proto::{Code, Failure, ParamsRef, Response, ValueRef, sql};
-use dqlite_store::rusqlite::{self, Statement, types};
+use dqlite_proto::{Code, Failure, ParamsRef, Response, sql};
+use dqlite_store::rusqlite::{self, Statement, StatementStatus, TransactionState};
 use dqlite_store::{Access, Connection};
 
-use super::failures::{self, bad_parameters, failure};
-use super::rows::RowsWriter;
+use super::bind::bind;
+use super::failures::{self, failure};
+use super::history::{History, Learnt};
+use super::rows::encode_rows;
+use super::upgrade::upgrade;
 use crate::channel::{Cancellation, Channel};
 use crate::replica::Replica;
 
@@ -30,6 +33,8 @@ pub(super) struct Executor<'a> {
     is_read_only: bool,
     max_reply_bytes: usize,
     buffer: RefCell<Vec<u8>>,
+    /// Present while a transaction is open that has not written.
+    history: RefCell<Option<History>>,
 }
 
 impl<'a> Executor<'a> {
@@ -46,6 +51,7 @@ impl<'a> Executor<'a> {
             is_read_only,
             max_reply_bytes,
             buffer: RefCell::default(),
+            history: RefCell::default(),
         }
     }
 
@@ -64,6 +70,9 @@ impl<'a> Executor<'a> {
 
     /// Prepares a text of one statement; `None` if it has none.
     pub(super) fn prepare(&self, sql: &str) -> Result<Option<Statement<'a>>, Failure> {
+        if mentions_data_version(sql) {
+            self.connection.keep_data_version();
+        }
         let prepared = match self.connection.sqlite().prepare(sql) {
             Ok(statement) if self.is_read_only && !statement.readonly() => {
                 Err(failures::read_only())
@@ -76,6 +85,11 @@ impl<'a> Executor<'a> {
             Err(rusqlite::Error::Empty) => Ok(None),
             Err(error) => Err(failures::of_sqlite(error)),
         };
+        if prepared.is_err()
+            && let Some(history) = &mut *self.history.borrow_mut()
+        {
+            history.record(sql, ParamsRef::NONE, Learnt::Other);
+        }
         // SQLite cannot tell whether a statement that it has not understood would write.
         self.finish(prepared, true)
     }
@@ -84,28 +98,27 @@ impl<'a> Executor<'a> {
     /// committed nothing.
     pub(super) fn run(
         &self,
-        statement: &mut Statement<'_>,
+        (statement, sql): (&mut Statement<'_>, &str),
         params: ParamsRef<'_>,
         mut output: Output<'_>,
     ) -> Result<(), Failure> {
-        let mut buffer = self.buffer.borrow_mut();
+        let (mut buffer, is_query) = (self.buffer.borrow_mut(), matches!(output, Output::Client));
+        let mut step = |statement: &mut _| self.step(statement, &mut output, &mut buffer);
         let mut stepped = match self.channel.cancellation() {
             Some(why) => Err(failures::cancelled(why)),
             None if statement.readonly() => Ok(()),
             None => failures::check_disks(self.replica),
         }
-        .and_then(|()| bind(statement, params, &output))
-        .and_then(|()| self.step(statement, &mut output, &mut buffer));
-        // `PRAGMA optimize` reads before it asks for the write lock. Now it has the lock.
+        .and_then(|()| bind(statement, params, is_query))
+        .and_then(|()| step(statement));
         if stepped
             .as_ref()
             .is_err_and(|it| it.code == Code::BUSY_SNAPSHOT)
-            && self.will_commit()
         {
-            buffer.clear();
-            stepped = self.step(statement, &mut output, &mut buffer);
+            stepped = self.move_to_tip(statement).and_then(|()| step(statement));
         }
         statement.clear_bindings();
+        let stepped = self.record(sql, params, stepped);
         let finished = self.finish(stepped, !statement.readonly());
         if finished.is_ok() && !buffer.is_empty() {
             // A broken connection shows at the next request.
@@ -121,6 +134,7 @@ impl<'a> Executor<'a> {
         if !self.in_transaction() {
             return Ok(());
         }
+        self.history.take();
         // It is too short for an interrupt.
         let rolled_back = self.connection.sqlite().execute_batch("ROLLBACK");
         let finished = self.connection.finish_statement(rolled_back.is_ok());
@@ -133,12 +147,14 @@ impl<'a> Executor<'a> {
         statement: &mut Statement<'_>,
         output: &mut Output<'_>,
         buffer: &mut Vec<u8>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Learnt, Failure> {
+        buffer.clear();
         match output {
-            Output::None => self.step_without_rows(statement),
-            Output::Client => self.step_with_rows(statement, buffer, None),
-            Output::Message(message, most) => self.step_with_rows(statement, message, Some(*most)),
+            Output::None => self.step_without_rows(statement)?,
+            Output::Message(message, most) => encode_rows(statement, message, *most, |_| Ok(()))?,
+            Output::Client => return self.step_for_client(statement, buffer),
         }
+        Ok(Learnt::without_digest(statement.column_count()))
     }
 
     fn step_without_rows(&self, statement: &mut Statement<'_>) -> Result<(), Failure> {
@@ -155,29 +171,85 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// Encodes the rows. Full messages are sent at once, unless `one_message` is their limit, or
-    /// the client must not see them before a commit.
-    fn step_with_rows(
+    /// Sends full messages at once, unless the client must not see them before a commit.
+    fn step_for_client(
         &self,
         statement: &mut Statement<'_>,
         buffer: &mut Vec<u8>,
-        one_message: Option<usize>,
-    ) -> Result<(), Failure> {
-        let mut writer = RowsWriter::new(buffer, one_message.unwrap_or(self.max_reply_bytes));
-        let mut rows = statement.raw_query();
-        while let Some(row) = rows.next().map_err(failures::of_sqlite)? {
-            if one_message.is_none() && writer.is_message_full() {
-                writer.end_part();
-                if !self.will_commit() {
-                    let sent = writer.drain(|messages| self.channel.send(messages));
-                    sent.map_err(|_| failures::cancelled(Cancellation::ClientGone))?;
-                }
+    ) -> Result<Learnt, Failure> {
+        let mut digest = self.history.borrow().as_ref().map(History::new_digest);
+        let instructions = statement.get_status(StatementStatus::VmStep);
+        encode_rows(statement, buffer, self.max_reply_bytes, |writer| {
+            writer.end_part();
+            if self.will_commit() {
+                return Ok(());
             }
-            writer.push(row)?;
+            let sent = writer.drain(|messages| {
+                if let Some(digest) = &mut digest {
+                    digest.add(messages);
+                }
+                self.channel.send(messages)
+            });
+            sent.map_err(|_| failures::cancelled(Cancellation::ClientGone))
+        })?;
+        let Some(mut digest) = digest.filter(|_| statement.column_count() > 0) else {
+            return Ok(Learnt::without_digest(statement.column_count()));
+        };
+        digest.add(buffer);
+        let instructions = statement
+            .get_status(StatementStatus::VmStep)
+            .wrapping_sub(instructions);
+        Ok(Learnt::Rows {
+            digest,
+            instructions: instructions.cast_unsigned(),
+        })
+    }
+
+    /// Prepares the second attempt of a statement that has not seen the newest state.
+    fn move_to_tip(&self, statement: &Statement<'_>) -> Result<(), Failure> {
+        // `PRAGMA optimize` reads before it asks for the write lock. Now it has the lock.
+        if self.will_commit() {
+            return Ok(());
         }
-        drop(rows);
-        writer.end(statement);
-        Ok(())
+        let history = self.history.borrow();
+        // A query that writes may have sent rows already.
+        let history = history.as_ref().filter(|_| !statement.readonly());
+        let upgraded = history.map_or(Err(dqlite_store::Error::BusySnapshot), |history| {
+            upgrade(self.connection, history, self.max_reply_bytes)
+        });
+        upgraded.map_err(|error| failures::of_store(error, self.replica))
+    }
+
+    /// Adds a statement to the history of its transaction.
+    fn record(
+        &self,
+        sql: &str,
+        params: ParamsRef<'_>,
+        stepped: Result<Learnt, Failure>,
+    ) -> Result<(), Failure> {
+        let (learnt, result) = match stepped {
+            Ok(learnt) => (learnt, Ok(())),
+            Err(failure) => (Learnt::Other, Err(failure)),
+        };
+        let is_locked = |it: &Failure| [Code::BUSY, Code::BUSY_SNAPSHOT].contains(&it.code);
+        let mut history = self.history.borrow_mut();
+        if !self.in_transaction() || self.has_written() {
+            *history = None;
+        } else if !result.as_ref().is_err_and(is_locked) {
+            history
+                .get_or_insert_with(History::new)
+                .record(sql, params, learnt);
+        }
+        result
+    }
+
+    /// Returns true if the open transaction has begun to write to the database.
+    fn has_written(&self) -> bool {
+        let state = self
+            .connection
+            .sqlite()
+            .transaction_state(Some(rusqlite::MAIN_DB));
+        state.is_ok_and(|state| state == TransactionState::Write)
     }
 
     /// Returns true if the running statement writes, and is a transaction of its own.
@@ -215,28 +287,9 @@ fn is_journal_mode(sql: &str, statement: &Statement<'_>) -> bool {
     statement.column_count() == 1 && pragma().is_some_and(|pragma| pragma.is("journal_mode"))
 }
 
-/// Missing values stay NULL. Surplus values are ignored, except by a query.
-fn bind(
-    statement: &mut Statement<'_>,
-    params: ParamsRef<'_>,
-    output: &Output<'_>,
-) -> Result<(), Failure> {
-    let count = statement.parameter_count();
-    if params.len() > count && matches!(output, Output::Client) {
-        return Err(bad_parameters());
-    }
-    for (number, value) in (1..=count).zip(params.values()) {
-        let value = match value {
-            ValueRef::Null => types::ValueRef::Null,
-            ValueRef::Integer(value) => types::ValueRef::Integer(value),
-            ValueRef::Boolean(value) => types::ValueRef::Integer((value != 0).into()),
-            ValueRef::Float(value) => types::ValueRef::Real(value),
-            ValueRef::Text(text) | ValueRef::Iso8601(text) => types::ValueRef::Text(text),
-            ValueRef::Blob(blob) => types::ValueRef::Blob(blob),
-            ValueRef::UnixTime(_) => return Err(bad_parameters()),
-        };
-        let bound = statement.raw_bind_parameter(number, value);
-        bound.map_err(|_| bad_parameters())?;
-    }
-    Ok(())
+/// It can be a pragma or a table. A false alarm costs little.
+fn mentions_data_version(sql: &str) -> bool {
+    const NAME: &[u8] = b"data_version";
+    let mut parts = sql.as_bytes().windows(NAME.len());
+    parts.any(|part| part.eq_ignore_ascii_case(NAME))
 }

@@ -6,12 +6,15 @@
 //! ```
 
 mod batch;
+mod bind;
 mod consistency;
 mod execute;
 pub(crate) mod failures;
+mod history;
 mod rows;
 mod statement_log;
 mod statements;
+mod upgrade;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,10 +145,12 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) fn client_state(&self) -> ClientState {
-        if self.executor.in_transaction() {
-            ClientState::Transaction
-        } else {
+        if !self.executor.in_transaction() {
             ClientState::Database
+        } else if self.executor.connection.is_writing() {
+            ClientState::WriteTransaction
+        } else {
+            ClientState::Transaction
         }
     }
 
@@ -257,10 +262,11 @@ impl<'a> Session<'a> {
         };
         self.log.begin(kind, sql);
         if kind == RequestKind::QUERY {
-            self.executor.run(statement, params, Output::Client)?;
+            self.executor
+                .run((statement, sql), params, Output::Client)?;
             return self.count_query();
         }
-        self.executor.run(statement, params, Output::None)?;
+        self.executor.run((statement, sql), params, Output::None)?;
         self.reply(&self.executor.result())
     }
 
@@ -273,7 +279,7 @@ impl<'a> Session<'a> {
             sql = self
                 .statements
                 .with_first(&self.executor, sql, |statement, _| {
-                    let split = params.split_at(statement.parameter_count());
+                    let split = params.split_at(statement.0.parameter_count());
                     let (own, rest) = split.unwrap_or((params, ParamsRef::NONE));
                     params = rest;
                     self.executor.run(statement, own, Output::None)

@@ -1,6 +1,8 @@
 //! Encodes the rows of a statement as messages.
 
-use dqlite_proto::encoding::{WORD, padded, put_blob, put_text, put_u64};
+use std::ffi::CStr;
+
+use dqlite_proto::encoding::{WORD, put_blob, put_text, put_u64, text_size};
 use dqlite_proto::value::tag::{BLOB, BOOLEAN, FLOAT, INTEGER, ISO8601, NULL, TEXT, UNIX_TIME};
 use dqlite_proto::{Code, Failure, Header, ResponseKind, rows};
 use dqlite_store::rusqlite::types::ValueRef;
@@ -27,9 +29,29 @@ pub(super) struct RowsWriter<'a> {
     max_bytes: usize,
 }
 
+/// Runs a statement and encodes its rows into `out`, which is empty and may grow to `max_bytes`.
+/// `when_full` is called before each row that a message of the usual size would not take.
+pub(super) fn encode_rows(
+    statement: &mut Statement<'_>,
+    out: &mut Vec<u8>,
+    max_bytes: usize,
+    mut when_full: impl FnMut(&mut RowsWriter<'_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut writer = RowsWriter::new(out, max_bytes);
+    let mut rows = statement.raw_query();
+    while let Some(row) = rows.next().map_err(of_sqlite)? {
+        if writer.is_message_full() {
+            when_full(&mut writer)?;
+        }
+        writer.push(row)?;
+    }
+    drop(rows);
+    writer.end(statement);
+    Ok(())
+}
+
 impl<'a> RowsWriter<'a> {
-    /// `out` is empty, and may grow to `max_bytes`.
-    pub(super) const fn new(out: &'a mut Vec<u8>, max_bytes: usize) -> Self {
+    const fn new(out: &'a mut Vec<u8>, max_bytes: usize) -> Self {
         Self {
             out,
             message: None,
@@ -38,17 +60,20 @@ impl<'a> RowsWriter<'a> {
         }
     }
 
-    pub(super) fn is_message_full(&self) -> bool {
+    fn is_message_full(&self) -> bool {
         self.message
             .is_some_and(|start| self.out.len() - start >= MESSAGE_BYTES)
     }
 
-    pub(super) fn push(&mut self, row: &Row<'_>) -> Result<(), Failure> {
+    fn push(&mut self, row: &Row<'_>) -> Result<(), Failure> {
         // The columns are known after the first step, which notices a changed schema.
-        self.begin_message(row.as_ref());
+        if self.message.is_none() {
+            self.begin_message(row.as_ref());
+        }
         let tags = self.out.len();
-        self.out
-            .resize(tags + padded(self.columns.len().div_ceil(2)), 0);
+        for _ in 0..self.columns.len().div_ceil(2 * WORD) {
+            put_u64(self.out, 0);
+        }
         for (index, column) in self.columns.iter().enumerate() {
             let value = row.get_ref(index).map_err(of_sqlite)?;
             if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
@@ -74,15 +99,14 @@ impl<'a> RowsWriter<'a> {
     }
 
     /// Ends the last message.
-    pub(super) fn end(mut self, statement: &Statement<'_>) {
-        self.begin_message(statement);
+    fn end(mut self, statement: &Statement<'_>) {
+        if self.message.is_none() {
+            self.begin_message(statement);
+        }
         self.end_message(rows::DONE);
     }
 
     fn begin_message(&mut self, statement: &Statement<'_>) {
-        if self.message.is_some() {
-            return;
-        }
         self.message = Some(self.out.len());
         put_u64(self.out, 0);
         put_u64(self.out, statement.column_count() as u64);
@@ -109,14 +133,20 @@ impl<'a> RowsWriter<'a> {
 
     fn check_room(&self, bytes: usize) -> Result<(), Failure> {
         if self.out.len() + bytes <= self.max_bytes {
-            return Ok(());
+            Ok(())
+        } else {
+            Err(self.too_large())
         }
+    }
+
+    #[cold]
+    fn too_large(&self) -> Failure {
         let message = format!(
             "refused: a row, or the rows that a write returns, may have {} MiB at most \
              (max_reply_bytes); select less at a time",
             self.max_bytes >> 20
         );
-        Err(failure(Code::TOOBIG, message))
+        failure(Code::TOOBIG, message)
     }
 }
 
@@ -142,6 +172,17 @@ impl ColumnTags {
     }
 }
 
+/// The protocol ends a text at its first NUL.
+fn put_text_until_nul(out: &mut Vec<u8>, text: &[u8]) {
+    let text = CStr::from_bytes_until_nul(text).map_or(text, CStr::to_bytes);
+    let end = out.len() + text_size(text.len());
+    out.reserve(text.len() + WORD);
+    out.extend_from_slice(text);
+    // Padding of a fixed size needs no call.
+    put_u64(out, 0);
+    out.truncate(end);
+}
+
 /// Appends a value and returns its tag.
 fn put(out: &mut Vec<u8>, value: ValueRef<'_>, column: ColumnTags) -> u8 {
     let (tag, word) = match value {
@@ -149,9 +190,7 @@ fn put(out: &mut Vec<u8>, value: ValueRef<'_>, column: ColumnTags) -> u8 {
         ValueRef::Integer(value) => (column.integer, value.cast_unsigned()),
         ValueRef::Real(value) => (FLOAT, value.to_bits()),
         ValueRef::Text(text) => {
-            // The protocol ends a text at its first NUL.
-            let text = std::ffi::CStr::from_bytes_until_nul(text).map_or(text, |it| it.to_bytes());
-            put_text(out, text);
+            put_text_until_nul(out, text);
             return column.text;
         }
         ValueRef::Blob(blob) => {

@@ -41,23 +41,23 @@ impl<'a> Statements<'a> {
         self.prepared.get_mut(id as usize)?.take().map(drop)
     }
 
-    /// Lets `run` use the first statement of a text and the rest of the text, and returns that
-    /// rest. Returns `None` if the text has no statement.
+    /// Lets `run` use the first statement of a text with its SQL, and the rest of the text. Returns
+    /// that rest. Returns `None` if the text has no statement.
     pub(super) fn with_first<'s>(
         &mut self,
         executor: &Executor<'a>,
         sql: &'s str,
-        run: impl FnOnce(&mut Statement<'a>, &str) -> Result<(), Failure>,
+        run: impl FnOnce((&mut Statement<'a>, &str), &str) -> Result<(), Failure>,
     ) -> Result<Option<&'s str>, Failure> {
         let may_be_cached = sql.len() <= MAX_CACHED_BYTES;
         if may_be_cached && let Some(statement) = self.cached.get_mut(sql) {
-            return run(statement, "").map(|()| Some(""));
+            return run((statement, sql), "").map(|()| Some(""));
         }
         let (first, tail) = first_statement(sql);
         let Some(mut statement) = executor.prepare(first)? else {
             return Ok(None);
         };
-        run(&mut statement, tail)?;
+        run((&mut statement, first), tail)?;
         if may_be_cached && tail.is_empty() && is_repeatable(first) {
             if self.cached.len() >= MAX_CACHED {
                 self.cached.clear();

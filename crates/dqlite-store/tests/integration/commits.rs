@@ -1,7 +1,7 @@
 //! The write lock, group commit, and the end of a leadership.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
@@ -228,6 +228,35 @@ fn writers_get_the_lock_in_the_order_of_their_arrival() {
         writer.join().unwrap().unwrap();
     }
     assert_eq!(holder.value(ALL), "1,2,3,4,5,6");
+}
+
+#[test]
+fn commit_that_waits_for_queued_writers_does_not_depend_on_them() {
+    let node = Node::with_script(TABLE);
+    let first = node.writer();
+    first.script("BEGIN; INSERT INTO t VALUES (1)");
+    let idle = Arc::new(Barrier::new(7));
+    let wait_in_line = |_| {
+        let (client, idle) = (node.writer(), Arc::clone(&idle));
+        let switch = Arc::clone(&client.switch);
+        let thread = thread::spawn(move || {
+            // The first of them keeps the lock, and never commits.
+            let _locked_or_interrupted = client.step("BEGIN IMMEDIATE");
+            idle.wait();
+        });
+        switch.await_poll();
+        (thread, switch)
+    };
+    let waiters: Vec<_> = (0..6).map(wait_in_line).collect();
+    first.script("COMMIT");
+    assert_eq!(node.reader().value(ALL), "1");
+    for (_, switch) in &waiters {
+        switch.is_on.store(true, Ordering::SeqCst);
+    }
+    idle.wait();
+    for (thread, _) in waiters {
+        thread.join().unwrap();
+    }
 }
 
 #[test]

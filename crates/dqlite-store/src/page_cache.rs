@@ -1,0 +1,67 @@
+//! What SQLite remembers between transactions, and when it must forget that. PURE.
+
+use std::mem;
+
+use crate::read_set::ReadSet;
+
+/// Describes the page cache and the schema of one connection.
+pub(crate) struct PageCache {
+    /// The number of the state in the cache, apart from staged changes.
+    pub(crate) number: Option<u64>,
+    /// SQLite empties its page cache when it finds another counter. It only compares with the last
+    /// one, so each view counts for itself, and an overflow does no harm.
+    pub(crate) change_counter: u32,
+    /// All pages that SQLite has got since it has last emptied the cache. It asks for none twice
+    /// while it has it, so this is all that is known of the reads of a transaction.
+    pub(crate) pages: ReadSet,
+    /// The client watches `PRAGMA data_version`, which changes whenever the cache is emptied.
+    pub(crate) has_data_version: bool,
+    /// The schema may be that of a lost state. Its version can come back with another meaning.
+    has_stale_schema: bool,
+}
+
+/// Why SQLite begins to read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Statement,
+    /// A deferred transaction. It may be upgraded if it has read no page that changes meanwhile.
+    Transaction,
+    /// A transaction moves to another state. What it has read so far still counts.
+    Upgrade,
+}
+
+impl PageCache {
+    pub(crate) fn new() -> Self {
+        Self {
+            number: None,
+            change_counter: 0,
+            pages: ReadSet::new(),
+            has_data_version: false,
+            has_stale_schema: false,
+        }
+    }
+
+    /// Call this before SQLite begins to read the state with this number.
+    pub(crate) fn begin(&mut self, number: u64, purpose: Purpose) {
+        let is_outdated = self.number.replace(number) != Some(number);
+        let wants_exact_pages = purpose == Purpose::Transaction && !self.has_data_version;
+        if is_outdated || wants_exact_pages {
+            // After a failed commit, SQLite may remember the next value.
+            self.change_counter = self.change_counter.wrapping_add(2);
+            if purpose != Purpose::Upgrade {
+                self.pages.clear();
+            }
+        }
+    }
+
+    /// Call this if SQLite has seen a state that will never be committed.
+    pub(crate) const fn forget(&mut self) {
+        self.number = None;
+        self.has_stale_schema = true;
+    }
+
+    /// Returns true once if SQLite must forget its schema.
+    pub(crate) fn take_stale_schema(&mut self) -> bool {
+        mem::take(&mut self.has_stale_schema)
+    }
+}

@@ -1,0 +1,72 @@
+//! The pages on which the reads of a connection may depend. PURE.
+
+use crate::header;
+use crate::state::State;
+
+/// Page numbers that differ by a multiple of this share a bit. The set is exact up to 128 MiB.
+const BITS: usize = 32 << 10;
+
+/// It may contain more pages than were inserted, but never fewer.
+pub(crate) struct ReadSet(Box<[u64; BITS / 64]>);
+
+impl ReadSet {
+    pub(crate) fn new() -> Self {
+        Self(Box::new([0; BITS / 64]))
+    }
+
+    pub(crate) fn insert(&mut self, number: u32) {
+        let (word, bit) = position(number);
+        self.0[word] |= bit;
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.0.fill(0);
+    }
+
+    /// Returns true if all these pages have the same contents in both states.
+    ///
+    /// The first page always counts, because it has the version of the schema.
+    pub(crate) fn is_unchanged(&self, before: &State, after: &State) -> bool {
+        let is_same = |number: u32| match (before.page(number), after.page(number)) {
+            (Some(before), Some(after)) if number == 1 => header::is_same_content(before, after),
+            (before, after) => !self.contains(number) || before == after,
+        };
+        before.replaced_in(after).all(is_same)
+    }
+
+    fn contains(&self, number: u32) -> bool {
+        let (word, bit) = position(number);
+        self.0[word] & bit != 0
+    }
+}
+
+const fn position(number: u32) -> (usize, u64) {
+    let index = number as usize % BITS;
+    (index / 64, 1 << (index % 64))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::state::{PAGE_BYTES, new_page, zero_page};
+
+    proptest! {
+        #[test]
+        fn finds_exactly_the_changed_and_removed_pages(
+            changed in 2..9000_u32,
+            read in 2..9000_u32,
+            is_the_same_page: bool,
+            page_count in 8000..9100_u32,
+        ) {
+            let read = if is_the_same_page { changed } else { read };
+            let before = State::default().with([(1, zero_page())].into_iter(), 9000);
+            let after = before.with([(changed, new_page(&[1; PAGE_BYTES]))].into_iter(), page_count);
+            let mut set = ReadSet::new();
+            set.insert(read);
+            let expected = read != changed && read <= page_count;
+            prop_assert_eq!(set.is_unchanged(&before, &after), expected);
+        }
+    }
+}
