@@ -24,9 +24,10 @@ const LOCAL_READS: u16 = 8;
 const BARRIERS: u16 = 16;
 const STATUS: u16 = 32;
 
-/// The features of a server beyond the protocol.
+/// The features of a server beyond the protocol. [`supports`](Self::supports) answers for any
+/// request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Capabilities(u16);
+pub struct Capabilities(pub(crate) u16);
 
 impl Capabilities {
     /// The features of our gateway.

@@ -175,22 +175,34 @@ impl PeerClient {
         }
     }
 
-    /// The status document of the node; `None` if it is unmodified or too old to send one. Unless
-    /// `commit_timeout` is zero, a leader first tries so long to commit an empty entry.
+    /// Sends any request, which the node may take `extra_time` for. Returns `None` for an extension
+    /// that the node does not support.
+    pub(crate) async fn call_if_supported(
+        &mut self,
+        request: &AnyRequest<'_>,
+        extra_time: Duration,
+    ) -> Result<Option<Response>, PeerError> {
+        if !self.session.capabilities().supports(request.kind()) {
+            self.call(&Request::Client { id: 0 }).await?;
+        }
+        if !self.session.capabilities().supports(request.kind()) {
+            return Ok(None);
+        }
+        self.session.queue_any(request)?;
+        self.reply_within(self.limit + extra_time).await.map(Some)
+    }
+
+    /// The status document of the node; `None` if it is an upstream node or too old to send one.
+    /// Unless `commit_timeout` is zero, a leader first tries so long to commit an empty entry.
     pub(crate) async fn status(
         &mut self,
         commit_timeout: Duration,
     ) -> Result<Option<Value>, PeerError> {
-        if !self.session.capabilities().has_status() {
-            self.call(&Request::Client { id: 0 }).await?;
-        }
-        if !self.session.capabilities().has_status() {
-            return Ok(None);
-        }
         let commit_timeout_ms = milliseconds(commit_timeout);
-        self.session
-            .queue_any(&AnyRequest::Status { commit_timeout_ms })?;
-        let reply = self.reply_within(self.limit + commit_timeout).await?;
+        let request = AnyRequest::Status { commit_timeout_ms };
+        let Some(reply) = self.call_if_supported(&request, commit_timeout).await? else {
+            return Ok(None);
+        };
         let json = status_reply::decode(&reply).unwrap_or_default();
         Ok(Some(serde_json::from_str(json).map_err(io::Error::from)?))
     }

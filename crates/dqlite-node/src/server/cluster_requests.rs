@@ -114,15 +114,10 @@ impl Client<'_> {
     }
 
     fn welcome(&self) -> Response {
-        let all = Capabilities::OURS
-            .without_files()
-            .with_local_reads()
-            .with_barriers()
-            .with_status();
         let ours = if self.shared.runs_batches {
-            all
+            Capabilities::NODE
         } else {
-            all.without_batches()
+            Capabilities::NODE.without_batches()
         };
         Response::Welcome {
             heartbeat_timeout_ms: ours.to_welcome(),

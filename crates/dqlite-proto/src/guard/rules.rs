@@ -130,9 +130,9 @@ impl Guard {
         reader.u64()?;
         let kind = RequestKind(header.kind);
         let too_long = || {
-            Ok(GuardVerdict::Refuse(error(
-                "refused: the SQL text is too long",
-            )))
+            let limit = self.policy.sql_bytes_max;
+            let text = format!("refused: the SQL text is too long: the limit is {limit} bytes");
+            Ok(GuardVerdict::Refuse(error(&text)))
         };
         let sql = match reader.text() {
             Ok(sql) if sql.len() > self.policy.sql_bytes_max => return too_long(),

@@ -5,8 +5,10 @@
 //! requests of fixed layout. Replies are in [`response`].
 //!
 //! Programs match [`Request`] and [`Response`] exhaustively, so these get no more variants. A new
-//! request is a row under `extensions`, and a new reply is a type of its own.
+//! request is a row under `extensions`, with the next number. Nodes then announce it, and sessions
+//! send it only to those. A new reply is a type of its own.
 
+mod extension;
 mod field;
 #[macro_use]
 mod macros;

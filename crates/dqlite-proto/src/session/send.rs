@@ -38,13 +38,12 @@ impl Session {
                 Ok(())
             }
             AnyRequest::Finalize { statement } => self.check_statement(statement).map(|_| ()),
-            AnyRequest::Batch { .. } if !self.capabilities.runs_batches() => {
-                Err(Violation::Harmful("BATCH"))
-            }
-            AnyRequest::Barrier if !self.has_barriers() => Err(Violation::Harmful("BARRIER")),
-            AnyRequest::Status { .. } if !self.capabilities.has_status() => {
-                Err(Violation::Harmful("STATUS"))
-            }
+            // It may be sent before the reply that announces it.
+            AnyRequest::Position { .. } => Ok(()),
+            AnyRequest::Barrier if self.is_local() => Err(Violation::Harmful("BARRIER")),
+            _ if !self.capabilities.supports(request.kind()) => Err(Violation::Harmful(
+                request.kind().name().unwrap_or_default(),
+            )),
             AnyRequest::ExecSql { .. }
             | AnyRequest::QuerySql { .. }
             | AnyRequest::Batch { .. }

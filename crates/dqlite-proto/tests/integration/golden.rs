@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::support::{Block, blocks, unhex};
 use dqlite_proto::message::Asked;
+use dqlite_proto::message::FieldValue;
 use dqlite_proto::{
     AnyRequest, Bytes, Columns, File, Header, Limits, LogPosition, Params, ProtocolError,
     RequestKind, Response, Role, RowsFrame, Value, ValueRef,
@@ -117,16 +118,14 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
         "WEIGHT" => AnyRequest::Weight {
             weight: number("weight"),
         },
-        "POSITION" => AnyRequest::Position {
-            index: number("index"),
-            max_age_ms: number("max_age_ms"),
-            timeout_ms: number("timeout_ms"),
-        },
-        "BARRIER" => AnyRequest::Barrier,
-        "STATUS" => AnyRequest::Status {
-            commit_timeout_ms: number("commit_timeout_ms"),
-        },
-        other => panic!("message {other}"),
+        name => {
+            let mut forms = AnyRequest::forms().into_iter();
+            let form = forms.find(|form| form.kind.name() == Some(name));
+            let form = form.expect("a row of the table");
+            let fields = form.fields.iter();
+            let values = fields.map(|(field, ..)| FieldValue::Number(number(field)));
+            form.build(values).expect("an extension with numbers")
+        }
     };
     Some(then(&request))
 }
