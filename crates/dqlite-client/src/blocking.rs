@@ -18,5 +18,4 @@
 pub use crate::admin::blocking::{Admin, probe};
 pub use crate::connection::blocking::{Connection, GenericClient, Rows, Transaction};
 pub use crate::local_copy::blocking::LocalCopies;
-pub use crate::pool::blocking::{Guard, Pool};
-pub use crate::pool::retrying::blocking::RetryingPool;
+pub use crate::pool::blocking::{Guard, Pool, RetryingPool};

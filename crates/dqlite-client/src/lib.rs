@@ -80,6 +80,7 @@ pub mod error;
 mod integrations;
 mod leader;
 pub mod local_copy;
+mod mode;
 pub mod pool;
 mod statement;
 pub mod transaction;
@@ -92,9 +93,7 @@ pub use config::Config;
 #[cfg(feature = "stream")]
 pub use connection::tokio::RowStream;
 #[cfg(feature = "tokio")]
-pub use connection::tokio::{
-    Connection, GenericClient, Rows, Transaction, TransactionFuture, connect, connect_with,
-};
+pub use connection::tokio::{Connection, GenericClient, Rows, Transaction, connect, connect_with};
 pub use consistency::Consistency;
 pub use discovery::node_store;
 #[cfg(feature = "derive")]
@@ -109,6 +108,8 @@ pub use integrations::refinery;
 #[cfg(feature = "tokio")]
 pub use local_copy::tokio::LocalCopies;
 pub use local_copy::{Lag, LocalCopy, Stamp};
+#[cfg(feature = "tokio")]
+pub use mode::tokio::TransactionFuture;
 #[cfg(feature = "tokio")]
 pub use pool::Pool;
 pub use statement::batch::BatchResult;

@@ -57,11 +57,11 @@ impl managed::Manager for Manager {
         _: &managed::Metrics,
     ) -> managed::RecycleResult<Error> {
         let leader = self.config.leader();
-        if leader.is_some_and(|leader| leader != *connection.server()) {
-            return Err(managed::RecycleError::message("another node leads"));
+        if leader.is_some_and(|leader| leader != *connection.core.driver.address()) {
+            return Err(managed::RecycleError::message("the leader has changed"));
         }
         let deadline = clock::after(self.config.connect_timeout.min(self.config.timeout));
-        connection.reset(deadline).await?;
-        Ok(connection.check(deadline).await?)
+        connection.core.reset(deadline).await?;
+        Ok(connection.core.check(deadline).await?)
     }
 }

@@ -1,14 +1,16 @@
 //! Leader search with blocking calls: several non-blocking attempts and one poll(2).
 
+use std::mem;
 use std::time::Instant;
 
 use crate::address::Address;
 use crate::config::Config;
-use crate::discovery::cache::single_flight::{SearchPermit, SharedSearch, Unpark, lock};
-use crate::discovery::search::{ProbeAnswer, ProbeId, Step};
-use crate::error::{Attempt, Error, Result};
+use crate::discovery::cache::single_flight::{SharedSearch, Unpark, lock};
+use crate::discovery::search::ProbeId;
+use crate::error::{Error, Result};
 use crate::leader::handshake::HandshakeGoal;
-use crate::leader::nonblocking_probe::{ProbeAttempt, ProbeEnd, wait_for};
+use crate::leader::nonblocking_probe::{ProbeAttempt, wait_for};
+use crate::leader::search_run::{Action, SearchEnd, SearchRun};
 use crate::transport::nonblocking::Link;
 use crate::transport::nonblocking::poll::{INTERRUPT_PERIOD, Interrupt};
 
@@ -62,72 +64,43 @@ pub(crate) fn search(
     }
 }
 
-/// The result of one search.
-enum SearchEnd {
-    Leader(Box<Link>),
-    /// Another caller is asking all servers.
-    OtherSearch(SharedSearch),
-}
-
 fn search_once(
     config: &Config,
     database: Option<&str>,
     deadline: Instant,
     previous: Option<SharedSearch>,
     interrupt: Interrupt<'_>,
-) -> Result<SearchEnd> {
-    let leader = config.first_server();
-    let search = config.search(leader.as_ref(), deadline);
-    if let Some(previous) = previous {
-        lock(&search).inherit(&lock(&previous));
-    }
-    let mut permit: Option<SearchPermit> = None;
+) -> Result<SearchEnd<Link>> {
+    let mut search = SearchRun::new(config, database, deadline, previous);
     let mut attempts: Vec<(ProbeId, ProbeAttempt)> = Vec::new();
     loop {
-        let now = Instant::now();
-        let (step, is_wide) = {
-            let mut search = lock(&search);
-            (search.next(now), search.is_wide())
-        };
-        if is_wide && permit.is_none() {
-            match config.start_or_join_search(&search, leader.as_ref()) {
-                Ok(own_permit) => permit = Some(own_permit),
-                Err(other) => return Ok(SearchEnd::OtherSearch(other)),
-            }
-        }
-        let until = match step {
-            Step::GiveUp => {
-                config.forget_silent_leader(&search, leader.as_ref());
-                return Err(lock(&search).error(now));
-            }
-            Step::Wait(until) => until,
-            Step::Probe(probe) => {
-                let goal = HandshakeGoal {
-                    ask_members: probe.ask_members,
-                    ..config.goal(database, now)
-                };
+        let mut ended = Vec::new();
+        match search.next(Instant::now())? {
+            Action::Join(other) => return Ok(SearchEnd::OtherSearch(other)),
+            Action::Probe(probe, goal) => {
                 match ProbeAttempt::start(config, probe.address, goal, probe.until) {
                     Ok(attempt) => attempts.push((probe.id, attempt)),
-                    Err(end) => lock(&search).answered(probe.id, answer(end)?, now),
+                    Err(end) => ended.push((probe.id, end)),
                 }
-                continue;
             }
-        };
-        let wakes = attempts.iter().map(|(_, attempt)| attempt.wake_at());
-        let ready = wait_for(&attempts, wakes.chain(until).min(), &mut *interrupt)?;
-        let now = Instant::now();
-        let mut going = Vec::with_capacity(attempts.len());
-        for ((id, mut attempt), ready) in attempts.into_iter().zip(ready) {
-            match attempt.advance(ready, now) {
-                Ok(()) => going.push((id, attempt)),
-                Err(ProbeEnd::Ready(link)) => {
-                    config.remember(link.address());
-                    return Ok(SearchEnd::Leader(link));
+            Action::Wait(until) => {
+                let wakes = attempts.iter().map(|(_, attempt)| attempt.wake_at());
+                let ready = wait_for(&attempts, wakes.chain([until]).min(), &mut *interrupt)?;
+                let now = Instant::now();
+                for ((id, mut attempt), ready) in mem::take(&mut attempts).into_iter().zip(ready) {
+                    match attempt.advance(ready, now) {
+                        Ok(()) => attempts.push((id, attempt)),
+                        Err(end) => ended.push((id, end)),
+                    }
                 }
-                Err(end) => lock(&search).answered(id, answer(end)?, now),
             }
         }
-        attempts = going;
+        for (id, end) in ended {
+            if let Some(link) = search.ended(id, end, Instant::now())? {
+                config.remember(link.address());
+                return Ok(SearchEnd::Leader(link));
+            }
+        }
     }
 }
 
@@ -138,48 +111,17 @@ pub(crate) fn connect(
     deadline: Instant,
     interrupt: Interrupt<'_>,
 ) -> Result<Link> {
-    let goal = HandshakeGoal {
-        database: None,
-        ask_members: false,
-        learn_members: false,
-        any: true,
-        read_only: false,
-        max_age_ms: None,
-    };
-    let begun = Instant::now();
-    let failed = |end| match end {
-        ProbeEnd::Ready(link) => Ok(*link),
-        ProbeEnd::Answered(ProbeAnswer::Failed(kind, text)) => {
-            let error = Error::connect(address.as_str(), &text);
-            Err(error.with_attempts(vec![Attempt {
-                address: address.to_string(),
-                kind,
-                text,
-                elapsed: begun.elapsed(),
-            }]))
-        }
-        ProbeEnd::Answered(_) => Err(Error::connect(address.as_str(), "no usable answer")),
-        ProbeEnd::Fatal(error) => Err(error),
-    };
+    let (goal, started) = (HandshakeGoal::ANY_SERVER, Instant::now());
     let mut attempt = match ProbeAttempt::start(config, address.clone(), goal, deadline) {
         Ok(attempt) => [(ProbeId::default(), attempt)],
-        Err(end) => return failed(end),
+        Err(end) => return end.into_link(address, started),
     };
     loop {
         let wake = attempt[0].1.wake_at();
         let ready = wait_for(&attempt, Some(wake), &mut *interrupt)?;
         let ready = ready.first().copied().unwrap_or_default();
         if let Err(end) = attempt[0].1.advance(ready, Instant::now()) {
-            return failed(end);
+            return end.into_link(address, started);
         }
-    }
-}
-
-fn answer(end: ProbeEnd) -> Result<ProbeAnswer> {
-    match end {
-        ProbeEnd::Answered(answer) => Ok(answer),
-        ProbeEnd::Fatal(error) => Err(error),
-        // Unreachable: the callers return the link before they call this.
-        ProbeEnd::Ready(link) => Err(link.closed()),
     }
 }

@@ -37,6 +37,18 @@ pub(crate) struct HandshakeGoal {
     pub(crate) max_age_ms: Option<u64>,
 }
 
+impl HandshakeGoal {
+    /// A session without a database, with any server.
+    pub(crate) const ANY_SERVER: Self = Self {
+        database: None,
+        ask_members: false,
+        learn_members: false,
+        any: true,
+        read_only: false,
+        max_age_ms: None,
+    };
+}
+
 /// The result of a handshake.
 #[derive(Debug)]
 pub(crate) enum HandshakeResult {

@@ -4,6 +4,7 @@ pub(crate) mod blocking;
 pub(crate) mod handshake;
 mod local_session;
 mod nonblocking_probe;
+mod search_run;
 mod search_setup;
 mod silent_leader;
 #[cfg(feature = "tokio")]

@@ -23,14 +23,7 @@ use crate::transport::security;
 use crate::transport::socket::{self, Targets};
 
 /// The result of an attempt.
-pub(crate) enum ProbeEnd {
-    /// Connected; the handshake reached its goal.
-    Ready(Box<Link>),
-    /// The server is not the leader, or cannot be used.
-    Answered(ProbeAnswer),
-    /// An error that every other server would return as well.
-    Fatal(Error),
-}
+pub(super) type ProbeEnd = super::search_run::ProbeEnd<Link>;
 
 /// An attempt in progress.
 pub(crate) struct ProbeAttempt {

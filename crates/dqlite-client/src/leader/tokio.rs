@@ -11,28 +11,24 @@ use dqlite_proto::{Event, Session, Ticket};
 use socket2::SockRef;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
-use tokio::time::timeout_at;
+use tokio::time::{sleep_until, timeout_at};
 
 use crate::address::{Address, Endpoint};
 use crate::clock;
 use crate::config::Config;
 use crate::discovery::cache::LeaderCache;
-use crate::discovery::cache::single_flight::{SearchPermit, SharedSearch, lock};
-use crate::discovery::search::{ProbeAnswer, ProbeId, Step};
+use crate::discovery::cache::single_flight::{SharedSearch, lock};
+use crate::discovery::search::{ProbeAnswer, ProbeId};
 use crate::error::{AttemptKind, Error, ErrorKind, Result};
 use crate::leader::handshake::{self, Handshake, HandshakeGoal, HandshakeResult};
+use crate::leader::search_run::{Action, SearchEnd, SearchRun};
 use crate::transport::dialer::Dialled;
 use crate::transport::exchange::Exchange;
 use crate::transport::security::{self, ConnectFailure};
 use crate::transport::socket::{self, Target, Targets};
 use crate::transport::tokio::{Stream, TokioLink};
 
-/// The result of a probe.
-enum ProbeEnd {
-    Ready(Box<TokioLink>),
-    Answered(ProbeAnswer),
-    Fatal(Error),
-}
+type ProbeEnd = super::search_run::ProbeEnd<TokioLink>;
 
 /// Finds the leader, or a node for local reads, connects and opens the database.
 pub(crate) async fn dial(config: &Config, deadline: Instant) -> Result<TokioLink> {
@@ -70,77 +66,38 @@ pub(crate) async fn search(
     }
 }
 
-/// The result of one search.
-enum SearchEnd {
-    Leader(Box<TokioLink>),
-    /// Another caller is asking all servers.
-    OtherSearch(SharedSearch),
-}
-
 async fn search_once(
     config: &Config,
     database: Option<&str>,
     deadline: Instant,
     previous: Option<SharedSearch>,
-) -> Result<SearchEnd> {
-    let leader = config.first_server();
-    let search = config.search(leader.as_ref(), deadline);
-    if let Some(previous) = previous {
-        lock(&search).inherit(&lock(&previous));
-    }
-    let mut permit: Option<SearchPermit> = None;
+) -> Result<SearchEnd<TokioLink>> {
+    let mut search = SearchRun::new(config, database, deadline, previous);
     let mut attempts: JoinSet<(ProbeId, ProbeEnd)> = JoinSet::new();
     loop {
-        let now = clock::now();
-        let (step, is_wide) = {
-            let mut search = lock(&search);
-            (search.next(now), search.is_wide())
-        };
-        if is_wide && permit.is_none() {
-            match config.start_or_join_search(&search, leader.as_ref()) {
-                Ok(own_permit) => permit = Some(own_permit),
-                Err(other) => return Ok(SearchEnd::OtherSearch(other)),
-            }
-        }
-        let until = match step {
-            Step::GiveUp => {
-                config.forget_silent_leader(&search, leader.as_ref());
-                return Err(lock(&search).error(now));
-            }
-            Step::Wait(until) => until.unwrap_or(deadline),
-            Step::Probe(probe) => {
-                let mut goal = config.goal(database, now);
-                goal.ask_members = probe.ask_members;
+        match search.next(clock::now())? {
+            Action::Join(other) => return Ok(SearchEnd::OtherSearch(other)),
+            Action::Probe(probe, goal) => {
                 let config = config.clone();
                 attempts.spawn(async move {
-                    (
-                        probe.id,
-                        attempt(&config, probe.address, goal, probe.until).await,
-                    )
+                    let end = attempt(&config, probe.address, goal, probe.until).await;
+                    (probe.id, end)
                 });
-                continue;
             }
-        };
-        let ended = if attempts.is_empty() {
-            tokio::time::sleep_until(until.into()).await;
-            continue;
-        } else {
-            timeout_at(until.into(), attempts.join_next()).await
-        };
-        let (id, answer) = match ended {
-            Err(_) | Ok(None) => continue,
-            Ok(Some(Ok((_, ProbeEnd::Ready(link))))) => {
-                config.remember(link.address());
-                return Ok(SearchEnd::Leader(link));
+            Action::Wait(until) if attempts.is_empty() => sleep_until(until.into()).await,
+            Action::Wait(until) => {
+                let Ok(Some(ended)) = timeout_at(until.into(), attempts.join_next()).await else {
+                    continue;
+                };
+                let (id, end) = ended.map_err(|panic| {
+                    Error::usage("the search for the leader was shut down").with_source(panic)
+                })?;
+                if let Some(link) = search.ended(id, end, clock::now())? {
+                    config.remember(link.address());
+                    return Ok(SearchEnd::Leader(link));
+                }
             }
-            Ok(Some(Ok((_, ProbeEnd::Fatal(error))))) => return Err(error),
-            Ok(Some(Ok((id, ProbeEnd::Answered(answer))))) => (id, answer),
-            Ok(Some(Err(panic))) => {
-                let text = "the search for the leader was shut down";
-                return Err(Error::usage(text).with_source(panic));
-            }
-        };
-        lock(&search).answered(id, answer, clock::now());
+        }
     }
 }
 
@@ -150,22 +107,9 @@ pub(crate) async fn connect(
     address: &Address,
     deadline: Instant,
 ) -> Result<TokioLink> {
-    let goal = HandshakeGoal {
-        database: None,
-        ask_members: false,
-        learn_members: false,
-        any: true,
-        read_only: false,
-        max_age_ms: None,
-    };
-    match attempt(config, address.clone(), goal, deadline).await {
-        ProbeEnd::Ready(link) => Ok(*link),
-        ProbeEnd::Answered(ProbeAnswer::Failed(_, text)) => {
-            Err(Error::connect(address.as_str(), text))
-        }
-        ProbeEnd::Answered(_) => Err(Error::connect(address.as_str(), "no usable answer")),
-        ProbeEnd::Fatal(error) => Err(error),
-    }
+    let (goal, started) = (HandshakeGoal::ANY_SERVER, Instant::now());
+    let end = attempt(config, address.clone(), goal, deadline).await;
+    end.into_link(address, started)
 }
 
 async fn attempt(

@@ -30,7 +30,6 @@
 //! unfinished work. [`blocking::Pool`] uses a thread, and the time of the caller, instead.
 
 pub(crate) mod blocking;
-pub(crate) mod retrying;
 mod shared;
 mod state;
 #[cfg(feature = "tokio")]
@@ -39,9 +38,7 @@ mod tokio;
 use std::time::Duration;
 
 #[cfg(feature = "tokio")]
-pub use self::retrying::tokio::RetryingPool;
-#[cfg(feature = "tokio")]
-pub use self::tokio::{Guard, Pool};
+pub use self::tokio::{Guard, Pool, RetryingPool};
 pub use state::Status;
 
 use crate::error::{Error, Result};

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod execution;
+pub(crate) mod methods;
 pub mod params;
 pub(crate) mod parse;
 pub(crate) mod prepared_cache;

@@ -1,13 +1,11 @@
 //! One trait for blocking connections, pooled connections and transactions.
 
+use super::mode::{complete, output};
 use super::{Connection, Transaction};
 use crate::error::Result;
 use crate::statement::batch::BatchResult;
-use crate::statement::execution::ExecResult;
+use crate::statement::methods::statement_methods;
 use crate::statement::params::Params;
-use crate::types::from_row::FromRow;
-use crate::types::row::Row;
-use crate::types::value::FromValue;
 
 /// A [`Connection`], a connection from a [`Pool`](crate::blocking::Pool), or a [`Transaction`]:
 /// for functions that work with all of them.
@@ -28,40 +26,18 @@ use crate::types::value::FromValue;
 /// # }
 /// ```
 pub trait GenericClient: sealed::Sealed {
-    /// Like [`Connection::execute`].
-    fn execute(&mut self, sql: &str, params: impl Params) -> Result<ExecResult>;
-
-    /// Like [`Connection::query`].
-    fn query(&mut self, sql: &str, params: impl Params) -> Result<Vec<Row>>;
-
-    /// Like [`Connection::query_opt`].
-    fn query_opt(&mut self, sql: &str, params: impl Params) -> Result<Option<Row>>;
-
-    /// Like [`Connection::query_one`].
-    fn query_one(&mut self, sql: &str, params: impl Params) -> Result<Row>;
-
-    /// Like [`Connection::query_as`].
-    fn query_as<T: FromRow>(&mut self, sql: &str, params: impl Params) -> Result<Vec<T>>;
-
-    /// Like [`Connection::query_one_as`].
-    fn query_one_as<T: FromRow>(&mut self, sql: &str, params: impl Params) -> Result<T>;
-
-    /// Like [`Connection::query_opt_as`].
-    fn query_opt_as<T: FromRow>(&mut self, sql: &str, params: impl Params) -> Result<Option<T>>;
-
-    /// Like [`Connection::query_scalar`].
-    fn query_scalar<T: FromValue>(&mut self, sql: &str, params: impl Params) -> Result<T>;
+    statement_methods!(trait);
 
     /// Like [`Connection::execute_many`].
-    fn execute_many<I>(&mut self, sql: &str, sets: I) -> Result<BatchResult>
+    fn execute_many<I>(&mut self, sql: &str, sets: I) -> output!(BatchResult)
     where
         I: IntoIterator<Item: Params, IntoIter: Send>;
 
     /// Like [`Connection::execute_batch`].
-    fn execute_batch(&mut self, script: &str) -> Result<()>;
+    fn execute_batch(&mut self, script: &str) -> output!(());
 
     /// Begins a transaction, or a savepoint in a transaction.
-    fn transaction(&mut self) -> Result<Transaction<'_>>;
+    fn transaction(&mut self) -> output!(Transaction<'_>);
 }
 
 pub(crate) mod sealed {
@@ -76,38 +52,24 @@ macro_rules! generic_client {
         impl $crate::connection::blocking::sealed::Sealed for $client {}
 
         impl $crate::connection::blocking::GenericClient for $client {
-            generic_client! { $inner;
-                execute() -> ExecResult;
-                query() -> Vec<Row>;
-                query_opt() -> Option<Row>;
-                query_one() -> Row;
-                query_as(T: FromRow) -> Vec<T>;
-                query_one_as(T: FromRow) -> T;
-                query_opt_as(T: FromRow) -> Option<T>;
-                query_scalar(T: FromValue) -> T;
-            }
+            statement_methods!(, &mut);
 
-            fn execute_many<I>(&mut self, sql: &str, sets: I) -> Result<BatchResult>
+            fn execute_many<I>(&mut self, sql: &str, sets: I) -> output!(BatchResult)
             where
                 I: IntoIterator<Item: Params, IntoIter: Send>,
             {
                 <$inner>::execute_many(self, sql, sets)
             }
 
-            fn execute_batch(&mut self, script: &str) -> Result<()> {
+            fn execute_batch(&mut self, script: &str) -> output!(()) {
                 <$inner>::execute_batch(self, script)
             }
 
-            fn transaction(&mut self) -> Result<Transaction<'_>> {
+            fn transaction(&mut self) -> output!(Transaction<'_>) {
                 <$inner>::transaction(self)
             }
         }
     };
-    ($inner:ty; $($name:ident($($type:ident: $bound:path)?) -> $output:ty;)*) => {$(
-        fn $name$(<$type: $bound>)?(&mut self, sql: &str, params: impl Params) -> Result<$output> {
-            <$inner>::$name(self, sql, params)
-        }
-    )*};
 }
 pub(crate) use generic_client;
 

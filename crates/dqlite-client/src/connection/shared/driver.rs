@@ -1,11 +1,8 @@
 //! The interface between the connection logic and its transport.
 //!
 //! The logic of connections is written once, as futures over a [`Driver`]. With tokio these futures
-//! wait as usual. The blocking driver waits inside the first poll, so [`poll_ready`] always has the
-//! result.
+//! wait as usual. The blocking driver waits inside the first poll; see [`mode`](crate::mode).
 
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::Session;
@@ -55,12 +52,4 @@ pub(crate) trait Driver: Sized + Send {
 
     /// Waits.
     fn sleep(time: Duration) -> impl Future<Output = ()> + Send;
-}
-
-/// Polls the future of a blocking driver once, which completes it.
-pub(crate) fn poll_ready<T>(future: impl Future<Output = T>) -> T {
-    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(result) => result,
-        Poll::Pending => unreachable!("the future of a blocking driver was pending"),
-    }
 }

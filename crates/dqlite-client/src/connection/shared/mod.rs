@@ -400,14 +400,18 @@ impl<D: Driver> ConnectionCore<D> {
 
 /// Functions for connection pools.
 impl<D: Driver> ConnectionCore<D> {
-    /// Returns true if the session has no transaction that an earlier user left open.
+    /// Returns true if the connection is open, idle and without a transaction. Sends nothing.
     pub(crate) fn is_fresh(&self) -> bool {
-        !self.has_begun && self.state == TransactionState::None
+        !self.may_be_in_transaction() && self.driver.is_idle()
+    }
+
+    fn may_be_in_transaction(&self) -> bool {
+        self.has_begun || self.state != TransactionState::None
     }
 
     /// Rolls back what an earlier user left open. After an error the connection must be closed.
     pub(crate) async fn reset(&mut self, deadline: Instant) -> Result<()> {
-        if !self.is_fresh() {
+        if self.may_be_in_transaction() {
             self.roll_back(deadline).await?;
             self.has_begun = false;
         }

@@ -1,9 +1,7 @@
 //! Transactions with automatic retries.
 
 use std::ops::{Deref, DerefMut};
-use std::time::Duration;
-#[cfg(feature = "tokio")]
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dqlite_proto::{Outcome, Retry};
 
@@ -50,7 +48,6 @@ impl<'t, T> TransactionAttempts<'t, T> {
 
 impl<T> TransactionAttempts<'_, T> {
     /// The deadline of all attempts.
-    #[cfg(feature = "tokio")]
     pub(crate) const fn deadline(&self) -> Instant {
         self.retry_state.deadline()
     }
@@ -91,7 +88,6 @@ impl<D: Driver> Drop for DeadlineGuard<'_, D> {
 
 impl<D: Driver> ConnectionCore<D> {
     /// Applies one deadline to all calls until [`clear_deadline`](Self::clear_deadline).
-    #[cfg(feature = "tokio")]
     pub(crate) const fn set_deadline(&mut self, deadline: Instant) {
         self.limit = Some(deadline);
     }

@@ -15,8 +15,10 @@
 //! lead after half a second. A server that names itself is the leader. A redirect is followed. If
 //! no server leads, the search starts again after a random pause, until the deadline.
 
+mod answers;
 mod redirect_policy;
 mod report;
+mod rounds;
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +38,7 @@ pub struct Bounds {
     pub probes_max: usize,
     /// The maximum number of consecutive redirects.
     pub hops_max: u8,
-    /// The time limit of one probe, from connecting to the answer.
+    /// The timeout of one probe, from connecting to the answer.
     pub probe_timeout: Duration,
     /// The seed for the random pauses.
     pub seed: u64,
@@ -59,12 +61,6 @@ impl Bounds {
 /// only milliseconds. A process searches once for all its connections, so the requests stay few.
 const PAUSE_FIRST: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// Other servers are asked if a server is silent for this long.
-const SILENT_SERVER_TIMEOUT: Duration = Duration::from_millis(300);
-/// The longest pause if a voter answers, because elections are short.
-const MAX_ELECTION_PAUSE: Duration = Duration::from_millis(100);
-/// The maximum number of addresses in a search. Further ones that servers name are ignored.
-const MAX_CANDIDATES: usize = 1024;
 
 /// The id of a probe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -77,7 +73,7 @@ pub struct Probe {
     pub id: ProbeId,
     /// The address to connect to.
     pub address: Address,
-    /// The time limit.
+    /// The deadline.
     pub until: Instant,
     /// True if the members should be requested when the server knows no leader.
     pub ask_members: bool,
@@ -306,205 +302,6 @@ impl Search {
         {
             candidate.last = Some((kind, text, elapsed));
         }
-    }
-}
-
-/// Rounds.
-impl Search {
-    fn begin_probe(&mut self, now: Instant) -> Option<Probe> {
-        let waiting = |candidate: &Candidate| candidate.state == ProbeState::Waiting;
-        // Servers that were named as the leader come first, then the order of the list.
-        let hops = self
-            .candidates
-            .iter()
-            .filter(|c| waiting(c))
-            .map(|c| c.hops)
-            .max()?;
-        let next = |candidate: &Candidate| waiting(candidate) && candidate.hops == hops;
-        let at = self.candidates.iter().position(next)?;
-        let candidate = self.candidates.get_mut(at)?;
-        candidate.state = ProbeState::Running(now);
-        let until = now + self.bounds.probe_timeout;
-        Some(Probe {
-            id: ProbeId(at),
-            address: candidate.address.clone(),
-            until: self
-                .bounds
-                .deadline
-                .map_or(until, |deadline| deadline.min(until)),
-            ask_members: !candidate.asked_members,
-        })
-    }
-
-    fn running(&self) -> usize {
-        let runs = |candidate: &&Candidate| matches!(candidate.state, ProbeState::Running(_));
-        self.candidates.iter().filter(runs).count()
-    }
-
-    /// Waits for the results of this round; `None` if the round is over. A late result still
-    /// counts, but the search no longer waits for it.
-    fn wait_for_round(&self, now: Instant) -> Option<Step> {
-        let begun = self
-            .candidates
-            .iter()
-            .filter_map(|candidate| match candidate.state {
-                ProbeState::Running(since) => Some(since),
-                _ => None,
-            });
-        let until = begun.max()? + SILENT_SERVER_TIMEOUT;
-        let deadline = self.bounds.deadline;
-        if now < until {
-            return Some(Step::Wait(deadline.into_iter().chain([until]).min()));
-        }
-        let rests =
-            |candidate: &Candidate| matches!(candidate.state, ProbeState::Done | ProbeState::Idle);
-        let anybody = self.candidates.iter().any(rests);
-        (!anybody).then_some(Step::Wait(deadline))
-    }
-
-    /// Ends a round: asks all servers if only the last known leader was asked, else pauses.
-    fn end_round(&mut self, now: Instant) {
-        if self.asks_leader_only {
-            self.ask_everybody();
-            return;
-        }
-        let election = self
-            .candidates
-            .iter()
-            .any(|candidate| candidate.election_expected);
-        let cap = if election {
-            // A pause makes the failover at most a quarter longer.
-            (now.saturating_duration_since(self.started) / 4).clamp(PAUSE_FIRST, MAX_ELECTION_PAUSE)
-        } else {
-            MAX_PAUSE
-        };
-        self.pause = Some(now + self.backoff.next(cap).max(Duration::from_millis(1)));
-    }
-
-    fn ask_everybody(&mut self) {
-        self.asks_leader_only = false;
-        for candidate in &mut self.candidates {
-            if candidate.state == ProbeState::Idle {
-                candidate.state = ProbeState::Waiting;
-            }
-        }
-    }
-
-    fn begin_round(&mut self) {
-        self.pause = None;
-        self.rounds = self.rounds.saturating_add(1);
-        for candidate in &mut self.candidates {
-            candidate.hops = 0;
-            candidate.election_expected = false;
-            candidate.redirect_rejected = false;
-            if !matches!(candidate.state, ProbeState::Running(_)) {
-                candidate.state = ProbeState::Waiting;
-            }
-        }
-    }
-}
-
-/// Handling of answers.
-impl Search {
-    fn no_leader(&mut self, id: ProbeId, members: Option<Vec<NodeInfo>>) -> (AttemptKind, String) {
-        if let Some(members) = &members {
-            self.learn(members.iter());
-        }
-        if !self.asks_leader_only {
-            self.ask_everybody();
-        }
-        let Some(candidate) = self.candidates.get_mut(id.0) else {
-            return (AttemptKind::NoLeader, String::new());
-        };
-        candidate.asked_members |= members.is_some();
-        if members.is_some_and(|members| members.is_empty()) {
-            let text = "is not part of a cluster yet".to_owned();
-            return (AttemptKind::NotVoter, text);
-        }
-        if let Some(role @ (Role::StandBy | Role::Spare)) = candidate.role {
-            return (AttemptKind::NotVoter, format!("knows no leader ({role})"));
-        }
-        candidate.election_expected = true;
-        let text = "knows no leader (voter, election under way)".to_owned();
-        (AttemptKind::NoLeader, text)
-    }
-
-    fn redirect(&mut self, id: ProbeId, to: String) -> (AttemptKind, String) {
-        let hops = self.candidates.get(id.0).map_or(0, |from| from.hops);
-        let address = match Address::advertised(&to) {
-            Ok(address) => address,
-            Err(error) => {
-                return (
-                    AttemptKind::NotDqlite,
-                    format!("names an invalid leader: {error}"),
-                );
-            }
-        };
-        if !self.permits(&address) {
-            if let Some(candidate) = self.candidates.get_mut(id.0) {
-                candidate.redirect_rejected = true;
-            }
-            let text = format!("redirect to {to} rejected by the redirect policy");
-            return (AttemptKind::Rejected, text);
-        }
-        let text = format!("says {to} leads");
-        let hops = hops.saturating_add(1);
-        if hops > self.bounds.hops_max {
-            return (
-                AttemptKind::Redirected { to },
-                format!("{text}, too many redirects"),
-            );
-        }
-        if let Some(candidate) = self.candidates.get_mut(id.0) {
-            // If that leader is dead, its followers will soon hold an election.
-            candidate.election_expected = true;
-        }
-        let known = self.add(address, None);
-        if let Some(target) = known.and_then(|at| self.candidates.get_mut(at))
-            && matches!(target.state, ProbeState::Idle | ProbeState::Waiting)
-        {
-            target.hops = hops;
-            target.state = ProbeState::Waiting;
-        }
-        (AttemptKind::Redirected { to }, text)
-    }
-
-    /// Adds members and stores their roles.
-    fn learn<'m>(&mut self, members: impl Iterator<Item = &'m NodeInfo>) {
-        for member in members {
-            if let Ok(address) = Address::advertised(&member.address)
-                && self.permits(&address)
-            {
-                self.add(address, Some(member.role));
-            }
-        }
-    }
-
-    /// Returns the index of an address and adds it if it is new. A configured Unix socket stands
-    /// for the address of its node, so that the node is always reached through the socket.
-    fn add(&mut self, address: Address, role: Option<Role>) -> Option<usize> {
-        let exactly = self.candidates.iter().position(|c| c.address == address);
-        let behind = |c: &Candidate| c.address.path().is_some() && c.address.is_named(&address);
-        let known = exactly.or_else(|| self.candidates.iter().position(behind));
-        if let Some(at) = known {
-            let candidate = self.candidates.get_mut(at)?;
-            candidate.role = role.or(candidate.role);
-            return known;
-        }
-        if self.candidates.len() >= MAX_CANDIDATES {
-            return None;
-        }
-        self.candidates.push(Candidate {
-            address,
-            role,
-            hops: 0,
-            state: ProbeState::Idle,
-            asked_members: false,
-            election_expected: false,
-            redirect_rejected: false,
-            last: None,
-        });
-        Some(self.candidates.len() - 1)
     }
 }
 

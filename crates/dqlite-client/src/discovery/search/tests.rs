@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
+use super::rounds::{MAX_ELECTION_PAUSE, SILENT_SERVER_TIMEOUT};
 use super::*;
 use crate::error::AttemptKind as Kind;
 

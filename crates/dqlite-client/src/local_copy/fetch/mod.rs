@@ -114,12 +114,12 @@ impl CopyRequest {
         let mut link = leader::blocking::connect(&self.config, address, until, &mut *interrupt)?;
         let text = link.address().to_string();
         let mut ask = |request: &Request<'_>| {
-            let mut ask = SingleRequest::start(link.session_mut(), request, &text)?;
+            let mut ask = SingleRequest::start(link.session_mut(), &request.to_any(), &text)?;
             nonblocking::run(&mut link, &mut ask, until, &mut *interrupt)
         };
         let view = NodeView {
-            leader: admin::leader(ask(&Request::Leader)?, &text)?,
-            members: admin::members(ask(&Request::cluster())?, &text)?,
+            leader: admin::reply::leader(ask(&Request::Leader)?, &text)?,
+            members: admin::reply::members(ask(&Request::cluster())?, &text)?,
         };
         Ok((link, view))
     }

@@ -1,9 +1,12 @@
 //! Statement plans and requests.
 
-use dqlite_proto::{Limits, RequestKind};
+use dqlite_proto::outcome::Effect;
+use dqlite_proto::{Limits, Request, RequestKind, ServerClass, Session};
 
+use super::plan::Route;
 use super::*;
 use crate::params;
+use crate::transaction_state::TransactionState;
 
 /// The type of the first request.
 fn route(sql: &str, class: ServerClass, state: TransactionState) -> Result<RequestKind> {

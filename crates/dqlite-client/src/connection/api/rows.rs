@@ -1,11 +1,11 @@
-//! Cursor over result rows.
+//! The rows of a query, read one by one.
 
 use std::vec;
 
+use super::mode::{Link, example};
 use crate::connection::shared::{ConnectionCore, Stream};
 use crate::error::Result;
 use crate::statement::execution::Plan;
-use crate::transport::tokio::TokioLink;
 use crate::types::row::Row;
 
 /// The rows of a query, in the order in which they arrive.
@@ -17,25 +17,27 @@ use crate::types::row::Row;
 /// A write with RETURNING takes effect only at its end: an error may still undo rows that arrived
 /// before it.
 ///
-/// ```no_run
-/// # use dqlite_client::{Connection, Result};
-/// # async fn example(connection: &mut Connection) -> Result<()> {
-/// let mut rows = connection.query_stream("SELECT id FROM t", ()).await?;
-/// while let Some(row) = rows.next().await? {
-///     println!("{}", row.get::<i64>(0)?);
-/// }
-/// # Ok(()) }
-/// ```
+#[doc = example! {
+    tokio:
+    /// let mut rows = connection.query_stream("SELECT id FROM t", ()).await?;
+    /// while let Some(row) = rows.next().await? {
+    ///     println!("{}", row.get::<i64>(0)?);
+    /// }
+    blocking:
+    /// for row in connection.query_stream("SELECT id FROM t", ())? {
+    ///     println!("{}", row?.get::<i64>(0)?);
+    /// }
+}]
 #[derive(Debug)]
 pub struct Rows<'c> {
-    core: &'c mut ConnectionCore<TokioLink>,
+    core: &'c mut ConnectionCore<Link>,
     stream: Stream,
     ready: vec::IntoIter<Row>,
 }
 
 impl<'c> Rows<'c> {
     pub(super) async fn start(
-        core: &'c mut ConnectionCore<TokioLink>,
+        core: &'c mut ConnectionCore<Link>,
         plan: Plan<'static>,
     ) -> Result<Self> {
         let stream = core.stream(plan).await?;
@@ -47,13 +49,12 @@ impl<'c> Rows<'c> {
     }
 
     /// Returns the next row if it has already arrived.
-    pub(super) fn take_ready(&mut self) -> Option<Row> {
+    pub(crate) fn take_ready(&mut self) -> Option<Row> {
         self.ready.next()
     }
 
-    /// Returns the next row; `None` after the last one and after an error. Dropping this future
-    /// ends the query.
-    pub async fn next(&mut self) -> Result<Option<Row>> {
+    /// Returns the next row; `None` after the last one and after an error.
+    pub(crate) async fn next_row(&mut self) -> Result<Option<Row>> {
         loop {
             if let Some(row) = self.take_ready() {
                 return Ok(Some(row));
@@ -61,12 +62,8 @@ impl<'c> Rows<'c> {
             if self.stream.has_ended() {
                 return Ok(None);
             }
-            self.ready = self
-                .core
-                .next_chunk(&mut self.stream)
-                .await?
-                .rows
-                .into_iter();
+            let chunk = self.core.next_chunk(&mut self.stream).await?;
+            self.ready = chunk.rows.into_iter();
         }
     }
 }

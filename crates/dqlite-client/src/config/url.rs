@@ -1,92 +1,22 @@
-//! Client configuration: addresses of the cluster, database, timeouts.
-//!
-//! ```text
-//! dqlite://h1:9001,h2:9001,[fd00::3]:9001/app?timeout=5s
-//! dqlites://h1:9001/app?ca=/etc/app/ca.pem&cert=/etc/app/app.pem&key=/etc/app/app.key
-//! dqlite://h1:9001/app?secret_file=/etc/app/secret
-//! dqlite+unix:///run/app/node.sock?address=10.0.0.1:9001&database=app
-//! file:///var/lib/app/cluster.yaml?database=app&save=1
-//! h1:9001,h2/app
-//! ```
-//!
-//! `address` is the address that the node behind a Unix socket advertises. Without it the client
-//! cannot tell that this node is the leader, and connects to the leader over TCP.
-//!
-//! `DQLITE_SECRET` or `DQLITE_SECRET_FILE` apply to all URLs without TLS options of their own;
-//! `secret=` without a value turns them off.
+//! Reads a configuration from a URL.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_proto::session::Positions;
-use dqlite_proto::{Limits, name};
-
+use super::Config;
 use crate::address::Address;
-use crate::consistency::{Consistency, ReadLevel};
-use crate::discovery::cache::LeaderCache;
-use crate::discovery::node_store::{self, NodeStore};
-use crate::discovery::search::RedirectPolicy;
+use crate::consistency::Consistency;
+use crate::discovery::node_store::NodeStore;
+#[cfg(feature = "yaml")]
+use crate::discovery::node_store::YamlFile;
+#[cfg(feature = "tls")]
 use crate::environment::variable;
 use crate::error::{Error, Result};
-use crate::transport::security::Security;
 #[cfg(feature = "tls")]
-use crate::transport::tls::{Options, SecretOptions, Tls};
-
-/// Addresses of a cluster, one of its databases, and timeouts.
-///
-/// Clones share the known leader, the members and the abilities of each server.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The configured addresses. Each search includes them.
-    pub hosts: Vec<Address>,
-    /// The name of the database.
-    pub database: String,
-    /// The time limit of a call.
-    pub timeout: Duration,
-    /// The time limit for finding the leader, connecting and opening the database.
-    pub connect_timeout: Duration,
-    /// Limits for the size of server replies.
-    pub limits: Limits,
-    pub(crate) security: Security,
-    pub(crate) redirect_policy: Option<RedirectPolicy>,
-    #[cfg(feature = "tokio")]
-    pub(crate) dialer: Option<Arc<dyn crate::transport::dialer::Dialer>>,
-    pub(crate) store: Arc<dyn NodeStore>,
-    /// For local reads: the node that answered last.
-    pub(crate) leader_cache: Arc<LeaderCache>,
-    pub(crate) reads: ReadLevel,
-    /// The position of the last write.
-    pub(crate) positions: Arc<Positions>,
-}
+use crate::transport::tls::{Options, SecretOptions};
 
 impl Config {
-    /// The default database.
-    pub const DATABASE: &'static str = "default";
-    /// The default time limit of a call.
-    pub const TIMEOUT: Duration = Duration::from_mins(1);
-    /// The default time limit for connecting.
-    pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-    /// Creates a configuration for the cluster that `hosts` belong to.
-    pub fn new(hosts: impl IntoIterator<Item = Address>) -> Self {
-        Self {
-            hosts: hosts.into_iter().collect(),
-            database: Self::DATABASE.to_owned(),
-            timeout: Self::TIMEOUT,
-            connect_timeout: Self::CONNECT_TIMEOUT,
-            reads: ReadLevel::default(),
-            positions: Arc::default(),
-            limits: Limits::default(),
-            #[cfg(feature = "tokio")]
-            dialer: None,
-            security: Security::default(),
-            redirect_policy: None,
-            store: Arc::new(node_store::InMemoryNodeStore::default()),
-            leader_cache: Arc::default(),
-        }
-    }
-
-    /// Parses a URL, a node-store file or a list of hosts; see the [module page](self).
+    /// Parses a URL, a node-store file or a list of hosts; see the [module page](super).
     pub fn parse(target: &str) -> Result<Self> {
         let wrong = |why: String| Error::config(format!("{why} in {:?}", without_secret(target)));
         let (scheme, rest) = split_scheme(target);
@@ -157,160 +87,17 @@ impl Config {
         config.with_consistency(consistency).check()
     }
 
-    /// Reads the environment: `DQLITE_URL`, else `DQLITE_HOSTS`, else `localhost:9001`.
-    /// `DQLITE_DATABASE`, `DQLITE_TIMEOUT`, `DQLITE_CONNECT_TIMEOUT` and `DQLITE_CONSISTENCY` apply
-    /// if the URL does not set them. `DQLITE_TLS_CA`, with `_CERT`, `_KEY` and `_NAME`, turns TLS
-    /// on for every kind of URL.
-    pub fn from_env() -> Result<Self> {
-        Self::from_variables(variable)
-    }
-
-    fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
-        let url = variable("DQLITE_URL");
-        let target = url.clone().or_else(|| variable("DQLITE_HOSTS"));
-        let mut config = Self::parse(target.as_deref().unwrap_or("localhost:9001"))?;
-        let options = url.iter().flat_map(|url| url.split(['?', '&']).skip(1));
-        let named = |option: &str| options.clone().any(|pair| pair.starts_with(option));
-        if let Some(database) = variable("DQLITE_DATABASE")
-            && config.database == Self::DATABASE
-        {
-            config.database = database;
-        }
-        let time = |name: &str, option: &str| match variable(name) {
-            Some(text) if !named(option) => duration(&text)
-                .map(Some)
-                .map_err(|why| Error::config(format!("{why} in {name}"))),
-            _ => Ok(None),
-        };
-        if let Some(timeout) = time("DQLITE_TIMEOUT", "timeout=")? {
-            config.timeout = timeout;
-        }
-        if let Some(timeout) = time("DQLITE_CONNECT_TIMEOUT", "connect_timeout=")? {
-            config.connect_timeout = timeout;
-        }
-        if let Some(text) = variable("DQLITE_CONSISTENCY")
-            && !named("consistency=")
-        {
-            let level = text.parse();
-            let level = level.map_err(|why| Error::config(format!("{why} in DQLITE_CONSISTENCY")));
-            config = config.with_consistency(level?);
-        }
-        #[cfg(feature = "tls")]
-        if matches!(config.security, Security::Plain) && variable("DQLITE_TLS_CA").is_some() {
-            let loaded = Options::default().or_environment(variable).load();
-            config.security = Security::Tls(loaded.map_err(|error| {
-                Error::config(format!("{error} in DQLITE_TLS_CA, _CERT, _KEY and _NAME"))
-            })?);
-        }
-        config.check()
-    }
-
-    /// Uses TLS with `DQLITE_SECRET` or `DQLITE_SECRET_FILE` if one of them is set, as
-    /// [`parse`](Self::parse) does.
     #[cfg(feature = "tls")]
-    pub fn with_environment_secret(self) -> Result<Self> {
-        let secret = SecretOptions::default().or_environment(variable);
-        self.with_secret(secret, &|why| {
-            Error::config(format!("{why} in DQLITE_SECRET"))
-        })
-    }
-
-    #[cfg(feature = "tls")]
-    fn with_secret(self, secret: SecretOptions, wrong: &dyn Fn(String) -> Error) -> Result<Self> {
+    pub(super) fn with_secret(
+        self,
+        secret: SecretOptions,
+        wrong: &dyn Fn(String) -> Error,
+    ) -> Result<Self> {
         let loaded = secret.load().map_err(|error| wrong(error.to_string()))?;
         Ok(match loaded {
             Some(tls) => self.with_tls(tls),
             None => self,
         })
-    }
-
-    /// Uses TLS for TCP connections. Unix sockets never use TLS; file permissions protect them.
-    #[cfg(feature = "tls")]
-    #[must_use]
-    pub fn with_tls(mut self, tls: Tls) -> Self {
-        self.security = Security::Tls(tls);
-        self
-    }
-
-    /// Opens the connections of the tokio API with `dialer`.
-    #[cfg(feature = "tokio")]
-    #[must_use]
-    pub fn with_dialer(mut self, dialer: Arc<dyn crate::transport::dialer::Dialer>) -> Self {
-        self.dialer = Some(dialer);
-        self
-    }
-
-    /// Returns true if TCP connections use TLS.
-    pub const fn is_secure(&self) -> bool {
-        !matches!(self.security, Security::Plain)
-    }
-
-    /// Restricts the addresses that the client connects to. `accepts` is called with each address
-    /// that a server has named, before any connection to it: redirects, members and known leaders.
-    /// The configured hosts are always permitted.
-    #[must_use]
-    pub fn with_redirect_policy(
-        mut self,
-        accepts: Arc<dyn Fn(&str) -> bool + Send + Sync>,
-    ) -> Self {
-        self.redirect_policy = Some(RedirectPolicy(accepts));
-        self
-    }
-
-    /// Changes the database.
-    #[must_use]
-    pub fn with_database(mut self, database: impl Into<String>) -> Self {
-        self.database = database.into();
-        self
-    }
-
-    /// Changes the time limit of calls.
-    #[must_use]
-    pub const fn with_timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// Changes the time limit for connecting.
-    #[must_use]
-    pub const fn with_connect_timeout(mut self, timeout: Duration) -> Self {
-        self.connect_timeout = timeout;
-        self
-    }
-
-    /// Stores the members of the cluster in `store`.
-    #[must_use]
-    pub fn with_store(mut self, store: Arc<dyn NodeStore>) -> Self {
-        self.store = store;
-        self
-    }
-
-    /// Returns an error if the configuration is invalid. No server is contacted.
-    pub fn check(self) -> Result<Self> {
-        name::check_database(&self.database).map_err(|violation| {
-            Error::config(format!("database {:?}: {violation}", self.database))
-        })?;
-        if self.hosts.is_empty() && self.store.get()?.is_empty() {
-            return Err(Error::config("no addresses of the cluster are given"));
-        }
-        Ok(self)
-    }
-
-    /// Records that the connection to `server` was lost or that it stopped leading. The next search
-    /// does not start with it. Connections of this crate call this themselves.
-    pub fn forget(&self, server: &Address) {
-        self.leader_cache.forget(server);
-    }
-
-    /// The last known leader, shared by all clones; `None` if it may have changed.
-    pub fn leader(&self) -> Option<Address> {
-        self.leader_cache.leader()
-    }
-
-    /// A counter that increases when existing connections may no longer be connected to the leader.
-    /// Check or close an idle connection that is older than the current value.
-    pub fn epoch(&self) -> u64 {
-        self.leader_cache.epoch()
     }
 }
 
@@ -320,7 +107,7 @@ impl Config {
     reason = "the twin without the feature can only fail"
 )]
 fn file(path: &str, save: bool) -> Result<Arc<dyn NodeStore>> {
-    Ok(Arc::new(node_store::YamlFile::new(path, save)))
+    Ok(Arc::new(YamlFile::new(path, save)))
 }
 
 #[cfg(not(feature = "yaml"))]
@@ -416,7 +203,7 @@ fn decode(text: &str) -> Result<String, String> {
 }
 
 /// Parses `5`, `5s` or `250ms`.
-fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let (number, unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 0.001),
         None => (text.strip_suffix('s').unwrap_or(text), 1.0),
@@ -509,42 +296,13 @@ mod tests {
         assert!(!error.contains("hunter2"), "{error}");
     }
 
-    #[test]
-    fn url_overrides_environment() {
-        let from = |variables: &'static [(&str, &str)]| {
-            Config::from_variables(|name| {
-                let found = variables.iter().find(|(key, _)| *key == name);
-                found.map(|(_, value)| (*value).to_owned())
-            })
-        };
-        assert_eq!(hosts(&from(&[]).unwrap()), ["localhost:9001"]);
-        let config = from(&[("DQLITE_HOSTS", "a,b"), ("DQLITE_DATABASE", "app")]).unwrap();
-        assert_eq!((hosts(&config).len(), config.database.as_str()), (2, "app"));
-        let both = from(&[
-            ("DQLITE_URL", "dqlite://u:1?database=x&timeout=3"),
-            ("DQLITE_HOSTS", "a"),
-            ("DQLITE_TIMEOUT", "9"),
-            ("DQLITE_CONNECT_TIMEOUT", "2s"),
-            ("DQLITE_CONSISTENCY", "linearizable"),
-        ])
-        .unwrap();
-        assert_eq!(both.consistency(), Consistency::Linearizable);
-        assert_eq!(hosts(&both), ["u:1"]);
-        assert_eq!(
-            (both.timeout.as_secs(), both.connect_timeout.as_secs()),
-            (3, 2)
-        );
-        let error = from(&[("DQLITE_TIMEOUT", "x")]).unwrap_err().to_string();
-        assert!(error.contains("in DQLITE_TIMEOUT"), "{error}");
-    }
-
     #[cfg(feature = "yaml")]
     #[test]
     fn node_store_file_is_accepted() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().display().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().display().to_string();
         assert!(Config::parse(&format!("file://{path}")).is_err());
-        let file = folder.path().join("cluster.yaml");
+        let file = directory.path().join("cluster.yaml");
         std::fs::write(file, "- ID: 1\n  Address: h:1\n  Role: 0\n").unwrap();
         let config = Config::parse(&format!("file://{path}?database=app")).unwrap();
         assert_eq!(config.store.get().unwrap().len(), 1);

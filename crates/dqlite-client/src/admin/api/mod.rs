@@ -1,0 +1,238 @@
+//! Cluster administration, in both [modes](crate::mode).
+
+mod node_connection;
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use dqlite_proto::{File, Metadata, NodeInfo, Request, Response, Role};
+
+use super::Io;
+use super::mode::{self, Link, calls};
+use crate::address::Address;
+use crate::admin::membership_change::{ChangeOperation, MembershipChange, NextStep};
+use crate::admin::{Dump, NodeRef, Piece, reply};
+use crate::clock;
+use crate::config::Config;
+use crate::connection::shared::driver::Driver as _;
+use crate::error::Result;
+
+pub use node_connection::{NodeConnection, probe};
+
+/// The timeout of a request to one node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that does not respond within this time counts as unreachable.
+const REACH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Administers the configured cluster. Each call has its own deadline and can be repeated after any
+/// error.
+pub struct Admin {
+    config: Config,
+    link: Option<NodeConnection>,
+    force: bool,
+    pub(super) io: Io,
+}
+
+impl fmt::Debug for Admin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admin")
+            .field("config", &self.config)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Admin {
+    /// Sends nothing before the first call.
+    pub fn new(config: &Config) -> Self {
+        Self {
+            config: config.clone(),
+            link: None,
+            force: false,
+            io: Io::new(),
+        }
+    }
+
+    /// Skips the quorum check of the next change.
+    pub const fn forced(&mut self) -> &mut Self {
+        self.force = true;
+        self
+    }
+
+    calls!(
+        /// The current leader.
+        pub async fn leader(&mut self) -> Result<NodeRef> {
+            let deadline = clock::after(self.config.connect_timeout);
+            loop {
+                let (response, from) = self.ask_leader(&Request::Leader, deadline).await?;
+                if let Some(leader) = reply::leader(response, &from)? {
+                    return Ok(leader);
+                }
+                self.link = None;
+            }
+        }
+
+        /// The members, as the leader knows them.
+        pub async fn cluster(&mut self) -> Result<Vec<NodeInfo>> {
+            let deadline = clock::after(self.config.connect_timeout);
+            let (response, from) = self.ask_leader(&Request::cluster(), deadline).await?;
+            reply::members(response, &from)
+        }
+
+        /// Adds a node with a role. Does nothing if it exists already. A new voter must be
+        /// reachable; see [`forced`](Self::forced).
+        pub async fn add(&mut self, id: u64, address: &str, role: Role) -> Result<()> {
+            self.change(MembershipChange::add(id, address, role)?).await
+        }
+
+        /// Changes the role of a member. A new voter must be reachable and may need a minute to
+        /// catch up.
+        pub async fn assign(&mut self, id: u64, role: Role) -> Result<()> {
+            self.change(MembershipChange::Assign { id, role }).await
+        }
+
+        /// Removes a member. A leader first transfers its leadership, and a voter is first replaced
+        /// by a reachable stand-by or spare. Fails for the last voter, and if no majority of the
+        /// remaining voters is reachable; see [`forced`](Self::forced).
+        pub async fn remove(&mut self, id: u64) -> Result<()> {
+            self.change(MembershipChange::Remove { id }).await
+        }
+
+        /// Transfers leadership to a voter, or to one that the leader chooses.
+        pub async fn transfer(&mut self, to: Option<u64>) -> Result<()> {
+            self.change(MembershipChange::Transfer { to }).await
+        }
+
+        /// The metadata of a node.
+        pub async fn describe(&self, address: &str) -> Result<Metadata> {
+            let response = self.ask_node(address, &Request::describe()).await?;
+            reply::metadata(&response, address)
+        }
+
+        /// The status document of a node as JSON, whether or not it has a cluster; `None` if it is
+        /// an upstream node or too old to send one.
+        pub async fn status(&self, address: &str) -> Result<Option<String>> {
+            let (mut node, deadline) = self.connect(address).await?;
+            node.ask_status(&self.io, Duration::ZERO, deadline).await
+        }
+
+        /// Sets the weight of a node until its restart.
+        pub async fn weight(&self, address: &str, weight: u64) -> Result<()> {
+            let response = self.ask_node(address, &Request::Weight { weight }).await?;
+            reply::empty(&response, address)
+        }
+
+        /// The files of a database, from the leader. The leader serves no other request while it
+        /// copies them.
+        pub async fn dump(&mut self, database: &str) -> Result<Vec<File>> {
+            let deadline = clock::after(self.config.timeout);
+            let request = Request::Dump { name: database };
+            let (response, from) = self.ask_leader(&request, deadline).await?;
+            reply::files(response, &from)
+        }
+
+        /// The files of a database, from the node at `address`, which may lag behind the leader.
+        pub async fn dump_from(&self, address: &str, database: &str) -> Result<Vec<File>> {
+            let request = Request::Dump { name: database };
+            reply::files(self.ask_node(address, &request).await?, address)
+        }
+    );
+
+    async fn change(&mut self, change: MembershipChange) -> Result<()> {
+        let deadline = clock::after(change.timeout());
+        let force = std::mem::take(&mut self.force);
+        let mut operation = ChangeOperation::new(change, fastrand::u64(..)).forced(force);
+        loop {
+            match operation.next(clock::now(), deadline)? {
+                NextStep::Done => return Ok(()),
+                NextStep::Pause(time) => Link::sleep(time).await,
+                NextStep::FindLeader => {
+                    let (response, from) = self.ask_leader(&Request::cluster(), deadline).await?;
+                    operation.seen(reply::members(response, &from)?, &from);
+                }
+                NextStep::Probe(nodes) => {
+                    let mut up = Vec::new();
+                    for node in nodes {
+                        let until = clock::now() + REACH_TIMEOUT;
+                        if reaches(&self.config, &node, until).await {
+                            up.push(node);
+                        }
+                    }
+                    operation.reached(up);
+                }
+                NextStep::Send(request) => {
+                    let answer = self.ask_leader(&request, deadline).await;
+                    let answer = answer.and_then(|(answer, from)| reply::empty(&answer, &from));
+                    if operation.answered(answer)? {
+                        self.link = None;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Sends a request to the leader. Also returns the address of the leader.
+    async fn ask_leader(
+        &mut self,
+        request: &Request<'_>,
+        deadline: Instant,
+    ) -> Result<(Response, String)> {
+        let mut known = self.link.take();
+        if let Some(leader) = &mut known
+            && self.io.ready(&mut leader.0, deadline).await.is_err()
+        {
+            known = None;
+        }
+        let mut leader = match known {
+            Some(leader) => leader,
+            None => NodeConnection(self.find_leader(deadline).await?),
+        };
+        let response = leader.ask(&self.io, &request.to_any(), deadline).await?;
+        let address = leader.0.address().leads_as().to_owned();
+        self.link = Some(leader);
+        Ok((response, address))
+    }
+
+    async fn find_leader(&self, deadline: Instant) -> Result<Link> {
+        let deadline = deadline.min(clock::after(self.config.connect_timeout));
+        self.io.search(&self.config, deadline).await
+    }
+
+    async fn ask_node(&self, address: &str, request: &Request<'_>) -> Result<Response> {
+        let (mut node, deadline) = self.connect(address).await?;
+        node.ask(&self.io, &request.to_any(), deadline).await
+    }
+
+    /// Connects to one node. Also returns the deadline of a request to it.
+    async fn connect(&self, address: &str) -> Result<(NodeConnection, Instant)> {
+        let (address, deadline) = (Address::parse(address)?, clock::after(NODE_TIMEOUT));
+        let link = self.io.connect(&self.config, &address, deadline).await?;
+        Ok((NodeConnection(link), deadline))
+    }
+
+    /// Requests a dump from the leader, on a connection of its own.
+    pub(super) async fn start_dump(&self, database: &str) -> Result<(Link, Dump)> {
+        let mut link = self.find_leader(clock::after(self.config.timeout)).await?;
+        let address = link.address().to_string();
+        let dump = Dump::start(link.session_mut(), database, &address)?;
+        Ok((link, dump))
+    }
+
+    /// Waits for the next piece of a dump.
+    pub(super) async fn next_piece(&self, (link, dump): &mut (Link, Dump)) -> Result<Piece> {
+        loop {
+            if let Some(piece) = dump.next(link.session_mut())? {
+                return Ok(piece);
+            }
+            let deadline = clock::after(self.config.timeout);
+            self.io.more(link, deadline).await?;
+        }
+    }
+}
+
+async fn reaches(config: &Config, node: &str, deadline: Instant) -> bool {
+    let Ok(address) = Address::parse(node) else {
+        return false;
+    };
+    let view = node_connection::view_of(config, &address, deadline);
+    view.await.is_ok()
+}

@@ -1,0 +1,208 @@
+//! Connections, in both [modes](crate::mode).
+
+mod rows;
+mod transaction;
+
+use std::time::Duration;
+
+use super::mode::{self, Callback, Link, calls, complete, example, output};
+use crate::connection::shared::{
+    ConnectHook, ConnectionCore, ConnectionHandle, PreparedConnection,
+};
+use crate::error::{Error, Result};
+use crate::statement::batch::BatchResult;
+use crate::statement::execution::{Plan, StatementResult};
+use crate::statement::methods::statement_methods;
+use crate::statement::params::Params;
+use crate::transaction::batch::{Batch, QueryResult};
+use crate::transaction_state::Behavior;
+use crate::types::row::Row;
+
+pub use rows::Rows;
+pub use transaction::Transaction;
+
+/// A connection to one database on the leader.
+///
+/// The session ends when the node loses leadership or the network fails. Then
+/// [`is_lost`](Self::is_lost) returns true, and [`reconnect`](Self::reconnect) makes the connection
+/// usable again.
+///
+#[doc = example! {
+    tokio:
+    /// let done = connection.execute("INSERT INTO t (name) VALUES (?)", ("one",)).await?;
+    /// println!("row {:?}", done.last_insert_id);
+    /// let people: Vec<(i64, String)> = connection.query_as("SELECT id, name FROM t", ()).await?;
+    blocking:
+    /// let done = connection.execute("INSERT INTO t (name) VALUES (?)", ("one",))?;
+    /// println!("row {:?}", done.last_insert_id);
+    /// let people: Vec<(i64, String)> = connection.query_as("SELECT id, name FROM t", ())?;
+}]
+///
+/// # Deadlines and cancellation
+///
+/// Every call ends at its deadline: the configured `timeout`, or the time set with
+/// [`within`](Self::within). With tokio, dropping the future also cancels the call. In both cases
+/// nodes of this project end the statement; on other servers it continues to run. At a deadline our
+/// nodes get 200 ms to report the outcome, which the error contains. The rest of the reply is read
+/// before the next call. An open transaction in which a write was cancelled can only be rolled
+/// back.
+///
+/// # Prepared statements
+///
+/// A statement is prepared when its text is used for the second time. The session keeps the 64 most
+/// recently used ones. Queries with `*` are never kept, because upstream servers report the old
+/// columns once after a schema change.
+#[derive(Debug)]
+pub struct Connection {
+    pub(crate) core: ConnectionCore<Link>,
+}
+
+impl Connection {
+    statement_methods!(pub, &mut);
+
+    /// Runs one statement and returns its rows as they arrive; see [`Rows`].
+    pub fn query_stream(&mut self, sql: &str, params: impl Params) -> output!(Rows<'_>) {
+        let plan = self.plan(sql, params).map(Plan::into_owned);
+        complete(async move { Rows::start(&mut self.core, plan?).await })
+    }
+
+    /// Runs a read that sees every write acknowledged before the call, even if the leader has
+    /// changed. It costs one round of replication; see
+    /// [`Consistency::Linearizable`](crate::Consistency::Linearizable).
+    pub fn query_linearizable(&mut self, sql: &str, params: impl Params) -> output!(Vec<Row>) {
+        let plan = self.core.plan_read(sql, params);
+        complete(async move { self.core.query_linearizable(&plan?).await })
+    }
+
+    calls!(
+        /// Runs one INSERT, REPLACE, UPDATE or DELETE with many parameter sets, in a transaction of
+        /// its own: all of them take effect, or none.
+        ///
+        /// Up to 512 executions are sent ahead. After an error
+        /// [`Error::index`](crate::Error::index) is the index of the failed set. Nothing has taken
+        /// effect unless the outcome is Unknown; then the message explains why.
+        ///
+        #[doc = example! {
+            tokio:
+            /// let sets = (0..1000).map(|n| (n, format!("row {n}")));
+            /// connection.execute_many("INSERT INTO t VALUES (?, ?)", sets).await?;
+            blocking:
+            /// let sets = (0..1000).map(|n| (n, format!("row {n}")));
+            /// connection.execute_many("INSERT INTO t VALUES (?, ?)", sets)?;
+        }]
+        pub async fn execute_many<I>(&mut self, sql: &str, sets: I) -> Result<BatchResult>
+        where
+            I: IntoIterator<Item: Params, IntoIter: Send>,
+        {
+            self.core.execute_many(sql, sets.into_iter()).await
+        }
+
+        /// Runs a transaction whose statements are known in advance, and returns the result of
+        /// each: all of them take effect, or none.
+        ///
+        /// Our nodes get all statements at once, so that this takes one round trip, and commit them
+        /// together with the writes of other clients. After an error,
+        /// [`Error::index`](crate::Error::index) is the index of the failed statement, and the
+        /// outcome is that of a single write.
+        ///
+        #[doc = example! {
+            tokio:
+            /// let batch = Batch::new()
+            ///     .statement("INSERT INTO orders (customer) VALUES (?)", ("Ada",))?
+            ///     .statement("INSERT INTO lines VALUES (last_insert_rowid(), ?)", ("tea",))?;
+            /// println!("order {:?}", connection.run_batch(&batch).await?[0].last_insert_id);
+            blocking:
+            /// let batch = Batch::new()
+            ///     .statement("INSERT INTO orders (customer) VALUES (?)", ("Ada",))?
+            ///     .statement("INSERT INTO lines VALUES (last_insert_rowid(), ?)", ("tea",))?;
+            /// println!("order {:?}", connection.run_batch(&batch)?[0].last_insert_id);
+        }]
+        pub async fn run_batch(&mut self, batch: &Batch) -> Result<Vec<QueryResult>> {
+            self.core.run_batch(batch).await
+        }
+
+        /// Runs the statements of a script one by one. If one fails, the earlier ones stay in
+        /// effect; use [`Transaction::execute_batch`] to avoid that.
+        /// [`Error::index`](crate::Error::index) is the index of the failed statement.
+        pub async fn execute_batch(&mut self, script: &str) -> Result<()> {
+            self.core.execute_batch(script).await
+        }
+
+        /// Begins a transaction that holds the write lock from the start.
+        pub async fn transaction(&mut self) -> Result<Transaction<'_>> {
+            Transaction::begin(self.handle(), Behavior::Immediate).await
+        }
+
+        /// Begins a transaction with this locking behavior.
+        pub async fn transaction_with(&mut self, behavior: Behavior) -> Result<Transaction<'_>> {
+            Transaction::begin(self.handle(), behavior).await
+        }
+
+        /// Returns how old the answer to the next read may be: writes that were committed earlier
+        /// are in it. `None` if the node does not know it, because it has lost the leader.
+        pub async fn staleness(&mut self) -> Result<Option<Duration>> {
+            self.core.staleness().await
+        }
+
+        /// Removes tokens that are older than `older_than`. Returns their number.
+        pub async fn forget_tokens(&mut self, older_than: Duration) -> Result<u64> {
+            self.core.forget_tokens(older_than).await
+        }
+
+        /// Finds the leader again and starts a new session. An open transaction is lost.
+        pub async fn reconnect(&mut self) -> Result<()> {
+            self.core.reconnect().await
+        }
+    );
+
+    /// Sets the timeout of the next call.
+    ///
+    #[doc = example! {
+        tokio:
+        /// connection.within(Duration::from_secs(1)).query("SELECT * FROM t", ()).await?;
+        blocking:
+        /// connection.within(Duration::from_secs(1)).query("SELECT * FROM t", ())?;
+    }]
+    pub const fn within(&mut self, time: Duration) -> &mut Self {
+        self.core.within(time);
+        self
+    }
+
+    /// Returns true if the session has ended. Call [`reconnect`](Self::reconnect) to continue.
+    pub fn is_lost(&self) -> bool {
+        self.core.is_lost()
+    }
+
+    /// The address of the server.
+    pub fn address(&self) -> &str {
+        self.core.driver.address().as_str()
+    }
+
+    pub(crate) fn plan<'s>(&mut self, sql: &'s str, params: impl Params) -> Result<Plan<'s>> {
+        self.core.plan(sql, params)
+    }
+
+    pub(crate) fn run(&mut self, plan: Plan<'_>) -> impl Future<Output = Result<StatementResult>> {
+        self.core.run(plan)
+    }
+
+    pub(super) const fn handle(&mut self) -> ConnectionHandle<'_, Link> {
+        ConnectionHandle::Borrowed(&mut self.core)
+    }
+}
+
+/// A function that prepares new sessions.
+pub(super) struct ConnectFunction<F>(pub(super) F);
+
+impl<F> ConnectHook<Link> for ConnectFunction<F>
+where
+    F: for<'c> Fn(&'c mut Connection) -> Callback<'c, (), Error> + Send + Sync,
+{
+    fn prepare(&self, core: ConnectionCore<Link>) -> PreparedConnection<'_, Link> {
+        Box::pin(async move {
+            let mut connection = Connection { core };
+            (self.0)(&mut connection).await?;
+            Ok(connection.core)
+        })
+    }
+}
