@@ -14,19 +14,17 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_control::options::{Complaint, NodeConfig};
+use dqlite_control::options::{Complaint, NodeConfig, check_changes};
 use dqlite_control::{
-    FromNode, Options, Received, Refusal, ToNode, VERSION, exit, read as read_message,
+    AnyToNode, FromNode, Options, Received, Refusal, ToNode, VERSION, exit, read as read_message,
     write as write_message,
 };
 use dqlite_node::command::Command;
 use dqlite_node::config::ExtraConfig;
-use dqlite_node::config::runtime::RuntimeChanges;
 use dqlite_node::in_flight::InFlight;
 use dqlite_node::{ENGINE_VERSION, HostError, exit_now, host};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
-use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -256,11 +254,14 @@ fn stop_without_parent(commands: &mpsc::Sender<Command>) {
 }
 
 /// Returns the command for the host, or the reply if the host is not needed for it.
-fn command(received: Received<ToNode>, started: Instant) -> Result<Command, FromNode> {
+fn command(received: Received<AnyToNode>, started: Instant) -> Result<Command, FromNode> {
     let refuse =
         |n, code: &str, text: String| Err(FromNode::reply(n, Err(Refusal::new(code, text))));
     let message = match received {
-        Received::Message(message) => message,
+        Received::Message(AnyToNode::Other(message)) => message,
+        Received::Message(AnyToNode::Set { n, options }) => {
+            return set(n, options).or_else(|reason| refuse(n, "bad_option", reason));
+        }
         Received::Unreadable(line) => {
             return refuse(line.n.unwrap_or_default(), "unknown_request", line.reason);
         }
@@ -294,27 +295,7 @@ fn command(received: Received<ToNode>, started: Instant) -> Result<Command, From
             n,
             deadline: Duration::from_millis(deadline_ms),
         }),
-        ToNode::Set {
-            n,
-            log_level,
-            trace_sql,
-            slow_statement_ms,
-            leader_probe_limit,
-        } => {
-            let values = [
-                ("log_level", log_level.map(Value::from)),
-                ("trace_sql", trace_sql.map(Value::from)),
-                ("slow_statement_ms", slow_statement_ms.map(Value::from)),
-                ("leader_probe_limit", leader_probe_limit.map(Value::from)),
-            ];
-            let given = values
-                .into_iter()
-                .filter_map(|(name, value)| Some((name.to_owned(), value?)));
-            match runtime_changes(&given.collect()) {
-                Ok(changes) => Ok(Command::Set { n, changes }),
-                Err(reason) => refuse(n, "bad_option", reason),
-            }
-        }
+        ToNode::Set { .. } => unreachable!("it is read as AnyToNode::Set"),
         ToNode::ReloadTls { n } => Ok(Command::ReloadTls { n }),
         ToNode::Config { .. } => refuse(
             0,
@@ -325,13 +306,13 @@ fn command(received: Received<ToNode>, started: Instant) -> Result<Command, From
 }
 
 /// Checks new values of options and changes the log level. The host changes the others.
-fn runtime_changes(options: &Options) -> Result<RuntimeChanges, String> {
-    let changes = RuntimeChanges::from_options(options).map_err(|complaints| {
-        let complaints = complaints.iter().map(ToString::to_string);
-        complaints.collect::<Vec<_>>().join("; ")
-    })?;
-    changes.log_level.map_or(Ok(()), log::set_level)?;
-    Ok(changes)
+fn set(n: u32, mut changes: Options) -> Result<Command, String> {
+    check_changes(&changes)?;
+    changes.retain(|_, value| !value.is_null());
+    if let Some(level) = changes.get("log_level") {
+        log::set_level(serde_json::from_value(level.clone()).map_err(|it| it.to_string())?)?;
+    }
+    Ok(Command::Set { n, changes })
 }
 
 /// Stops the node at SIGTERM, which the kernel also sends when the parent ends. Reads the

@@ -26,7 +26,7 @@ pub use framing::{Lines, Received, Unreadable, decode, encode, read, write};
 pub use message_types::{
     Answer, App, HandedOver, Member, Missing, Refusal, Role, RoleChange, Stage, State, Tried,
 };
-pub use messages::{FromNode, ToNode};
+pub use messages::{AnyToNode, FromNode, ToNode};
 
 use serde_json::{Map, Value};
 

@@ -1,11 +1,11 @@
 //! The messages between a node and its application: version 1.
 //!
 //! Ids are sent as decimal text, because many JSON readers lose integers above 2^53. Both sides
-//! ignore unknown fields. The node answers a message of an unknown type with an error, the
-//! application logs it, so the two may be of different releases with the same
-//! [`VERSION`](crate::VERSION).
+//! ignore unknown fields, except that the node refuses to set an unknown option. The node answers a
+//! message of an unknown type with an error, the application logs it, so the two may be of
+//! different releases with the same [`VERSION`](crate::VERSION).
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use serde_json::{Map, Value};
 
 use crate::Options;
@@ -64,7 +64,8 @@ pub enum ToNode {
         /// The number of the request, repeated in the reply.
         n: u32,
     },
-    /// Change options while the node runs. Absent fields keep their value.
+    /// Change options while the node runs. Absent fields keep their value. [`AnyToNode::Set`] is
+    /// the same message for any option.
     Set {
         /// The number of the request, repeated in the reply.
         n: u32,
@@ -91,6 +92,45 @@ pub enum ToNode {
         /// The number of the request, repeated in the reply.
         n: u32,
     },
+}
+
+/// Any message from the application to its node. Programs match [`ToNode`] exhaustively, so that
+/// gets no more variants or fields.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum AnyToNode {
+    /// Change options while the node runs. Absent options keep their value.
+    Set {
+        /// The number of the request, repeated in the reply.
+        n: u32,
+        /// Option names and values; see [`check_changes`](crate::options::check_changes).
+        #[serde(flatten)]
+        options: Options,
+    },
+    /// Another message. A `set` is never read as this variant.
+    #[serde(untagged)]
+    Other(ToNode),
+}
+
+impl From<ToNode> for AnyToNode {
+    fn from(message: ToNode) -> Self {
+        Self::Other(message)
+    }
+}
+
+/// The derived form would hide why a message is invalid.
+impl<'de> Deserialize<'de> for AnyToNode {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let mut fields = Options::deserialize(from)?;
+        let message = if fields.get("type").is_some_and(|kind| kind == "set") {
+            fields.remove("type");
+            let n = u32::deserialize(fields.remove("n").unwrap_or_default());
+            n.map(|n| Self::Set { n, options: fields })
+        } else {
+            ToNode::deserialize(Value::Object(fields)).map(Self::Other)
+        };
+        message.map_err(D::Error::custom)
+    }
 }
 
 /// A message from a node to its application: an event or a reply.

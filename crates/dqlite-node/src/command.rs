@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use dqlite_control::FromNode;
-
-use crate::config::runtime::RuntimeChanges;
+use dqlite_control::{FromNode, Options};
 
 /// A command for a running node. `n` is repeated in the [`Reply`](FromNode::Reply).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +51,7 @@ pub enum Command {
         /// Repeated in the reply.
         n: u32,
         /// The new values.
-        changes: RuntimeChanges,
+        changes: Options,
     },
     /// Report the last role decisions with their reasons.
     Explain {

@@ -45,8 +45,7 @@ pub(crate) struct LeaderClient {
 
 impl NodeContext {
     /// Connects to the leader of this node's cluster. Asks this node first, then all `addresses`,
-    /// up to
-    /// `leader_probe_limit` at the same time.
+    /// up to `leader_probe_limit` at the same time.
     ///
     /// The error lists the reason for each address.
     pub(crate) async fn find_leader(
@@ -75,7 +74,8 @@ impl NodeContext {
             return Ok(leader);
         }
         let others = addresses.iter().filter(|address| !self.is_own(address));
-        first_of(others, self.live.max_leader_probes(), ask).await
+        let limit = self.live.get(|config, _| config.leader_probe_limit);
+        first_of(others, limit as usize, ask).await
     }
 
     /// This node, for a comparison with others.

@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout};
 use std::time::Duration;
 
-use dqlite_control::{FromNode, Lines, Received, ToNode, decode, encode};
+use dqlite_control::{FromNode, Lines, Received, decode, encode};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
@@ -82,7 +82,7 @@ impl ChildProcess {
     }
 
     /// Queues a message. It is written as fast as the process reads.
-    pub(crate) fn send(&mut self, message: &ToNode) -> io::Result<()> {
+    pub(crate) fn send(&mut self, message: &impl serde::Serialize) -> io::Result<()> {
         self.unsent.extend(encode(message)?);
         self.flush();
         Ok(())

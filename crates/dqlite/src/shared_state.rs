@@ -9,7 +9,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_client::{NodeInfo, Role};
-use dqlite_control::{Answer, FromNode, Missing, Stage, State, ToNode, Tried};
+use dqlite_control::{Answer, AnyToNode, FromNode, Missing, Stage, State, Tried};
 
 use crate::crash_report::CrashReport;
 
@@ -130,7 +130,7 @@ pub(crate) struct NodeSnapshot {
     /// The time of the last sign of life.
     pub(crate) beat: Option<Instant>,
     pub(crate) stop: Option<StopRequest>,
-    pub(crate) requests: Vec<ToNode>,
+    pub(crate) requests: Vec<AnyToNode>,
     /// The replies to open requests, by request number.
     pub(crate) replies: HashMap<u32, Option<Answer>>,
     last_request: u32,
@@ -342,11 +342,14 @@ impl NodeSnapshot {
     }
 
     /// Queues a request, wakes the supervisor and returns the number of the request.
-    pub(crate) fn add_request(&mut self, request: impl FnOnce(u32) -> ToNode) -> u32 {
+    pub(crate) fn add_request<M: Into<AnyToNode>>(
+        &mut self,
+        request: impl FnOnce(u32) -> M,
+    ) -> u32 {
         self.last_request += 1;
         let n = self.last_request;
         self.replies.insert(n, None);
-        self.requests.push(request(n));
+        self.requests.push(request(n).into());
         self.wake();
         n
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
 use dqlite::control::State;
-use dqlite::{Changes, Node, NodeError};
+use dqlite::{Node, NodeError};
 use dqlite_control::Options;
 use dqlite_control::options::{OptionSpec, find, is_given};
 use sd_notify::NotifyState;
@@ -200,7 +200,7 @@ impl Service<'_> {
         if !now.is_empty()
             && let Err(reason) = self
                 .node
-                .set_async(&changes(&options, &now), RELOAD_TIMEOUT)
+                .set_options_async(changes(&options, &now), RELOAD_TIMEOUT)
                 .await
         {
             return tracing::error!("reload: {reason}");
@@ -230,22 +230,13 @@ fn status(node: &Node) -> String {
 }
 
 /// The present values of these options; the default where the file has none any more.
-fn changes(options: &Options, names: &[&String]) -> Changes {
+fn changes(options: &Options, names: &[&String]) -> Options {
     let value = |name: &str| {
-        let changed = names.iter().any(|changed| *changed == name);
         let default = || find(name).map(OptionSpec::default);
-        changed
-            .then(|| options.get(name).cloned().or_else(default))
-            .flatten()
+        options.get(name).cloned().or_else(default)
     };
-    let text = |name| value(name)?.as_str().map(str::to_owned);
-    let number = |name| value(name)?.as_u64();
-    Changes {
-        log_level: text("log_level"),
-        trace_sql: text("trace_sql"),
-        slow_statement_ms: number("slow_statement_ms"),
-        leader_probe_limit: number("leader_probe_limit").and_then(|limit| limit.try_into().ok()),
-    }
+    let change = |name: &&String| Some(((*name).clone(), value(name)?));
+    names.iter().filter_map(change).collect()
 }
 
 /// Tells systemd. Without systemd this does nothing.

@@ -147,14 +147,13 @@ fn invalid_change_changes_nothing() {
             other => panic!("{name}: {other:?}"),
         }
     }
-    set(
-        &node,
-        &Changes {
-            leader_probe_limit: Some(256),
-            ..Changes::default()
-        },
-    )
-    .unwrap();
+    let set_option = |name: &str, value: u32| {
+        let options = [(name.to_owned(), value.into())];
+        node.set_options(options.into_iter().collect(), TIMEOUT)
+    };
+    let refusal = set_option("voters", 5).unwrap_err().to_string();
+    assert!(refusal.contains("cannot be changed"), "{refusal}");
+    set_option("leader_probe_limit", 256).unwrap();
     let settings = &node.status(TIMEOUT).unwrap()["settings"];
     assert_eq!(settings["leader_probe_limit"], 256);
     assert_eq!(settings["trace_sql"], "off");

@@ -86,6 +86,25 @@ pub fn check(options: &Options, tables: &[&'static [OptionSpec]]) -> Vec<Complai
     found
 }
 
+/// Checks new values for a running node; `null` keeps a value. The error lists all invalid ones.
+pub fn check_changes(options: &Options) -> Result<(), String> {
+    let complaint = |(name, value): (&String, &Value)| {
+        let reason = match find(name) {
+            None => "is not an option".to_owned(),
+            Some(_) if value.is_null() => return None,
+            Some(option) if option.changes_at_runtime => option.check(value).err()?,
+            Some(_) => "cannot be changed while the node runs".to_owned(),
+        };
+        Some(Complaint::new(name, value, reason).to_string())
+    };
+    let complaints: Vec<String> = options.iter().filter_map(complaint).collect();
+    if complaints.is_empty() {
+        Ok(())
+    } else {
+        Err(complaints.join("; "))
+    }
+}
+
 /// Returns the options that are valid alone and invalid together with others.
 fn contradictions(options: &Options) -> Vec<Complaint> {
     let config = NodeConfig::read_checked(options);

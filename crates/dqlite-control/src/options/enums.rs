@@ -32,6 +32,12 @@ macro_rules! keywords {
                     }
                 }
             }
+
+            impl From<$name> for serde_json::Value {
+                fn from(member: $name) -> Self {
+                    member.as_str().into()
+                }
+            }
         )*
     };
 }

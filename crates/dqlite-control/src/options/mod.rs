@@ -1,8 +1,9 @@
 //! The options of a node: one table of names, types, ranges and defaults.
 //!
 //! An option is a row in `table.rs`. The row defines the field of [`NodeConfig`], [`ExtraConfig`]
-//! or [`SupervisorOptions`], the check of its value, and its entry in `dqlite node --help` and in
-//! the manual. `cargo test -p dqlite-control` says which generated documentation is out of date.
+//! or [`SupervisorOptions`], the check of its value, whether it can be changed at run time, and
+//! its description in `dqlite node --help`, the builder and the manual. `cargo test -p
+//! dqlite-control` says which generated documentation is out of date.
 
 mod check;
 mod documentation;
@@ -16,7 +17,7 @@ use serde_json::Value;
 
 use crate::Options;
 
-pub use check::{Complaint, MIN_TOKEN_BYTES, check};
+pub use check::{Complaint, MIN_TOKEN_BYTES, check, check_changes};
 pub use documentation::{help_text, markdown_row, markdown_table, python_class};
 pub use enums::{
     InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TrailingStrategy,
@@ -89,9 +90,9 @@ fn parse<T: DeserializeOwned>(value: &Value) -> Result<T, String> {
     serde_json::from_value(value.clone()).map_err(|error| error.to_string())
 }
 
-/// Returns the value of an option, or `default` if it is absent or invalid. [`check()`] reports
-/// invalid values.
-fn read<T: DeserializeOwned>(options: &Options, name: &str, default: T) -> T {
+/// Returns the value of an option, unless it is absent or invalid. [`check()`] reports invalid
+/// values.
+fn read<T: DeserializeOwned>(options: &Options, name: &str) -> Option<T> {
     let value = options.get(name).filter(|value| !value.is_null());
-    value.and_then(|value| parse(value).ok()).unwrap_or(default)
+    value.and_then(|value| parse(value).ok())
 }

@@ -28,12 +28,13 @@ const YEAR: f64 = 31_536_000.0;
 /// may need all missing entries in one message: those behind the last snapshot and those since.
 const MAX_LOG_ENTRIES: u64 = 130_000;
 
-/// Defines structs with one field for each option, and in one of them the table of all rows.
+/// Defines structs with one field for each option, in `$table` the table of all rows, and the macro
+/// `$describe`, which turns the name of an option into its description.
 ///
 /// A row is: description, name, type, default, range, and `at_runtime` if the option can be changed
 /// while the node runs.
 macro_rules! options {
-    ($table:ident; $($(#[$about:meta])* $config:ident { $(
+    ($table:ident, $describe:ident; $($(#[$about:meta])* $config:ident { $(
         $(#[doc = $description:literal])+
         $name:ident: $type:ty = $default:expr, $value_type:expr $(, $at_runtime:ident)?;
     )* })+) => {
@@ -46,7 +47,22 @@ macro_rules! options {
 
             impl $config {
                 fn read(options: &Options) -> Self {
-                    Self { $($name: read(options, stringify!($name), $default),)* }
+                    Self { $($name: read(options, stringify!($name)).unwrap_or($default),)* }
+                }
+
+                /// Takes over the valid values that `options` has for these fields.
+                pub fn change(&mut self, options: &Options) {
+                    $(if let Some(value) = read(options, stringify!($name)) {
+                        self.$name = value;
+                    })*
+                }
+
+                /// Returns the value of an option; `None` if it is not one of these fields.
+                pub fn value(&self, name: &str) -> Option<serde_json::Value> {
+                    match name {
+                        $(stringify!($name) => Some(to_json(&self.$name)),)*
+                        _ => None,
+                    }
                 }
             }
         )+
@@ -62,11 +78,17 @@ macro_rules! options {
                 parse: |value| parse::<$type>(value).map(drop),
             },)*)+];
         }
+
+        #[doc(hidden)]
+        #[macro_export]
+        macro_rules! $describe {
+            $($(($name) => { concat!($($description, "\n"),+) };)*)+
+        }
     };
 }
 
 options! {
-    NodeConfig;
+    NodeConfig, describe_node_option;
     /// Options of the node process.
     NodeConfig {
         /// The address that clients and other nodes connect to.
@@ -102,13 +124,12 @@ options! {
         /// `false`, each transaction has its own.
         group_commit: bool = true, Bool;
         /// The maximum number of log entries between two snapshots. From 256 MiB of data, the
-        /// threshold is multiplied by size / 128 MiB, up to 65,000 entries. A snapshot is also
-        /// taken when the log since the last one has a sixth of the size of the data, but at least
-        /// 32 MiB.
+        /// threshold is multiplied by size / 128 MiB, up to 65,000 entries. The memory limit of
+        /// the log can trigger a snapshot earlier.
         snapshot_threshold: u32 = 1024, Integer(1, MAX_LOG_ENTRIES);
-        /// The maximum number of log entries that remain after a snapshot, for lagging nodes. In
-        /// memory they take at most a sixth of the size of the data, or 32 MiB if that is more. At
-        /// least `snapshot_threshold`, and raised with it.
+        /// The maximum number of log entries that remain after a snapshot, for lagging nodes. At
+        /// least `snapshot_threshold`, and raised with it. The memory limit of the log can leave
+        /// fewer.
         snapshot_trailing: u32 = 8192, Integer(4, MAX_LOG_ENTRIES);
         /// With `dynamic`, fewer log entries remain if they are larger than the snapshot.
         snapshot_trailing_strategy: TrailingStrategy = TrailingStrategy::Static,
@@ -167,7 +188,8 @@ options! {
         /// The minimum TLS version that is accepted.
         tls_min_version: TlsVersion = TlsVersion::Tls13, Keyword(TlsVersion::KEYWORDS);
         /// Only certificates with one of these names may change members and roles and copy
-        /// databases. If empty, all valid certificates may.
+        /// databases. `*.` at the start of a name stands for one label. If empty, all valid
+        /// certificates may.
         tls_admin: Vec<String> = Vec::new(), NamePatterns;
         /// The interval between checks for changed certificate files.
         tls_reload_interval: f64 = 10.0, Seconds(1.0, HOUR);
@@ -231,12 +253,13 @@ options! {
 }
 
 options! {
-    SupervisorOptions;
+    SupervisorOptions, describe_supervisor_option;
     /// Options of the supervisor, which starts and monitors the node process.
     SupervisorOptions {
         /// Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
         engine: Option<PathBuf> = None, Path;
-        /// The executable `dqlite`. By default it is searched for.
+        /// The executable `dqlite`. By default the supervisor searches `DQLITE_EXECUTABLE`, the
+        /// directory of the running executable and `PATH`; Python uses that of its package.
         executable: Option<PathBuf> = None, Path;
         /// The timeout for a node to start accepting connections. It is extended while the node
         /// loads its data.

@@ -6,8 +6,8 @@
 )]
 
 use dqlite_control::{
-    Answer, App, FromNode, HandedOver, LINE_BYTES_MAX, Member, Missing, Received, Refusal, Role,
-    RoleChange, Stage, State, ToNode, Tried, VERSION, read, write,
+    Answer, AnyToNode, App, FromNode, HandedOver, LINE_BYTES_MAX, Member, Missing, Received,
+    Refusal, Role, RoleChange, Stage, State, ToNode, Tried, VERSION, read, write,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
@@ -83,6 +83,15 @@ fn requests_have_the_published_shape() {
             leader_probe_limit: None,
         },
         &json!({"type": "set", "n": 5, "log_level": "debug"}),
+    );
+    let options = Map::from_iter([("log_level".to_owned(), json!("debug"))]);
+    golden(
+        &AnyToNode::Set { n: 5, options },
+        &json!({"type": "set", "n": 5, "log_level": "debug"}),
+    );
+    golden(
+        &AnyToNode::Other(ToNode::Ping { n: 5 }),
+        &json!({"type": "ping", "n": 5}),
     );
     golden(
         &ToNode::ReloadTls { n: 6 },

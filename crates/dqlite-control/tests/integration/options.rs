@@ -8,7 +8,7 @@
 use dqlite_control::Options;
 use dqlite_control::options::{
     Complaint, Id, InitialState, NodeConfig, SupervisorOptions, UnixSocket, ValueType, all, check,
-    find,
+    check_changes, find,
 };
 use serde_json::{Value, json};
 
@@ -306,6 +306,33 @@ fn listen_address_may_be_wildcard() {
     ] {
         let found = complaints(&json!({ "bind_address": address }));
         assert_eq!(found.is_empty(), is_valid, "{address}: {found:?}");
+    }
+}
+
+#[test]
+fn invalid_changes_are_rejected() {
+    let check = |options: Value| check_changes(options.as_object().unwrap());
+    for (name, value) in [
+        ("log_level", json!("loud")),
+        ("trace_sql", json!(1)),
+        ("slow_statement_ms", json!(-1)),
+        ("slow_statement_ms", json!(4_294_967_296_u64)),
+        ("leader_probe_limit", json!(0)),
+        ("leader_probe_limit", json!(257)),
+        ("leader_probe_limit", json!("10")),
+        ("voters", json!(3)),
+        ("no_option", json!(3)),
+    ] {
+        let reason = check(json!({ name: value })).unwrap_err();
+        assert!(
+            reason.starts_with(&format!("{name} = {value}: ")),
+            "{reason}"
+        );
+    }
+    assert!(check(json!({"trace_sql": "info", "slow_statement_ms": "x"})).is_err());
+    let options = NodeConfig::OPTIONS.iter();
+    for option in options.filter(|option| option.changes_at_runtime) {
+        check(json!({ option.name: option.default() })).unwrap();
     }
 }
 

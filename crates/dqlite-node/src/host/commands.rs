@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::command::Command;
-use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
+use crate::config::{ExtraConfig, NodeConfig};
 use crate::node_state::NodeState;
 use crate::replica::Replica;
 use crate::status;
@@ -21,11 +21,16 @@ pub(crate) struct CommandHandler {
 }
 
 impl CommandHandler {
-    pub(crate) fn new(state: &Arc<NodeState>, security: &Security, config: &NodeConfig) -> Self {
+    pub(crate) fn new(
+        state: &Arc<NodeState>,
+        security: &Security,
+        config: &NodeConfig,
+        extra: &ExtraConfig,
+    ) -> Self {
         Self {
             state: Arc::clone(state),
             security: security.clone(),
-            live: Arc::new(RuntimeOptions::new(config)),
+            live: Arc::new(RuntimeOptions::new(config, extra)),
         }
     }
 
@@ -42,8 +47,9 @@ impl CommandHandler {
                 let _ = tls::reload(&self.security, &self.state);
             }
             Command::Set { n, changes } => {
-                self.live.change(changes);
-                tracing::info!("changed while running: {changes:?}");
+                self.live.change(&changes);
+                let changes = Value::Object(changes);
+                tracing::info!("changed while running: {changes}");
                 self.reply(n, json!({}));
             }
             other => return Some(other),

@@ -62,7 +62,7 @@ pub async fn run(
 ) -> Result<Bye, HostError> {
     let security = Security::load(&config)?;
     let state = Arc::new(NodeState::new(events, &config.address, process.started));
-    let handler = CommandHandler::new(&state, &security, &config);
+    let handler = CommandHandler::new(&state, &security, &config, &extra);
     let (dir, plan) = open(&config).await?;
     dqlite_store::set_fallback_temp_directory(dir.path());
     let every = Duration::from_secs_f64(config.tls_reload_interval);

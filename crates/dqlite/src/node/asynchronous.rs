@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dqlite_control::{HandedOver, ToNode};
+use dqlite_control::{HandedOver, Options, ToNode};
 use serde_json::Value;
 
 use crate::node::Node;
@@ -89,8 +89,15 @@ impl Node {
 
     /// [`set`](Self::set).
     pub async fn set_async(&self, changes: &Changes, timeout: Duration) -> Result<(), NodeError> {
-        self.request(changes.request(), timeout, &mut AsyncWaiter)
-            .await
-            .map(drop)
+        self.set_options_async(changes.to_options(), timeout).await
+    }
+
+    /// [`set_options`](Self::set_options).
+    pub async fn set_options_async(
+        &self,
+        options: Options,
+        timeout: Duration,
+    ) -> Result<(), NodeError> {
+        self.set_with(options, timeout, &mut AsyncWaiter).await
     }
 }

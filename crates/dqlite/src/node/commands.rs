@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_control::{Answer, HandedOver, ToNode};
+use dqlite_control::options::check_changes;
+use dqlite_control::{Answer, AnyToNode, HandedOver, Options, ToNode};
 use serde_json::Value;
 
 use crate::node::Node;
@@ -13,10 +14,11 @@ use crate::wait::{BlockingWaiter, Waiter, block_on};
 /// The time for the reply after the timeout of a request: the node itself reports the timeout.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Options that can be changed while a node runs. `None` keeps the present value.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Options for [`Node::set`]. `None` keeps the present value. Programs may name all fields, so it
+/// gets no more; [`Node::set_options`] takes any option that can be changed at run time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Changes {
-    /// The least severe messages that are logged: `error`, `warn`, `info`, `debug` or `trace`.
+    /// The minimum log level: `error`, `warn`, `info`, `debug` or `trace`.
     pub log_level: Option<String>,
     /// The log level of executed statements, or `off`. Parameters are never logged.
     pub trace_sql: Option<String>,
@@ -27,15 +29,10 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Returns the message that changes these options.
-    pub(super) fn request(&self) -> impl FnOnce(u32) -> ToNode + use<> {
-        let changes = self.clone();
-        move |n| ToNode::Set {
-            n,
-            log_level: changes.log_level,
-            trace_sql: changes.trace_sql,
-            slow_statement_ms: changes.slow_statement_ms,
-            leader_probe_limit: changes.leader_probe_limit,
+    pub(super) fn to_options(&self) -> Options {
+        match serde_json::json!(self) {
+            Value::Object(options) => options,
+            _ => unreachable!("a struct is an object"),
         }
     }
 }
@@ -71,10 +68,8 @@ impl Node {
             deadline_ms,
         };
         let answer = self.request(request, timeout + REPLY_TIMEOUT, waiter);
-        serde_json::from_value(answer.await?).map_err(|reason| NodeError::Refused {
-            address: self.address().to_owned(),
-            code: "answer".into(),
-            text: format!("unreadable answer to handover: {reason}"),
+        serde_json::from_value(answer.await?).map_err(|reason| {
+            self.refused("answer", format!("unreadable answer to handover: {reason}"))
         })
     }
 
@@ -124,22 +119,37 @@ impl Node {
             .map(drop)
     }
 
-    /// Changes options of a running node. If one is invalid, none is changed and the error is
-    /// [`NodeError::Refused`]. A restarted process uses the options of the builder again.
+    /// Changes options of a running node by their names. The [table](crate::NodeBuilder#options)
+    /// says which can be changed; `null` keeps a value. If one is invalid, none is changed and the
+    /// error is [`NodeError::Refused`]. A restarted process uses the options of the builder again.
     ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # fn main() -> Result<(), dqlite::NodeError> {
     /// # let node = dqlite::Node::builder("127.0.0.1:9001", "data/n1").start()?;
-    /// let changes = dqlite::Changes {
-    ///     slow_statement_ms: Some(250),
-    ///     ..Default::default()
-    /// };
-    /// node.set(&changes, Duration::from_secs(5))?;
+    /// let options = [("slow_statement_ms".to_owned(), 250.into())];
+    /// node.set_options(options.into_iter().collect(), Duration::from_secs(5))?;
     /// # Ok(()) }
     /// ```
+    pub fn set_options(&self, options: Options, timeout: Duration) -> Result<(), NodeError> {
+        block_on(self.set_with(options, timeout, &mut BlockingWaiter(None)))
+    }
+
+    /// Like [`set_options`](Self::set_options), with typed values.
     pub fn set(&self, changes: &Changes, timeout: Duration) -> Result<(), NodeError> {
-        self.request_blocking(changes.request(), timeout).map(drop)
+        self.set_options(changes.to_options(), timeout)
+    }
+
+    pub(super) async fn set_with(
+        &self,
+        options: Options,
+        timeout: Duration,
+        waiter: &mut impl Waiter,
+    ) -> Result<(), NodeError> {
+        // An older executable would ignore the names that it cannot change.
+        check_changes(&options).map_err(|text| self.refused("bad_option", text))?;
+        let request = |n| AnyToNode::Set { n, options };
+        self.request(request, timeout, waiter).await.map(drop)
     }
 
     /// Changes the option `log_level`; see [`set`](Self::set).
@@ -160,9 +170,9 @@ impl Node {
     }
 
     /// Sends a request and waits for the reply.
-    pub(super) async fn request(
+    pub(super) async fn request<M: Into<AnyToNode>>(
         &self,
-        request: impl FnOnce(u32) -> ToNode,
+        request: impl FnOnce(u32) -> M,
         timeout: Duration,
         waiter: &mut impl Waiter,
     ) -> Result<Value, NodeError> {
@@ -180,16 +190,11 @@ impl Node {
             Some(None) => None,
             Some(Some(_)) => node.replies.remove(&n).flatten().map(Ok),
         };
-        let refused = |code: &str, text: String| NodeError::Refused {
-            address: self.address().to_owned(),
-            code: code.into(),
-            text,
-        };
         let answer = match waiter.wait(&self.shared, |_| deadline, reply).await {
             WaitResult::Found(answer) => answer?,
             WaitResult::TimedOut => {
                 self.shared.lock().replies.remove(&n);
-                return Err(refused("timeout", "no answer in time".into()));
+                return Err(self.refused("timeout", "no answer in time".into()));
             }
             WaitResult::Interrupted => {
                 self.shared.lock().replies.remove(&n);
@@ -198,7 +203,15 @@ impl Node {
         };
         match answer {
             Answer::Ok(value) => Ok(value),
-            Answer::Error(refusal) => Err(refused(&refusal.code, refusal.text)),
+            Answer::Error(refusal) => Err(self.refused(&refusal.code, refusal.text)),
+        }
+    }
+
+    fn refused(&self, code: &str, text: String) -> NodeError {
+        NodeError::Refused {
+            address: self.address().to_owned(),
+            code: code.into(),
+            text,
         }
     }
 }

@@ -4,7 +4,6 @@ mod methods;
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::time::Duration;
 
 use dqlite_control::options::all;
 use dqlite_control::{App, Options};
@@ -98,12 +97,9 @@ impl NodeBuilder {
 
     /// Sets a path. The messages to the node are UTF-8, so `build` must reject any other path: it
     /// is stored as a list of bytes, which is not valid.
-    fn path(self, name: &str, path: &Path) -> Self {
+    fn path(self, name: &str, path: impl AsRef<Path>) -> Self {
+        let path = path.as_ref();
         let bytes = || path.as_os_str().as_bytes().into();
         self.option(name, path.to_str().map_or_else(bytes, Value::from))
     }
-}
-
-fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
