@@ -65,6 +65,26 @@ fn node(directory: &TempDir, options: impl FnOnce(NodeBuilder) -> NodeBuilder) -
     (builder.build().unwrap(), admin)
 }
 
+/// The metrics without a sample: their place is missing in the status document.
+fn metrics_without_samples(admin: &str) -> Vec<String> {
+    let (_, metrics) = get(admin, "/metrics");
+    let types = metrics.lines().filter_map(|it| it.strip_prefix("# TYPE "));
+    let names = types.map(|line| line.split_once(' ').unwrap().0);
+    let labelled = [
+        "dqlite_bytes_total{direction=\"in\"}",
+        "dqlite_bytes_total{direction=\"out\"}",
+        "dqlite_statements_interrupted_total{reason=\"interrupts\"}",
+        "dqlite_statements_interrupted_total{reason=\"timeouts\"}",
+        "dqlite_statements_interrupted_total{reason=\"abandoned\"}",
+    ];
+    let has_sample = |name: &str| {
+        let sample = |end: &&str| metrics.contains(&format!("\n{name}{end}"));
+        [" ", "{", "_count{"].iter().any(sample)
+    };
+    let missing = names.chain(labelled).filter(|name| !has_sample(name));
+    missing.map(str::to_owned).collect()
+}
+
 #[test]
 fn one_node_answers_all_paths() {
     let directory = tempfile::tempdir().unwrap();
@@ -122,6 +142,15 @@ fn members_and_leader_are_watched() {
     let leader = cluster.wait_for_leader().unwrap();
     let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
     assert_eq!(get(&admins[leader], "/leader").0, 200);
+    let mut connection = cluster.node(leader).connect_blocking("app").unwrap();
+    connection.execute("CREATE TABLE t (a)", ()).unwrap();
+    let sampled = || {
+        let missing = metrics_without_samples(&admins[leader]);
+        // This cluster has no certificates; `test_alert_rules.py` checks their metric.
+        let is_complete = missing == ["dqlite_tls_certificate_expiry_timestamp_seconds"];
+        is_complete.then_some(()).ok_or(missing)
+    };
+    await_that("a sample of each metric", sampled).unwrap();
     let refused = healthcheck(&admins[other], &["--leader"]);
     let text = String::from_utf8(refused.stderr).unwrap();
     assert!(

@@ -1,4 +1,7 @@
 //! Renders the status document as metrics in the text format of Prometheus. No I/O.
+//!
+//! Each metric has its `HELP` and `TYPE` even without a sample. So a test can check against a real
+//! cluster that the document has all places that are named here.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -38,8 +41,8 @@ process_threads | gauge | /process/threads | Threads of the process.";
 
 /// Gauges of each member: name, place in the member, description. What is unknown has no sample.
 const OF_MEMBERS: &str = "\
-dqlite_member_online | /online | 1 if it answers.
-dqlite_member_last_contact_seconds | /last_contact_s | Time since its last answer.
+dqlite_member_online | /online | 1 if it responds.
+dqlite_member_last_contact_seconds | /last_contact_s | Time since its last response.
 dqlite_member_latency_seconds | /latency_ms | Duration of a request to it.
 dqlite_member_position | /position | Last entry on its disk.
 dqlite_member_lag_entries | /lag | Committed entries that it lacks.
@@ -94,10 +97,9 @@ type Sample = (String, f64);
 pub(super) fn render(document: &Value) -> String {
     let mut text = Text::default();
     for line in SINGLE.lines() {
-        if let [name, kind, place, help] = line.split(" | ").collect::<Vec<_>>()[..] {
-            let value = document.pointer(place).and_then(number);
-            text.add(name, kind, help, value.map(|value| (String::new(), value)));
-        }
+        let [name, kind, place, help] = columns(line);
+        let value = document.pointer(place).and_then(number);
+        text.add(name, kind, help, value.map(|value| (String::new(), value)));
     }
     add_identity(&mut text, document);
     add_states(&mut text, document);
@@ -113,6 +115,11 @@ pub(super) fn render(document: &Value) -> String {
     add_databases(&mut text, document);
     add_statements(&mut text, &document["statements"]);
     text.0
+}
+
+fn columns<const N: usize>(row: &str) -> [&str; N] {
+    let columns: Vec<&str> = row.split(" | ").collect();
+    columns.try_into().expect("a row has all columns")
 }
 
 fn add_identity(text: &mut Text, document: &Value) {
@@ -184,7 +191,7 @@ fn add_states(text: &mut Text, document: &Value) {
             "1 if the node knows the leader.",
             !leader.is_null(),
         ),
-        ("dqlite_is_leader", "1 if the node leads.", leads),
+        ("dqlite_is_leader", "1 if the node is the leader.", leads),
         (
             "dqlite_cluster_healthy",
             "1 if the diagnosis is healthy.",
@@ -197,9 +204,7 @@ fn add_states(text: &mut Text, document: &Value) {
 
 fn add_members(text: &mut Text, document: &Value) {
     for line in OF_MEMBERS.lines() {
-        let [name, place, help] = line.split(" | ").collect::<Vec<_>>()[..] else {
-            continue;
-        };
+        let [name, place, help] = columns(line);
         let samples = list(&document["members"]).iter().filter_map(|member| {
             let value = match member.pointer(place)? {
                 Value::String(state) => truth(state == "ok"),
@@ -249,12 +254,9 @@ fn add_statements(text: &mut Text, statements: &Value) {
 struct Text(String);
 
 impl Text {
-    /// Adds a metric with its samples; nothing if there are none.
+    /// Adds a metric with its samples.
     fn add(&mut self, name: &str, kind: &str, help: &str, all: impl IntoIterator<Item = Sample>) {
-        let mut all = all.into_iter().peekable();
-        if all.peek().is_some() {
-            self.head(name, kind, help);
-        }
+        self.head(name, kind, help);
         for (labels, value) in all {
             self.sample(name, &labels, &value);
         }
@@ -352,7 +354,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|found| found == line), "{line}\n{text}");
         }
-        for unknown in ["dqlite_connections", "lag_entries{address=\"h:1\""] {
+        for unknown in ["\ndqlite_connections", "lag_entries{address=\"h:1\""] {
             assert!(!text.contains(unknown), "{text}");
         }
     }
