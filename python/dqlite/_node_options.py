@@ -48,13 +48,12 @@ class NodeOptions(TypedDict, total=False):
         `false`, each transaction has its own.
     snapshot_threshold: integer, 1 to 130000; default 1024
         The maximum number of log entries between two snapshots. From 256 MiB of data, the
-        threshold is multiplied by size / 128 MiB, up to 65,000 entries. A snapshot is also
-        taken when the log since the last one has a sixth of the size of the data, but at least
-        32 MiB.
+        threshold is multiplied by size / 128 MiB, up to 65,000 entries. The memory limit of the
+        log can trigger a snapshot earlier.
     snapshot_trailing: integer, 4 to 130000; default 8192
-        The maximum number of log entries that remain after a snapshot, for lagging nodes. In
-        memory they take at most a sixth of the size of the data, or 32 MiB if that is more. At
-        least `snapshot_threshold`, and raised with it.
+        The maximum number of log entries that remain after a snapshot, for lagging nodes. At
+        least `snapshot_threshold`, and raised with it. The memory limit of the log can leave
+        fewer.
     snapshot_trailing_strategy: static, dynamic; default static
         With `dynamic`, fewer log entries remain if they are larger than the snapshot.
     copy_above_bytes: integer, 65536 to 524288000; default 268435456
@@ -112,7 +111,8 @@ class NodeOptions(TypedDict, total=False):
         The minimum TLS version that is accepted.
     tls_admin: list of names, IP addresses or *.DOMAIN
         Only certificates with one of these names may change members and roles and copy
-        databases. If empty, all valid certificates may.
+        databases. `*.` at the start of a name stands for one label. If empty, all valid
+        certificates may.
     tls_reload_interval: seconds, 1 to 3600; default 10
         The interval between checks for changed certificate files.
     tls_max_stream_age: seconds, 0 to 31536000; default 86400
@@ -169,7 +169,8 @@ class NodeOptions(TypedDict, total=False):
     engine: path
         Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
-        The executable `dqlite`. By default it is searched for.
+        The executable `dqlite`. By default the supervisor searches `DQLITE_EXECUTABLE`, the
+        directory of the running executable and `PATH`; Python uses that of its package.
     start_timeout: seconds, 0.001 to 86400; default 30
         The timeout for a node to start accepting connections. It is extended while the node
         loads its data.

@@ -44,7 +44,8 @@ impl NodeBuilder {
         fn group_commit(group: bool) => option(group_commit);
         fn snapshot_threshold(entries: u32) => option(snapshot_threshold);
         fn snapshot_trailing(entries: u32) => option(snapshot_trailing);
-        fn snapshot_trailing_strategy(strategy: TrailingStrategy) => option(snapshot_trailing_strategy);
+        fn snapshot_trailing_strategy(strategy: TrailingStrategy)
+            => option(snapshot_trailing_strategy);
         fn snapshot_compression(compress: bool) => option(snapshot_compression);
         fn copy_above_bytes(bytes: u32) => option(copy_above_bytes);
         fn copy_bytes_per_second(bytes: u64) => option(copy_bytes_per_second);
