@@ -15,7 +15,7 @@ pub enum Library {
     Uv,
     /// SQLite.
     Sqlite,
-    /// LZ4. Only the unmodified node of the tests links it.
+    /// LZ4. Only the upstream node of the tests links it.
     Lz4,
     /// xxHash, which LZ4 needs.
     Xxhash,

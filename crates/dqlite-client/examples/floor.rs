@@ -1,4 +1,4 @@
-//! Measures the overhead of the client against an unmodified engine:
+//! Measures the overhead of the client against an upstream node:
 //!
 //! - a point query, compared with a plain socket that sends the same bytes;
 //! - the CPU time of reading 100,000 rows, compared with that of the engine.

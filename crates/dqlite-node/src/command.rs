@@ -13,7 +13,7 @@ pub enum Command {
         n: Option<u32>,
         /// Transfer leadership and role first.
         handover: bool,
-        /// Time limit of the whole stop.
+        /// Timeout of the whole stop.
         deadline: Duration,
     },
     /// The application that started the node is gone: stop within three seconds.
@@ -24,7 +24,7 @@ pub enum Command {
         n: u32,
         /// Transfer the role, too.
         roles: bool,
-        /// Time limit.
+        /// Timeout.
         deadline: Duration,
     },
     /// Report the status.
@@ -36,7 +36,7 @@ pub enum Command {
     Leave {
         /// Repeated in the reply.
         n: u32,
-        /// Time limit.
+        /// Timeout.
         deadline: Duration,
     },
     /// Read certificates and keys again.

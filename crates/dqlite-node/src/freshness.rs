@@ -27,7 +27,7 @@ use crate::tls::Security;
 
 /// Pause between two questions while somebody wants to know.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Time limit of a question, and for applying what it has shown.
+/// Timeout of a question, and for applying what it has shown.
 const LIMIT: Duration = Duration::from_millis(500);
 /// The leader answers its followers when it knows more than it knew this long ago.
 const LEADER_AGE: Duration = Duration::from_millis(20);
@@ -134,7 +134,7 @@ struct PeerPosition {
 }
 
 /// Asks another node. It answers at once if `max_age` is zero; otherwise when its databases are at
-/// most so old, or after the time limit.
+/// most so old, or after the timeout.
 async fn ask(
     own: (&Security, Option<ClusterId>),
     address: &str,

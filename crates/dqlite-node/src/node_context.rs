@@ -20,7 +20,7 @@ use crate::storage::data_dir::DataDir;
 use crate::tls::Security;
 use dqlite_control::Missing;
 
-/// Time limit of one request to another node.
+/// Timeout of one request to another node.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The running node, shared by its loops.

@@ -1,7 +1,7 @@
 //! Features of our gateway beyond the protocol. Other clients do not see them.
 //!
 //! A server answers CLIENT with WELCOME, whose only number is a heartbeat time that clients ignore.
-//! Unmodified servers send 15000. Our gateway sends the same in the lower half, and a mark and its
+//! Upstream servers send 15000. Our gateway sends the same in the lower half, and a mark and its
 //! capabilities in the upper half:
 //!
 //! ```text
@@ -11,7 +11,7 @@
 //! +---------------+---------------+-------------------------------+
 //! ```
 //!
-//! The flags of an OPEN, which unmodified servers ignore, have the same form.
+//! The flags of an OPEN, which upstream servers ignore, have the same form.
 
 /// The heartbeat time of every server.
 pub const HEARTBEAT_MS: u32 = 15_000;
@@ -33,7 +33,7 @@ impl Capabilities {
     /// The features of our gateway.
     pub const OURS: Self = Self(INTERRUPT | FILES | BATCHES);
 
-    /// Decodes the number of a WELCOME. An unmodified server has no features.
+    /// Decodes the number of a WELCOME. An upstream server has no features.
     ///
     /// ```
     /// use dqlite_proto::Capabilities;

@@ -33,7 +33,7 @@ pub enum Value {
     UnixTime(i64),
     /// x
     Iso8601(String),
-    /// A value of a column declared BOOLEAN; the raw integer. Unmodified servers send 0 for NULL.
+    /// A value of a column declared BOOLEAN; the raw integer. Upstream servers send 0 for NULL.
     Boolean(u64),
 }
 
@@ -74,9 +74,9 @@ pub enum ValueRef<'a> {
     Null,
     /// Seconds since 1970, from a column declared DATE, DATETIME or TIMESTAMP.
     UnixTime(i64),
-    /// A time as text, from such a column. Unmodified servers send `""` for NULL.
+    /// A time as text, from such a column. Upstream servers send `""` for NULL.
     Iso8601(&'a [u8]),
-    /// A value of a column declared BOOLEAN; the raw integer. Unmodified servers send 0 for NULL.
+    /// A value of a column declared BOOLEAN; the raw integer. Upstream servers send 0 for NULL.
     Boolean(u64),
 }
 

@@ -21,7 +21,7 @@ const ANSWER_FACTOR: u32 = 4;
 /// The log is not kept for a follower that gets no further for so long.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Flags in the answers of our followers. Unmodified nodes send none, and ignore them.
+/// Flags in the answers of our followers. Upstream nodes send none, and ignore them.
 pub(crate) mod features {
     /// It returns the leader's stamps, in the bits above this one.
     pub(crate) const STAMPS: u64 = 1 << 39;

@@ -1,4 +1,4 @@
-//! Programs that run an unmodified libdqlite: the locked version, and the old one of this machine.
+//! Programs that run an upstream libdqlite: the locked version, and the old one of this machine.
 
 use std::fs;
 use std::io;

@@ -4,11 +4,11 @@
 //! |---|---|
 //! | [`fake_server`] | a server without an engine; a script determines each byte |
 //! | [`cluster`] | real node processes, and functions that kill, pause and replace the leader |
-//! | [`engine`](mod@engine) | programs that run an unmodified libdqlite |
+//! | [`engine`](mod@engine) | programs that run an upstream libdqlite |
 //! | [`chaos`] | faults of nodes and networks while clients work, and checks of what these saw |
-//! | [`crash_inputs`] | inputs that crash or block an unmodified node |
+//! | [`crash_inputs`] | inputs that crash or block an upstream node |
 //! | [`sqlite_reader`] | an independent SQLite that reads database files |
-//! | [`stock_cluster`] | nodes of the unmodified engine, for comparison |
+//! | [`stock_cluster`] | nodes of the upstream node, for comparison |
 //! | [`certificates`] | certificate authorities and certificates |
 //! | [`raw_client`] | a client that sends any message |
 //! | [`ports`] | free ports |

@@ -183,7 +183,7 @@ symbols! {
     ) -> c_int;
     /// Starts the node and returns when the engine's loop runs.
     required since (1, 0, 0) fn dqlite_node_start(node: *mut Node) -> c_int;
-    /// Stops the node and joins the engine's thread. There is no time limit.
+    /// Stops the node and joins the engine's thread. There is no timeout.
     required since (1, 0, 0) fn dqlite_node_stop(node: *mut Node) -> c_int;
     /// The text of the last failure. It may be empty, and the node may be null.
     required since (1, 0, 0) fn dqlite_node_errmsg(node: *mut Node) -> *const c_char;

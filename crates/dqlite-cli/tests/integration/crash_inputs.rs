@@ -1,8 +1,8 @@
-//! Inputs that crash, block or compromise an unmodified node, sent to our nodes. No node may crash,
+//! Inputs that crash, block or compromise an upstream node, sent to our nodes. No node may crash,
 //! the reply must be the expected one, and other clients must be able to write.
 //!
 //! Inputs that need gigabytes or minutes are not tests: `make poison` sends them, and shows the
-//! effect on an unmodified engine.
+//! effect on an upstream node.
 
 use std::collections::BTreeSet;
 

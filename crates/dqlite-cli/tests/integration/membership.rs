@@ -726,7 +726,7 @@ fn unresponsive_member_does_not_block_cluster() {
     let leader = (0..3)
         .find(|index| fleet.nodes[*index].is_leader())
         .unwrap();
-    // It accepts connections and sends nothing. An unmodified engine would wait 50 s for it and
+    // It accepts connections and sends nothing. An upstream node would wait 50 s for it and
     // refuse all other changes meanwhile.
     fleet.signal(spare, Signal::SIGSTOP);
     let (at, begun) = (fleet.nodes[leader].address(), Instant::now());

@@ -20,7 +20,7 @@ const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 /// Set in the process that acts as the application.
 const ROLE: &str = "ORPHAN_TEST_APPLICATION";
 const DIRECTORY: &str = "ORPHAN_TEST_DIRECTORY";
-/// A node that does not notice the end of its application would live for ever.
+/// A node that does not notice the end of its application would live forever.
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Starts a copy of this test as the application, with its nodes in `dir`. Returns it with the

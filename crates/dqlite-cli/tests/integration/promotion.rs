@@ -22,7 +22,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
-/// Shorter than the 50 s for which an unmodified engine would refuse every other change.
+/// Shorter than the 50 s for which an upstream node would refuse every other change.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A proxy in front of a node that reads the bytes of raft streams and drops them. It forwards all

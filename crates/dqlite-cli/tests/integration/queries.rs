@@ -1,4 +1,4 @@
-//! Queries get the replies of an unmodified server, and see whole states in their order.
+//! Queries get the replies of an upstream server, and see whole states in their order.
 
 #![expect(
     clippy::unwrap_used,
@@ -23,7 +23,7 @@ fn start(size: usize) -> Cluster {
     Cluster::start(Path::new(EXECUTABLE), size).unwrap()
 }
 
-/// Our node and an unmodified one, with a connection to each.
+/// Our node and an upstream one, with a connection to each.
 struct Pair {
     ours: RawClient,
     stock: RawClient,
@@ -52,7 +52,7 @@ impl Pair {
             client.send(std::slice::from_ref(request)).unwrap();
             client.reply().unwrap()
         });
-        // An unmodified server leaves the names of the columns in front of a failure.
+        // An upstream server leaves the names of the columns in front of a failure.
         match stock.failure() {
             None => assert_eq!(ours, stock, "{request:?}"),
             failure => assert_eq!(ours.failure(), failure, "{request:?}"),
@@ -84,7 +84,7 @@ fn value(random: &mut Rng) -> String {
 
 fn write(random: &mut Rng) -> String {
     let id = random.u8(0..60);
-    // An unmodified server ends if a value does not fit BOOLEAN or DATETIME.
+    // An upstream server ends if a value does not fit BOOLEAN or DATETIME.
     let date = ["1767323045", "'2026-01-02 03:04:05'"][random.usize(0..2)];
     let [a, t, r] = [(); 3].map(|()| value(random));
     let values = format!("{a}, {}, {date}, {t}, {r}", random.u8(0..3));
@@ -170,7 +170,7 @@ fn prepared_queries_take_parameters() {
     }
     let four = Params::try_from([ValueRef::Null; 4].as_slice()).unwrap();
     let params = four.as_ref();
-    // An unmodified server reports an I/O error here.
+    // An upstream server reports an I/O error here.
     pair.ours
         .send(&[Request::Query { statement, params }])
         .unwrap();
@@ -180,7 +180,7 @@ fn prepared_queries_take_parameters() {
     );
     pair.assert_equal(&Request::Finalize { statement });
     let params = ParamsRef::NONE;
-    // An unmodified server may not survive this.
+    // An upstream server may not survive this.
     pair.ours
         .send(&[Request::Query { statement, params }])
         .unwrap();

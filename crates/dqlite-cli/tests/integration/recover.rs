@@ -1,4 +1,4 @@
-//! Disasters: nodes are lost for ever, addresses change, directories are mixed up or damaged.
+//! Disasters: nodes are lost permanently, addresses change, directories are mixed up or damaged.
 
 #![expect(
     clippy::unwrap_used,

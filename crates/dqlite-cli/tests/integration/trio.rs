@@ -28,7 +28,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 const ROW_BYTES: i64 = 100_000;
 /// Entries between two snapshots, and behind one.
 const SNAPSHOTS: (u32, u32) = (16, 32);
-/// Unmodified nodes have no failure detector, and need more patience on a busy machine.
+/// Upstream nodes have no failure detector, and need more patience on a busy machine.
 const LATENCY_MS: u32 = 60;
 
 /// What runs a node.
@@ -137,7 +137,7 @@ impl Trio {
         }
     }
 
-    /// Stops a node as its operator would. An unmodified one has no handover, and is killed.
+    /// Stops a node as its operator would. An upstream one has no handover, and is killed.
     pub(crate) fn stop(&mut self, index: usize) {
         match self.processes[index].take().unwrap() {
             Process::Supervised(node) => drop(node.stop().unwrap()),

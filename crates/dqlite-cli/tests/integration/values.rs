@@ -1,4 +1,4 @@
-//! Values and sizes that an unmodified server changes or does not survive.
+//! Values and sizes that an upstream server changes or does not survive.
 
 #![expect(
     clippy::unwrap_used,
@@ -131,7 +131,7 @@ fn wide_rows_fit_into_reply() {
             assert_eq!(row.get_ref(499).unwrap(), ValueRef::Integer(499));
         }
     }
-    // The smallest width that always crashes an unmodified engine.
+    // The smallest width that always crashes an upstream node.
     let sure = format!("SELECT {}", columns(508));
     for _ in 0..25 {
         assert_eq!(served.cells(&sure).last(), Some(&Value::Integer(507)));

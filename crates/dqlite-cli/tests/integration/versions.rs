@@ -1,4 +1,4 @@
-//! Our nodes in one cluster with unmodified ones, and with those of the released commit.
+//! Our nodes in one cluster with upstream ones, and with those of the released commit.
 
 use crate::trio::{Program, Trio};
 

@@ -125,7 +125,7 @@ impl ProbeAttempt {
         Ok(())
     }
 
-    /// The result when the time limit has passed.
+    /// The result when the timeout has passed.
     pub(crate) fn timed_out(&self) -> ProbeEnd {
         let text = match self.state {
             AttemptState::Resolving(..) => "the name was not resolved in time",

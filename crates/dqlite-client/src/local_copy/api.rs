@@ -14,10 +14,10 @@ use crate::local_copy::fetch::{CopyRequest, Progress};
 
 /// Creates local copies of the configured database; see the [module page](crate::local_copy).
 ///
-/// Clones share the latest copy. Callers that need a newer one wait until it is complete. With tokio,
-/// the work runs on the thread pool for blocking calls, and dropping the future cancels the copy.
-/// The configuration's `connect_timeout` limits the search for a node, its `timeout` each wait for
-/// data.
+/// Clones share the latest copy. Callers that need a newer one wait until it is complete. With
+/// tokio, the work runs on the thread pool for blocking calls, and dropping the future cancels the
+/// copy. The configuration's `connect_timeout` limits the search for a node, its `timeout` each
+/// wait for data.
 ///
 #[doc = example! {
     tokio:

@@ -97,7 +97,7 @@ impl Options {
         self
     }
 
-    /// The time limit for getting a connection, including the time to open one.
+    /// The timeout for getting a connection, including the time to open one.
     #[must_use]
     pub const fn with_acquire_timeout(mut self, timeout: Duration) -> Self {
         self.acquire_timeout = timeout;

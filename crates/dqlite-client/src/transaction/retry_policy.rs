@@ -37,7 +37,7 @@ pub struct Policy {
     pub behavior: Behavior,
     /// The maximum number of attempts.
     pub attempts: u32,
-    /// The time limit of all attempts together. It also ends running statements.
+    /// The timeout of all attempts together. It also ends running statements.
     pub timeout: Duration,
     /// True if an attempt can find out whether an earlier one took effect.
     pub has_token: bool,
@@ -70,7 +70,7 @@ impl Policy {
         self
     }
 
-    /// Sets the time limit of all attempts together.
+    /// Sets the timeout of all attempts together.
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;

@@ -26,7 +26,7 @@ const USER_TIMEOUT: Duration = Duration::from_secs(
 /// The maximum length of a Unix socket path.
 const MAX_SOCKET_PATH: usize = 107;
 
-/// The time limit for connecting to one address.
+/// The timeout for connecting to one address.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The socket addresses of a host, in order.
@@ -121,7 +121,7 @@ pub(crate) fn set_socket_options(socket: &SockRef<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Acknowledges received data immediately. Unmodified servers send the next part of a reply only
+/// Acknowledges received data immediately. Upstream servers send the next part of a reply only
 /// after the acknowledgement, which the kernel delays by 40 ms. The kernel soon resets the option,
 /// so it is set before each read.
 pub(crate) fn set_quick_ack(socket: &SockRef<'_>) {

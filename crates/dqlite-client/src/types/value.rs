@@ -298,7 +298,7 @@ impl<T: FromValue> FromValue for Option<T> {
 
     fn from_value(value: ValueRef<'_>) -> Option<Self> {
         match value {
-            // Unmodified servers send NULL of a date column as an empty date.
+            // Upstream servers send NULL of a date column as an empty date.
             ValueRef::Null | ValueRef::Iso8601(b"") => Some(None),
             value => T::from_value(value).map(Some),
         }

@@ -114,7 +114,7 @@ async fn refinery_migrations_run_once() {
         let runner = Runner::new(&more).set_abort_missing(false);
         let deadline = Instant::now() + LONG;
         while let Err(error) = runner.run_async(&mut connection).await {
-            // An unmodified engine does not wait for the write lock.
+            // An upstream node does not wait for the write lock.
             assert!(Instant::now() < deadline, "{error:?}");
         }
     };

@@ -1,4 +1,4 @@
-//! Tests with unmodified engines: the bundled version, and version 1.11 of the distribution, which
+//! Tests with upstream nodes: the bundled version, and version 1.11 of the distribution, which
 //! supports fewer requests.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -101,7 +101,7 @@ fn values_round_trip() {
         assert_eq!(rows[4].get::<Option<String>>("s").unwrap(), None);
         let done = connection.execute("DELETE FROM t WHERE i < 1", ()).unwrap();
         assert_eq!(done.rows_affected, 3);
-        // More than one message. Unmodified servers delay the next one until the previous one is
+        // More than one message. Upstream servers delay the next one until the previous one is
         // acknowledged.
         let sql = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 20000) \
                     SELECT x FROM c";

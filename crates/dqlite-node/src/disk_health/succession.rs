@@ -15,7 +15,7 @@ pub const MAX_TEST_TIME: Duration = Duration::from_millis(250);
 pub enum Report {
     /// Its disk has no problem, has just passed a test, and has the log up to this entry.
     Sound(u64),
-    /// It is unmodified or of an earlier version, and cannot tell.
+    /// It is upstream or of an earlier version, and cannot tell.
     Unknown,
     /// Its disk is full, but it may still vote.
     Full,

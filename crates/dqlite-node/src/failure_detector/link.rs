@@ -19,7 +19,7 @@ use crate::peer::client::{PeerClient, PeerError, Stream};
 use crate::peer::link_protocol::{Activity, MESSAGE_BYTES, SCHEMA, answered, question};
 use crate::time::{micros, process_time};
 
-/// Time limit for opening a link.
+/// Timeout for opening a link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time before a failed link is opened again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);

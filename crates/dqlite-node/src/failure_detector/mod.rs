@@ -12,13 +12,13 @@
 //! the node still answers on its other threads. While the other node is alive, and
 //! either side is busy, the time without raft messages hardly counts. If nothing proves that, it
 //! counts in full: a frozen leader is replaced, and a leader that is cut off steps down, as with an
-//! unmodified node.
+//! upstream node.
 //!
 //! When a process ends, the kernel closes its connections and its port at once. The followers then
 //! do not wait for the timeout. They do the same for a leader that was silent for the mean
 //! timeout, because raft's random timeouts sometimes need several elections; see [`election`].
 //!
-//! An unmodified node has no such link, so nothing explains its silence.
+//! An upstream node has no such link, so nothing explains its silence.
 
 pub(crate) mod detector;
 mod election;

@@ -31,7 +31,7 @@ pub struct Answer {
     pub metadata: Option<Metadata>,
     /// How long it took to answer.
     pub took: Duration,
-    /// `None` for an older or unmodified node.
+    /// `None` for an older or upstream node.
     pub report: Option<Report>,
 }
 

@@ -45,7 +45,7 @@ where
     Asked: Future<Output = Result<Answer, Silence>> + Send + 'static,
 {
     /// Begins with the nodes at `seeds`. `ask` gets a canonical address and the commit timeout for
-    /// STATUS. It must have a time limit, and request the view after the status.
+    /// STATUS. It must have a timeout, and request the view after the status.
     pub fn new<'a>(seeds: impl IntoIterator<Item = &'a str>, ask: Ask) -> Self {
         Self {
             ask,

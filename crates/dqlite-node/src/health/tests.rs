@@ -19,7 +19,7 @@ struct Cluster(Arc<Mutex<BTreeMap<String, Node>>>);
 
 struct Node {
     view: NodeView,
-    /// Null for an unmodified node.
+    /// Null for an upstream node.
     document: Value,
     silence: Option<SilenceKind>,
     commits: usize,

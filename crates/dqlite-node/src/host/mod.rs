@@ -53,7 +53,7 @@ pub struct ProcessResources {
 ///
 /// Returns after a requested stop, or with the reason why the node cannot start or continue. Every
 /// socket and the lock are then released, unless raft did not stop in time. It then
-/// keeps a thread for ever, so the process must exit without waiting for it.
+/// keeps a thread forever, so the process must exit without waiting for it.
 pub async fn run(
     (config, extra): (NodeConfig, ExtraConfig),
     process: ProcessResources,

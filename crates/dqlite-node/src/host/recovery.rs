@@ -25,7 +25,7 @@ use crate::storage::integrity::{self, Damage};
 use crate::time::unix_ms;
 use crate::tls::Security;
 
-/// Time limit for finding the other members again.
+/// Timeout for finding the other members again.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a power failure the other members start at the same time, and elect a leader first.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use crate::command::{Bye, Command};
 use crate::host::commands::CommandHandler;
 use crate::node_state::NodeState;
 
-/// The time limits of the steps of a stop.
+/// The timeouts of the steps of a stop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StopPlan {
     pub(crate) handover: Option<Duration>,

@@ -16,7 +16,7 @@ use crate::membership::vacancy::Vacancy;
 use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
 use crate::peer::client::PeerError;
 
-/// Time limit of a change that does not wait for a node to catch up.
+/// Timeout of a change that does not wait for a node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer promotion is reported.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);

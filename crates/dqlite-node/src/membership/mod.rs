@@ -36,7 +36,7 @@ use crate::peer::ClusterView;
 use crate::peer::affiliation::Standing;
 use crate::peer::client::PeerError;
 
-/// Time limit of a change that does not wait for a node to catch up.
+/// Timeout of a change that does not wait for a node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A promotion waits until the new voter has caught up.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -95,7 +95,7 @@ impl Affiliation {
         self.standing()
     }
 
-    /// Waits for the first comparison with the peers, which has a time limit.
+    /// Waits for the first comparison with the peers, which has a timeout.
     pub(crate) async fn checked(&self) -> Standing {
         self.standing_after(&Standing::Unchecked).await
     }

@@ -1,7 +1,7 @@
 //! Authorises incoming raft streams.
 //!
 //! A stream names an id and an address. The own list of members may be out of date, so it cannot be
-//! the only source: the stream that would bring the new list would be refused for ever. The first
+//! the only source: the stream that would bring the new list would be refused forever. The first
 //! matching rule decides:
 //!
 //! | if | then |
@@ -27,7 +27,7 @@ use super::log_limiter::LogLimiter;
 use crate::config::address::canonical;
 use crate::tls::Security;
 
-/// Time limit of one request.
+/// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the leader's list is reused.
 const MEMBERS_LIFETIME: Duration = Duration::from_secs(1);

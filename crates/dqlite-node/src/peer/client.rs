@@ -94,7 +94,7 @@ impl PeerClient {
         self.call_within(request, self.limit).await
     }
 
-    /// The same with another time limit.
+    /// The same with another timeout.
     pub(crate) async fn call_within(
         &mut self,
         request: &Request<'_>,

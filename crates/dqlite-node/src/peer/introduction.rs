@@ -6,7 +6,7 @@
 //! u64 1 if the recipient has answered
 //! ```
 //!
-//! The first two fields are those of CONNECT. Unmodified and earlier nodes send only these, and
+//! The first two fields are those of CONNECT. Upstream and earlier nodes send only these, and
 //! ignore the rest.
 
 use dqlite_proto::encoding::{WORD, put_text, put_u64};

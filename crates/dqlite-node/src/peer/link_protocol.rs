@@ -2,8 +2,8 @@
 //!
 //! A link is a connection to another node. Its first request is a HEARTBEAT with an
 //! [introduction](super::introduction); this makes it a link. After that each HEARTBEAT
-//! with one word is answered by a WELCOME with one word. Raft is not involved. Unmodified
-//! clients do not send HEARTBEAT, and unmodified nodes never get one, because WELCOME tells them
+//! with one word is answered by a WELCOME with one word. Raft is not involved. Upstream
+//! clients do not send HEARTBEAT, and upstream nodes never get one, because WELCOME tells them
 //! apart beforehand.
 
 use dqlite_proto::{Header, RequestKind, ResponseKind};

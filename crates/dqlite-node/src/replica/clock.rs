@@ -47,7 +47,7 @@ pub(crate) struct RaftTimes {
 }
 
 impl RaftTimes {
-    /// Unmodified nodes derive them from the latency in the same way.
+    /// Upstream nodes derive them from the latency in the same way.
     pub(crate) fn new(network_latency_ms: u32) -> Self {
         let latency = Duration::from_millis(network_latency_ms.into());
         Self {

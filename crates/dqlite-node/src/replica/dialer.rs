@@ -29,7 +29,7 @@ use crate::tls::Security;
 
 /// A lost packet costs a second, so a new attempt is as good as a longer wait.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pauses after a failure, in addition to raft's own. Each attempt asks for a name anew.
+/// The pauses after a failure, in addition to raft's own. Each attempt resolves the name again.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(200);
 const KEEPALIVE: Duration = Duration::from_secs(3);

@@ -159,7 +159,7 @@ impl Replica {
         self.view().members
     }
 
-    /// The leader and the members. Like an unmodified node, only a voter names a leader: the others
+    /// The leader and the members. Like an upstream node, only a voter names a leader: the others
     /// do not notice when it is gone.
     pub(crate) fn view(&self) -> ClusterView {
         let view = self.raft.view();
@@ -204,7 +204,7 @@ impl Replica {
             .unwrap_or(Err(Error::LeadershipLost))
     }
 
-    /// The same with a time limit. Returns `None` if raft has not decided by then.
+    /// The same with a timeout. Returns `None` if raft has not decided by then.
     pub(crate) fn barrier_within(&self, timeout: Duration) -> Option<Result<(), Error>> {
         let (done, result) = mpsc::sync_channel(1);
         // The caller may have stopped waiting.

@@ -1,4 +1,4 @@
-//! The failures that clients get, with an unmodified server's codes and texts where it has any.
+//! The failures that clients get, with an upstream server's codes and texts where it has any.
 
 use dqlite_proto::{Code, DecodeError, Failure};
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, rusqlite};
@@ -14,7 +14,7 @@ pub(crate) fn failure(code: Code, message: impl Into<String>) -> Failure {
     }
 }
 
-/// A refusal that an unmodified server does not have.
+/// A refusal that an upstream server does not have.
 pub(crate) fn refused(why: impl std::fmt::Display) -> Failure {
     failure(Code::ERROR, format!("refused: {why}"))
 }

@@ -82,7 +82,7 @@ impl NodeLock {
         }
     }
 
-    /// Takes the lock that unmodified nodes use, such as those of go-dqlite applications.
+    /// Takes the lock that upstream nodes use, such as those of go-dqlite applications.
     fn exclude_others(directory: &Path) -> Result<Flock<File>, HostError> {
         let path = directory.join("dqlite-lock");
         let file = open(&path).map_err(|reason| HostError::data_dir(&path, &reason))?;

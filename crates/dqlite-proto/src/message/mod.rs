@@ -56,7 +56,7 @@ requests! {
         3 OPEN Open -> DB, Read {
             /// Name of the database.
             name: &'a str,
-            /// 0, or [`LOCAL_SESSION`]. Unmodified servers ignore it.
+            /// 0, or [`LOCAL_SESSION`]. Upstream servers ignore it.
             flags: u64 = 0,
             /// Ignored by servers.
             vfs: &'a str = "",
@@ -93,7 +93,7 @@ requests! {
             /// As many as it needs.
             params: ParamsRef<'a> = ParamsRef::NONE,
         }
-        /// Interrupts the running statement. Unmodified servers answer it only after the statement
+        /// Interrupts the running statement. Upstream servers answer it only after the statement
         /// has ended.
         10 INTERRUPT Interrupt [Database] -> EMPTY, Read
         /// Turns the connection into a stream between nodes; never from a client.
@@ -133,7 +133,7 @@ requests! {
         }
         /// Requests the metadata of the node; see [`Request::describe`].
         18 DESCRIBE Describe -> METADATA, Read {
-            /// 0. Any other number crashes an unmodified server.
+            /// 0. Any other number crashes an upstream server.
             format: u64,
         }
         /// Sets the weight of the node until it restarts.

@@ -53,7 +53,7 @@ impl Lease {
         self.received.set((term, stamp));
     }
 
-    /// Raft gets a message of the leader of this term, and begins its election timeout anew.
+    /// Raft gets a message of the leader of this term, and restarts its election timeout.
     pub(super) fn follow(&self, term: u64) {
         if self.received.get().0 == term {
             self.followed.set(self.received.get());

@@ -1,7 +1,7 @@
 //! Offers the newest state to members that need a snapshot.
 //!
 //! Our members get a message with a ticket, and fetch the data beside raft. Other members get the
-//! data in the message, as from an unmodified leader. Nothing is read from the disk.
+//! data in the message, as from an upstream leader. Nothing is read from the disk.
 
 use std::ffi::{c_int, c_void};
 use std::sync::Arc;
@@ -130,7 +130,7 @@ impl Driver {
     }
 
     fn renew_offer(&self, member: &Peer) -> Result<(), Error> {
-        // An unmodified node would take a ticket for data. Raft asks again.
+        // An upstream node would take a ticket for data. Raft asks again.
         let Some(flags) = self.with_follower(member.id, |follower| follower.features) else {
             return Ok(());
         };

@@ -112,7 +112,7 @@ impl Message {
         bytes
     }
 
-    /// Removes the flags that an unmodified node would not send.
+    /// Removes the flags that an upstream node would not send.
     pub(crate) fn unmodified(mut self) -> Self {
         if self.kind == ANSWER {
             self.header[3] &= u64::from(u32::MAX);

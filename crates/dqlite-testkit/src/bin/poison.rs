@@ -1,4 +1,4 @@
-//! Tries inputs that crash or block an unmodified engine, and prints the results.
+//! Tries inputs that crash or block an upstream node, and prints the results.
 //!
 //! ```text
 //! cargo run -p dqlite-testkit --bin poison -- --stock [P16 P22 ...]
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
     let names: Vec<String> = first.into_iter().chain(arguments).collect();
     match table(&kind, &names) {
         Ok(0) => ExitCode::SUCCESS,
-        // The results of an unmodified engine are no failures.
+        // The results of an upstream node are no failures.
         Ok(_) if matches!(kind, Kind::Stock) => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
     }

@@ -1,4 +1,4 @@
-//! The table of inputs that crash or block an unmodified node, prevent its restart, or bypass its
+//! The table of inputs that crash or block an upstream node, prevent its restart, or bypass its
 //! access rules.
 //!
 //! Each [`Row`] sends one of them over a plain socket and checks the answer of our nodes.
@@ -45,7 +45,7 @@ pub struct Row {
 pub enum Cost {
     /// Seconds.
     Little,
-    /// Gigabytes or minutes, on an unmodified node only.
+    /// Gigabytes or minutes, on an upstream node only.
     MuchOnStock,
     /// Gigabytes or minutes, on every node.
     Much,

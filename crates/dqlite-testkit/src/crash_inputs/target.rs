@@ -1,4 +1,4 @@
-//! The nodes under test: ours, or those of an unmodified engine.
+//! The nodes under test: ours, or those of an upstream node.
 
 use std::fs;
 use std::io;
@@ -60,7 +60,7 @@ pub enum Target {
         /// Their executable.
         executable: PathBuf,
     },
-    /// Unmodified nodes; `None` for a stopped one.
+    /// Upstream nodes; `None` for a stopped one.
     Stock {
         /// The nodes by index.
         nodes: Vec<Option<StockNode>>,

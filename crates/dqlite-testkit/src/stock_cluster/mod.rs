@@ -1,4 +1,4 @@
-//! Nodes of the unmodified engine: the packaged libdqlite in its own process, with its own
+//! Nodes of the upstream node: the packaged libdqlite in its own process, with its own
 //! listener.
 //!
 //! No function is replaced, so these nodes behave like everybody else's. Tests compare ours with
@@ -35,7 +35,7 @@ const POLL_EVERY: Duration = Duration::from_millis(2);
 /// The id that creates a cluster in an empty directory.
 const FOUNDER: u64 = 1;
 
-/// The options of an unmodified node. The defaults are those of the engine.
+/// The options of an upstream node. The defaults are those of the engine.
 #[derive(Clone, Debug)]
 pub struct StockOptions {
     /// The program that runs the node; see [`engine`](mod@crate::engine).
@@ -71,7 +71,7 @@ impl Default for StockOptions {
     }
 }
 
-/// One unmodified node. Its process ends when this value is dropped, or with the process that owns
+/// One upstream node. Its process ends when this value is dropped, or with the process that owns
 /// it.
 #[derive(Debug)]
 pub struct StockNode {
@@ -257,7 +257,7 @@ pub fn join(nodes: Vec<StockNode>, role: Role) -> Result<Vec<StockNode>, Cluster
     Ok(cluster.nodes)
 }
 
-/// Unmodified nodes by index, from 0. The first one created the cluster.
+/// Upstream nodes by index, from 0. The first one created the cluster.
 #[derive(Debug)]
 pub struct StockCluster {
     nodes: Vec<StockNode>,

@@ -63,7 +63,7 @@ impl MembershipChange {
         Ok(Self::Add { id, address, role })
     }
 
-    /// The time limit of the change.
+    /// The timeout of the change.
     pub(crate) const fn timeout(&self) -> Duration {
         match self {
             Self::Add {

@@ -50,7 +50,7 @@ pub(crate) struct ConnectionCore<D> {
     wanted_savepoints: u32,
     cache: Cache,
     opened: Instant,
-    /// The time limit of the next call.
+    /// The timeout of the next call.
     within: Option<Duration>,
     /// A deadline for all calls.
     limit: Option<Instant>,
@@ -138,7 +138,7 @@ impl<D: Driver> ConnectionCore<D> {
         self.driver.session().is_lost()
     }
 
-    /// Sets the time limit of the next call.
+    /// Sets the timeout of the next call.
     pub(crate) const fn within(&mut self, time: Duration) {
         self.within = Some(time);
     }

@@ -78,7 +78,7 @@ fn assess_node<'c>(silent: &Address, claims: &'c [LeaderClaim]) -> Silence<'c> {
     other.map_or(Silence::Unknown, |claim| Silence::Replaced(&claim.server))
 }
 
-/// The time limit for all answers if `silent` are the silent servers and `missing` those that have
+/// The timeout for all answers if `silent` are the silent servers and `missing` those that have
 /// not answered yet. The last answer took `latest`.
 fn answer_timeout(silent: &[Address], missing: &[&Address], latest: Duration) -> Duration {
     let is_silent = |server: &&Address| {

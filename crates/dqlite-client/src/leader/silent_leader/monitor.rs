@@ -16,7 +16,7 @@ use crate::leader::nonblocking_probe::{ProbeAttempt, ProbeEnd, wait_for};
 use crate::transport::nonblocking::never;
 use crate::transport::silence::{SilenceObserver, SilentConnection};
 
-/// The time limit for the answers.
+/// The timeout for the answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions during an election, and otherwise the first one.
 const MIN_PAUSE: Duration = Duration::from_millis(50);

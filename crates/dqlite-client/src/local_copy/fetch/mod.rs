@@ -23,7 +23,7 @@ use crate::leader;
 use crate::local_copy::database_file::DatabaseFileWriter;
 use crate::transport::nonblocking::{self, Interrupt, Link};
 
-/// The time limit for reaching a node and reading its state. Then the next one is asked.
+/// The timeout for reaching a node and reading its state. Then the next one is asked.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause between parts of a copy. Then another node is asked.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);

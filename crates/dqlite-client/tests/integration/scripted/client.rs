@@ -35,7 +35,7 @@ impl Client {
         Ok(Self::Tokio(runtime, connection))
     }
 
-    /// Sets the time limit of the next call.
+    /// Sets the timeout of the next call.
     pub(crate) fn within(&mut self, time: Duration) -> &mut Self {
         match self {
             Self::Blocking(connection) => drop(connection.within(time)),

@@ -158,7 +158,7 @@ fn cancelled_statement_is_interrupted() {
             let query = connection.query("SELECT slow", ());
             assert!(tokio::time::timeout(TIMEOUT / 10, query).await.is_err());
             gate.open();
-            // On an unmodified server the session ends with that failure.
+            // On an upstream server the session ends with that failure.
             let next = connection.query("SELECT 1", ()).await;
             assert_eq!(next.is_ok(), interrupts);
         });

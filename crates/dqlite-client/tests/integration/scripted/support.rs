@@ -8,10 +8,10 @@ use dqlite_client::{Address, Code, Config};
 use dqlite_testkit::fake_server::{Act, Call};
 use tokio::runtime::{Builder, Runtime};
 
-/// The time limit for calls that are expected to time out.
+/// The timeout for calls that are expected to time out.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The time limit for conditions that are expected to come true, also on a busy machine.
+/// The timeout for conditions that are expected to come true, also on a busy machine.
 pub(crate) const LONG: Duration = Duration::from_secs(20);
 
 /// The timeout of all other calls. A call that waits for it hangs, and the runner fails its test.

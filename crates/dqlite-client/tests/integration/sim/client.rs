@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::world::{InjectedBug, NODES, Op, Shared, address, lock};
 
-/// The time limit for a call, for connecting, and for getting a connection.
+/// The timeout for a call, for connecting, and for getting a connection.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(1500);
 /// The extra time that a call may need, for an interrupt and the clock resolution.
 const EXTRA_TIME: Duration = Duration::from_millis(500);
@@ -181,7 +181,7 @@ impl Caller {
         "run_statement"
     }
 
-    /// Runs one statement with a time limit that may be too short.
+    /// Runs one statement with a timeout that may be too short.
     async fn run_with_short_timeout(&mut self) -> &'static str {
         let op = self.op();
         let time = Duration::from_millis(self.random.u64(20..200));
