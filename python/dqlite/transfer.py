@@ -106,7 +106,7 @@ _ERRORS: Final[dict[int, type[exceptions.Error]]] = {
 def import_file(
     file: Path, target: str, *, progress: OnProgress | None = None, **options: object
 ) -> Imported:
-    """Copy a file into a database: SQLite, SQL text, CSV or JSON lines.
+    """Copy a file into a database: SQLite, SQL text, CSV, TSV or JSON.
 
     An interrupted import of the same file resumes. `options` are those of ``dqlite import``, for
     example ``table="people"``, ``on_bad_row="skip"`` or ``no_header=True``.
@@ -160,7 +160,7 @@ def backup(
 def export(
     target: str, file: Path, *, progress: OnProgress | None = None, **options: object
 ) -> Exported:
-    """Write rows to a CSV file or to JSON lines; the name of the file decides.
+    """Write rows to a CSV, TSV or JSON file; the name of the file decides.
 
     `options` are those of ``dqlite export``: ``table`` or ``query``, ``format``, ``force``,
     ``keep_formulas``.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -11,6 +13,7 @@ import pytest
 
 import dqlite
 from dqlite import transfer
+from dqlite._node.diagnostics import executable
 from dqlite.testing import Cluster
 
 pytestmark = pytest.mark.cluster
@@ -58,3 +61,25 @@ def test_backup_without_a_leader_needs_a_named_node(own_trio, tmp_path, until):
     named = backup(target, "-o", file, "--from", survivor.address)
     assert "may lack acknowledged writes" in named.stdout + named.stderr
     assert rows_in(file) == 1
+
+
+@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+def test_backup_is_on_the_disk_before_older_ones_are_deleted(url, database, tmp_path):
+    with dqlite.connect(url) as conn:
+        conn.execute("create table t(x)")
+    directory, trace = tmp_path / "backups", tmp_path / "trace"
+    directory.mkdir()
+    # The newer name is from a clock that was ahead.
+    for year in 2001, 2999:
+        (directory / f"{database}-{year}0101T000000Z.db").touch()
+    strace = ["strace", "-fy", "-o", trace, "-e", "trace=/sync|rename|unlink"]
+    command = [executable(), "backup", url, "-o", directory, "--keep", "last=1"]
+    subprocess.run([*strace, *command], check=True)
+    steps = [
+        r"fsync.*/(finished|[^/]*\.db)>",
+        r'rename.*Z\.db"',
+        r"fsync.*/backups>",
+        r"unlink.*-2001",
+    ]
+    assert re.search(r"[\s\S]*".join(steps), trace.read_text())
+    assert len(list(directory.glob("*.db"))) == 2

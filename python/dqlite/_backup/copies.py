@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sqlite3
 import tempfile
@@ -56,7 +57,9 @@ def backup(
         new.touch(mode=0o600)
         with _opened(connection, name, folder) as source, closing(sqlite3.connect(new)) as copy:
             source.backup(copy, pages=pages, progress=progress, sleep=sleep)
+        # SQLite has synced the content.
         new.replace(place)
+        _sync(place.parent)
 
 
 def serialize(connection: HasFiles, name: str) -> bytes:
@@ -145,6 +148,19 @@ def _dump_to(connection: HasFiles, folder: Path) -> None:
             if error.retry == "no" or time.monotonic() > deadline:
                 raise
             time.sleep(_RETRY_PAUSE_S)
+
+
+def _sync(directory: Path) -> None:
+    """Write the names of a directory to the disk, unless its file system cannot."""
+    try:
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.EACCES):
+            raise
 
 
 def _log(file: Path) -> Path:

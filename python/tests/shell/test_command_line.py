@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import dqlite
+from dqlite._node.diagnostics import executable
 from dqlite.testing import Cluster
 
 MANUAL = Path(__file__).parents[3] / "docs/shell.md"
@@ -122,7 +123,6 @@ def test_examples_of_transfers_work(run, own_server, database, tmp_path):
     old.close()
     (tmp_path / "dump.sql").write_text("CREATE TABLE t (a); INSERT INTO t VALUES (1);")
     (tmp_path / "people.csv").write_text("id,name\n1,Ada\n")
-    (tmp_path / "backups").mkdir()
     for name, count in {"import": 3, "backup": 3, "restore": 3, "export": 3}.items():
         if name == "export":
             (tmp_path / "people.csv").unlink()
@@ -134,6 +134,18 @@ def test_examples_of_transfers_work(run, own_server, database, tmp_path):
             done = run(*shlex.split(own.replace("localhost:9001", own_server.address))[1:])
             assert done.returncode == 0, (example, done.stderr)
             assert done.stdout, example
+
+
+def test_examples_of_the_page_on_backups_work_in_an_empty_directory(
+    environment, own_server, database, tmp_path
+):
+    page = MANUAL.with_name("backup.md").read_text()
+    script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
+    script = re.sub(r"h1:9001(,h2:9001)?/", f"{own_server.address}/{database}", script)
+    # The scheduled backup would not end.
+    script = script.replace(" --every 1h", "").replace("dqlite ", f"{executable()} ")
+    subprocess.run(["sh", "-ec", script], cwd=tmp_path, env=environment, check=True)
+    assert len(list(tmp_path.glob("backups/*.db.lz4"))) == 1
 
 
 def test_examples_of_the_manual_work(run, own_server, tmp_path):

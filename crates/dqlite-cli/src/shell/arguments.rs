@@ -58,7 +58,7 @@ pub(crate) struct ShellArgs {
     /// Continue after an error. The exit status still reports it.
     #[arg(long)]
     pub(crate) keep_going: bool,
-    /// Refuse statements that may write.
+    /// Refuse statements and dot commands that may write.
     #[arg(long)]
     pub(crate) read_only: bool,
     /// Refuse UPDATE and DELETE without WHERE, and DROP TABLE.

@@ -1,5 +1,6 @@
 //! The connection of the shell. It follows the leader and knows whether a transaction is open.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -234,9 +235,16 @@ impl Session {
     }
 
     fn check(&self, statement: &Statement<'_>) -> Result<()> {
-        let writes = statement.may_write() && !statement.kind.controls_transaction();
-        if self.options.is_read_only && writes {
-            let text = "refused, because of --read-only: the statement may write";
+        if statement.may_write() && !statement.kind.controls_transaction() {
+            self.permit_write("the statement may write")?;
+        }
+        Ok(())
+    }
+
+    /// Fails with this reason if the shell may not write.
+    pub(crate) fn permit_write(&self, reason: impl fmt::Display) -> Result<()> {
+        if self.options.is_read_only {
+            let text = format!("refused, because of --read-only: {reason}");
             return Err(ExitStatus::Unsafe.error(text));
         }
         Ok(())

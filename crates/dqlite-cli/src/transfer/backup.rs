@@ -15,7 +15,7 @@ use super::database::Database;
 use super::digest::{self, Hashed};
 use super::failure::{Failure, Result};
 use super::fresh::Mark;
-use super::partial::PartialDirectory;
+use super::partial::{self, PartialDirectory};
 use super::progress::{Progress, Unit, size};
 use super::source::check_integrity;
 use crate::cli::exit_status::ExitStatus;
@@ -77,13 +77,18 @@ pub(super) fn run(
     check(&copy, path, progress)?;
     let finished = directory.path().join("finished");
     let stored = store(copy.path(), &finished, options.compresses, progress);
-    let (file, sha256) = stored.map_err(|error| Failure::unwritten(path, &error))?;
+    let unwritten = |error| Failure::unwritten(path, &error);
+    let sha256 = stored.map_err(unwritten)?;
+    let file_bytes = fs::metadata(&finished)?.len();
+    // The digest is written first, so that a full disk leaves a former backup as it was.
+    let digest = directory.path().join("digest");
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    fs::write(&digest, format!("{sha256}  {name}\n")).map_err(unwritten)?;
     // Another process may have created the file meanwhile.
     refuse_existing(path, options)?;
-    fs::rename(&finished, path)?;
+    partial::publish(&finished, path).map_err(unwritten)?;
     if options.has_digest {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        fs::write(digest_path(path), format!("{sha256}  {name}\n"))?;
+        partial::publish(&digest, &digest_path(path)).map_err(unwritten)?;
     }
     let stamp = copy.stamp();
     let is_leader = stamp.lag == Lag::Led;
@@ -91,31 +96,27 @@ pub(super) fn run(
         path: path.to_owned(),
         address: stamp.address.clone(),
         is_leader,
-        is_current: is_leader || options.is_fresh || options.from == From::Any,
+        is_current: options.is_fresh || !matches!(options.from, From::Node(_)),
         bytes: stamp.bytes,
-        file_bytes: file.metadata()?.len(),
+        file_bytes,
         sha256,
     })
 }
 
-/// Creates the finished file. Returns it with its SHA-256.
+/// Creates the finished file. Returns its SHA-256.
 fn store(
     copy: &Path,
     finished: &Path,
     compresses: bool,
     progress: &mut Progress,
-) -> io::Result<(File, String)> {
-    let sha256 = if compresses {
-        compress(copy, finished, progress)?
-    } else {
-        progress.begin("storing", Unit::Bytes, 0, fs::metadata(copy)?.len());
-        // Both names are in the same directory. File systems without hard links copy the data.
-        fs::hard_link(copy, finished).or_else(|_| fs::copy(copy, finished).map(drop))?;
-        digest::of_file(finished, progress)?
-    };
-    let file = File::open(finished)?;
-    file.sync_all()?;
-    Ok((file, sha256))
+) -> io::Result<String> {
+    if compresses {
+        return compress(copy, finished, progress);
+    }
+    progress.begin("storing", Unit::Bytes, 0, fs::metadata(copy)?.len());
+    // Both names are in the same directory. File systems without hard links copy the data.
+    fs::hard_link(copy, finished).or_else(|_| fs::copy(copy, finished).map(drop))?;
+    digest::of_file(finished, progress)
 }
 
 /// The file with the SHA-256 of a backup, as `sha256sum --check` reads it.
@@ -206,7 +207,8 @@ fn fetch(
         let source = match &options.from {
             From::Any => Ok(copies.clone().with_acknowledged_writes()),
             From::Node(address) => Ok(copies.clone().from_node(address.clone())),
-            From::Leader => leader(config).map(|leader| copies.clone().from_node(leader)),
+            From::Leader => leader(config)
+                .map(|leader| copies.clone().from_node(leader).with_acknowledged_writes()),
         };
         let error = match source.and_then(|source| copying(source, progress)) {
             Ok(copy) => return Ok(copy),
@@ -265,12 +267,11 @@ fn compress(from: &Path, to: &Path, progress: &mut Progress) -> io::Result<Strin
 impl Backup {
     /// One line for people.
     pub(super) fn summary(&self, seconds: f64) -> String {
-        let role = if self.is_leader {
-            "the leader"
-        } else if self.is_current {
-            "a follower"
-        } else {
-            "a follower that may lack acknowledged writes"
+        let role = match (self.is_leader, self.is_current) {
+            (true, true) => "the leader",
+            (false, true) => "a follower",
+            (true, false) => "the leader, unconfirmed, so it may lack acknowledged writes",
+            (false, false) => "a follower that may lack acknowledged writes",
         };
         let compressed = if self.file_bytes == self.bytes {
             String::new()

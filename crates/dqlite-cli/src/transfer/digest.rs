@@ -70,7 +70,12 @@ pub(super) fn copy(
 
 /// The SHA-256 of a file in hexadecimal.
 pub(super) fn of_file(path: &Path, progress: &mut Progress) -> io::Result<String> {
+    of(&mut File::open(path)?, progress)
+}
+
+/// The same for an open file.
+pub(super) fn of(file: &mut File, progress: &mut Progress) -> io::Result<String> {
     let mut hashed = Hashed::new(io::sink());
-    copy(&mut File::open(path)?, &mut hashed, progress)?;
+    copy(file, &mut hashed, progress)?;
     Ok(hashed.finish().1)
 }

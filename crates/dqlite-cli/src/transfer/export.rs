@@ -1,53 +1,25 @@
 //! Writes the rows of a table or query to a text file.
 
-use std::borrow::Cow;
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::iter;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::ValueEnum;
-use dqlite_client::Config;
 use dqlite_client::blocking::Connection;
+use dqlite_client::{Behavior, Config};
 use dqlite_proto::ValueRef;
 
 use super::failure::{Failure, Result};
-use super::formulas;
-use super::partial::PartialDirectory;
+use super::partial::{self, PartialDirectory};
 use super::progress::{Progress, Unit};
+use super::row_writer::{ExportFormat, Exported, RowWriter};
 use super::schema::quoted;
-use crate::shell::format::{Mode, Record, Style, quoted_text};
+use crate::shell::format::{Record, quoted_text};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const REPORTED_ROWS: u64 = 1024;
-
-/// The formats of exported files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum ExportFormat {
-    /// Comma-separated values, for spreadsheets.
-    Csv,
-    /// Values separated by tabs.
-    Tsv,
-    /// A JSON object per line.
-    Jsonl,
-    /// An SQLite database with all tables.
-    Sqlite,
-}
-
-impl ExportFormat {
-    /// The format that the name of a file shows.
-    pub(super) fn of(path: &Path) -> Option<Self> {
-        let extension = path.extension()?.to_string_lossy().to_lowercase();
-        Some(match extension.as_str() {
-            "csv" => Self::Csv,
-            "tsv" | "tab" => Self::Tsv,
-            "jsonl" | "ndjson" => Self::Jsonl,
-            "db" | "sqlite" | "sqlite3" => Self::Sqlite,
-            _ => return None,
-        })
-    }
-}
 
 /// Rows to write.
 pub(super) struct Export<'a> {
@@ -61,13 +33,6 @@ pub(super) struct Export<'a> {
     pub(super) patience: Duration,
 }
 
-/// The numbers of rows and of escaped formulas.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Exported {
-    pub(super) rows: u64,
-    pub(super) formulas: u64,
-}
-
 impl Export<'_> {
     /// Writes a file, and begins again if the connection is lost.
     pub(super) fn to_file(&self, path: &Path, progress: &mut Progress) -> Result<Exported> {
@@ -75,10 +40,10 @@ impl Export<'_> {
         let directory = PartialDirectory::beside(path)?;
         let unfinished = directory.path().join("rows");
         let mut failed: Option<Instant> = None;
-        let (exported, file) = loop {
+        let exported = loop {
             let mut file = BufWriter::new(File::create(&unfinished)?);
             let error = match self.write(&mut file, progress) {
-                Ok(exported) => break (exported, file),
+                Ok(exported) => break exported,
                 Err(error) => error,
             };
             let since = *failed.get_or_insert_with(Instant::now);
@@ -88,13 +53,11 @@ impl Export<'_> {
             if !error.is_transient() || since.elapsed() > self.patience {
                 return Err(error);
             }
-            progress.note(&format!("{}; beginning again", error.message));
+            progress.note(&format!("{}; starting over", error.message));
             thread::sleep(RETRY_PAUSE);
         };
-        let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
-        file.sync_all()?;
         self.refuse_existing(path)?;
-        fs::rename(&unfinished, path)?;
+        partial::publish(&unfinished, path)?;
         Ok(exported)
     }
 
@@ -109,103 +72,79 @@ impl Export<'_> {
     /// Writes all rows.
     pub(super) fn write(&self, out: &mut dyn Write, progress: &mut Progress) -> Result<Exported> {
         let mut connection = Connection::open(self.config)?;
-        let sql = match self.table {
-            Some(table) => format!("SELECT * FROM {}", quoted(table)),
-            None => self.query.to_owned(),
-        };
         progress.begin("exporting", Unit::Rows, 0, 0);
-        let mut exported = Exported::default();
-        let style = Style {
-            mode: match self.format {
-                ExportFormat::Tsv => Mode::Tsv,
-                ExportFormat::Jsonl => Mode::Jsonl,
-                _ => Mode::Csv,
-            },
-            headers: Some(true),
-            null: String::new(),
-            table: String::new(),
-            width: None,
-            widths: Vec::new(),
-        };
-        let escapes = self.format != ExportFormat::Jsonl && !self.keeps_formulas;
-        let (mut format, mut names) = (style.start(), Vec::new());
-        for row in connection.query_stream(&sql, ())? {
-            let row = row?;
-            let record = Record::of(&row);
-            if escapes {
-                if exported.rows == 0 {
-                    let escape = |name: &String| formulas::escape(name).into_owned();
-                    names = record.names.iter().map(escape).collect();
+        let mut writer = RowWriter::new(self.format, self.keeps_formulas);
+        match self.table {
+            Some(table) => write_table(&mut connection, table, &mut writer, out, progress)?,
+            None => {
+                for row in connection.query_stream(self.query, ())? {
+                    writer.row(&Record::of(&row?), out)?;
+                    report(&writer, progress);
                 }
-                let (texts, count) = escaped(&record.values);
-                exported.formulas += count;
-                let values = record
-                    .values
-                    .iter()
-                    .zip(&texts)
-                    .map(|(value, text)| match text {
-                        Some(text) => ValueRef::Text(text.as_bytes()),
-                        None => *value,
-                    });
-                let values = values.collect();
-                format.row(
-                    &Record {
-                        names: &names,
-                        values,
-                    },
-                    out,
-                )?;
-            } else {
-                format.row(&record, out)?;
-            }
-            exported.rows += 1;
-            if exported.rows % REPORTED_ROWS == 0 {
-                progress.reach(exported.rows);
             }
         }
-        format.end(out)?;
-        if exported.rows == 0 && self.format != ExportFormat::Jsonl {
-            self.write_header(&mut connection, out)?;
-        }
-        out.flush()?;
+        let exported = writer.end(out)?;
         progress.reach(exported.rows);
         Ok(exported)
     }
-
-    /// Without a row, the names come from the schema.
-    fn write_header(&self, connection: &mut Connection, out: &mut dyn Write) -> Result<()> {
-        let Some(table) = self.table else {
-            return Ok(());
-        };
-        let sql = format!("SELECT name FROM pragma_table_info({})", quoted_text(table));
-        let names: Vec<(String,)> = connection.query_as(&sql, ())?;
-        let quote =
-            |(name,): &(String,)| format!("\"{}\"", formulas::escape(name).replace('"', "\"\""));
-        let names: Vec<String> = names.iter().map(quote).collect();
-        let (separator, end) = if self.format == ExportFormat::Tsv {
-            ("\t", "\n")
-        } else {
-            (",", "\r\n")
-        };
-        write!(out, "{}{end}", names.join(separator))?;
-        Ok(())
-    }
 }
 
-/// The formulas among the values, escaped, and their number.
-fn escaped(values: &[ValueRef<'_>]) -> (Vec<Option<String>>, u64) {
-    let mut count = 0;
-    let texts = values.iter().map(|value| {
-        let (ValueRef::Text(text) | ValueRef::Iso8601(text)) = value else {
-            return None;
-        };
-        match formulas::escape(std::str::from_utf8(text).ok()?) {
-            Cow::Owned(text) => {
-                count += 1;
-                Some(text)
+/// The protocol ends a text at a NUL, so columns that have one are also read as bytes.
+fn write_table(
+    connection: &mut Connection,
+    table: &str,
+    writer: &mut RowWriter,
+    out: &mut dyn Write,
+    progress: &mut Progress,
+) -> Result<()> {
+    let mut transaction = connection.transaction_with(Behavior::Deferred)?;
+    let literal = quoted_text(table);
+    let sql = format!("SELECT name FROM pragma_table_xinfo({literal}) WHERE hidden <> 1");
+    let names: Vec<(String,)> = transaction.query_as(&sql, ())?;
+    let names: Vec<String> = names.into_iter().map(|(name,)| name).collect();
+    let table = quoted(table);
+    let bytes = |name: &String| {
+        let name = quoted(name);
+        format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), NULL)")
+    };
+    let tests = names
+        .iter()
+        .map(|name| format!("max(instr({}, x'00')) > 0", bytes(name)));
+    // Without a column, this still reports the missing table.
+    let tests: Vec<String> = tests
+        .chain(names.is_empty().then(|| "1".to_owned()))
+        .collect();
+    let found = transaction.query_one(&format!("SELECT {} FROM {table}", tests.join(", ")), ())?;
+    let has_nul = |at: &usize| matches!(found.get_ref(*at), Ok(ValueRef::Integer(1)));
+    let with_nul: Vec<usize> = (0..names.len()).filter(has_nul).collect();
+    let selected = iter::once("*".to_owned()).chain(with_nul.iter().map(|at| bytes(&names[*at])));
+    let sql = format!(
+        "SELECT {} FROM {table}",
+        selected.collect::<Vec<_>>().join(", ")
+    );
+    writer.header(&names, out)?;
+    for row in transaction.query_stream(&sql, ())? {
+        let row = row?;
+        let mut values = Record::of(&row).values;
+        for (at, whole) in with_nul.iter().zip(values.split_off(names.len())) {
+            if let ValueRef::Blob(text) = whole {
+                values[*at] = ValueRef::Text(text);
             }
-            Cow::Borrowed(_) => None,
         }
-    });
-    (texts.collect(), count)
+        writer.row(
+            &Record {
+                names: &names,
+                values,
+            },
+            out,
+        )?;
+        report(writer, progress);
+    }
+    Ok(())
+}
+
+fn report(writer: &RowWriter, progress: &mut Progress) {
+    if writer.rows().is_multiple_of(REPORTED_ROWS) {
+        progress.reach(writer.rows());
+    }
 }

@@ -157,7 +157,10 @@ impl From<rusqlite::Error> for Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Self::refused(reason(&error))
+        match error.kind() {
+            io::ErrorKind::InvalidData => Self::bad_data(error),
+            _ => Self::refused(reason(&error)),
+        }
     }
 }
 

@@ -9,16 +9,20 @@ use serde_json::json;
 
 use super::backup::{self, BackupOptions, From};
 use super::copy::{self, ClusterCopy, Copied, CopyOptions, Existing};
+use super::database::Database;
 use super::failure::{Failure, Result};
+use super::input::{Content, Input};
 use super::new_node::NewNode;
 use super::progress::{Progress, Unit, counted};
 use super::schema::Schema;
-use super::source::{self, Content, Source};
-use super::text::{self, BadRows, FileFormat, LoadedTable, TargetColumn, TextOptions, rejected};
+use super::source::{self, Source};
+use super::text::loaded::LoadedTable;
+use super::text::options::{BadRows, FileFormat, TextOptions};
+use super::text::target::TargetColumn;
+use super::text::{self, rejected};
 use super::{Common, Report, digest, partial};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::node_address;
-use crate::shell::format::quoted_text;
 
 const IMPORT_EXAMPLES: &str = "\
 Examples:
@@ -42,7 +46,8 @@ const NAMED_ROWS: usize = 5;
 #[derive(Debug, clap::Args)]
 #[command(after_help = IMPORT_EXAMPLES)]
 pub(crate) struct Import {
-    /// An SQLite database, a backup, SQL text of `.dump`, or a file with rows: CSV or JSON lines.
+    /// An SQLite database, a backup, SQL text of `.dump`, or a file with rows: CSV, TSV or JSON.
+    /// `-` reads stdin.
     file: PathBuf,
     #[command(flatten)]
     common: Common,
@@ -143,9 +148,11 @@ fn copy_file(
     }
     partial::remove_at_signals(". What was copied is kept; the same command continues")?;
     let begun = Instant::now();
-    let (source, loaded) = open(config, file, text, progress)?;
+    let input = Input::open(file, progress)?;
+    let (source, loaded) = open(config, &input, text, progress)?;
     let schema = Schema::read(&mut &source.database, None)?;
-    schema.require_all_rows()?;
+    let rehearsed = rehearse(&source, &schema, options.existing);
+    rehearsed.map_err(|error| error.during(&input).followed_by("Nothing was changed"))?;
     let copy = ClusterCopy {
         config,
         source: &source.database,
@@ -159,7 +166,7 @@ fn copy_file(
     }
     let copied = copy.run(progress)?;
     for (line, reason) in copied.refused.iter().take(NAMED_ROWS) {
-        progress.note(&format!("left out: {}:{line}: {reason}", file.display()));
+        progress.note(&format!("left out: {input}:{line}: {reason}"));
     }
     if let (Some(path), Some(loaded)) = (&text.rejects, &loaded)
         && loaded.skipped + copied.refused.len() as u64 > 0
@@ -167,58 +174,65 @@ fn copy_file(
         rejected::write(path, &source.database, loaded, &copied.refused)?;
     }
     let skipped = loaded.map_or(0, |loaded| loaded.skipped) + copied.refused.len() as u64;
-    Ok(report_copy(file, config, &copied, skipped, begun.elapsed()))
+    Ok(report_copy(
+        &input.name,
+        config,
+        &copied,
+        skipped,
+        begun.elapsed(),
+    ))
 }
 
 /// Opens a file of any kind as a database.
 fn open(
     config: &Config,
-    file: &Path,
+    input: &Input,
     options: &TextOptions,
     progress: &mut Progress,
 ) -> Result<(Source, Option<LoadedTable>)> {
-    let (content, start) = source::content(file)?;
-    let is_text = content == Content::Other && !start.is_empty();
-    if !is_text || options.format_of(file, &start)? == FileFormat::Sqlite {
-        return Ok((Source::open(file, progress)?, None));
+    let format = match input.content() {
+        Content::Other => options.format_of(input)?,
+        Content::Sqlite | Content::Lz4 => FileFormat::Sqlite,
+    };
+    // JSON lines of an empty table are empty.
+    if format == FileFormat::Sqlite || input.bytes == 0 && format != FileFormat::Jsonl {
+        return Ok((Source::open(input, progress)?, None));
     }
-    let format = options.format_of(file, &start)?;
-    progress.begin("reading", Unit::Bytes, 0, file.metadata()?.len());
-    let mut id = format!("{} {options:?}", digest::of_file(file, progress)?);
+    progress.begin("reading", Unit::Bytes, 0, input.bytes);
+    let mut id = format!("{} {options:?}", digest::of_file(&input.path, progress)?);
     let columns_of = |table: &str| {
         let mut connection = Connection::open(config)?;
         if copy::is_unfinished(&mut connection, &id)? {
             // An earlier run creates this table.
             return Ok(Vec::new());
         }
-        table_columns(&mut connection, table)
+        TargetColumn::all(&mut connection, table)
     };
-    let (database, loaded) = text::load(file, format, options, columns_of, progress)?;
+    let (database, loaded) = text::load(input, format, options, columns_of, progress)?;
     if loaded
         .as_ref()
         .is_some_and(|loaded| loaded.appended.is_some())
     {
         id.push_str(" appended");
     }
-    Ok((Source { database, id }, loaded))
+    Ok((Source::loaded(database, id), loaded))
 }
 
-/// The columns of a table of the cluster that store values; none if it does not exist.
-fn table_columns(connection: &mut Connection, table: &str) -> Result<Vec<TargetColumn>> {
-    let table = quoted_text(table);
-    let sql = format!("SELECT name, type FROM pragma_table_xinfo({table}) WHERE hidden = 0");
-    let columns: Vec<(String, String)> = connection.query_as(&sql, ())?;
-    let target = |(name, kind): (String, String)| {
-        let kind = kind.to_uppercase();
-        let is_text = ["CHAR", "CLOB", "TEXT"]
-            .iter()
-            .any(|text| kind.contains(text));
-        TargetColumn {
-            name,
-            is_text: is_text && !kind.contains("INT"),
-        }
-    };
-    Ok(columns.into_iter().map(target).collect())
+/// Finds what a node would refuse, such as an unknown collation, before anything is changed.
+fn rehearse(source: &Source, schema: &Schema, existing: Existing) -> Result<()> {
+    schema.require_all_rows()?;
+    let empty = Database::temporary()?;
+    let tables = schema.tables.iter().map(|table| (&table.name, &table.sql));
+    let others = schema.indexes.iter().chain(&schema.others);
+    for (name, sql) in tables.chain(others.map(|object| (&object.name, &object.sql))) {
+        let created = empty.execute(sql).map_err(Failure::from);
+        created.map_err(|error| error.during(format_args!("cannot create {name}")))?;
+    }
+    if existing == Existing::Replace {
+        // The quick check does not notice rows that violate a unique index.
+        source::check_integrity(&source.database, "integrity_check")?;
+    }
+    Ok(())
 }
 
 /// Saves the content of a database that will be replaced.

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::database::Database;
 use super::failure::{Failure, Result};
+use super::input::Input;
 use super::partial::{self, PartialDirectory};
 use super::progress::{Progress, Unit, size};
 use super::reader::Reader as _;
@@ -38,7 +39,8 @@ impl NewNode<'_> {
     pub(super) fn restore(&self, file: &Path, progress: &mut Progress) -> Result<Report> {
         partial::remove_at_signals("")?;
         let begun = Instant::now();
-        let source = Source::open(file, progress)?;
+        let input = Input::open(file, progress)?;
+        let source = Source::open(&input, progress)?;
         let directory = self.open()?;
         // The finished snapshot is only renamed, so it is written on the same file system.
         let partial = PartialDirectory::beside(&self.directory.join("snapshot"))?;

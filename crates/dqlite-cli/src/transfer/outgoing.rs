@@ -11,10 +11,11 @@ use serde_json::json;
 use time::OffsetDateTime;
 
 use super::backup::{self, Backup, BackupOptions, From};
-use super::export::{Export, ExportFormat, Exported};
+use super::export::Export;
 use super::failure::{Failure, Result};
 use super::progress::{Progress, counted};
 use super::retention::{self, Retention};
+use super::row_writer::{ExportFormat, Exported};
 use super::{Common, Report, partial};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::duration;
@@ -42,7 +43,8 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
 pub(crate) struct BackupCommand {
     #[command(flatten)]
     common: Common,
-    /// The new file, or a directory, where the file gets a timestamped name.
+    /// The new file, or a directory, where the file gets a timestamped name. With --every, --keep
+    /// or a final slash, the directory is created.
     #[arg(short, long, value_name = "PATH")]
     output: PathBuf,
     /// The node to copy from: any (a follower with every acknowledged write, else the leader),
@@ -98,16 +100,10 @@ impl BackupCommand {
         self.common.run(|progress| {
             partial::remove_at_signals("")?;
             let config = self.common.config()?;
+            self.prepare_directory()?;
             let Some(interval) = self.every else {
                 return self.once(&config, progress);
             };
-            if !self.output.is_dir() {
-                let text = format!(
-                    "--every needs a directory, and {} is not one",
-                    self.output.display()
-                );
-                return Err(Failure::usage(text));
-            }
             loop {
                 let begun = Instant::now();
                 let pause = match self.once(&config, progress) {
@@ -125,6 +121,21 @@ impl BackupCommand {
                 thread::sleep(pause.saturating_sub(begun.elapsed()));
             }
         })
+    }
+
+    /// Creates the output, if the options show that it is meant to be a directory.
+    fn prepare_directory(&self) -> Result<()> {
+        let ends_with_slash = self.output.as_os_str().as_encoded_bytes().ends_with(b"/");
+        if self.output.is_dir() || self.every.is_none() && self.keep.is_none() && !ends_with_slash {
+            return Ok(());
+        }
+        if self.output.exists() {
+            let path = self.output.display();
+            let text = format!("--every and --keep need a directory, and {path} is not one");
+            return Err(Failure::usage(text));
+        }
+        partial::create_directory(&self.output)
+            .map_err(|error| Failure::unwritten(&self.output, &error))
     }
 
     fn once(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
@@ -154,14 +165,8 @@ impl BackupCommand {
             self.output.clone()
         };
         let backup = backup::run(config, &path, &options, progress)?;
-        match &self.keep {
-            Some(rules) if is_directory => remove_expired(&self.output, rules, &config.database)?,
-            Some(_) => {
-                let text =
-                    "--keep needs a directory as output. The backup is made; nothing is removed";
-                return Err(Failure::usage(text));
-            }
-            None => {}
+        if let Some(rules) = &self.keep {
+            remove_expired(&self.output, rules, &config.database, &path)?;
         }
         Ok(report_backup(&backup, begun.elapsed()))
     }
@@ -176,14 +181,17 @@ fn interval(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
-/// Removes the backups that the rules do not keep.
-fn remove_expired(directory: &Path, rules: &Retention, database: &str) -> Result<()> {
+/// Removes the backups that the rules do not keep. The new one stays, even if the clock went back.
+fn remove_expired(directory: &Path, rules: &Retention, database: &str, new: &Path) -> Result<()> {
     let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
     let names = entries
         .iter()
         .filter_map(|entry| entry.file_name().into_string().ok());
     for name in rules.expired(&names.collect::<Vec<_>>(), database) {
         let path = directory.join(name);
+        if path == new {
+            continue;
+        }
         fs::remove_file(&path)?;
         match fs::remove_file(backup::digest_path(&path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
@@ -200,7 +208,7 @@ fn report_backup(backup: &Backup, time: Duration) -> Report {
         json: json!({
             "file": backup.path, "bytes": backup.bytes, "file_bytes": backup.file_bytes,
             "sha256": backup.sha256, "source": backup.address, "leader": backup.is_leader,
-            "seconds": seconds,
+            "current": backup.is_current, "seconds": seconds,
         }),
     }
 }
@@ -229,7 +237,7 @@ impl ExportCommand {
                 return Ok(report_backup(&backup, begun.elapsed()));
             }
             let exported = export.to_file(path, progress)?;
-            note_formulas(exported, progress);
+            note_changes(exported, progress);
             let (rows, seconds) = (exported.rows, begun.elapsed().as_secs_f64());
             Ok(Report {
                 text: format!(
@@ -253,7 +261,7 @@ impl ExportCommand {
             export.write(&mut io::BufWriter::new(io::stdout().lock()), &mut progress)
         });
         match written {
-            Ok(exported) => note_formulas(exported, &mut progress),
+            Ok(exported) => note_changes(exported, &mut progress),
             Err(failure) => return progress.fail(&failure),
         }
         Ok(ExitStatus::Success)
@@ -262,7 +270,9 @@ impl ExportCommand {
     fn export<'a>(&'a self, config: &'a Config) -> Result<Export<'a>> {
         let by_name = self.output.as_deref().and_then(ExportFormat::of);
         let format = self.format.or(by_name).ok_or_else(|| {
-            Failure::usage("the format is not clear; --format names it: csv, tsv, jsonl or sqlite")
+            Failure::usage(
+                "the format is not clear; --format names it: csv, tsv, json, jsonl or sqlite",
+            )
         })?;
         let has_rows = self.table.is_some() || self.query.is_some();
         if has_rows == (format == ExportFormat::Sqlite) {
@@ -288,12 +298,8 @@ impl ExportCommand {
     }
 }
 
-fn note_formulas(exported: Exported, progress: &mut Progress) {
-    if exported.formulas > 0 {
-        progress.note(&format!(
-            "{} began with a sign that a spreadsheet runs as a formula, and got an apostrophe in \
-             front; dqlite import --unescape-formulas removes it, --keep-formulas leaves it out",
-            counted(exported.formulas, "value")
-        ));
+fn note_changes(exported: Exported, progress: &mut Progress) {
+    for note in exported.notes() {
+        progress.note(&note);
     }
 }

@@ -1,7 +1,7 @@
 //! Unfinished files, which are removed when the command fails or is interrupted.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -30,11 +30,7 @@ pub(super) struct PartialDirectory {
 impl PartialDirectory {
     /// Creates a directory beside `file`, so that a finished file can be moved to its place.
     pub(super) fn beside(file: &Path) -> io::Result<Self> {
-        let directory = match file.parent() {
-            Some(parent) if parent != Path::new("") => parent,
-            _ => Path::new("."),
-        };
-        Self::within(directory)
+        Self::within(parent(file))
     }
 
     /// Creates a directory in the directory for temporary files.
@@ -69,6 +65,41 @@ impl Drop for PartialDirectory {
         // What cannot be removed stays behind under a name that says what it is.
         let _ = fs::remove_dir_all(&self.path);
     }
+}
+
+/// Gives a finished file its name. Both are on the disk when this returns.
+pub(super) fn publish(finished: &Path, path: &Path) -> io::Result<()> {
+    File::open(finished)?.sync_all()?;
+    fs::rename(finished, path)?;
+    sync_name(path)
+}
+
+/// Creates a directory and its missing parents. Their names are on the disk when this returns.
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
+    let is_missing = |path: &&Path| *path != Path::new("") && !path.exists();
+    let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(path)?;
+    missing.into_iter().try_for_each(sync_name)
+}
+
+fn sync_name(path: &Path) -> io::Result<()> {
+    match File::open(parent(path)).and_then(|directory| directory.sync_all()) {
+        // Some network file systems cannot sync a directory, and some directories are write-only.
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::InvalidInput | ErrorKind::PermissionDenied
+            ) =>
+        {
+            Ok(())
+        }
+        synced => synced,
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    let named = path.parent().filter(|parent| *parent != Path::new(""));
+    named.unwrap_or(Path::new("."))
 }
 
 /// Removes the directories of killed processes.

@@ -1,7 +1,7 @@
 //! The file that is copied into a cluster.
 
 use std::fs::{self, File};
-use std::io::{BufReader, BufWriter, Read as _, Write as _};
+use std::io::{BufReader, BufWriter, Write as _};
 use std::path::Path;
 
 use lz4_flex::frame::FrameDecoder;
@@ -10,46 +10,18 @@ use rusqlite::ffi;
 use super::database::Database;
 use super::digest;
 use super::failure::{Failure, Result};
+use super::input::{Content, Input};
 use super::partial::PartialDirectory;
 use super::progress::{Progress, Unit};
 use super::reader::Reader as _;
-
-const SQLITE: &[u8] = b"SQLite format 3\0";
-const START_BYTES: u64 = 4096;
-const LZ4: &[u8] = &[0x04, 0x22, 0x4d, 0x18];
 
 /// A database that stays unchanged while it is read.
 pub(super) struct Source {
     pub(super) database: Database,
     /// The SHA-256 of the file.
     pub(super) id: String,
-}
-
-/// The kinds of files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Content {
-    Sqlite,
-    /// A compressed backup.
-    Lz4,
-    Other,
-}
-
-/// Looks at the beginning of a file, and returns it.
-pub(super) fn content(path: &Path) -> Result<(Content, Vec<u8>)> {
-    let named = |error| Failure::refused(format!("{}: {error}", path.display()));
-    let mut start = Vec::new();
-    let file = File::open(path).map_err(named)?;
-    file.take(START_BYTES)
-        .read_to_end(&mut start)
-        .map_err(named)?;
-    let content = if start.starts_with(SQLITE) {
-        Content::Sqlite
-    } else if start.starts_with(LZ4) {
-        Content::Lz4
-    } else {
-        Content::Other
-    };
-    Ok((content, start))
+    /// Closing any descriptor of a file releases SQLite's locks on it, so this one is closed last.
+    _file: Option<File>,
 }
 
 /// Runs `PRAGMA quick_check` or `PRAGMA integrity_check`.
@@ -64,22 +36,26 @@ pub(super) fn check_integrity(mut database: &Database, pragma: &str) -> Result<(
 
 impl Source {
     /// Opens and checks a database file, or a compressed one.
-    pub(super) fn open(path: &Path, progress: &mut Progress) -> Result<Self> {
-        let named = |error: Failure| error.during(path.display());
-        let (content, _) = content(path)?;
-        match content {
-            Content::Sqlite => {
-                let database = Database::open(path).map_err(Failure::from).map_err(named)?;
-                Self::check(database, path, progress).map_err(named)
-            }
-            Content::Lz4 => Self::decompressed(path, progress).map_err(named),
-            Content::Other if path.metadata().is_ok_and(|file| file.len() == 0) => {
-                Err(named(Failure::bad_data("the file is empty")))
-            }
-            Content::Other => {
-                let text = "this is not an SQLite database, or it is encrypted";
-                Err(named(Failure::bad_data(text)))
-            }
+    pub(super) fn open(input: &Input, progress: &mut Progress) -> Result<Self> {
+        let opened = match input.content() {
+            Content::Sqlite => Database::open(&input.path)
+                .map_err(Failure::from)
+                .and_then(|database| Self::check(database, &input.path, progress)),
+            Content::Lz4 => Self::decompressed(&input.path, progress),
+            Content::Other if input.bytes == 0 => Err(Failure::bad_data("the file is empty")),
+            Content::Other => Err(Failure::bad_data(
+                "this is not an SQLite database, or it is encrypted",
+            )),
+        };
+        opened.map_err(|error| error.during(input))
+    }
+
+    /// A temporary database, which nothing else can change.
+    pub(super) const fn loaded(database: Database, id: String) -> Self {
+        Self {
+            database,
+            id,
+            _file: None,
         }
     }
 
@@ -120,7 +96,8 @@ impl Source {
         progress.begin("checking", Unit::Bytes, 0, 0);
         check_integrity(&database, "quick_check")?;
         progress.begin("reading", Unit::Bytes, 0, fs::metadata(path)?.len());
-        let mut id = digest::of_file(path, progress)?;
+        let mut file = File::open(path)?;
+        let mut id = digest::of(&mut file, progress)?;
         // Recent changes are in the log until SQLite moves them to the file.
         let mut log = path.as_os_str().to_owned();
         log.push("-wal");
@@ -128,6 +105,10 @@ impl Source {
             id.push('-');
             id.push_str(&digest::of_file(log.as_ref(), progress)?);
         }
-        Ok(Self { database, id })
+        Ok(Self {
+            database,
+            id,
+            _file: Some(file),
+        })
     }
 }

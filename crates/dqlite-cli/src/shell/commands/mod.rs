@@ -25,7 +25,16 @@ pub(super) struct DotCommand {
     pub(super) name: &'static str,
     pub(super) arguments: &'static str,
     pub(super) help: &'static str,
+    effect: Effect,
     run: fn(&mut Shell, &Call<'_>) -> Result<Flow>,
+}
+
+/// What a command does to the cluster or to a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Effect {
+    /// Nothing, except through statements, which the session judges.
+    Reads,
+    Writes,
 }
 
 /// A command as the user typed it.
@@ -37,56 +46,57 @@ struct Call<'a> {
 }
 
 macro_rules! commands {
-    ($($name:literal $arguments:literal $run:path, $help:literal;)*) => {
+    ($($name:literal $arguments:literal $effect:ident $run:path, $help:literal;)*) => {
         /// All commands, in the order of `.help`.
         pub(super) const COMMANDS: &[DotCommand] = &[$(DotCommand {
             name: $name,
             arguments: $arguments,
             help: $help,
+            effect: Effect::$effect,
             run: $run,
         }),*];
     };
 }
 
 commands! {
-    "tables" "[PATTERN]" schema::tables, "List tables and views";
-    "schema" "[NAME]" schema::schema, "Print the CREATE statements";
-    "indexes" "[TABLE]" schema::indexes, "List indexes";
-    "columns" "TABLE" schema::columns, "List the columns of a table";
-    "databases" "" schema::databases, "Print the name of the open database";
-    "explain" "STATEMENT" schema::explain, "Print the query plan of a statement";
-    "dump" "[PATTERN]" dump::dump, "Print the database as SQL";
-    "import" "FILE [TABLE] [OPTIONS]" transfer::import, "Load a file, as dqlite import does";
-    "backup" "FILE [OPTIONS]" transfer::backup, "Copy the database, as dqlite backup does";
-    "restore" "FILE [OPTIONS]" transfer::restore, "Load a backup, as dqlite restore does";
-    "read" "FILE" settings::read, "Run the statements of a file";
-    "watch" "SECONDS STATEMENT" settings::watch, "Repeat a statement until Ctrl-C";
-    "mode" "[MODE [TABLE]]" settings::mode, "Set the output format";
-    "headers" "on|off" settings::headers, "Print the names of the columns";
-    "null" "[TEXT]" settings::null, "Set the text for NULL";
-    "width" "[WIDTH...]" settings::width, "Set the widths of columns; 0 fits the content";
-    "timer" "on|off" settings::timer, "Print the time of each statement";
-    "changes" "on|off" settings::changes, "Print the number of rows";
-    "output" "[FILE]" settings::output, "Write further results to a file, or to stdout";
-    "once" "FILE" settings::once, "Write the next result to a file";
-    "pager" "on|off" settings::pager, "Show long results in $PAGER";
-    "param" "[set NAME VALUE | unset NAME]" settings::param, "Set or list the values of parameters";
-    "bail" "on|off" settings::bail, "Stop a script at its first error";
-    "show" "" settings::show, "Print the settings";
-    "use" "DATABASE" settings::use_database, "Open another database";
-    "connect" "TARGET [DATABASE]" settings::connect, "Connect to another cluster";
-    "cluster" "" cluster::cluster, "List the members of the cluster";
-    "status" "" transfer::status, "Print the state of the cluster, and what is wrong";
-    "leader" "" cluster::leader, "Print the address of the leader";
-    "describe" "ADDRESS" cluster::describe, "Print failure domain and weight of a node";
-    "weight" "ADDRESS WEIGHT" cluster::weight, "Set the weight of a node";
-    "add" "ID ADDRESS" cluster::add, "Add a node as a spare";
-    "assign" "ADDRESS ROLE" cluster::assign, "Make a node a voter, stand-by or spare";
-    "remove" "ADDRESS" cluster::remove, "Remove a node from the cluster";
-    "transfer" "[ADDRESS]" cluster::transfer, "Transfer leadership to another voter";
-    "reconfigure" "DIR CLUSTERYAML" reconfigure::run, "Recover from quorum loss with one node";
-    "help" "[COMMAND]" help, "Print this list";
-    "quit" "" quit, "End the shell";
+    "tables" "[PATTERN]" Reads schema::tables, "List tables and views";
+    "schema" "[NAME]" Reads schema::schema, "Print the CREATE statements";
+    "indexes" "[TABLE]" Reads schema::indexes, "List indexes";
+    "columns" "TABLE" Reads schema::columns, "List the columns of a table";
+    "databases" "" Reads schema::databases, "Print the name of the open database";
+    "explain" "STATEMENT" Reads schema::explain, "Print the query plan of a statement";
+    "dump" "[PATTERN]" Reads dump::dump, "Print the database as SQL";
+    "import" "FILE [TABLE] [OPTIONS]" Writes transfer::import, "Run dqlite import";
+    "backup" "FILE [OPTIONS]" Reads transfer::backup, "Run dqlite backup";
+    "restore" "FILE [OPTIONS]" Writes transfer::restore, "Run dqlite restore";
+    "read" "FILE" Reads settings::read, "Run the statements of a file";
+    "watch" "SECONDS STATEMENT" Reads settings::watch, "Repeat a statement until Ctrl-C";
+    "mode" "[MODE [TABLE]]" Reads settings::mode, "Set the output format";
+    "headers" "on|off" Reads settings::headers, "Print the names of the columns";
+    "null" "[TEXT]" Reads settings::null, "Set the text for NULL";
+    "width" "[WIDTH...]" Reads settings::width, "Set column widths; 0 fits the content";
+    "timer" "on|off" Reads settings::timer, "Print the time of each statement";
+    "changes" "on|off" Reads settings::changes, "Print the number of rows";
+    "output" "[FILE]" Reads settings::output, "Write further results to a file, or to stdout";
+    "once" "FILE" Reads settings::once, "Write the next result to a file";
+    "pager" "on|off" Reads settings::pager, "Show long results in $PAGER";
+    "param" "[set NAME VALUE | unset NAME]" Reads settings::param, "Set or list parameters";
+    "bail" "on|off" Reads settings::bail, "Stop a script at its first error";
+    "show" "" Reads settings::show, "Print the settings";
+    "use" "DATABASE" Reads settings::use_database, "Open another database";
+    "connect" "TARGET [DATABASE]" Reads settings::connect, "Connect to another cluster";
+    "cluster" "" Reads cluster::cluster, "List the members of the cluster";
+    "status" "" Reads transfer::status, "Print the state of the cluster, and what is wrong";
+    "leader" "" Reads cluster::leader, "Print the address of the leader";
+    "describe" "ADDRESS" Reads cluster::describe, "Print failure domain and weight of a node";
+    "weight" "ADDRESS WEIGHT" Writes cluster::weight, "Set the weight of a node";
+    "add" "ID ADDRESS" Writes cluster::add, "Add a node as a spare";
+    "assign" "ADDRESS ROLE" Writes cluster::assign, "Make a node a voter, stand-by or spare";
+    "remove" "ADDRESS" Writes cluster::remove, "Remove a node from the cluster";
+    "transfer" "[ADDRESS]" Writes cluster::transfer, "Transfer leadership to another voter";
+    "reconfigure" "DIR CLUSTERYAML" Writes reconfigure::run, "Recover from quorum loss";
+    "help" "[COMMAND]" Reads help, "Print this list";
+    "quit" "" Reads quit, "End the shell";
 }
 
 /// Other names.
@@ -117,6 +127,11 @@ pub(super) fn run(shell: &mut Shell, line: &str) -> Result<Flow> {
         return settings::toggle_line(shell);
     }
     let command = find(name).map_err(|text| ExitStatus::Usage.error(text))?;
+    if command.effect == Effect::Writes {
+        shell
+            .session
+            .permit_write(format_args!(".{} writes", command.name))?;
+    }
     let takes_statement = matches!(command.name, "explain" | "watch");
     let words = match split::words(rest) {
         Ok(words) => words,

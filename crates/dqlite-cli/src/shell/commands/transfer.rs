@@ -36,6 +36,9 @@ pub(super) fn import(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 
 pub(super) fn backup(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let (file, options) = file(call)?;
+    if options.iter().any(|option| option == "--fresh") {
+        shell.session.permit_write("--fresh writes a marker")?;
+    }
     let mut args = vec!["--output".to_owned(), file.to_owned()];
     args.extend_from_slice(options);
     run(shell, call, args)

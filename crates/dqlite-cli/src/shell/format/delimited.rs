@@ -68,12 +68,17 @@ impl Format for Delimited {
 }
 
 /// Puts a value in quotes where `sqlite3` does. An empty text differs from NULL.
-fn csv(value: &[u8], line: &mut Vec<u8>) {
+pub(crate) fn csv(value: &[u8], line: &mut Vec<u8>) {
     let is_special = |byte: &u8| !byte.is_ascii_graphic() || matches!(byte, b'"' | b'\'' | b',');
     if !value.is_empty() && !value.iter().any(is_special) {
         line.extend_from_slice(value);
-        return;
+    } else {
+        csv_quoted(value, line);
     }
+}
+
+/// Puts a value in quotes.
+pub(crate) fn csv_quoted(value: &[u8], line: &mut Vec<u8>) {
     for part in value.split(|byte| *byte == b'"') {
         // A quote is doubled.
         line.push(b'"');
@@ -82,7 +87,8 @@ fn csv(value: &[u8], line: &mut Vec<u8>) {
     }
 }
 
-fn tsv(value: &[u8], line: &mut Vec<u8>) {
+/// Escapes tabs, line breaks and backslashes.
+pub(crate) fn tsv(value: &[u8], line: &mut Vec<u8>) {
     for byte in value {
         match byte {
             b'\t' => line.extend_from_slice(b"\\t"),

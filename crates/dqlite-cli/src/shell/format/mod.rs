@@ -16,7 +16,8 @@ use clap::ValueEnum;
 use dqlite_client::Row;
 use dqlite_client::proto::ValueRef;
 
-pub(crate) use value::{literal, quoted_name, quoted_text, text};
+pub(crate) use delimited::{csv, csv_quoted, tsv};
+pub(crate) use value::{hex, literal, quoted_name, quoted_text, real, text};
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

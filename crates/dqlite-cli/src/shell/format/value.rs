@@ -91,7 +91,8 @@ fn quoted(text: &[u8], quote: u8) -> Vec<u8> {
     quoted
 }
 
-fn hex(bytes: &[u8]) -> String {
+/// Bytes in hexadecimal.
+pub(crate) fn hex(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let digit = |half: u8| char::from(DIGITS[usize::from(half)]);
     let mut hex = String::with_capacity(bytes.len() * 2);
@@ -102,7 +103,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// A number in SQLite's notation, with as many digits as are needed to read it back.
-pub(super) fn real(number: f64) -> String {
+pub(crate) fn real(number: f64) -> String {
     /// Numbers with more digits before the point have an exponent.
     const MAX_PLAIN_EXPONENT: i32 = 14;
     if number.is_nan() || number.is_infinite() {

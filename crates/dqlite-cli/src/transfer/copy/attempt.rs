@@ -14,7 +14,7 @@ use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::progress::Progress;
 use crate::transfer::schema::{STATE_TABLE, Table, quoted};
-use crate::transfer::text::Appended;
+use crate::transfer::text::loaded::Appended;
 
 /// The lines that are added to an existing table by one statement.
 const APPENDED_LINES: i64 = 1 << 20;

@@ -27,7 +27,7 @@ use super::failure::{Failure, Result};
 use super::progress::{Progress, Unit};
 use super::reader::Reader as _;
 use super::schema::{STATE_TABLE, Schema, Table};
-use super::text::Appended;
+use super::text::loaded::Appended;
 
 pub(super) use self::target::is_unfinished;
 

@@ -2,7 +2,7 @@
 
 use crate::transfer::database::Database;
 use crate::transfer::schema::{Object, Schema, Table};
-use crate::transfer::text::Appended;
+use crate::transfer::text::loaded::Appended;
 
 /// A position: the number of finished steps, and of rows in the current one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,238 +1,228 @@
 //! Files with separators, as spreadsheets and databases write them.
 
-use std::fs;
-use std::path::Path;
+use std::borrow::Cow;
+use std::io::Read as _;
 
 use encoding_rs::{Encoding, UTF_8};
-use rusqlite::params_from_iter;
-use rusqlite::types::ValueRef;
 
 use super::decode::{self, TextReader};
 use super::dialect::Dialect;
-use super::numbers::{Kind, Numbers};
+use super::escapes::{self, Backslashes};
+use super::options::{BadRows, FileFormat, Switch, TextOptions};
 use super::records::{Field, Parser, Record};
-use super::rejected;
-use super::table::{self, Column, Rows};
-use super::{BadRows, TextOptions};
-use crate::transfer::database::Database;
+use super::rows::{Cell, OnRow, Row, RowFile};
+use super::target::TargetColumn;
 use crate::transfer::failure::{Failure, Result};
-use crate::transfer::progress::{Progress, Unit};
+use crate::transfer::formulas;
+use crate::transfer::input::Input;
+use crate::transfer::progress::{Progress, counted};
 
 /// The text that is examined for separator and header.
-const SAMPLE_BYTES: usize = 256 << 10;
-/// The bad rows that a message names.
-const NAMED_ROWS: usize = 5;
+const SAMPLE_BYTES: u64 = 256 << 10;
 
-/// Loads the rows of a file into the table [`table::RAW`].
-pub(super) fn load(
-    database: &Database,
-    path: &Path,
-    options: &TextOptions,
-    progress: &mut Progress,
-) -> Result<Rows> {
-    let encoding = decode::encoding(path, options.encoding.as_deref())?;
-    let sample = sample(path, encoding)?;
-    let dialect = Dialect::find(&sample, path, options)?;
-    describe(path, encoding, &dialect, options, progress);
-    let width = dialect.width;
-    let mut insert = table::create_raw(database, width)?;
-    let mut loaded = Loaded::new(width);
-    let rejects = options
-        .rejects
-        .is_some()
-        .then(|| rejected::create(database));
-    let mut rejects = rejects.transpose()?;
-    let mut store = |record: Record| {
-        if record.line < dialect.first_line || record.is_blank() {
-            return Ok(());
-        }
-        loaded.check(&record, options.on_bad_row);
-        let line = i64::try_from(record.line).unwrap_or(i64::MAX);
-        if loaded.is_bad {
-            if let Some(rejects) = &mut rejects {
-                let reason = format!("{} values instead of {width}", record.fields.len());
-                let row = rejected::row(&record.fields);
-                rejects.execute((line, &reason, &row))?;
-            }
-            return Ok(());
-        }
-        let mut values = vec![ValueRef::Integer(line)];
-        let fields: Vec<Field> = record.fields.into_iter().take(width).collect();
-        let texts: Vec<&str> = fields
-            .iter()
-            .map(|field| plain(&field.text, options))
-            .collect();
-        for ((field, text), numbers) in fields.iter().zip(&texts).zip(&mut loaded.numbers) {
-            if field.is_null() {
-                values.push(ValueRef::Null);
-                continue;
-            }
-            numbers.see(record.line, text);
-            values.push(ValueRef::Text(text.as_bytes()));
-        }
-        values.resize(width + 1, ValueRef::Null);
-        insert.execute(params_from_iter(values))?;
-        Ok(())
-    };
-    let in_file = |error: Failure| error.during(path.display());
-    progress.begin("reading", Unit::Bytes, 0, fs::metadata(path)?.len());
-    let (mut reader, mut text) = (TextReader::open(path, encoding)?, String::new());
-    let mut parser = Parser::new(dialect.separator, dialect.skips_blanks);
-    loop {
-        let more = reader.next(&mut text)?;
-        parser.push(&text, &mut store).map_err(in_file)?;
-        progress.reach(reader.read);
-        if !more {
-            break;
-        }
-    }
-    parser.end(&mut store).map_err(in_file)?;
-    loaded.report(path, options.on_bad_row, progress)?;
-    let settled =
-        Numbers::settle(&loaded.numbers, dialect.separator, options.decimal).map_err(in_file)?;
-    Ok(Rows {
-        columns: columns(&dialect, &loaded.numbers, &settled, progress),
-        skipped: loaded.bad,
-    })
+/// What becomes of rows without any value. Spreadsheets write them as filler, exports for NULL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EmptyRows {
+    Keep,
+    /// Those at the end of the file are left out.
+    KeepInner,
+    Skip,
 }
 
-/// Says how the beginning of the file is understood, if that may be wrong.
-fn describe(
-    path: &Path,
+/// A file whose encoding, separator and header are known.
+pub(super) struct CsvFile<'a> {
+    input: &'a Input,
+    options: &'a TextOptions,
     encoding: &'static Encoding,
-    dialect: &Dialect,
-    options: &TextOptions,
-    progress: &mut Progress,
-) {
-    if encoding != UTF_8 {
-        progress.note(&format!(
-            "{} is read as {}",
-            path.display(),
-            encoding.name()
-        ));
-    }
-    for above in &dialect.above {
-        progress.note(&format!("left out, above the header: {above}"));
-    }
-    let nameless = dialect.header.iter().filter(|name| name.is_empty()).count();
-    if nameless > 0 && !options.no_header {
-        progress.note(&format!(
-            "line {0} is read as the header, and {nameless} of its names are empty. If the names \
-             are below it, use --skip {0}",
-            dialect.first_line - 1
-        ));
-    }
+    dialect: Dialect,
+    has_escapes: bool,
+    empty_rows: EmptyRows,
 }
 
-/// The columns of the table. Names those that are text because of one value.
-fn columns(
-    dialect: &Dialect,
-    numbers: &[Numbers],
-    settled: &[Kind],
-    progress: &mut Progress,
-) -> Vec<Column> {
-    let names = table::unique_names(&dialect.header);
-    let mut columns = Vec::new();
-    for (at, ((name, kind), numbers)) in names.into_iter().zip(settled).zip(numbers).enumerate() {
-        if let (Kind::Text, Some((line, text))) = (kind, numbers.exception()) {
-            progress.note(&format!(
-                "the column {name} is stored as text, because line {line} has {text:?}"
-            ));
-        }
-        columns.push(Column {
-            name,
-            type_name: kind.type_name(),
-            number: kind.expression(&format!("c{at}")),
-        });
-    }
-    columns
-}
-
-fn plain<'t>(text: &'t str, options: &TextOptions) -> &'t str {
-    if options.unescape_formulas {
-        crate::transfer::formulas::unescape(text)
-    } else {
-        text
-    }
-}
-
-fn sample(path: &Path, encoding: &'static Encoding) -> Result<String> {
-    let (mut reader, mut sample, mut text) = (
-        TextReader::open(path, encoding)?,
-        String::new(),
-        String::new(),
-    );
-    while sample.len() < SAMPLE_BYTES {
-        let more = reader.next(&mut text)?;
-        sample.push_str(&text);
-        if !more {
-            break;
-        }
-    }
-    Ok(sample)
-}
-
-/// What was learnt from the rows.
-struct Loaded {
-    width: usize,
-    numbers: Vec<Numbers>,
-    /// The lines of the first bad rows, with their number of values.
-    named: Vec<(u64, usize)>,
-    /// The number of all bad rows.
-    bad: u64,
-    is_bad: bool,
-}
-
-impl Loaded {
-    fn new(width: usize) -> Self {
-        Self {
-            width,
-            numbers: vec![Numbers::default(); width],
-            named: Vec::new(),
-            bad: 0,
-            is_bad: false,
-        }
-    }
-
-    fn check(&mut self, record: &Record, policy: BadRows) {
-        let fields = record.fields.len();
-        let is_short = fields < self.width && policy != BadRows::Pad;
-        self.is_bad = is_short || record.filled() > self.width;
-        if self.is_bad {
-            self.bad += 1;
-            if self.named.len() < NAMED_ROWS {
-                self.named.push((record.line, fields));
-            }
-        }
-    }
-
-    fn report(&self, path: &Path, policy: BadRows, progress: &mut Progress) -> Result<()> {
-        if self.bad == 0 {
-            return Ok(());
-        }
-        let named = self.named.iter();
-        let lines: Vec<String> = named
-            .map(|(line, fields)| format!("line {line} has {fields}"))
-            .collect();
-        let more = if self.bad > self.named.len() as u64 {
-            ", ..."
-        } else {
-            ""
+impl<'a> CsvFile<'a> {
+    /// Finds out how a file is written, and tells the user what may be wrong.
+    pub(super) fn open(
+        input: &'a Input,
+        format: FileFormat,
+        options: &'a TextOptions,
+        existing: &[TargetColumn],
+        progress: &mut Progress,
+    ) -> Result<Self> {
+        let encoding = match &options.encoding {
+            Some(name) => decode::named(name)?,
+            None => decode::detect(input)?,
         };
-        let text = format!(
-            "{}: {} rows do not have {} values ({}{more})",
-            path.display(),
-            self.bad,
-            self.width,
-            lines.join(", ")
-        );
-        if policy == BadRows::Skip {
-            progress.note(&format!("{text}; left out"));
-            return Ok(());
+        let mut sample = Vec::new();
+        TextReader::open(input, encoding)?
+            .take(SAMPLE_BYTES)
+            .read_to_end(&mut sample)?;
+        let sample = String::from_utf8_lossy(&sample);
+        let dialect = Dialect::find(&sample, format, options, existing)?;
+        if encoding != UTF_8 {
+            progress.note(&decode::describe(input, encoding, &sample));
         }
-        Err(Failure::bad_data(format!(
-            "{text}. Nothing was imported. --on-bad-row skip leaves them out, and pad fills short \
-             rows"
-        )))
+        for note in dialect.notes(options) {
+            progress.note(&note);
+        }
+        let has_escapes = match options.escapes {
+            None if dialect.separator == '\t' => {
+                let found = Backslashes::of(TextReader::open(input, encoding)?)?;
+                if let Some(note) = found.note() {
+                    progress.note(&format!("{input}: {note}"));
+                }
+                found == Backslashes::Escapes
+            }
+            chosen => chosen == Some(Switch::On),
+        };
+        let empty_rows = EmptyRows::of(&dialect, options, existing);
+        let mut file = Self {
+            input,
+            options,
+            encoding,
+            dialect,
+            has_escapes,
+            empty_rows,
+        };
+        let names = file
+            .dialect
+            .header
+            .iter()
+            .map(|name| file.plain(name).into_owned());
+        file.dialect.header = names.collect();
+        Ok(file)
+    }
+
+    fn plain<'t>(&self, mut text: &'t str) -> Cow<'t, str> {
+        if !self.has_escapes {
+            if self.options.unescape_formulas {
+                text = formulas::unescape(text);
+            }
+            return text.into();
+        }
+        match escapes::unescape(text) {
+            text if self.options.unescape_formulas && text.starts_with('\'') => {
+                formulas::unescape(&text).to_owned().into()
+            }
+            text => text,
+        }
+    }
+
+    fn pass_on(&self, record: &Record, on_row: OnRow<'_>) -> Result<()> {
+        let width = self.dialect.width;
+        let texts: Vec<_> = record
+            .fields
+            .iter()
+            .map(|field| self.plain(&field.text))
+            .collect();
+        let mut cells: Vec<Cell<'_>> = record.fields.iter().zip(&texts).map(cell).collect();
+        let is_short = cells.len() < width && self.options.on_bad_row != BadRows::Pad;
+        let fits = !is_short && record.filled() <= width;
+        if fits {
+            cells.resize(width, Cell::Null);
+        }
+        let line = i64::try_from(record.line).unwrap_or(i64::MAX);
+        on_row(Row {
+            line,
+            cells: &cells,
+            fits,
+        })
+    }
+
+    /// Returns a warning if a quote joins lines that would each be a complete row. Files with tabs
+    /// often have no quoting at all, so there it is an error.
+    fn check_quotes(&self, record: &Record) -> Result<Option<String>> {
+        let Dialect {
+            separator, width, ..
+        } = self.dialect;
+        if self.options.quotes.is_some() || width == 1 || !record.joins_rows(separator, width) {
+            return Ok(None);
+        }
+        let text = format!(
+            "line {}: a quote joins lines that look like rows",
+            record.line
+        );
+        if separator == '\t' {
+            return Err(Failure::bad_data(format!(
+                "{text}. Nothing was imported. --quotes off reads them as rows, --quotes on as one"
+            )));
+        }
+        Ok(Some(format!("{text}; --quotes off reads them as rows")))
+    }
+}
+
+impl RowFile for CsvFile<'_> {
+    fn header(&self) -> &[String] {
+        &self.dialect.header
+    }
+
+    fn separator(&self) -> Option<char> {
+        Some(self.dialect.separator)
+    }
+
+    fn read(&self, progress: &mut Progress, on_row: OnRow<'_>) -> Result<Vec<String>> {
+        let Dialect {
+            width, first_line, ..
+        } = self.dialect;
+        let (mut warning, mut waiting) = (None, Vec::new());
+        let (mut empty, mut kept) = (0, 0);
+        let mut each = |record: Record| {
+            if record.line < first_line || record.is_blank() && record.fields.len() < width {
+                return Ok(());
+            }
+            let is_empty = record.is_blank() && (width > 1 || !record.fields[0].is_quoted);
+            empty += u64::from(is_empty);
+            match self.empty_rows {
+                EmptyRows::Skip if is_empty => return Ok(()),
+                EmptyRows::KeepInner if is_empty => {
+                    waiting.push(record);
+                    return Ok(());
+                }
+                _ => kept = empty * u64::from(self.empty_rows != EmptyRows::Skip),
+            }
+            if let Some(found) = self.check_quotes(&record)? {
+                warning.get_or_insert(found);
+            }
+            let mut records = waiting.drain(..).chain([record]);
+            records.try_for_each(|record| self.pass_on(&record, on_row))
+        };
+        let mut parser = Parser::new(self.dialect.separator, self.dialect.syntax);
+        let reader = TextReader::open(self.input, self.encoding)?;
+        let read = reader.each_piece(progress, |text| parser.push(text, &mut each));
+        let read = read.and_then(|()| parser.end(&mut each));
+        read.map_err(|error| error.during(self.input))?;
+        let notes = [
+            (kept, "imported as NULL; --empty-rows off leaves them out"),
+            (
+                empty - kept,
+                "left out; --empty-rows on imports them as NULL",
+            ),
+        ];
+        let notes = notes.into_iter().filter(|(rows, _)| *rows > 0);
+        let notes =
+            notes.map(|(rows, what)| format!("{} without values {what}", counted(rows, "row")));
+        Ok(notes.chain(warning).collect())
+    }
+}
+
+impl EmptyRows {
+    /// They are kept where they may come from an export of the same table.
+    fn of(dialect: &Dialect, options: &TextOptions, existing: &[TargetColumn]) -> Self {
+        let takes_nulls = !existing.is_empty() && !existing.iter().any(|column| column.is_required);
+        match options.empty_rows {
+            Some(Switch::On) => Self::Keep,
+            None if takes_nulls && matches!(dialect.separator, ',' | '\t') => Self::Keep,
+            None if existing.is_empty() && dialect.width == 1 => Self::KeepInner,
+            Some(Switch::Off) | None => Self::Skip,
+        }
+    }
+}
+
+fn cell<'t>((field, text): (&Field, &'t Cow<'_, str>)) -> Cell<'t> {
+    if field.is_quoted {
+        Cell::Quoted(text)
+    } else if text.is_empty() {
+        Cell::Null
+    } else {
+        Cell::Bare(text)
     }
 }

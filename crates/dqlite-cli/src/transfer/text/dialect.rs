@@ -1,10 +1,10 @@
 //! How a file with separators is written: its separator, and where its header is.
 
 use std::collections::HashMap;
-use std::path::Path;
 
-use super::TextOptions;
-use super::records::{Parser, Record};
+use super::options::{FileFormat, Switch, TextOptions};
+use super::records::{Parser, Record, Syntax};
+use super::target::TargetColumn;
 use crate::transfer::failure::{Failure, Result};
 
 /// The beginning of a file that names its separator, as Excel reads it.
@@ -15,96 +15,143 @@ const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Dialect {
     pub(super) separator: char,
-    /// True if a blank follows each separator.
-    pub(super) skips_blanks: bool,
+    pub(super) syntax: Syntax,
     /// The names of the columns; some may be empty.
     pub(super) header: Vec<String>,
     pub(super) width: usize,
     /// The line where the first row of values may begin.
     pub(super) first_line: u64,
     /// Titles above the header.
-    pub(super) above: Vec<String>,
+    above: Vec<String>,
 }
 
 impl Dialect {
-    pub(super) fn find(sample: &str, path: &Path, options: &TextOptions) -> Result<Self> {
-        let is_tsv = path.extension().is_some_and(|extension| extension == "tsv");
+    /// Examines the beginning of a file. `existing` has the columns of its table, if that exists.
+    pub(super) fn find(
+        sample: &str,
+        format: FileFormat,
+        options: &TextOptions,
+        existing: &[TargetColumn],
+    ) -> Result<Self> {
+        let has_quotes = options.quotes != Some(Switch::Off);
         let named = sample
             .strip_prefix(NAMED_SEPARATOR)
             .and_then(|rest| rest.chars().next());
-        let separator = options
-            .separator
-            .or(named)
-            .or((is_tsv && sample.contains('\t')).then_some('\t'))
-            .unwrap_or_else(|| likeliest(sample));
-        let mut records = records(sample, separator);
-        if named.is_some() {
-            records.remove(0);
-        }
-        let skipped = options.skip.unwrap_or(0) as u64;
+        let separator = options.separator.or(named);
+        let separator = separator.unwrap_or_else(|| detect(sample, format, has_quotes, existing));
+        let mut records = records(sample, separator, has_quotes);
+        let skipped = options.skip.unwrap_or(0).max(named.is_some().into()) as u64;
         records.retain(|record| record.line > skipped && !record.is_blank());
-        let empty = || Failure::bad_data(format!("{}: the file has no rows", path.display()));
+        let empty = || Failure::bad_data("the file has no rows");
         let width = usual_width(&records).ok_or_else(empty)?;
-        let skips_blanks = has_blanks(&records);
+        let mut dialect = Self {
+            separator,
+            syntax: Syntax {
+                has_quotes,
+                skips_blanks: has_blanks(&records),
+            },
+            header: vec![String::new(); width],
+            width,
+            first_line: skipped + 1,
+            above: Vec::new(),
+        };
         if options.no_header {
-            let first_line = records.first().ok_or_else(empty)?.line;
-            return Ok(Self {
-                separator,
-                skips_blanks,
-                header: vec![String::new(); width],
-                width,
-                first_line,
-                above: Vec::new(),
-            });
+            return Ok(dialect);
         }
         let is_title = |record: &&Record| {
             let filled = record
                 .fields
                 .iter()
                 .filter(|field| !field.text.trim().is_empty());
-            options.skip.is_none() && width > 1 && filled.count() == 1
+            let is_header = options.skip.is_some() || names_columns(record, existing);
+            width > 1 && filled.count() == 1 && !is_header
         };
-        let titles = records.iter().take_while(is_title).count();
-        let header = records.get(titles).ok_or_else(empty)?;
-        let names: Vec<String> = header
+        dialect.above = records.iter().take_while(is_title).map(title).collect();
+        let header = records.get(dialect.above.len()).ok_or_else(empty)?;
+        if options.skip.is_none() && !names_columns(header, existing) {
+            refuse_numbers(header)?;
+        }
+        dialect.width = width.max(header.filled());
+        dialect.header = header
             .fields
             .iter()
             .map(|field| field.text.trim().to_owned())
             .collect();
-        let is_number = |name: &String| name.parse::<f64>().is_ok();
-        if names.iter().any(is_number)
-            && names.iter().all(|name| name.is_empty() || is_number(name))
-        {
-            return Err(Failure::usage(format!(
-                "{}:{}: the first row has only numbers. --no-header reads it as values, \
-                 --skip {} as names",
-                path.display(),
-                header.line,
-                header.line - 1,
-            )));
-        }
-        let width = width.max(header.filled());
-        let mut header_names = names;
-        header_names.resize(width, String::new());
-        Ok(Self {
-            separator,
-            skips_blanks,
-            header: header_names,
-            width,
-            first_line: header.line + 1,
-            above: records.iter().take(titles).map(title).collect(),
-        })
+        dialect.header.resize(dialect.width, String::new());
+        dialect.first_line = header.line + 1;
+        Ok(dialect)
+    }
+
+    /// Says how the header was found, if that may be wrong.
+    pub(super) fn notes(&self, options: &TextOptions) -> Vec<String> {
+        let above = self
+            .above
+            .iter()
+            .map(|title| format!("left out, above the header: {title}"));
+        let nameless = self.header.iter().filter(|name| name.is_empty()).count();
+        let doubt = (nameless > 0 && !options.no_header).then(|| {
+            format!(
+                "line {0} is read as the header, and {nameless} of its names are empty. If the \
+                 names are below it, use --skip {0}",
+                self.first_line - 1
+            )
+        });
+        above.chain(doubt).collect()
     }
 }
 
-/// Returns true if every value behind a separator begins with a blank.
+/// The separator: the one with which the first row names the columns, else the likeliest.
+fn detect(sample: &str, format: FileFormat, has_quotes: bool, existing: &[TargetColumn]) -> char {
+    let usual = if format == FileFormat::Tsv { '\t' } else { ',' };
+    let gives_names = |separator: &char| {
+        let records = records(sample, *separator, has_quotes);
+        let fits = |first: &Record| first.fields.len() == existing.len();
+        records
+            .first()
+            .is_some_and(|first| fits(first) && names_columns(first, existing))
+    };
+    let first_line = sample.lines().next().unwrap_or_default();
+    if usual == '\t' && (sample.contains('\t') || !first_line.contains(SEPARATORS)) {
+        return usual;
+    }
+    let mut candidates = [usual]
+        .into_iter()
+        .chain(SEPARATORS)
+        .filter(|_| !existing.is_empty());
+    candidates
+        .find(gives_names)
+        .unwrap_or_else(|| likeliest(sample, has_quotes))
+}
+
+fn names_columns(record: &Record, existing: &[TargetColumn]) -> bool {
+    let mut names = record.fields.iter().map(|field| field.text.trim());
+    names.all(|name| TargetColumn::find(existing, name).is_some())
+}
+
+fn refuse_numbers(header: &Record) -> Result<()> {
+    let names = header.fields.iter().map(|field| field.text.trim());
+    if names
+        .filter(|name| !name.is_empty())
+        .any(|name| name.parse::<f64>().is_err())
+    {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "line {}: the first row has only numbers. --no-header reads it as values, --skip {} as \
+         names",
+        header.line,
+        header.line - 1,
+    )))
+}
+
+/// Returns true if every unquoted value behind a separator begins with a blank.
 fn has_blanks(records: &[Record]) -> bool {
     let mut later = records
         .iter()
         .flat_map(|record| record.fields.iter().skip(1));
     let mut later = later
         .by_ref()
-        .filter(|field| !field.text.is_empty())
+        .filter(|field| !field.text.is_empty() && !field.is_quoted)
         .peekable();
     later.peek().is_some() && later.all(|field| field.text.starts_with(' '))
 }
@@ -115,9 +162,9 @@ fn title(record: &Record) -> String {
 }
 
 /// The separator that splits most rows into the same number of values.
-fn likeliest(sample: &str) -> char {
+fn likeliest(sample: &str, has_quotes: bool) -> char {
     let score = |separator: &char| {
-        let records = records(sample, *separator);
+        let records = records(sample, *separator, has_quotes);
         let width = usual_width(&records).unwrap_or(1);
         let alike = records
             .iter()
@@ -150,8 +197,12 @@ fn usual_width(records: &[Record]) -> Option<usize> {
 }
 
 /// The records of the sample, without the last one, which may be cut off.
-fn records(sample: &str, separator: char) -> Vec<Record> {
-    let (mut parser, mut records) = (Parser::new(separator, false), Vec::new());
+fn records(sample: &str, separator: char, has_quotes: bool) -> Vec<Record> {
+    let syntax = Syntax {
+        has_quotes,
+        skips_blanks: false,
+    };
+    let (mut parser, mut records) = (Parser::new(separator, syntax), Vec::new());
     let mut each = |record| {
         records.push(record);
         Ok(())
@@ -169,7 +220,7 @@ mod tests {
     use super::*;
 
     fn find(sample: &str) -> Dialect {
-        Dialect::find(sample, "a.csv".as_ref(), &TextOptions::default()).unwrap()
+        Dialect::find(sample, FileFormat::Csv, &TextOptions::default(), &[]).unwrap()
     }
 
     #[test]
@@ -191,19 +242,20 @@ mod tests {
     #[test]
     fn wrong_extension_does_not_decide() {
         let options = TextOptions::default();
-        let found = Dialect::find("id;name\n1;a\n", "a.tsv".as_ref(), &options).unwrap();
+        let found = Dialect::find("id;name\n1;a\n", FileFormat::Tsv, &options, &[]).unwrap();
         assert_eq!(found.separator, ';');
     }
 
     #[test]
     fn blanks_behind_separators_are_recognized() {
-        assert!(find("id, name\n1, \"a\"\n2, b\n").skips_blanks);
-        assert!(!find("id,name\n1, a\n").skips_blanks);
+        assert!(find("id, name\n1, \"a\"\n2, b\n").syntax.skips_blanks);
+        assert!(find("id, name\n1,\"a\"\n2, b\n").syntax.skips_blanks);
+        assert!(!find("id,name\n1, a\n").syntax.skips_blanks);
     }
 
     #[test]
     fn numbers_are_no_header() {
-        let numbers = Dialect::find("1,2\n3,4\n", "a.csv".as_ref(), &TextOptions::default());
+        let numbers = Dialect::find("1,2\n3,4\n", FileFormat::Csv, &TextOptions::default(), &[]);
         assert!(numbers.unwrap_err().message.contains("--no-header"));
     }
 }

@@ -39,6 +39,34 @@ impl Record {
         let last = self.fields.iter().rposition(|field| !field.is_null());
         last.map_or(0, |last| last + 1)
     }
+
+    /// Returns true if it has several lines, and each of them has `width` fields without quoting.
+    pub(super) fn joins_rows(&self, separator: char, width: usize) -> bool {
+        if !self
+            .fields
+            .iter()
+            .any(|field| field.is_quoted && field.text.contains(['\n', '\r']))
+        {
+            return false;
+        }
+        let texts: Vec<&str> = self
+            .fields
+            .iter()
+            .map(|field| field.text.as_str())
+            .collect();
+        let text = texts.join(&separator.to_string());
+        let mut lines = text.split(['\n', '\r']).filter(|line| !line.is_empty());
+        lines.clone().count() > 1 && lines.all(|line| line.split(separator).count() == width)
+    }
+}
+
+/// How the fields of a file are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Syntax {
+    /// False if quotes are ordinary characters.
+    pub(super) has_quotes: bool,
+    /// True if blanks behind separators do not belong to the values.
+    pub(super) skips_blanks: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,28 +77,31 @@ enum State {
     Quoted,
     /// Behind a quote in a quoted value.
     Quote,
+    /// In the blanks behind a quoted value.
+    Closed,
 }
 
 /// Splits text into records. It gets the text in pieces.
 #[derive(Debug)]
 pub(super) struct Parser {
     separator: char,
-    /// True if blanks behind separators do not belong to the values.
-    skips_blanks: bool,
+    syntax: Syntax,
     state: State,
     field: Field,
     record: Record,
     line: u64,
     quote_line: u64,
+    /// The blanks behind the closing quote.
+    blanks: usize,
     bytes: usize,
     after_return: bool,
 }
 
 impl Parser {
-    pub(super) fn new(separator: char, skips_blanks: bool) -> Self {
+    pub(super) fn new(separator: char, syntax: Syntax) -> Self {
         Self {
             separator,
-            skips_blanks,
+            syntax,
             state: State::Start,
             field: Field::default(),
             record: Record {
@@ -79,6 +110,7 @@ impl Parser {
             },
             line: 1,
             quote_line: 0,
+            blanks: 0,
             bytes: 0,
             after_return: false,
         }
@@ -108,13 +140,21 @@ impl Parser {
                     self.state = State::Quoted;
                     self.take(char)?;
                 }
-                (State::Start, ' ') if self.skips_blanks => {}
-                (State::Start, '"') => {
+                (State::Start, ' ') if self.syntax.skips_blanks => {}
+                (State::Start, '"') if self.syntax.has_quotes => {
                     (self.state, self.field.is_quoted) = (State::Quoted, true);
                     self.quote_line = self.line;
                 }
                 (_, char) if char == self.separator => self.end_field(),
                 _ if is_end => self.end_record(each)?,
+                (State::Quote | State::Closed, ' ') => {
+                    self.state = State::Closed;
+                    self.blanks += 1;
+                }
+                (State::Quote | State::Closed, _) => {
+                    self.restore_quotes()?;
+                    self.take(char)?;
+                }
                 _ => {
                     self.state = State::Plain;
                     self.take(char)?;
@@ -144,9 +184,23 @@ impl Parser {
         Ok(())
     }
 
+    /// Text follows the closing quote, as in `"Weird Al" Yankovic`. So the quotes are text, too.
+    fn restore_quotes(&mut self) -> Result<()> {
+        if self.quote_line != self.line {
+            return Err(self.open_quote());
+        }
+        let (text, blanks) = (
+            self.field.text.replace('"', "\"\""),
+            " ".repeat(self.blanks),
+        );
+        self.field.text = format!("\"{text}\"{blanks}");
+        (self.state, self.field.is_quoted) = (State::Plain, false);
+        Ok(())
+    }
+
     fn open_quote(&self) -> Failure {
         let text = format!(
-            "line {}: the quote that begins here has no end",
+            "line {}: the quote that begins here has no end. --quotes off reads quotes as text",
             self.quote_line
         );
         Failure::bad_data(text)
@@ -154,7 +208,7 @@ impl Parser {
 
     fn end_field(&mut self) {
         self.record.fields.push(std::mem::take(&mut self.field));
-        self.state = State::Start;
+        (self.state, self.blanks) = (State::Start, 0);
     }
 
     fn end_record(&mut self, each: &mut impl FnMut(Record) -> Result<()>) -> Result<()> {
@@ -171,7 +225,11 @@ mod tests {
     use super::*;
 
     fn parse(text: &str, step: usize) -> Result<Vec<(u64, Vec<String>)>> {
-        let (mut parser, mut records) = (Parser::new(',', false), Vec::new());
+        let syntax = Syntax {
+            has_quotes: true,
+            skips_blanks: false,
+        };
+        let (mut parser, mut records) = (Parser::new(',', syntax), Vec::new());
         let mut each = |record: Record| {
             let shown = |field: Field| {
                 if field.is_null() {
@@ -212,6 +270,14 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn quotes_within_a_value_are_kept() {
+        let parsed = parse("\"Weird Al\" Y,12\",\"a\" ", 3).unwrap();
+        assert_eq!(parsed[0].1, ["\"Weird Al\" Y", "12\"", "a"]);
+        let error = parse("a\n\"open\nb,\"c\"\n", 5).unwrap_err();
+        assert!(error.message.contains("line 2"), "{}", error.message);
     }
 
     #[test]

@@ -1,33 +1,84 @@
 //! Rows that an import leaves out. They go into a file of their own, for whoever corrects them.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
 use rusqlite::Statement;
 use rusqlite::types::ValueRef;
 
-use super::records::Field;
-use super::table::LoadedTable;
+use super::loaded::LoadedTable;
+use super::options::{BadRows, TextOptions};
+use super::rows::Row;
+use crate::shell::format::hex;
 use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
-use crate::transfer::partial::PartialDirectory;
+use crate::transfer::partial::{self, PartialDirectory};
 use crate::transfer::reader::text;
 use crate::transfer::schema::{REJECTED, quoted};
 
-/// Creates the table for rows of a wrong length, and the statement that inserts the line, the
-/// reason and the text of a row.
-pub(super) fn create(database: &Database) -> Result<Statement<'_>> {
-    database.execute(&format!(
-        "CREATE TABLE {REJECTED} (line INTEGER PRIMARY KEY, reason, row)"
-    ))?;
-    Ok(database.prepare(&format!("INSERT INTO {REJECTED} VALUES (?, ?, ?)"))?)
+/// The rows of a wrong length that a message names.
+const NAMED_ROWS: usize = 5;
+
+/// Collects the rows of a wrong length.
+pub(super) struct Misfits<'d> {
+    width: usize,
+    policy: BadRows,
+    /// Inserts the line, the reason and the text of a row, if the user wants them.
+    insert: Option<Statement<'d>>,
+    named: Vec<String>,
+    pub(super) count: u64,
 }
 
-/// The values of a row, separated by commas.
-pub(super) fn row(fields: &[Field]) -> String {
-    let value = |field: &Field| value((!field.is_null()).then_some(field.text.as_str()));
-    fields.iter().map(value).collect::<Vec<_>>().join(",")
+impl<'d> Misfits<'d> {
+    pub(super) fn new(database: &'d Database, width: usize, options: &TextOptions) -> Result<Self> {
+        let mut insert = None;
+        if options.rejects.is_some() {
+            let columns = "line INTEGER PRIMARY KEY, reason, row";
+            database.execute(&format!("CREATE TABLE {REJECTED} ({columns})"))?;
+            insert = Some(database.prepare(&format!("INSERT INTO {REJECTED} VALUES (?, ?, ?)"))?);
+        }
+        Ok(Self {
+            width,
+            policy: options.on_bad_row,
+            insert,
+            named: Vec::new(),
+            count: 0,
+        })
+    }
+
+    pub(super) fn add(&mut self, row: Row<'_>) -> Result<()> {
+        let (line, length) = (row.line, row.cells.len());
+        self.count += 1;
+        match self.named.len() {
+            ..NAMED_ROWS => self.named.push(format!("line {line} has {length}")),
+            NAMED_ROWS => self.named.push("...".to_owned()),
+            _ => {}
+        }
+        if let Some(insert) = &mut self.insert {
+            let reason = format!("{length} values instead of {}", self.width);
+            let values: Vec<String> = row.cells.iter().map(|cell| value(cell.text())).collect();
+            insert.execute((line, &reason, &values.join(",")))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if there are such rows, unless they may be left out. Then it returns the message.
+    pub(super) fn judge(&self) -> Result<Option<String>> {
+        let (count, width, named) = (self.count, self.width, self.named.join(", "));
+        let text = match count {
+            1 => format!("1 row does not have {width} values ({named})"),
+            _ => format!("{count} rows do not have {width} values ({named})"),
+        };
+        match self.policy {
+            _ if count == 0 => Ok(None),
+            BadRows::Skip => Ok(Some(format!("{text}; left out"))),
+            BadRows::Stop | BadRows::Pad => Err(Failure::bad_data(format!(
+                "{text}. Nothing was imported. --on-bad-row skip leaves them out, and pad fills \
+                 short rows"
+            ))),
+        }
+    }
 }
 
 /// Refuses a file that exists.
@@ -66,9 +117,12 @@ pub(in crate::transfer) fn write(
         };
         let staging = quoted(&appended.staging);
         let mut query = source.prepare(&format!("SELECT * FROM {staging} WHERE line = ?"))?;
-        let columns = 1..query.column_count();
-        let values: Vec<String> = query.query_row([line], |row| {
-            columns.map(|at| row.get_ref(at).map(plain)).collect()
+        let mut values = vec![String::new(); loaded.names.len()];
+        query.query_row([line], |row| {
+            for (column, at) in (1..).zip(&loaded.stored) {
+                values[*at] = plain(row.get_ref(column)?);
+            }
+            Ok(())
         })?;
         write!(
             out,
@@ -79,7 +133,7 @@ pub(in crate::transfer) fn write(
     }
     out.flush()?;
     check(path)?;
-    Ok(fs::rename(&unfinished, path)?)
+    Ok(partial::publish(&unfinished, path)?)
 }
 
 fn plain(stored: ValueRef<'_>) -> String {
@@ -87,7 +141,8 @@ fn plain(stored: ValueRef<'_>) -> String {
         ValueRef::Null => value(None),
         ValueRef::Integer(number) => number.to_string(),
         ValueRef::Real(number) => number.to_string(),
-        ValueRef::Text(_) | ValueRef::Blob(_) => value(Some(&text(stored))),
+        ValueRef::Text(_) => value(Some(&text(stored))),
+        ValueRef::Blob(bytes) => value(Some(&hex(bytes))),
     }
 }
 

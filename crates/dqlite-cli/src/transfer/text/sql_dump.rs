@@ -1,28 +1,34 @@
 //! SQL text, executed in a temporary database. There the dumps of every tool load, with their rows
 //! before the tables that they refer to, and with virtual tables.
 
-use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
-use std::path::Path;
+use std::io::BufRead as _;
 
 use dqlite_proto::sql::{Tokens, statements};
 
+use super::decode::{self, TextReader};
+use super::options::TextOptions;
 use crate::transfer::database::{Database, message};
 use crate::transfer::failure::{Failure, Result};
+use crate::transfer::input::Input;
 use crate::transfer::progress::{Progress, Unit};
 use crate::transfer::reader::Reader as _;
 
-const BUFFER_BYTES: usize = 256 << 10;
-
 /// Runs the statements of a file.
-pub(super) fn load(mut database: &Database, path: &Path, progress: &mut Progress) -> Result<()> {
-    progress.begin("loading", Unit::Bytes, 0, fs::metadata(path)?.len());
-    let mut lines = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
+pub(super) fn load(
+    mut database: &Database,
+    input: &Input,
+    options: &TextOptions,
+    progress: &mut Progress,
+) -> Result<()> {
+    progress.begin("loading", Unit::Bytes, 0, input.bytes);
+    let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
+    let mut lines = TextReader::open(input, encoding)?;
     let mut text = Vec::new();
     let (mut line, mut first) = (0_u64, 1);
     loop {
         let before = text.len();
-        let bytes = lines.read_until(b'\n', &mut text)?;
+        let bytes = lines.read_until(b'\n', &mut text);
+        let bytes = bytes.map_err(|error| Failure::from(error).during(input))?;
         line += 1;
         let added = text.get(before..).unwrap_or_default();
         let may_end = added.trim_ascii_end().ends_with(b";");
@@ -30,7 +36,7 @@ pub(super) fn load(mut database: &Database, path: &Path, progress: &mut Progress
             continue;
         }
         let at = |reason: &dyn std::fmt::Display| {
-            Failure::bad_data(format!("{}:{first}: {reason}", path.display()))
+            Failure::bad_data(format!("{input}:{first}: {reason}"))
         };
         if text.contains(&0) {
             return Err(at(&"a NUL character"));
@@ -39,9 +45,9 @@ pub(super) fn load(mut database: &Database, path: &Path, progress: &mut Progress
             continue;
         }
         progress.add(text.len() as u64);
-        let sql = str::from_utf8(&text).map_err(|_| at(&"text that is not UTF-8"))?;
+        let sql = String::from_utf8_lossy(&text);
         database
-            .execute(sql)
+            .execute(&sql)
             .map_err(|error| at(&message(&error)))?;
         text.clear();
         if bytes == 0 {
@@ -51,11 +57,11 @@ pub(super) fn load(mut database: &Database, path: &Path, progress: &mut Progress
     }
     if !database.is_autocommit() {
         let text = "the dump ends inside a transaction: it is incomplete";
-        return Err(Failure::bad_data(format!("{}: {text}", path.display())));
+        return Err(Failure::bad_data(format!("{input}: {text}")));
     }
     if database.integer("SELECT count(*) FROM sqlite_schema")? == 0 {
         let text = "the dump creates no table";
-        return Err(Failure::bad_data(format!("{}: {text}", path.display())));
+        return Err(Failure::bad_data(format!("{input}: {text}")));
     }
     Ok(())
 }

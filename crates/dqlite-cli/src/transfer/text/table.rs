@@ -1,75 +1,185 @@
 //! The table that the rows of a text file become.
 
-use rusqlite::Statement;
+use rusqlite::params_from_iter;
+use rusqlite::types::Value;
 
-use super::{BadRows, TextOptions};
+use super::loaded::{Appended, LoadedTable};
+use super::options::{BadRows, TextOptions};
+use super::rejected::Misfits;
+use super::rows::RowFile;
+use super::survey::{Column, Survey};
+use super::target::{self, TargetColumn};
+use super::verify;
 use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
+use crate::transfer::input::Input;
+use crate::transfer::progress::{Progress, Unit, counted};
 use crate::transfer::schema::quoted;
 
-/// The table with the values as they stand in the file.
-pub(super) const RAW: &str = "dqlite_raw";
+/// The survey, the load and the comparison each read the file.
+const PASSES: u64 = 3;
 
-/// The rows of a file in [`RAW`], which has the columns `line`, `c0`, `c1` and so on.
-#[derive(Debug)]
-pub(super) struct Rows {
-    pub(super) columns: Vec<Column>,
-    /// The number of bad rows that were left out.
-    pub(super) skipped: u64,
-}
-
-/// A column of a file.
-#[derive(Debug)]
-pub(super) struct Column {
+/// Loads a file into a temporary database.
+pub(super) struct Loader<'a> {
+    pub(super) database: &'a Database,
+    pub(super) input: &'a Input,
     pub(super) name: String,
-    pub(super) type_name: &'static str,
-    /// The SQL for its numbers; `None` if the values stay as they are.
-    pub(super) number: Option<String>,
+    /// The columns of the table in the cluster; none if it is new.
+    pub(super) existing: &'a [TargetColumn],
+    pub(super) options: &'a TextOptions,
 }
 
-/// A column of an existing table.
-#[derive(Clone, Debug)]
-pub(in crate::transfer) struct TargetColumn {
-    pub(in crate::transfer) name: String,
-    /// True if it stores numbers as text.
-    pub(in crate::transfer) is_text: bool,
-}
+impl Loader<'_> {
+    pub(super) fn load(&self, file: &impl RowFile, progress: &mut Progress) -> Result<LoadedTable> {
+        let names = unique_names(file.header());
+        let targets = match self.existing {
+            [] => Vec::new(),
+            all if self.options.no_header => target::by_position(&self.name, all, names.len())?,
+            all => target::by_name(&self.name, all, &names)?,
+        };
+        let is_generated = |at: &usize| targets.get(*at).is_some_and(|target| target.is_generated);
+        let (generated, stored): (Vec<usize>, _) = (0..names.len()).partition(is_generated);
+        for at in generated {
+            progress.note(&format!(
+                "the column {} is generated, not imported",
+                names[at]
+            ));
+        }
+        progress.begin("reading", Unit::Bytes, 0, self.input.bytes * PASSES);
+        self.database.execute("BEGIN")?;
+        let (columns, skipped) = self.survey(file, &targets, progress)?;
+        for (name, column) in names.iter().zip(&columns) {
+            if let Some(note) = &column.note {
+                progress.note(&format!("the column {name} {note}"));
+            }
+        }
+        let appended = (!targets.is_empty()).then(|| Appended {
+            staging: format!("_dqlite_rows_{}", self.name),
+            table: self.name.clone(),
+            columns: stored.iter().map(|at| quoted(&targets[*at].name)).collect(),
+            skips: self.options.on_bad_row == BadRows::Skip,
+        });
+        let loaded = LoadedTable {
+            skipped,
+            names,
+            stored,
+            appended,
+        };
+        let select = self.fill(file, &loaded, &columns, progress)?;
+        self.verify(file, &loaded, &select, progress)?;
+        self.database.execute("COMMIT")?;
+        Ok(loaded)
+    }
 
-/// A text file as a table.
-#[derive(Clone, Debug)]
-pub(in crate::transfer) struct LoadedTable {
-    pub(in crate::transfer) skipped: u64,
-    /// The names in the file.
-    pub(in crate::transfer) names: Vec<String>,
-    /// Set if the table exists already.
-    pub(in crate::transfer) appended: Option<Appended>,
-}
+    /// Decides how the columns are stored. Also returns the number of rows that are left out.
+    fn survey(
+        &self,
+        file: &impl RowFile,
+        targets: &[&TargetColumn],
+        progress: &mut Progress,
+    ) -> Result<(Vec<Column>, u64)> {
+        let width = file.header().len();
+        let survey = |at| {
+            Survey::new(
+                targets
+                    .get(at)
+                    .map(|target: &&TargetColumn| target.affinity),
+            )
+        };
+        let mut surveys: Vec<Survey> = (0..width).map(survey).collect();
+        let mut misfits = Misfits::new(self.database, width, self.options)?;
+        let notes = file.read(progress, &mut |row| {
+            if !row.fits {
+                return misfits.add(row);
+            }
+            for (survey, cell) in surveys.iter_mut().zip(row.cells) {
+                survey.see(row.line, *cell);
+            }
+            Ok(())
+        })?;
+        let in_file = |error: Failure| error.during(self.input);
+        for note in notes.into_iter().chain(misfits.judge().map_err(in_file)?) {
+            progress.note(&format!("{}: {note}", self.input));
+        }
+        let columns = Survey::settle(&surveys, file.separator(), self.options.decimal);
+        Ok((columns.map_err(in_file)?, misfits.count))
+    }
 
-/// Rows that are first copied to a table of their own, and then added to an existing one.
-#[derive(Clone, Debug)]
-pub(in crate::transfer) struct Appended {
-    /// The table with the rows. Its first column is the line in the file.
-    pub(in crate::transfer) staging: String,
-    pub(in crate::transfer) table: String,
-    /// The quoted columns of the table, in the order of those of the staging table.
-    pub(in crate::transfer) columns: Vec<String>,
-    /// True to leave out the rows that the table refuses.
-    pub(in crate::transfer) skips: bool,
-}
+    /// Creates the table and inserts the rows. Returns the query that reads them again.
+    fn fill(
+        &self,
+        file: &impl RowFile,
+        loaded: &LoadedTable,
+        columns: &[Column],
+        progress: &mut Progress,
+    ) -> Result<String> {
+        let (table, names): (_, Vec<String>) = match &loaded.appended {
+            Some(to) => (
+                &to.staging,
+                (0..to.columns.len()).map(|at| format!("c{at}")).collect(),
+            ),
+            None => (
+                &self.name,
+                loaded.names.iter().map(|name| quoted(name)).collect(),
+            ),
+        };
+        let table = quoted(table);
+        let has_lines = loaded.appended.is_some();
+        let line = has_lines.then(|| "line INTEGER PRIMARY KEY".to_owned());
+        let typed = names.iter().zip(&loaded.stored);
+        let typed = typed.map(|(name, at)| format!("{name} {}", columns[*at].type_name));
+        let typed: Vec<String> = line.into_iter().chain(typed).collect();
+        self.database
+            .execute(&format!("CREATE TABLE {table} ({})", typed.join(", ")))?;
+        let marks = vec!["?"; typed.len()].join(", ");
+        let mut insert = self
+            .database
+            .prepare(&format!("INSERT INTO {table} VALUES ({marks})"))?;
+        file.read(progress, &mut |row| {
+            if row.fits {
+                let line = has_lines.then_some(Value::Integer(row.line));
+                let values = loaded
+                    .stored
+                    .iter()
+                    .map(|at| columns[*at].value(row.cells[*at]));
+                insert.execute(params_from_iter(line.into_iter().chain(values)))?;
+            }
+            Ok(())
+        })?;
+        Ok(format!("SELECT {} FROM {table}", names.join(", ")))
+    }
 
-/// Creates the table [`RAW`], and the statement that inserts the line and the values of a row.
-pub(super) fn create_raw(database: &Database, width: usize) -> Result<Statement<'_>> {
-    let columns: Vec<String> = (0..width).map(|column| format!("c{column}")).collect();
-    database.execute(&format!(
-        "CREATE TABLE {RAW} (line INTEGER PRIMARY KEY, {})",
-        columns.join(", ")
-    ))?;
-    let marks = vec!["?"; width + 1].join(", ");
-    Ok(database.prepare(&format!("INSERT INTO {RAW} VALUES ({marks})"))?)
+    /// A value may only change because of the type that the user has declared.
+    fn verify(
+        &self,
+        file: &impl RowFile,
+        loaded: &LoadedTable,
+        select: &str,
+        progress: &mut Progress,
+    ) -> Result<()> {
+        let changes = verify::changes(file, self.database, select, &loaded.stored, progress)?;
+        for (at, changes) in loaded.stored.iter().zip(changes) {
+            let Some(changes) = changes else { continue };
+            let (name, count) = (&loaded.names[*at], counted(changes.count, "value"));
+            let text = format!(
+                "the type of the column {name} changes {count}: {}",
+                changes.first
+            );
+            if loaded.appended.is_none() {
+                let advice = "Nothing was imported. Create the table with a TEXT column first";
+                return Err(Failure::bad_data(format!(
+                    "{}: {text}. {advice}",
+                    self.input
+                )));
+            }
+            progress.note(&text);
+        }
+        Ok(())
+    }
 }
 
 /// Names for all columns, each once.
-pub(super) fn unique_names(header: &[String]) -> Vec<String> {
+fn unique_names(header: &[String]) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for (at, name) in header.iter().enumerate() {
         let base = if name.is_empty() {
@@ -85,97 +195,6 @@ pub(super) fn unique_names(header: &[String]) -> Vec<String> {
         names.push(name.unwrap_or(base));
     }
     names
-}
-
-/// Turns the raw rows into the table that is copied.
-pub(super) fn finish(
-    database: &Database,
-    name: String,
-    rows: &Rows,
-    existing: &[TargetColumn],
-    options: &TextOptions,
-) -> Result<LoadedTable> {
-    let expression = |at: usize, is_text: bool| match rows.columns.get(at) {
-        Some(Column {
-            number: Some(sql), ..
-        }) if !is_text => sql.clone(),
-        _ => format!("c{at}"),
-    };
-    let appended = if existing.is_empty() {
-        let columns: Vec<String> = rows
-            .columns
-            .iter()
-            .map(|column| format!("{} {}", quoted(&column.name), column.type_name))
-            .collect();
-        let values: Vec<String> = (0..columns.len()).map(|at| expression(at, false)).collect();
-        let (table, columns, values) = (quoted(&name), columns.join(", "), values.join(", "));
-        database.execute(&format!(
-            "CREATE TABLE {table} ({columns});
-             INSERT INTO {table} SELECT {values} FROM {RAW} ORDER BY line"
-        ))?;
-        None
-    } else {
-        let targets = matching(&name, rows, existing, options)?;
-        let staging = format!("_dqlite_rows_{name}");
-        let columns: Vec<String> = (0..targets.len()).map(|at| format!("c{at}")).collect();
-        let values = targets.iter().enumerate();
-        let values: Vec<String> = values
-            .map(|(at, target)| expression(at, target.is_text))
-            .collect();
-        let (table, columns, values) = (quoted(&staging), columns.join(", "), values.join(", "));
-        database.execute(&format!(
-            "CREATE TABLE {table} (line INTEGER PRIMARY KEY, {columns});
-             INSERT INTO {table} SELECT line, {values} FROM {RAW} ORDER BY line"
-        ))?;
-        Some(Appended {
-            staging,
-            table: name,
-            columns: targets.iter().map(|target| quoted(&target.name)).collect(),
-            skips: options.on_bad_row == BadRows::Skip,
-        })
-    };
-    database.execute(&format!("DROP TABLE {RAW}"))?;
-    Ok(LoadedTable {
-        skipped: rows.skipped,
-        names: rows
-            .columns
-            .iter()
-            .map(|column| column.name.clone())
-            .collect(),
-        appended,
-    })
-}
-
-/// The column of the table for each column of the file.
-fn matching<'t>(
-    table: &str,
-    rows: &Rows,
-    existing: &'t [TargetColumn],
-    options: &TextOptions,
-) -> Result<Vec<&'t TargetColumn>> {
-    if options.no_header {
-        if rows.columns.len() == existing.len() {
-            return Ok(existing.iter().collect());
-        }
-        let (file, table_width) = (rows.columns.len(), existing.len());
-        return Err(Failure::refused(format!(
-            "the file has {file} columns, and the table {table} has {table_width}"
-        )));
-    }
-    let find = |column: &Column| {
-        let found = existing
-            .iter()
-            .find(|target| target.name.eq_ignore_ascii_case(&column.name));
-        found.ok_or_else(|| {
-            let names: Vec<&str> = existing.iter().map(|target| target.name.as_str()).collect();
-            Failure::refused(format!(
-                "the table {table} has no column {:?}. It has {}",
-                column.name,
-                names.join(", ")
-            ))
-        })
-    };
-    rows.columns.iter().map(find).collect()
 }
 
 #[cfg(test)]

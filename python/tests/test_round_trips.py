@@ -1,0 +1,206 @@
+"""What dqlite writes, it reads: exports and dumps of random schemas and values."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import sqlite3
+import subprocess
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import strategies as st
+
+from dqlite._node.diagnostics import executable
+
+AWKWARD = [
+    *("", " ", " a ", "007", "12", "1.50", "1e5", "Inf", "NULL", "10.120.130.140", "=1+1", "'=x"),
+    *('"', '"open', 'a"', "a,b", "a;b", "a|b", "a\tb", "a\nb", "a\r\nb", "\r", "\\", "\\r\r"),
+    *("C:\\new", "a\0b", "£5", "\ufeff", "'; --", "\n.quit\n", "cafe"),
+]
+TEXTS = st.sampled_from(AWKWARD) | st.text(max_size=8)
+INTEGERS = st.integers(-(2**63), 2**63 - 1)
+REALS = st.floats(allow_nan=False) | st.sampled_from([0.1 + 0.2, 1.125, 1e16, math.inf])
+BLOBS = st.binary(max_size=4)
+VALUES = {
+    "TEXT": TEXTS,
+    "INTEGER": INTEGERS,
+    "REAL": REALS,
+    "BLOB": BLOBS,
+    "BOOLEAN": st.sampled_from([0, 1]),
+    "DATETIME": st.sampled_from([1_700_000_000, "2024-01-02 03:04:05"]),
+    "": INTEGERS | REALS | st.sampled_from(["", "word", "a,b"]),
+}
+"""The values that text formats keep in a column of each type."""
+NAMES = st.sampled_from(
+    ["a", "order", "two words", 'q"', "x,y", "ü", "2024", "=f", "rowid", "t\tb"]
+)
+WORDS = st.lists(st.sampled_from(["red", "foxes", "agreed", "Über", "a-b"]), max_size=4).map(
+    " ".join
+)
+
+_numbers = itertools.count()
+
+
+def quoted(name):
+    return '"' + name.replace('"', '""') + '"'
+
+
+@st.composite
+def tables(draw, values=VALUES):
+    """The definitions of the columns, and rows."""
+    names = draw(st.lists(NAMES, min_size=1, max_size=6, unique=True))
+    types = [draw(st.sampled_from(list(values))) for _ in names]
+    row = st.tuples(*(values[kind] | st.none() for kind in types))
+    # Each example costs a dozen processes, so it has many values.
+    count = draw(st.sampled_from([20, 10, 1, 0]))
+    rows = draw(st.lists(row, min_size=count, max_size=count))
+    return [f"{quoted(name)} {kind}" for name, kind in zip(names, types, strict=True)], rows
+
+
+def create(file, name, columns, rows, rest=""):
+    file.execute(f"CREATE TABLE {name} ({', '.join(columns)}{rest})")
+    marks = ", ".join("?" * len(columns))
+    file.executemany(f"INSERT INTO {name} VALUES ({marks})", rows)
+    file.commit()
+
+
+def typed(rows):
+    return [[(type(value), value) for value in row] for row in rows]
+
+
+class Place:
+    """A directory and a node, in which commands must succeed."""
+
+    def __init__(self, directory: Path, address: str) -> None:
+        self.directory = directory / f"example{next(_numbers)}"
+        self.directory.mkdir()
+        self._address = address
+
+    def target(self, name):
+        return f"{self._address}/{self.directory.name}{name}"
+
+    def run(self, *words, stdin=b""):
+        command = [executable(), *words]
+        done = subprocess.run(
+            command, input=stdin, capture_output=True, cwd=self.directory, check=False
+        )
+        assert done.returncode == 0, (words, done.stderr)
+        return done.stdout
+
+    def open(self, name):
+        return closing(sqlite3.connect(self.directory / name))
+
+    def copy(self, name):
+        """Open the pages of a database, which shows also what the protocol would cut."""
+        self.run("export", self.target(name), "-o", f"{name}.db")
+        return self.open(f"{name}.db")
+
+
+def check(examples, test, *strategies):
+    options = settings(
+        max_examples=examples,
+        deadline=None,
+        database=None,
+        phases=[Phase.generate],  # shrinking would take minutes
+        derandomize=examples < 100,
+        suppress_health_check=list(HealthCheck),
+    )
+    options(given(*strategies)(test))()
+
+
+EXAMPLES = [6, pytest.param(100, marks=[pytest.mark.slow, pytest.mark.timeout(900)])]
+
+
+@pytest.mark.parametrize("examples", EXAMPLES)
+def test_exports_are_imported_into_an_equal_table(server, tmp_path, examples):
+    formats = ["csv", "tsv", "jsonl", "json"]
+
+    def round_trip(table, generated):
+        columns, rows = table
+        place = Place(tmp_path, server.address)
+        app = place.target("app")
+        with place.open("old.db") as old:
+            for name in ["original", *formats]:
+                create(old, name, columns, rows if name == "original" else [], generated)
+            expected = typed(old.execute("SELECT * FROM original"))
+        place.run("import", "old.db", app)
+        for name in formats:
+            place.run("export", app, "--table", "original", "-o", f"{name}.{name}")
+            place.run("import", f"{name}.{name}", app, "--unescape-formulas")
+        with place.copy("app") as new:
+            for name in formats:
+                assert typed(new.execute(f"SELECT * FROM {name}")) == expected, name
+
+    check(examples, round_trip, tables(), st.sampled_from(["", ", computed AS (1 + 1)"]))
+
+
+INDEXES = [
+    "fts5(body)",
+    "fts4(body)",
+    "fts5(body, content='')",
+    "fts5(body, content='', tokenize=porter)",
+    "fts5(body, content='', tokenize=trigram)",
+    "fts5(body, content=documents)",
+    "fts4(body, content=documents)",
+]
+REST = """
+    CREATE VIRTUAL TABLE plain USING fts5(body);
+    CREATE VIRTUAL TABLE terms USING fts5vocab(plain, row);
+    INSERT INTO plain (plain, rank) VALUES ('rank', 'bm25(2.0)');
+    INSERT INTO plain SELECT * FROM documents;
+    CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT, later REFERENCES keyed);
+    CREATE TABLE keyed (k PRIMARY KEY) WITHOUT ROWID;
+    INSERT INTO counted VALUES (5, 'orphan'), (9, NULL);
+    DELETE FROM counted WHERE id = 9;
+    CREATE TRIGGER never AFTER INSERT ON documents BEGIN DELETE FROM t; END;
+    PRAGMA user_version = 7;
+    CREATE VIEW bodies AS SELECT * FROM documents -- a comment
+"""
+QUERIES = [
+    *(f"SELECT _rowid_, * FROM {name}" for name in ["t", "documents", "counted"]),
+    *(f"SELECT * FROM {name}" for name in ["terms", "bodies", "sqlite_sequence", "plain_config"]),
+    *(
+        f"SELECT rowid FROM found WHERE found MATCH '{search}'"
+        for search in ["red", "agreed", "über", "fox*", '"red foxes"']
+    ),
+    "SELECT type, name FROM sqlite_master ORDER BY name",
+    "PRAGMA user_version",
+]
+
+
+@pytest.mark.parametrize("examples", EXAMPLES)
+def test_dumps_load_into_sqlite_and_dqlite(server, tmp_path, examples):
+    def content(file):
+        return [typed(file.execute(sql)) for sql in QUERIES]
+
+    def round_trip(table, index, documents):
+        place = Place(tmp_path, server.address)
+        with place.open("old.db") as old:
+            create(old, "t", *table)
+            create(old, "documents", ["body"], [(body,) for body in documents])
+            old.executescript(f"""
+                DELETE FROM t WHERE _rowid_ = 2;
+                DELETE FROM documents WHERE rowid = 2;
+                CREATE VIRTUAL TABLE found USING {index};
+                INSERT INTO found (rowid, body) SELECT rowid, body FROM documents WHERE rowid <> 3;
+                {REST}""")
+            expected = content(old)
+        place.run("import", "old.db", place.target("app"))
+        dump = place.run("shell", place.target("app"), "--read-only", "-e", ".dump")
+        place.run("shell", place.target("shell"), stdin=dump)
+        place.run("import", "-", place.target("imported"), stdin=dump)
+        for name in "app", "shell", "imported":
+            with place.copy(name) as new:
+                assert content(new) == expected, name
+        with place.open("loaded.db") as loaded:
+            loaded.executescript(dump.decode())
+            assert content(loaded) == expected
+
+    # Older versions of SQLite round some literals with very small exponents wrongly.
+    reals = REALS.filter(lambda number: not 0 < abs(number) < 1e-290)
+    anything = dict.fromkeys(VALUES, TEXTS | INTEGERS | reals | BLOBS)
+    documents = st.lists(WORDS, min_size=1, max_size=5)
+    check(examples, round_trip, tables(anything), st.sampled_from(INDEXES), documents)
