@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite import _native, arrow
 from dqlite._connect_options import Timeout
-from dqlite._core.cursor import BatchResult, CursorBase, UnreadRows
+from dqlite._core.cursor import UnreadRows
+from dqlite._core.streamed_cursor import StreamedCursor
 from dqlite._sql.parameters import Params, arguments
 from dqlite._sql.text import classify
 from dqlite.rows import RowFactory, Shape, shape_of, tuple_row, usable
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from dqlite.connection import Connection
 
 
-class Cursor(CursorBase):
+class Cursor(StreamedCursor):
     """The result of one statement, read row by row::
 
         cursor = conn.execute("SELECT id, name FROM users")
@@ -32,7 +33,6 @@ class Cursor(CursorBase):
         """Made by `Connection.cursor` and `Connection.execute`."""
         super().__init__()
         self._connection = connection
-        self._source: tuple[_native.Stream, _native.Connection] | None = None
         self._returning: tuple[str, int] | None = None
         """The last statement, if it returned rows, and its number on the connection."""
         self.row_factory: RowFactory | None = connection.row_factory
@@ -65,18 +65,16 @@ class Cursor(CursorBase):
         self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
     ) -> Cursor:
         """Run one statement, drop the previous result, and return this cursor."""
-        self._check()
-        self._leave()
+        self._reset()
         shape = self._shape()
         answer, session = self._connection.run(
             sql, arguments(params, more), shape or "tuple", timeout
         )
-        if isinstance(answer, _native.Stream) and session is not None:
-            self._take(BatchResult.of_stream(answer))
-            self._source = answer, session
-            self._rows = _reading(self._connection, answer, session, self._unread)
-        elif not isinstance(answer, _native.Stream):
+        if not isinstance(answer, _native.Stream):
             self._take(answer)
+        elif session is not None:
+            self._take_stream(answer, session)
+            self._rows = _reading(self._connection, answer, session, self._unread)
         if shape is None:
             self._rows = self._made(self._rows)
         result = self._result
@@ -86,8 +84,7 @@ class Cursor(CursorBase):
 
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
         """Call `Connection.executemany`; `rowcount` is the sum."""
-        self._check()
-        self._leave()
+        self._reset()
         shape = self._shape()
         self._take(self._connection.run_each(sql, sets, shape or "tuple", timeout))
         if shape is None:
@@ -96,8 +93,7 @@ class Cursor(CursorBase):
 
     def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
         """Call `Connection.executescript`."""
-        self._check()
-        self._leave()
+        self._reset()
         self._connection.executescript(script, timeout=timeout)
         return self
 
@@ -125,15 +121,10 @@ class Cursor(CursorBase):
         `dqlite.arrow`; `types` sets some of them, as in ``{"total": "float64"}``. A statement
         without a result gives a table without columns.
         """
-        self._check()
-        left, source = self._unread.left(), self._source
-        if source is None:
-            table = arrow.whole(self._result, left, batch_rows, types)
-            self._empty()
-            return table
-        stream, session = source
-        stream.to_arrow(left, batch_rows, arrow.pairs(types), True)
-        self._empty()
+        made = self._to_arrow(batch_rows, types, whole=True)
+        if isinstance(made, arrow.ArrowTable):
+            return made
+        stream, session = made
         while (table := stream.take_arrow()) is None:
             self._connection.read_on(session, stream)
         return table
@@ -149,13 +140,10 @@ class Cursor(CursorBase):
         The first batch sets the column types, unless `types` does. A batch ends after `batch_rows`
         rows or 64 MiB of text, which also limits the memory. The cursor is empty afterwards.
         """
-        self._check()
-        source = self._source
-        if source is None:
-            return arrow.ArrowStream.of(self.fetch_arrow(batch_rows=batch_rows, types=types))
-        stream, session = source
-        stream.to_arrow(self._unread.left(), batch_rows, arrow.pairs(types), False)
-        self._empty()
+        made = self._to_arrow(batch_rows, types, whole=False)
+        if isinstance(made, arrow.ArrowTable):
+            return arrow.ArrowStream.of(made)
+        stream, session = made
         self._source = None
         read_on = self._connection.reader(session, stream)
         return arrow.ArrowStream.reading(stream, session, read_on)
@@ -166,10 +154,8 @@ class Cursor(CursorBase):
 
     def close(self) -> None:
         """Drop the result, including rows that have not arrived yet. Idempotent."""
-        source, self._source = self._source, None
         self._close()
-        if source is not None:
-            arrow.leave(*source)
+        self._leave()
 
     def __iter__(self) -> Iterator[Any]:
         """Iterate over the remaining rows."""
@@ -202,22 +188,16 @@ class Cursor(CursorBase):
         factory = usable(self.row_factory) or tuple_row
         return (factory(self, row) for row in rows)
 
-    def _empty(self) -> None:
-        """Drop the rows that have arrived."""
-        self._unread.rows = self._rows = iter(())
-
-    def _leave(self) -> None:
-        """Drop the result, including rows that have not arrived yet."""
+    def _reset(self) -> None:
+        """Drop the previous result; ClosedError after `close`."""
+        self._check()
         self._take(None)
-        source, self._source = self._source, None
-        if source is not None:
-            arrow.leave(*source)
+        if self._source is not None:
+            self._leave()
 
     def __del__(self) -> None:
         """Drop rows that have not arrived yet."""
-        source = getattr(self, "_source", None)
-        if source is not None:
-            arrow.leave(*source)
+        self._leave()
 
 
 def _reading(

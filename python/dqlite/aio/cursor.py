@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, arrow, exceptions
 from dqlite._connect_options import Timeout
-from dqlite._core.cursor import BatchResult, CursorBase
+from dqlite._core.streamed_cursor import StreamedCursor
 from dqlite.aio import _event_loop
 from dqlite.aio._pending import PendingResult
 from dqlite.rows import RowFactory, shape_of
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _END: Final = object()
 
 
-class Cursor(CursorBase):
+class Cursor(StreamedCursor):
     """The result of one statement.
 
     `rowcount`, `lastrowid` and `description` are available at once; rows are awaited::
@@ -38,9 +38,6 @@ class Cursor(CursorBase):
         super().__init__()
         self._connection = connection
         self._factory = factory
-        self._session: _native.Connection | None = None
-        self._stream: _native.Stream | None = None
-        self._source: tuple[_native.Stream, _native.Connection] | None = None
         self._pending: tuple[str, tuple[Any, ...]] | None = None
         self._prefetch: int | None = None
         self._chosen: tuple[_native.Projection, RowFactory | None] | None = None
@@ -121,7 +118,9 @@ class Cursor(CursorBase):
         cursor = await conn.execute("SELECT id, total FROM orders")
         frame = polars.DataFrame(await cursor.fetch_arrow())
         """
-        source = await self._to_arrow(batch_rows, types, whole=True)
+        self._check()
+        await self._start()
+        source = self._to_arrow(batch_rows, types, whole=True)
         if isinstance(source, arrow.ArrowTable):
             return source
         table = await _batch(*source)
@@ -140,28 +139,14 @@ class Cursor(CursorBase):
 
         The first batch sets the column types, unless `types` does.
         """
-        source = await self._to_arrow(batch_rows, types, whole=False)
+        self._check()
+        await self._start()
+        source = self._to_arrow(batch_rows, types, whole=False)
         if isinstance(source, arrow.ArrowTable):
             yield source
             return
         while (table := await _batch(*source)) is not None:
             yield table
-
-    async def _to_arrow(
-        self, batch_rows: int, types: arrow.ColumnTypes | None, *, whole: bool
-    ) -> arrow.ArrowTable | tuple[_native.Stream, _native.Connection]:
-        """Return the remaining rows as a table, or the stream from which they will come."""
-        self._check()
-        await self._start()
-        left, source = self._unread.left(), self._source
-        made: arrow.ArrowTable | tuple[_native.Stream, _native.Connection]
-        if source is None:
-            made = arrow.whole(self._result, left, batch_rows, types)
-        else:
-            made = source
-            source[0].to_arrow(left, batch_rows, arrow.pairs(types), whole)
-        self._unread.rows = self._rows = iter(())
-        return made
 
     async def close(self) -> None:
         """Drop the result, including rows that have not arrived yet. Idempotent."""
@@ -173,11 +158,9 @@ class Cursor(CursorBase):
     ) -> None:
         """Store the result of a statement. For `Connection`."""
         if isinstance(answer, _native.Stream):
-            self._stream, self._session = answer, session
             if self._prefetch is not None:
                 answer.prefetch(self._prefetch)
-            self._take(BatchResult.of_stream(answer))
-            self._source = None if session is None else (answer, session)
+            self._take_stream(answer, session)
         else:
             self._take(answer)
             self._rows = self._through(self._rows)
@@ -207,30 +190,24 @@ class Cursor(CursorBase):
 
     async def _more(self) -> bool:
         """Wait for further rows; return False at the end."""
-        stream, session = self._stream, self._session
-        while stream is not None and session is not None:
+        if self._source is None:
+            return False
+        stream, session = self._source
+        while True:
             rows = stream.take()
             if rows:
                 self._unread.rows = iter(rows)
                 self._rows = self._through(self._unread.rows)
                 return True
             if stream.done:
-                self._stream = None
                 return False
             waiting = session.more(stream)
             if waiting is not None:
                 await waiting
-        return False
 
     def _through(self, rows: Iterator[Any]) -> Iterator[Any]:
         factory = self._factory
         return rows if factory is None else (factory(self, row) for row in rows)
-
-    def _leave(self) -> None:
-        self._source = None
-        stream, self._stream = self._stream, None
-        if stream is not None and not stream.done and self._session is not None:
-            self._session.leave(stream)
 
     def __iter__(self) -> Iterator[Any]:
         """Iterate over the rows that have arrived."""
@@ -262,12 +239,10 @@ class Cursor(CursorBase):
 
     def __del__(self) -> None:
         """Drop rows that have not arrived yet; the event loop does the work."""
-        stream, session = getattr(self, "_stream", None), getattr(self, "_session", None)
-        connection = getattr(self, "_connection", None)
-        if stream is None or session is None or connection is None or session.closed:
+        if self._source is None or self._connection is None:
             return
-        loop = connection.loop
-        if loop is None or loop.is_closed():
+        (stream, session), loop = self._source, self._connection.loop
+        if stream.done or session.closed or loop is None or loop.is_closed():
             return
         if _event_loop.is_inside(loop):
             session.leave(stream)
