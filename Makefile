@@ -194,6 +194,7 @@ verify-rust: lint-tools
 .PHONY: verify-python
 verify-python: build lint-tools
 	$(STAGE) ruff bash -c '$(BIN)/ruff check && $(BIN)/ruff format --check'
+	$(STAGE) "generated Python" $(BIN)/python tools/generate-python --check
 	$(STAGE) pyright $(BIN)/pyright
 	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(STAGE) stubtest $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
 	$(STAGE) mypy $(BIN)/mypy --strict python/tests/typing
@@ -210,10 +211,11 @@ docs: build $(BIN)/.docs-tools ## the manual and the Python API reference as a s
 	cp target/docs/README.html target/docs/index.html
 
 .PHONY: fix
-fix: lint-tools ## rewrite files: formats and what the linters can repair
+fix: lint-tools ## rewrite files: formats, what the linters can repair, and generated Python
 	cargo fmt --all
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
+	$(BIN)/python tools/generate-python
 
 .PHONY: build-release
 build-release:

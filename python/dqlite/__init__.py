@@ -186,7 +186,7 @@ __all__ = [
 _NAMES = {
     "_connect_options": "TLS",
     "_node.diagnostics": "diagnostics engine_info",
-    "_native": "Record __version__",
+    "_native": "Record Row __version__",
     "_statement_batch": "StatementResult",
     "_core.transaction_retry": "new_token",
     "aio": "Pool create_pool",
@@ -197,26 +197,16 @@ _NAMES = {
         "BINARY DATETIME NUMBER ROWID STRING Binary Date DateFromTicks Time TimeFromTicks "
         "Timestamp TimestampFromTicks sqlite_version sqlite_version_info"
     ),
-    "exceptions": (
-        "AdapterLookupError AlreadyAppliedError AmbiguousCommitError BusyError ClusterError "
-        "ClusterPolicyError ConnectionFailedError ConnectionLostError DatabaseError DataError "
-        "EngineNotFoundError Error IntegrityError InterfaceError InternalError "
-        "LeadershipLostError NodeAlreadyRunningError NodeConfigError NodeError "
-        "NodeNotRunningError NodeStartError NodeStopError NoLeaderError NotLeaderError "
-        "NotSupportedError OperationalError Outcome OutcomeUnknownError PoisonStatementError "
-        "PoolTimeoutError ProgrammingError ProtocolError ReadOnlyError StatementTimeoutError "
-        "ClosedError NotConnectedError Warning"
-    ),
     "node": "Node",
     "pool": "ConnectionPool",
     "statement": "PreparedStatement",
     "transaction": "Transaction",
 }
-"""The public names of each module, which are imported at their first use."""
+"""The public names of each module, which are imported at their first use; the rest are errors."""
 
-_MODULES = {name: module for module, names in _NAMES.items() for name in names.split()}
-_MODULES["Row"] = "_native"
-_SUBMODULES = {*_NAMES, "arrow", "bulk", "codes", "rows", "types", "wire"}
+_SUBMODULES = {*_NAMES, "arrow", "bulk", "codes", "exceptions", "rows", "types", "wire"}
+_MODULES = {name: "exceptions" for name in __all__ if name not in _SUBMODULES}
+_MODULES.update({name: module for module, names in _NAMES.items() for name in names.split()})
 
 
 def __dir__() -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from time import monotonic
 from types import EllipsisType
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
@@ -122,13 +122,13 @@ class Options(NamedTuple):
 def options(
     target: Target | None,
     *,
-    database: str | None,
-    timeout: Timeout,
-    connect_timeout: float | EllipsisType,
-    busy_timeout: float,
-    types: Types,
-    reconnect: bool,
-    name: str | None,
+    database: str | None = None,
+    timeout: Timeout = ...,
+    connect_timeout: float | EllipsisType = ...,
+    busy_timeout: float = 5.0,
+    types: Types = "auto",
+    reconnect: bool = True,
+    name: str | None = None,
     tls: TLS | bool | None = None,
     secret: Secret | None = None,
     statement_cache_size: int = 128,
@@ -186,6 +186,15 @@ def options(
         foreign_keys,
         config.consistency,
     )
+
+
+def options_among(arguments: Mapping[str, Any], target: Target | None, **renamed: Any) -> Options:
+    """Call `options` with those arguments of a public function that are its keywords.
+
+    Each such function lists the options in its signature, and passes its ``locals()``.
+    """
+    known = {name: arguments[name] for name in options.__kwdefaults__ or () if name in arguments}
+    return options(target, **(known | renamed))
 
 
 def hosts(target: Target) -> str | list[Host]:

@@ -9,7 +9,7 @@ from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._blocking.connection_base import ConnectionBase
+from dqlite._blocking.connection_calls import ConnectionCalls
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import (
     BYTES_MAX,
@@ -19,23 +19,18 @@ from dqlite._connect_options import (
     Target,
     Timeout,
     Types,
-    deadline_after,
-    options,
+    options_among,
 )
-from dqlite._core import transaction_retry as _transaction_retry
-from dqlite._core.batch import LAST_ROWID, execute_batch
-from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.batch import LAST_ROWID
+from dqlite._core.consistency import Consistency
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import RUN
+from dqlite._core.script import run_script
 from dqlite._core.transaction_control import SessionMode, TransactionControl
-from dqlite._sql import scripts
 from dqlite._sql.parameters import Params
 from dqlite._sql.text import CHANGING
-from dqlite._statement_batch import Statement, StatementResult
 from dqlite.cursor import Cursor
 from dqlite.rows import RowFactory, Shape, record_row
-from dqlite.statement import PreparedStatement
-from dqlite.transaction import Mode, Transaction, begin
 
 if TYPE_CHECKING:
     from dqlite import bulk
@@ -43,7 +38,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Connection(ConnectionBase):
+class Connection(ConnectionCalls):
     """A connection to the leader of a cluster; threads may share it.
 
     Threads run their statements one after the other. If the session is lost outside a transaction,
@@ -59,9 +54,7 @@ class Connection(ConnectionBase):
         """Made by `connect`."""
         super().__init__(checked, control)
         self._row_factory: RowFactory | None = record_row
-        self._begun = False
-        self._others: dict[ReadLevel, Connection] = {}
-        """The connections that `with_consistency` has made."""
+        self._others = {}
 
     @property
     def autocommit(self) -> bool | int:
@@ -75,8 +68,8 @@ class Connection(ConnectionBase):
     def autocommit(self, value: bool | int) -> None:
         was_manual = self._control.manual
         self._control.autocommit = value
-        if was_manual and not self._control.manual and self.in_transaction:
-            self._end("COMMIT")
+        if was_manual and not self._control.manual:
+            finish(self._core.commit())
 
     @property
     def isolation_level(self) -> str | None:
@@ -129,27 +122,6 @@ class Connection(ConnectionBase):
         """
         return self.cursor().executemany(sql, sets, timeout=timeout)
 
-    def execute_batch(
-        self, statements: Iterable[Statement], /, *, timeout: Timeout = ...
-    ) -> list[StatementResult]:
-        """Run a whole transaction in one call, and return the result of each statement::
-
-            order, line = conn.execute_batch([
-                ("INSERT INTO orders (customer) VALUES (?)", ["ann"]),
-                ("INSERT INTO lines (order_id, item) VALUES (last_insert_rowid(), ?)", ["tea"]),
-            ])
-            print(order.lastrowid)
-
-        All statements take effect or none. An error has the number of the statement in `.index`,
-        and its outcome is that of a single write. Our nodes get all statements at once, so that
-        this takes one round trip. Inside a transaction, the statements become part of it.
-        """
-        core = self._core
-        with self.one_call(deadline_after(core.seconds(timeout))):
-            results = finish(execute_batch(core, statements, timeout, self._control))
-        self._total_changes += sum(max(result.rowcount, 0) for result in results)
-        return results
-
     def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
         """Run the statements of a script one after the other, and ignore their rows.
 
@@ -157,14 +129,7 @@ class Connection(ConnectionBase):
         Earlier statements stay in effect. With `LEGACY_TRANSACTION_CONTROL`, an open transaction is
         committed first. `timeout` limits each statement.
         """
-        split, is_legacy = scripts.statements(script), self._control.is_legacy
-        with self.one_call():
-            if is_legacy:
-                self.commit()
-            for index, (line, sql) in enumerate(split):
-                with scripts.placed(index, line, sql):
-                    # As in sqlite3, a script has its own BEGIN.
-                    self.run_line(sql, timeout, begins=not is_legacy)
+        finish(run_script(self._core, script, timeout, self._control, self.count_changes))
         return self.cursor()
 
     def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[_native.Record]:
@@ -194,37 +159,12 @@ class Connection(ConnectionBase):
         cursor = self.cursor().with_row_factory(record_row)
         return cursor.executemany(sql, sets, timeout=timeout).fetchall()
 
-    def prepare(self, sql: str) -> PreparedStatement:
-        """Return a statement that can be run many times; ProgrammingError if it is invalid."""
-        return PreparedStatement(self, sql)
-
     def with_row_factory(self, row_factory: RowFactory | None) -> Connection:
         """Set the type of rows that cursors return, and return this connection."""
         self.row_factory = row_factory
         return self
 
-    def with_consistency(
-        self,
-        consistency: Consistency,
-        *,
-        max_staleness: float | None = None,
-        leader_fallback: bool = False,
-    ) -> Connection:
-        """Return a connection like this one with another consistency level::
-
-            conn.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
-
-        It has a separate session, so it is not part of this connection's transactions. It is cached
-        for later calls, and closed with this connection.
-        """
-        self._core.check()
-        level = ReadLevel(consistency, max_staleness, leader_fallback)
-        if level not in self._others:
-            self._others[level] = self._like(self._core.options.at_level(level))
-        return self._others[level]
-
     def _like(self, checked: Options) -> Connection:
-        """Return a connection without a session that differs only in its options."""
         other = Connection(checked, copy(self._control))
         other.row_factory, other.on_connect = self._row_factory, self.on_connect
         return other
@@ -267,84 +207,6 @@ class Connection(ConnectionBase):
     def cursor(self) -> Cursor:
         """Return a new cursor without a result."""
         return Cursor(self)
-
-    def transaction(
-        self,
-        mode: Mode = "immediate",
-        *,
-        readonly: bool = False,
-        savepoint_name: str | None = None,
-        force_rollback: bool = False,
-        timeout: Timeout = ...,
-    ) -> Transaction:
-        """Return a block that commits at its end, and rolls back after an exception.
-
-        `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
-        first write. Inside another block this is a savepoint with the name `savepoint_name`. With
-        `readonly` the transaction is deferred, and a write is a ProgrammingError.
-        """
-        return Transaction(
-            self,
-            "deferred" if readonly else mode,
-            readonly=readonly,
-            savepoint_name=savepoint_name,
-            force_rollback=force_rollback,
-            timeout=timeout,
-        )
-
-    def run_transaction(
-        self,
-        fn: Callable[..., T],
-        /,
-        *args: Any,
-        mode: Mode = "immediate",
-        attempts: int = 8,
-        timeout: float = 30.0,
-        token: str | bytes | None = None,
-        if_applied: Any = _transaction_retry.UNSET,
-    ) -> T:
-        """Run ``fn(connection, *args)`` in a transaction and return its result.
-
-        `fn` may run several times, so it must have no side effects outside the database. It is
-        retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
-        `timeout` seconds.
-
-        If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
-        a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
-        necessary, and applied exactly once. If an earlier call has used the token, this returns
-        `if_applied`, or raises AlreadyAppliedError if that is not given.
-        """
-
-        async def work() -> T:
-            return fn(self, *args)
-
-        limits = _transaction_retry.TransactionAttempts(attempts, timeout, token, if_applied)
-        done: T = finish(_transaction_retry.run_transaction(self._core, work, mode, limits))
-        return done
-
-    def begin(self, mode: Mode = "immediate") -> None:
-        """Begin a transaction that `commit` or `rollback` ends."""
-        self._end(begin(mode))
-        self._begun = True
-
-    def commit(self) -> None:
-        """Commit the open transaction; nothing happens without one.
-
-        Raises AmbiguousCommitError if the response is lost.
-        """
-        if self._has_own_transaction():
-            self._end("COMMIT")
-            self._begun = False
-
-    def rollback(self) -> None:
-        """Roll back the open transaction; nothing happens without one."""
-        if self._has_own_transaction():
-            finish(self._core.rollback())
-            self._begun = False
-
-    def ping(self, timeout: Timeout = ...) -> bool:
-        """Return whether the node of this connection is the live leader; False after `close`."""
-        return not self.closed and finish(self._ping(timeout, self._control))
 
     def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""
@@ -392,11 +254,7 @@ class Connection(ConnectionBase):
             stacklevel=1,
         )
 
-    # For transactions, cursors, nodes and subclasses.
-
-    def _has_own_transaction(self) -> bool:
-        """Return whether a transaction is open that `commit` and `rollback` end."""
-        return self.in_transaction
+    # For cursors.
 
     def run(
         self, sql: str, params: tuple[Any, ...], shape: Shape, timeout: Timeout
@@ -431,10 +289,6 @@ class Connection(ConnectionBase):
         result.add(self.perform_many(self._core.projections.shaped(shape), sql, sets, timeout))
         self._total_changes += result.rowcount
         return result
-
-    def _end(self, sql: str) -> None:
-        """Run a statement that begins or ends a transaction."""
-        self.perform(RUN, sql, ())
 
 
 def connect(
@@ -488,29 +342,8 @@ def connect(
 
     Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """
-    connection = Connection(
-        options(
-            hosts if target is None else target,
-            database=database,
-            timeout=timeout,
-            tls=tls,
-            secret=secret,
-            connect_timeout=connect_timeout,
-            busy_timeout=busy_timeout,
-            types=types,
-            reconnect=reconnect,
-            name=name,
-            statement_cache_size=statement_cache_size,
-            max_rows=max_rows,
-            max_frame_bytes=max_frame_bytes,
-            max_buffered_bytes=max_buffered_bytes,
-            foreign_keys=foreign_keys,
-            consistency=consistency,
-            max_staleness=max_staleness,
-            leader_fallback=leader_fallback,
-        ),
-        TransactionControl(autocommit, isolation_level),
-    )
+    checked = options_among(locals(), hosts if target is None else target)
+    connection = Connection(checked, TransactionControl(autocommit, isolation_level))
     connection.row_factory = row_factory
     connection.on_connect = on_connect
     connection.open()

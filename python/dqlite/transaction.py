@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from types import TracebackType
-from typing import TYPE_CHECKING
 
+from dqlite._blocking.connection_base import ConnectionBase
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Timeout
 from dqlite._core.transaction import Block, Mode, begin, in_doubt, quoted, ran_alone, savepoint
-
-if TYPE_CHECKING:
-    from dqlite.connection import Connection
 
 __all__ = ["Mode", "Transaction", "begin", "in_doubt", "quoted", "ran_alone", "savepoint"]
 
@@ -29,7 +26,7 @@ class Transaction:
 
     def __init__(
         self,
-        connection: Connection,
+        connection: ConnectionBase,
         mode: Mode,
         *,
         readonly: bool = False,

@@ -153,7 +153,6 @@ class DqliteConnection:
             busy_timeout=0.0,
             types="raw",
             reconnect=False,
-            name=None,
             redirect_policy=self.redirect_policy if self._bridge is None else reject_all,
         )
         executor = Executor(checked)

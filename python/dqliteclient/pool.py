@@ -275,7 +275,6 @@ class ConnectionPool:
             busy_timeout=0.0,
             types="raw",
             reconnect=True,
-            name=None,
             redirect_policy=self._cluster.redirect_policy if self._bridge is None else reject_all,
         )
         executors = ExecutorPool(

@@ -1,3 +1,4 @@
+# Generated from dqlitedbapi/aio/__init__.py by tools/generate-python. Do not edit.
 """Drop-in replacement for the package dqlite-dbapi, implemented with `dqlite`.
 
 Each statement is committed automatically unless BEGIN was executed. A lost connection is not

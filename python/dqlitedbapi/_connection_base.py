@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import weakref
 from collections.abc import Callable
 from time import monotonic
 from typing import Any, Final, NoReturn
@@ -25,12 +26,15 @@ from dqlite.exceptions import (
 from dqliteclient import (
     CLOSE_TIMEOUT_FLOOR,
     CLOSE_TIMEOUT_FLOOR_RATIONALE,
+    DEFAULT_CLOSE_TIMEOUT_SECONDS,
+    DEFAULT_TIMEOUT_SECONDS,
     DialFunc,
     parse_address,
     validate_positive_int_or_none,
     validate_timeout,
 )
-from dqlitedbapi._cursor_base import StatementResult, checked_factory
+from dqliteclient._validate import DEFAULT_MAX_CONTINUATION_FRAMES, DEFAULT_MAX_TOTAL_ROWS
+from dqlitedbapi._cursor_base import CursorBase, StatementResult, checked_factory
 from dqlitedbapi._sql import default_session_mode, validate_session_mode
 from dqlitedbapi.exceptions import (
     ErrorAttributes,
@@ -56,19 +60,20 @@ class ConnectionBase(ErrorAttributes):
         self,
         address: str,
         *,
-        database: str,
-        timeout: float,
-        max_total_rows: int | None,
-        max_continuation_frames: int | None,
-        max_message_size: int | None,
-        close_timeout: float,
-        dial_timeout: float | None,
-        attempt_timeout: float | None,
-        dial_func: DialFunc | None,
-        busy_timeout: float,
-        session_mode: str | None,
+        database: str = "default",
+        timeout: float = DEFAULT_TIMEOUT_SECONDS,
+        max_total_rows: int | None = DEFAULT_MAX_TOTAL_ROWS,
+        max_continuation_frames: int | None = DEFAULT_MAX_CONTINUATION_FRAMES,
+        max_message_size: int | None = None,
+        trust_server_heartbeat: bool = False,  # noqa: ARG002 - every wait has a deadline
+        close_timeout: float = DEFAULT_CLOSE_TIMEOUT_SECONDS,
+        dial_timeout: float | None = None,
+        attempt_timeout: float | None = None,
+        dial_func: DialFunc | None = None,
+        busy_timeout: float = 5.0,
+        session_mode: str | None = None,
     ) -> None:
-        """Check the arguments; ProgrammingError for an invalid one."""
+        """Check the arguments; ProgrammingError for an invalid one. Timeouts are in seconds."""
         _check_address(address, database)
         try:
             self._busy_timeout = _checked_busy_timeout(busy_timeout)
@@ -116,6 +121,7 @@ class ConnectionBase(ErrorAttributes):
         self._autocommit: bool | int = True
         self._isolation_level: str | None = None
         self._total_changes = 0
+        self._cursors: weakref.WeakSet[CursorBase] = weakref.WeakSet()
         self._pid = os.getpid()
         self.messages: list[tuple[type[Exception], Exception]] = []
 
@@ -221,6 +227,13 @@ class ConnectionBase(ErrorAttributes):
             raise ProgrammingError(text)
         self._isolation_level = None if value is None else value.upper()
 
+    def force_close_transport(self) -> None:
+        """Close the socket from any thread; a running statement raises InterfaceError."""
+        self._closed = True
+        for cursor in list(self._cursors):
+            cursor.let_go()
+        self._close_transport()
+
     def apply_stdlib(self, stdlib: dict[str, Any]) -> None:
         """Apply keywords of ``sqlite3.connect``; NotSupportedError for an unsupported one."""
         if "isolation_level" in stdlib:
@@ -256,6 +269,9 @@ class ConnectionBase(ErrorAttributes):
 
     def _check_caller(self) -> None:
         """Raise if the calling thread may not use the connection."""
+
+    def _close_transport(self) -> None:
+        raise NotImplementedError
 
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
@@ -360,7 +376,6 @@ class ConnectionBase(ErrorAttributes):
             busy_timeout=0.0,
             types="raw",
             reconnect=False,
-            name=None,
             redirect_policy=None if self._dial_func is None else reject_all,
         )
 

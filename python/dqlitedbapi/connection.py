@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import weakref
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from types import TracebackType
+from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
 from dqlite._blocking.executor import finish
@@ -15,7 +13,8 @@ from dqlite.connection import Connection as Native
 from dqlite.exceptions import Error, ProgrammingError
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc
 from dqliteclient._validate import DEFAULT_MAX_CONTINUATION_FRAMES, DEFAULT_MAX_TOTAL_ROWS
-from dqlitedbapi._connection_base import TYPED, ConnectionBase
+from dqlitedbapi._calls import ConnectionCalls
+from dqlitedbapi._connection_base import TYPED
 from dqlitedbapi._cursor_base import StatementResult
 from dqlitedbapi._unsupported import UnsupportedMethods
 from dqlitedbapi.cursor import Cursor
@@ -27,7 +26,7 @@ from dqlitedbapi.exceptions import (
 __all__ = ["Connection"]
 
 
-class Connection(UnsupportedMethods, ConnectionBase):
+class Connection(UnsupportedMethods, ConnectionCalls):
     """A connection to the leader, opened by its first use and not reopened after a loss.
 
     Each statement is committed automatically unless BEGIN was executed. ``with`` commits an open
@@ -77,7 +76,6 @@ class Connection(UnsupportedMethods, ConnectionBase):
         self._native: Native | None = None
         self._bridge: DialBridgeThread | None = None
         self._opening = threading.Lock()
-        self._cursors: weakref.WeakSet[Cursor] = weakref.WeakSet()
 
     def connect(self) -> None:
         """Find the leader and open the database now."""
@@ -89,69 +87,11 @@ class Connection(UnsupportedMethods, ConnectionBase):
         self.check_thread()
         self.force_close_transport()
 
-    def force_close_transport(self) -> None:
-        """Close the socket from any thread; a running statement raises InterfaceError."""
-        self._closed = True
-        for cursor in list(self._cursors):
-            cursor.let_go()
-        if self._native is not None:
-            self._native.close()
-        self._close_bridge()
-
     def interrupt(self) -> None:
         """Interrupt the running call of another thread; see `dqlite.Connection.interrupt`."""
         self.check_usable()
         if self._native is not None:
             self._native.interrupt()
-
-    def commit(self) -> None:
-        """Commit the open transaction; nothing happens without one."""
-        finish(self._end("commit"))
-
-    def rollback(self) -> None:
-        """Roll the open transaction back; nothing happens without one."""
-        finish(self._end("rollback"))
-
-    @contextlib.contextmanager
-    def transaction(self) -> Generator[None, None, None]:
-        """Run the block in a transaction; roll back if it raises."""
-        self.check_thread()
-        self._check_not_nested()
-        self.execute("BEGIN")
-        self._in_block = True
-        try:
-            yield
-        except BaseException:
-            if not finish(self._abort_block()):
-                self.force_close_transport()
-            raise
-        self._in_block = False
-        self.commit()
-
-    def set_session_mode(self, mode: str) -> None:
-        """Change the mode of later transactions; with ``read_only`` the server rejects writes."""
-        finish(self._set_session_mode(mode))
-
-    def cursor(self, **unsupported: object) -> Cursor:
-        """Return a new cursor."""
-        self.check_thread()
-        self.refuse_keywords(unsupported)
-        self.check_usable()
-        cursor = Cursor(self)
-        self._cursors.add(cursor)
-        return cursor
-
-    def execute(self, operation: str, parameters: Sequence[Any] | None = None, /) -> Cursor:
-        """Run one statement on a new cursor and return it."""
-        return self.cursor().execute(operation, parameters)
-
-    def executemany(self, operation: str, seq_of_parameters: Iterable[Sequence[Any]], /) -> Cursor:
-        """Run a statement once for each parameter set, on a new cursor."""
-        return self.cursor().executemany(operation, seq_of_parameters)
-
-    def executescript(self, sql_script: str, /) -> Cursor:
-        """Run the statements of a script in order; their rows are discarded."""
-        return self.cursor().executescript(sql_script)
 
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None, /) -> None:
         """Call the function with each statement before it is sent; None removes it."""
@@ -178,25 +118,6 @@ class Connection(UnsupportedMethods, ConnectionBase):
     def __enter__(self) -> Connection:
         """Return the connection; no transaction begins."""
         return self
-
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc_val: BaseException | None,
-        exc_tb: TracebackType | None,
-    ) -> None:
-        """Commit, or roll back after an exception. The connection stays open."""
-        if self.closed:
-            return
-        if exc_type is None:
-            self.commit()
-        else:
-            self.rollback()
-
-    def __repr__(self) -> str:
-        """Show the address, the database and the state."""
-        state = self._state_name()
-        return f"<Connection address={self._address!r} database={self._database!r} {state}>"
 
     # Used by cursors.
 
@@ -247,6 +168,11 @@ class Connection(UnsupportedMethods, ConnectionBase):
         with connect_errors():
             self._bridge = DialBridgeThread(self._dial_func, self._connect_timeout, [self._address])
         return self._bridge
+
+    def _close_transport(self) -> None:
+        if self._native is not None:
+            self._native.close()
+        self._close_bridge()
 
     def _close_bridge(self) -> None:
         bridge, self._bridge = self._bridge, None

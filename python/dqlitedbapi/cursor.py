@@ -1,4 +1,5 @@
-"""The synchronous cursor."""
+# Generated from dqlitedbapi/aio/cursor.py by tools/generate-python. Do not edit.
+"""The cursor of `Connection`."""
 
 from __future__ import annotations
 
@@ -22,7 +23,7 @@ __all__ = ["Cursor"]
 
 
 class Cursor(CursorBase):
-    """The cursor of PEP 249. `execute` reads the complete result."""
+    """The cursor of PEP 249. `execute` reads the complete result, so `close` never waits."""
 
     __slots__ = ("_connection",)
 
@@ -60,14 +61,14 @@ class Cursor(CursorBase):
         self._check()
         verb = verb_of(operation)
         check_many(verb, seq_of_parameters)
-        with self._exclusive(), self._connection.alone():
-            limit = self._connection.max_total_rows
-            total = StatementResult()
-            total.rowcount = 0
+        connection, total = self._connection, StatementResult()
+        total.rowcount = 0
+        with self._exclusive(), connection.alone():
             for parameters in seq_of_parameters:
                 self._check()
                 values = bind_parameters(operation, parameters)
-                self._add(total, self._connection.run(verb, operation, values), limit)
+                one = connection.run(verb, operation, values)
+                self._add(total, one, connection.max_total_rows)
             self._set_result(total)
         return self
 
@@ -95,9 +96,6 @@ class Cursor(CursorBase):
         self._check_caller()
         self.let_go()
 
-    def _check_caller(self) -> None:
-        self._connection.check_thread()
-
     def __iter__(self) -> Cursor:
         """Iterate over the remaining rows."""
         return self
@@ -121,3 +119,6 @@ class Cursor(CursorBase):
     ) -> None:
         """Close the cursor."""
         self.close()
+
+    def _check_caller(self) -> None:
+        self._connection.check_thread()

@@ -11,6 +11,7 @@ from collections.abc import Generator
 from typing import Final, NoReturn
 
 from dqlite import exceptions as canonical
+from dqlite._core import pep249
 from dqlite._exception_bridge import reclassify
 from dqlite.exceptions import (
     AdapterLookupError,
@@ -52,19 +53,9 @@ AMBIGUOUS_COMMIT_CODES: Final = frozenset({8458, 10506})
 _BUSY_SNAPSHOT: Final = 517  # the transaction read an old snapshot: waiting does not help
 
 
-class ErrorAttributes:
-    """PEP 249's exceptions as attributes of connections."""
+class ErrorAttributes(pep249.ErrorAttributes):
+    """The exceptions as attributes of connections."""
 
-    Warning = canonical.Warning
-    Error = canonical.Error
-    InterfaceError = canonical.InterfaceError
-    DatabaseError = canonical.DatabaseError
-    DataError = canonical.DataError
-    OperationalError = canonical.OperationalError
-    IntegrityError = canonical.IntegrityError
-    InternalError = canonical.InternalError
-    ProgrammingError = canonical.ProgrammingError
-    NotSupportedError = canonical.NotSupportedError
     AmbiguousCommitError = canonical.AmbiguousCommitError
 
 
@@ -76,7 +67,7 @@ def connect_errors() -> Generator[None, None, None]:
     except canonical.ClusterPolicyError as error:
         raise_translated(error)
     except Error as error:
-        converted = _as(error, OperationalError)
+        converted = reclassify(error, OperationalError)
         _reword(converted, f"{FAILED_TO_CONNECT_PREFIX}{error}")
         raise converted.with_traceback(error.__traceback__) from error.__cause__
 
@@ -85,10 +76,10 @@ def raise_translated(error: Error) -> NoReturn:
     """Raise the exception as the class and with the message of this package."""
     converted = error
     if isinstance(error, canonical.ClusterPolicyError):
-        converted = _as(error, InterfaceError)
+        converted = reclassify(error, InterfaceError)
         _reword(converted, f"{CLUSTER_POLICY_REJECTION_PREFIX}; {error}")
     elif isinstance(error, canonical.ProtocolError):
-        converted = _as(error, OperationalError)
+        converted = reclassify(error, OperationalError)
     elif isinstance(error, AmbiguousCommitError):
         _reword(error, f"ambiguous commit: the write may or may not have been persisted: {error}")
     if converted is error:
@@ -107,10 +98,6 @@ def is_no_transaction_error(exc: BaseException) -> bool:
     if not isinstance(exc, Error) or exc.code is None or exc.code & 0xFF != 1:
         return False
     return "no transaction is active" in exc.raw_message.lower()
-
-
-def _as(error: Error, base: type[Error]) -> Error:
-    return reclassify(error, base)
 
 
 def _reword(error: Error, message: str) -> None:

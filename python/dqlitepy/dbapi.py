@@ -50,16 +50,7 @@ class Connection(dbapi.Connection):
     def __init__(self, node: dqlite.Node, database: str = "db.sqlite") -> None:
         """Connect to a database; it is created if it does not exist."""
         super().__init__(
-            options(
-                node,
-                database=database,
-                timeout=...,
-                connect_timeout=...,
-                busy_timeout=5.0,
-                types="auto",
-                reconnect=True,
-                name=None,
-            ),
+            options(node, database=database),
             TransactionControl(LEGACY_TRANSACTION_CONTROL, None),
         )
         self.node = node

@@ -19,6 +19,7 @@ import dqlite
 import dqlite.connection
 import dqlite.dbapi
 from dqlite import codes, wire
+from dqlite._connect_options import options
 
 ENDLESS = "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n"
 COUNT = ENDLESS.replace("count(*)", "i")
@@ -320,7 +321,7 @@ def test_interrupt_ends_retry_pause(conn):
 def test_interrupt_ends_leader_search(until):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         host, port = silent.getsockname()
-        checked = dqlite.connection.options(
+        checked = options(
             f"{host}:{port}",
             database=None,
             timeout=60,

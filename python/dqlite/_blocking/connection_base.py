@@ -170,7 +170,7 @@ class ConnectionBase(SharedConnection[BlockingExecutor]):
 
     def one_call(self, deadline: float | None = None) -> AbstractContextManager[object]:
         """Return a block whose statements end together, at `deadline` or an interrupt. Private."""
-        return self._core.limited(deadline)
+        return self._core.one_call(deadline)
 
     def enter_block(self, timeout: Timeout) -> object | None:
         """Lock out other threads; returns None inside a block of this thread. Private."""
@@ -207,6 +207,9 @@ class ConnectionBase(SharedConnection[BlockingExecutor]):
     def dump_to(self, directory: Path) -> None:
         """Write the database file and its WAL to a directory. Private."""
         self._files().dump_to(directory)
+
+    def _implicit(self) -> TransactionControl:
+        return self._control
 
     def _executor(self, checked: Options) -> BlockingExecutor:
         """Return the executor of a new connection."""

@@ -124,6 +124,8 @@ class BlockingExecutor(Executor):
             if inside is None:
                 del calls[me]
 
+    one_call = limited
+
     async def take_turn(self, seconds: float | None) -> ConnectionLock | None:
         """Lock the connection for one statement; return the lock, unless a block holds it."""
         lock = self.lock

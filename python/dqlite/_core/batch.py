@@ -28,12 +28,20 @@ async def execute_batch(
     core: Executor,
     statements: Iterable[Statement],
     timeout: Timeout,
-    control: TransactionControl | None = None,
+    control: TransactionControl | None,
 ) -> list[StatementResult]:
     """Run the statements as one request, or else one by one in a transaction or a savepoint."""
-    split = [_split(statement) for statement in statements]
-    if not split:
-        return []
+    with core.one_call(deadline_after(core.seconds(timeout))):
+        split = [_split(statement) for statement in statements]
+        return await _run(core, split, timeout, control) if split else []
+
+
+async def _run(
+    core: Executor,
+    split: list[tuple[str, tuple[Any, ...]]],
+    timeout: Timeout,
+    control: TransactionControl | None,
+) -> list[StatementResult]:
     request = _request(split, strict=core.options.types == "strict")
     kinds = [_native.statement_kind(sql) for sql, _ in split]
     # One statement stands for all: the outcome is that of a single write.

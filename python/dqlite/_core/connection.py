@@ -24,8 +24,10 @@ class SharedConnection(Unsupported, Generic[E]):
 
     def __init__(self, core: E) -> None:
         """Use an executor, which a pool may take back."""
+        self._begun = False
+        """Whether `begin` has begun the open transaction."""
         self._lent: E | None = core
-        self._total_changes = 0
+        self._total_changes: int = 0
 
     @property
     def _core(self) -> E:
@@ -104,7 +106,16 @@ class SharedConnection(Unsupported, Generic[E]):
         text = "cannot pickle 'Connection': it owns a socket"
         raise TypeError(text)
 
-    async def _ping(self, timeout: Timeout, control: TransactionControl | None = None) -> bool:
+    def _implicit(self) -> TransactionControl | None:
+        """Return the rules for implicit transactions; None if there are none."""
+        return None
+
+    def _has_own_transaction(self) -> bool:
+        """Return whether a transaction is open that `commit` and `rollback` end."""
+        return self.in_transaction
+
+    async def _ping(self, timeout: Timeout) -> bool:
+        control = self._implicit()
         try:
             return bool(await self._core.perform(_CELL, "SELECT 1", (), timeout, control) == 1)
         except (exceptions.OperationalError, exceptions.ProtocolError):

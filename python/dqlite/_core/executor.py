@@ -121,6 +121,11 @@ class Executor(SessionState, ABC):
             await self.perform(RUN, begin, ())
         return begin is not None
 
+    async def commit(self) -> None:
+        """Commit the open transaction; nothing happens without one."""
+        if self.in_transaction:
+            await self.perform(RUN, "COMMIT", ())
+
     async def rollback(self) -> None:
         """Roll back the open transaction; nothing happens without one."""
         try:
@@ -396,6 +401,11 @@ class Executor(SessionState, ABC):
         """Wait until the responses to abandoned statements have arrived, unless `_send` does."""
 
     # For threads: interrupts.
+
+    def one_call(self, deadline: float | None = None) -> AbstractContextManager[object]:
+        """Return a block whose statements end together, at `deadline` or an interrupt."""
+        del deadline
+        return nullcontext()
 
     def start_statement(self) -> None:
         """Take note of a statement that has got the lock."""

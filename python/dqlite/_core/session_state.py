@@ -204,9 +204,7 @@ class SessionState:
             attempts = StatementAttempts(kind, busy_until=monotonic() + self.options.busy_timeout)
         if inside and kind == "rollback" and self.broken:
             return attempts, 0.0  # the loss of the session has rolled back
-        if inside and kind != "commit":
-            raise error
-        pause = attempts.pause_after(error, monotonic())
+        pause = attempts.pause_after(error, monotonic(), in_transaction=inside)
         can_retry = self.options.reconnect or isinstance(error, exceptions.BusyError)
         if pause is None or not can_retry:
             raise error

@@ -31,8 +31,12 @@ class StatementAttempts:
         self._busy = _native.Backoff(*BUSY_PAUSES_S)
         self._search = _native.Backoff(*SEARCH_PAUSES_S)
 
-    def pause_after(self, error: exceptions.Error, now: float) -> float | None:
+    def pause_after(
+        self, error: exceptions.Error, now: float, *, in_transaction: bool
+    ) -> float | None:
         """Return the seconds to wait before the next attempt; None if there is none."""
+        if in_transaction and self._kind != "commit":
+            return None
         self._tried += 1
         if isinstance(error, exceptions.BusyError) and error.retry != "elsewhere":
             left = self._busy_until - now

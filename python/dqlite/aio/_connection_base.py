@@ -1,4 +1,4 @@
-"""Properties, copies and explicit transactions of an asyncio connection."""
+"""Properties and copies of an asyncio connection."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from dqlite._backup.database_files import DatabaseFiles
 from dqlite._connect_options import Timeout
 from dqlite._core.connection import SharedConnection
 from dqlite._core.executor import RUN
-from dqlite._core.transaction import Mode, begin
 from dqlite._sql.parameters import Params, arguments
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio._executor import Executor
@@ -109,26 +108,6 @@ class ConnectionBase(SharedConnection[Executor]):
                 session.terminate()
 
         return await in_thread(ask)
-
-    async def begin(self, mode: Mode = "immediate") -> None:
-        """Begin a transaction that `commit` or `rollback` ends; all tasks take part in it."""
-        await self._core.perform(RUN, begin(mode), ())
-
-    async def commit(self) -> None:
-        """Commit the open transaction; nothing happens without one.
-
-        Raises AmbiguousCommitError if the response is lost.
-        """
-        if self._core.in_transaction:
-            await self._core.perform(RUN, "COMMIT", ())
-
-    async def rollback(self) -> None:
-        """Roll back the open transaction; nothing happens without one."""
-        await self._core.rollback()
-
-    async def ping(self, timeout: Timeout = ...) -> bool:
-        """Return whether the node of this connection is the live leader; False after `close`."""
-        return not self.closed and await self._ping(timeout)
 
     async def get_server_version(self) -> tuple[int, ...]:
         """Return the SQLite version of the server. Each session asks for it once."""

@@ -15,33 +15,36 @@ from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from dqlite import _native
-from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types, options
-from dqlite._core.batch import execute_batch
-from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._connect_options import (
+    BYTES_MAX,
+    TLS,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    options_among,
+)
+from dqlite._core.consistency import Consistency
+from dqlite._core.script import run_script
 from dqlite._core.session_state import refuse_released
-from dqlite._core.transaction import Mode
-from dqlite._core.transaction_retry import UNSET, TransactionAttempts, run_transaction
-from dqlite._sql import scripts
 from dqlite._sql.parameters import Params
-from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio import _event_loop
-from dqlite.aio._connection_base import ConnectionBase, check_control
+from dqlite.aio._connection_base import check_control
+from dqlite.aio._connection_calls import ConnectionCalls
 from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
 from dqlite.aio._pending import PendingResult
 from dqlite.aio.cursor import Cursor, Execution, gathered
-from dqlite.aio.statement import PreparedStatement
-from dqlite.aio.transaction import Transaction
 from dqlite.rows import RowFactory, Shape, record_row, shape_of
 
 if TYPE_CHECKING:
     from dqlite import bulk
 
-_LINE: Final = _native.Projection("result", "tuple")
 _CHANGED: Final = _native.Projection("all", "tuple", "raw")
 
 
-class Connection(ConnectionBase):
+class Connection(ConnectionCalls):
     """A connection to the leader of a cluster, for the tasks of one event loop or trio run.
 
     Statements run one after the other in the order of their calls; use a pool for parallel work. If
@@ -64,8 +67,7 @@ class Connection(ConnectionBase):
         super().__init__(core)
         self._on_lost = on_lost
         self._submit = core.lane.submit
-        self._others: dict[ReadLevel, Connection] = {}
-        """The connections that `with_consistency` has made."""
+        self._others = {}
         self.row_factory = row_factory
 
     @property
@@ -192,10 +194,6 @@ class Connection(ConnectionBase):
         cursor = Cursor(self, self._made)
         return cursor if sql is None else cursor.defer(sql, args, prefetch)
 
-    def prepare(self, sql: str) -> PreparedStatement:
-        """Return a statement that can be run many times; ProgrammingError if it is invalid."""
-        return PreparedStatement(self, sql)
-
     @property
     def loop(self) -> _event_loop.Loop | None:
         """The event loop of this connection, once it has been used."""
@@ -219,49 +217,15 @@ class Connection(ConnectionBase):
         self._total_changes += count
         return count
 
-    async def execute_batch(
-        self, statements: Iterable[Statement], *, timeout: Timeout = ...
-    ) -> list[StatementResult]:
-        """Run a whole transaction in one call; see `dqlite.Connection.execute_batch`::
-
-        order, line = await conn.execute_batch([
-            ("INSERT INTO orders (customer) VALUES (?)", ["ann"]),
-            ("INSERT INTO lines (order_id, item) VALUES (last_insert_rowid(), ?)", ["tea"]),
-        ])
-        """
-        results = await execute_batch(self._core, statements, timeout)
-        self._total_changes += sum(max(result.rowcount, 0) for result in results)
-        return results
-
     async def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
         """Run the statements of a script; see `dqlite.Connection.executescript`."""
-        for index, (line, sql) in enumerate(scripts.statements(script)):
-            with scripts.placed(index, line, sql):
-                self.count_changes(await self._perform(_LINE, sql, (), timeout))
+        await run_script(self._core, script, timeout, None, self.count_changes)
         return self.cursor()
 
-    def with_consistency(
-        self,
-        consistency: Consistency,
-        *,
-        max_staleness: float | None = None,
-        leader_fallback: bool = False,
-    ) -> Connection:
-        """Return a connection like this one with another consistency level::
-
-            await conn.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
-
-        It has a separate session, so it is not part of this connection's transactions. It is cached
-        for later calls, and closed with this connection.
-        """
-        core = self._core
-        core.check()
-        level = ReadLevel(consistency, max_staleness, leader_fallback)
-        if level not in self._others:
-            other = Executor(core.options.at_level(level))
-            other.on_connect = core.on_connect
-            self._others[level] = Connection(other, row_factory=self._factory)
-        return self._others[level]
+    def _like(self, checked: Options) -> Connection:
+        other = Executor(checked)
+        other.on_connect = self._core.on_connect
+        return Connection(other, row_factory=self._factory)
 
     def _close_others(self) -> None:
         while self._others:
@@ -293,55 +257,6 @@ class Connection(ConnectionBase):
         if isinstance(source, AsyncIterable):
             return await bulk.bulk_load_awaited(self, plan, source, atomic=atomic, timeout=timeout)
         return await bulk.bulk_load_async(self, plan(source), atomic=atomic, timeout=timeout)
-
-    def transaction(
-        self,
-        mode: Mode = "immediate",
-        *,
-        readonly: bool = False,
-        savepoint_name: str | None = None,
-        force_rollback: bool = False,
-        timeout: Timeout = ...,
-    ) -> Transaction:
-        """Return a block that commits at its end, and rolls back after an exception.
-
-        `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
-        first write. Inside another block this is a savepoint with the name `savepoint_name`. With
-        `readonly` the transaction is deferred, and a write is a ProgrammingError.
-        """
-        return Transaction(
-            self._core,
-            "deferred" if readonly else mode,
-            readonly=readonly,
-            savepoint_name=savepoint_name,
-            force_rollback=force_rollback,
-            timeout=timeout,
-        )
-
-    async def run_transaction(
-        self,
-        fn: Callable[..., Awaitable[Any]],
-        /,
-        *args: Any,
-        mode: Mode = "immediate",
-        attempts: int = 8,
-        timeout: float = 30.0,
-        token: str | bytes | None = None,
-        if_applied: Any = UNSET,
-    ) -> Any:
-        """Run ``await fn(connection, *args)`` in a transaction and return its result.
-
-        `fn` may run several times, so it must have no side effects outside the database. It is
-        retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
-        `timeout` seconds.
-
-        If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
-        a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
-        necessary, and applied exactly once. If an earlier call has used the token, this returns
-        `if_applied`, or raises AlreadyAppliedError if that is not given.
-        """
-        limits = TransactionAttempts(attempts, timeout, token, if_applied)
-        return await run_transaction(self._core, lambda: fn(self, *args), mode, limits)
 
     async def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""
@@ -458,26 +373,7 @@ def connect(
     Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """
     check_control(autocommit, isolation_level)
-    checked = options(
-        hosts if target is None else target,
-        database=database,
-        timeout=timeout,
-        tls=tls,
-        secret=secret,
-        connect_timeout=connect_timeout,
-        busy_timeout=busy_timeout,
-        types=types,
-        reconnect=reconnect,
-        name=name,
-        statement_cache_size=statement_cache_size,
-        max_rows=max_rows,
-        max_frame_bytes=max_frame_bytes,
-        max_buffered_bytes=max_buffered_bytes,
-        foreign_keys=foreign_keys,
-        consistency=consistency,
-        max_staleness=max_staleness,
-        leader_fallback=leader_fallback,
-    )
+    checked = options_among(locals(), hosts if target is None else target)
     return Connecting(_connect(checked, row_factory, on_connect))
 
 

@@ -8,30 +8,20 @@ from types import EllipsisType, TracebackType
 from typing import Any
 
 from dqlite import connection, exceptions
-from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types, options
+from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types
 from dqlite._core.consistency import Consistency
+from dqlite._core.pep249 import ErrorAttributes, sqlite3_options
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
 from dqlite._sql.parameters import Params
 from dqlite.dbapi.cursor import Cursor, check_cursor
 
 
-class Connection(connection.Connection):
+class Connection(ErrorAttributes, connection.Connection):
     """`dqlite.Connection` with the behaviour of ``sqlite3``.
 
     Rows are tuples unless `row_factory` is set. ``with`` commits, or rolls back after an exception,
     and does not close.
     """
-
-    Warning = exceptions.Warning
-    Error = exceptions.Error
-    InterfaceError = exceptions.InterfaceError
-    DatabaseError = exceptions.DatabaseError
-    DataError = exceptions.DataError
-    OperationalError = exceptions.OperationalError
-    IntegrityError = exceptions.IntegrityError
-    InternalError = exceptions.InternalError
-    ProgrammingError = exceptions.ProgrammingError
-    NotSupportedError = exceptions.NotSupportedError
 
     def __init__(self, checked: Options, control: TransactionControl | None = None) -> None:
         """Made by `connect`."""
@@ -77,10 +67,6 @@ class Connection(connection.Connection):
         """Roll back the open transaction; nothing happens without one."""
         self._check_open()
         super().rollback()
-
-    def close(self) -> None:
-        """Close the session, which rolls back an open transaction. Idempotent."""
-        super().close()
 
     def __enter__(self) -> Connection:
         """Return the connection itself; no transaction begins."""
@@ -133,10 +119,10 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
     timeout: float = 5.0,
     detect_types: int = False,  # False, unlike 0, means "not given"
     isolation_level: str | None = "IMMEDIATE",
-    check_same_thread: bool = True,  # noqa: ARG001 - sqlite3's signature
+    check_same_thread: bool = True,
     factory: type[Connection] = Connection,
     cached_statements: int = 128,
-    uri: bool = False,  # noqa: ARG001 - sqlite3's signature
+    uri: bool = False,
     *,
     autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
     statement_timeout: float | None = 60.0,
@@ -170,31 +156,8 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
     ``statement_cache_size`` of `dqlite.connect`. `check_same_thread` and `uri` have no effect.
     With ``foreign_keys=False``, the connection does not enforce foreign keys.
     """
-    if detect_types is not False and detect_types == 0 and types == "auto":
-        types = "raw"
-    made = factory(
-        options(
-            database,
-            database=None,
-            timeout=statement_timeout,
-            tls=tls,
-            secret=secret,
-            connect_timeout=connect_timeout,
-            busy_timeout=timeout,
-            types=types,
-            reconnect=reconnect,
-            name=name,
-            statement_cache_size=cached_statements,
-            max_rows=max_rows,
-            max_frame_bytes=max_frame_bytes,
-            max_buffered_bytes=max_buffered_bytes,
-            foreign_keys=foreign_keys,
-            consistency=consistency,
-            max_staleness=max_staleness,
-            leader_fallback=leader_fallback,
-        ),
-        TransactionControl(autocommit, isolation_level),
-    )
+    checked = sqlite3_options(locals(), busy_timeout=timeout)
+    made = factory(checked, TransactionControl(autocommit, isolation_level))
     made.detect_types = int(detect_types)
     made.open()
     return made

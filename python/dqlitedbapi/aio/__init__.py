@@ -1,4 +1,8 @@
-"""Drop-in replacement for the asyncio module of dqlite-dbapi."""
+"""Drop-in replacement for the package dqlite-dbapi, implemented with `dqlite`.
+
+Each statement is committed automatically unless BEGIN was executed. A lost connection is not
+reopened. Use `dqlite.aio.dbapi` in new code.
+"""
 
 from __future__ import annotations
 
@@ -104,7 +108,7 @@ __all__ = [
     "TimestampFromTicks",
     "Warning",
     "__version__",
-    "aconnect",
+    "aconnect",  # async only
     "apilevel",
     "complete_statement",
     "connect",
@@ -135,15 +139,15 @@ def connect(
     dial_timeout: float | None = None,
     attempt_timeout: float | None = None,
     dial_func: DialFunc | None = None,
-    busy_timeout: float = 5.0,
+    busy_timeout: float = 5.0,  # sync too: check_same_thread: bool = True,
     session_mode: str | None = None,
     **stdlib_kwargs: Any,
 ) -> AsyncConnection:
-    """Return a connection that dials at its first use.
+    """Return a connection that is opened by its first use.
 
-    `address` is ``host:port`` of any node. Times are in seconds: `timeout` bounds each call, the
-    shorter of `dial_timeout` and `attempt_timeout` the search for the leader. Of stdlib
-    ``sqlite3``, `isolation_level` and `autocommit` are accepted. Bad arguments are a
+    `address` is ``host:port`` of any node. Timeouts are in seconds: `timeout` limits each call, the
+    shorter of `dial_timeout` and `attempt_timeout` limits the leader search. Of the keywords of
+    ``sqlite3.connect``, `isolation_level` and `autocommit` are accepted. Invalid arguments raise
     ProgrammingError.
     """
     connection = AsyncConnection(
@@ -158,15 +162,15 @@ def connect(
         dial_timeout=dial_timeout,
         attempt_timeout=attempt_timeout,
         dial_func=dial_func,
-        busy_timeout=busy_timeout,
+        busy_timeout=busy_timeout,  # sync too: check_same_thread=check_same_thread,
         session_mode=session_mode,
     )
     connection.apply_stdlib(stdlib_kwargs)
     return connection
 
 
-async def aconnect(address: str, **kwargs: Any) -> AsyncConnection:
-    """Do `connect`, and dial."""
+async def aconnect(address: str, **kwargs: Any) -> AsyncConnection:  # async only
+    """Call `connect`, and open the connection."""
     connection = connect(address, **kwargs)
     await connection.connect()
     return connection

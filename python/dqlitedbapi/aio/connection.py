@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import warnings
-import weakref
-from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from types import TracebackType
+from collections.abc import AsyncGenerator, Callable
 from typing import Any, NoReturn
 
 from dqlite import _native
@@ -18,11 +16,10 @@ from dqlite.exceptions import (
     InterfaceError,
     NotSupportedError,
 )
-from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc
-from dqliteclient._validate import DEFAULT_MAX_CONTINUATION_FRAMES, DEFAULT_MAX_TOTAL_ROWS
-from dqlitedbapi._connection_base import TYPED, ConnectionBase
+from dqlitedbapi._connection_base import TYPED
 from dqlitedbapi._cursor_base import StatementResult
 from dqlitedbapi._unsupported import UnsupportedMethods
+from dqlitedbapi.aio._calls import AsyncConnectionCalls
 from dqlitedbapi.aio.cursor import AsyncCursor
 from dqlitedbapi.exceptions import (
     connect_errors,
@@ -31,7 +28,7 @@ from dqlitedbapi.exceptions import (
 __all__ = ["AsyncConnection"]
 
 
-class AsyncConnection(UnsupportedMethods, ConnectionBase):
+class AsyncConnection(UnsupportedMethods, AsyncConnectionCalls):
     """A connection to the leader, for the tasks of one event loop.
 
     It is opened by its first use and not reopened after a loss. Concurrent statements run one after
@@ -41,43 +38,10 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
     Cursor = AsyncCursor
     AsyncCursor = AsyncCursor
 
-    def __init__(
-        self,
-        address: str,
-        *,
-        database: str = "default",
-        timeout: float = DEFAULT_TIMEOUT_SECONDS,
-        max_total_rows: int | None = DEFAULT_MAX_TOTAL_ROWS,
-        max_continuation_frames: int | None = DEFAULT_MAX_CONTINUATION_FRAMES,
-        max_message_size: int | None = None,
-        trust_server_heartbeat: bool = False,  # noqa: ARG002 - every wait has a deadline
-        close_timeout: float = DEFAULT_CLOSE_TIMEOUT_SECONDS,
-        dial_timeout: float | None = None,
-        attempt_timeout: float | None = None,
-        dial_func: DialFunc | None = None,
-        busy_timeout: float = 5.0,
-        session_mode: str | None = None,
-    ) -> None:
-        """Check the arguments; nothing is sent. Timeouts are in seconds."""
-        super().__init__(
-            address,
-            database=database,
-            timeout=timeout,
-            max_total_rows=max_total_rows,
-            max_continuation_frames=max_continuation_frames,
-            max_message_size=max_message_size,
-            close_timeout=close_timeout,
-            dial_timeout=dial_timeout,
-            attempt_timeout=attempt_timeout,
-            dial_func=dial_func,
-            busy_timeout=busy_timeout,
-            session_mode=session_mode,
-        )
-        self._executor: Executor | None = None
-        self._bridge: DialBridge | None = None
-        self._opening: asyncio.Lock | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._cursors: weakref.WeakSet[AsyncCursor] = weakref.WeakSet()
+    _executor: Executor | None = None
+    _bridge: DialBridge | None = None
+    _opening: asyncio.Lock | None = None
+    _loop: asyncio.AbstractEventLoop | None = None
 
     async def connect(self) -> None:
         """Find the leader and open the database now."""
@@ -90,66 +54,6 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
     async def aclose(self) -> None:
         """Close it, as `close` does."""
         self.force_close_transport()
-
-    def force_close_transport(self) -> None:
-        """Close the socket from any thread; a running statement raises InterfaceError."""
-        self._closed = True
-        for cursor in list(self._cursors):
-            cursor.let_go()
-        if self._executor is not None:
-            self._executor.discard()
-        self._close_bridge()
-
-    async def commit(self) -> None:
-        """Commit the open transaction; nothing happens without one."""
-        await self._end("commit")
-
-    async def rollback(self) -> None:
-        """Roll the open transaction back; nothing happens without one."""
-        await self._end("rollback")
-
-    @contextlib.asynccontextmanager
-    async def transaction(self) -> AsyncGenerator[None, None]:
-        """Run the block in a transaction; roll back if it raises."""
-        self._check_not_nested()
-        await self.execute("BEGIN")
-        self._in_block = True
-        try:
-            yield
-        except BaseException:
-            if not await self._abort_block():
-                self.force_close_transport()
-            raise
-        self._in_block = False
-        await self.commit()
-
-    async def set_session_mode(self, mode: str) -> None:
-        """Change the mode of later transactions; with ``read_only`` the server rejects writes."""
-        await self._set_session_mode(mode)
-
-    def cursor(self, **unsupported: object) -> AsyncCursor:
-        """Return a new cursor."""
-        self.refuse_keywords(unsupported)
-        self.check_usable()
-        cursor = AsyncCursor(self)
-        self._cursors.add(cursor)
-        return cursor
-
-    async def execute(
-        self, operation: str, parameters: Sequence[Any] | None = None, /
-    ) -> AsyncCursor:
-        """Run one statement on a new cursor and return it."""
-        return await self.cursor().execute(operation, parameters)
-
-    async def executemany(
-        self, operation: str, seq_of_parameters: Iterable[Sequence[Any]], /
-    ) -> AsyncCursor:
-        """Run a statement once for each parameter set, on a new cursor."""
-        return await self.cursor().executemany(operation, seq_of_parameters)
-
-    async def executescript(self, sql_script: str, /) -> AsyncCursor:
-        """Run the statements of a script in order; their rows are discarded."""
-        return await self.cursor().executescript(sql_script)
 
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None, /) -> None:
         """Call the function with each statement before it is sent; None removes it."""
@@ -178,25 +82,6 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
         """Connect."""
         await self._session()
         return self
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc_val: BaseException | None,
-        exc_tb: TracebackType | None,
-    ) -> None:
-        """Commit, or roll back after an exception. The connection stays open."""
-        if self.closed:
-            return
-        if exc_type is None:
-            await self.commit()
-        else:
-            await self.rollback()
-
-    def __repr__(self) -> str:
-        """Show the address, the database and the state."""
-        state = self._state_name()
-        return f"<AsyncConnection address={self._address!r} database={self._database!r} {state}>"
 
     def __del__(self) -> None:
         """Warn if the connection was not closed."""
@@ -266,6 +151,11 @@ class AsyncConnection(UnsupportedMethods, ConnectionBase):
                 self._dial_func, self._connect_timeout, [self._address]
             )
         return self._bridge
+
+    def _close_transport(self) -> None:
+        if self._executor is not None:
+            self._executor.discard()
+        self._close_bridge()
 
     def _close_bridge(self) -> None:
         bridge, self._bridge = self._bridge, None

@@ -1,4 +1,4 @@
-"""The asyncio cursor."""
+"""The cursor of `AsyncConnection`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ __all__ = ["AsyncCursor"]
 
 
 class AsyncCursor(CursorBase):
-    """The cursor of PEP 249 with awaitable methods. `close` is synchronous."""
+    """The cursor of PEP 249. `execute` reads the complete result, so `close` never waits."""
 
     __slots__ = ("_connection",)
 
@@ -64,20 +64,17 @@ class AsyncCursor(CursorBase):
         self._check()
         verb = verb_of(operation)
         check_many(verb, seq_of_parameters)
-        with self._exclusive():
-            async with self._connection.alone():
-                self._set_result(await self._each(verb, operation, seq_of_parameters))
-        return self
-
-    async def _each(self, verb: str, sql: str, sets: Iterable[Sequence[Any]]) -> StatementResult:
-        limit = self._connection.max_total_rows
-        total = StatementResult()
+        connection, total = self._connection, StatementResult()
         total.rowcount = 0
-        for parameters in sets:
-            self._check()
-            values = bind_parameters(sql, parameters)
-            self._add(total, await self._connection.run(verb, sql, values), limit)
-        return total
+        with self._exclusive():
+            async with connection.alone():
+                for parameters in seq_of_parameters:
+                    self._check()
+                    values = bind_parameters(operation, parameters)
+                    one = await connection.run(verb, operation, values)
+                    self._add(total, one, connection.max_total_rows)
+                self._set_result(total)
+        return self
 
     async def executescript(self, sql_script: str, /) -> AsyncCursor:
         """Run the statements of a script in order; their rows are discarded."""
@@ -100,9 +97,10 @@ class AsyncCursor(CursorBase):
 
     def close(self) -> None:
         """Close the cursor and release its rows; idempotent."""
+        self._check_caller()
         self.let_go()
 
-    async def aclose(self) -> None:
+    async def aclose(self) -> None:  # async only
         """Close it, as `close` does."""
         self.let_go()
 
@@ -128,4 +126,7 @@ class AsyncCursor(CursorBase):
         exc_tb: TracebackType | None,
     ) -> None:
         """Close the cursor."""
-        self.let_go()
+        self.close()
+
+    def _check_caller(self) -> None:
+        pass  # sync: self._connection.check_thread()

@@ -1,13 +1,4 @@
-"""PEP 249 for asyncio, with the behaviour of aiosqlite::
-
-    import dqlite.aio.dbapi as aiosqlite
-
-    async with aiosqlite.connect("dqlite://h1:9001/app") as conn:
-        await conn.execute("INSERT INTO users(name) VALUES (?)", ("ann",))
-        await conn.commit()
-
-INSERT, UPDATE, DELETE and REPLACE begin a transaction, as with `dqlite.dbapi`.
-"""
+"""The connection of `dqlite.aio.dbapi`, and `connect` with the arguments of aiosqlite."""
 
 from __future__ import annotations
 
@@ -15,13 +6,15 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Itera
 from copy import copy
 from functools import cached_property
 from types import EllipsisType, TracebackType
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import BYTES_MAX, TLS, Secret, Target, Types, options
+from dqlite._connect_options import BYTES_MAX, TLS, Secret, Target, Types
 from dqlite._core.consistency import Consistency, ReadLevel
-from dqlite._core.cursor import BatchResult, CursorBase, Description
+from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import RUN
+from dqlite._core.pep249 import ErrorAttributes, sqlite3_options
+from dqlite._core.script import run_script
 from dqlite._core.transaction_control import (
     AiosqliteControl,
     SessionMode,
@@ -29,87 +22,24 @@ from dqlite._core.transaction_control import (
     WriteTransactionControl,
 )
 from dqlite._core.unsupported import Unsupported
-from dqlite._sql import scripts
 from dqlite._sql.parameters import Params, one_set
 from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
 from dqlite.aio._pending import PendingResult, PendingValue
 from dqlite.aio.connection import Connection as Native
-from dqlite.dbapi import (
-    LEGACY_TRANSACTION_CONTROL,
-    PARSE_COLNAMES,
-    PARSE_DECLTYPES,
-    DatabaseError,
-    DataError,
-    Error,
-    IntegrityError,
-    InterfaceError,
-    InternalError,
-    NotSupportedError,
-    OperationalError,
-    ProgrammingError,
-    Row,
-    Warning,  # noqa: A004 - PEP 249 demands the name
-    apilevel,
-    paramstyle,
-    register_adapter,
-    register_converter,
-    sqlite_version,
-    sqlite_version_info,
-)
+from dqlite.aio.dbapi.cursor import Cursor
 from dqlite.dbapi._adapters import adapted
-from dqlite.dbapi.cursor import converted_rows, plain_names
-from dqlite.rows import RowFactory, usable
-
-__all__ = [
-    "LEGACY_TRANSACTION_CONTROL",
-    "PARSE_COLNAMES",
-    "PARSE_DECLTYPES",
-    "Connection",
-    "Cursor",
-    "DataError",
-    "DatabaseError",
-    "Error",
-    "IntegrityError",
-    "InterfaceError",
-    "InternalError",
-    "NotSupportedError",
-    "OperationalError",
-    "ProgrammingError",
-    "Row",
-    "Warning",
-    "apilevel",
-    "connect",
-    "paramstyle",
-    "register_adapter",
-    "register_converter",
-    "sqlite_version",
-    "sqlite_version_info",
-    "threadsafety",
-]
+from dqlite.rows import RowFactory
 
 T = TypeVar("T")
 
-threadsafety: Final = 1
 
-
-class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
+class Connection(Unsupported, ErrorAttributes, Coroutine[Any, Any, "Connection"]):
     """A connection with implicit transactions; rows are tuples.
 
     ``await`` or ``async with`` opens it. All tasks that use it share the event loop and the
     transaction; their calls run one after the other.
     """
-
-    Warning = exceptions.Warning
-    Error = exceptions.Error
-    InterfaceError = exceptions.InterfaceError
-    DatabaseError = exceptions.DatabaseError
-    DataError = exceptions.DataError
-    OperationalError = exceptions.OperationalError
-    IntegrityError = exceptions.IntegrityError
-    InternalError = exceptions.InternalError
-    ProgrammingError = exceptions.ProgrammingError
-    NotSupportedError = exceptions.NotSupportedError
 
     def __init__(self, core: Executor, control: TransactionControl) -> None:
         """Made by `connect`."""
@@ -335,7 +265,8 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
 
     async def run_script(self, script: str) -> None:
         """Run the statements of a script. For cursors."""
-        await self._in_turn(self._run_script, script)
+        count = self._native.count_changes
+        await self._in_turn(run_script, self._core, script, ..., self._control, count)
 
     async def _in_turn(self, work: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
         """Run `work` after earlier calls, and before later ones.
@@ -347,16 +278,12 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
         try:
             self._check_open()
             if self._owes_commit:
-                await self._send_owed_commit()
+                self._owes_commit = False
+                await self._core.commit()
             return await work(*args)
         finally:
             if block is not None:
                 self._core.leave_block(block)
-
-    async def _send_owed_commit(self) -> None:
-        self._owes_commit = False
-        if self._core.in_transaction:
-            await self._core.perform(RUN, "COMMIT", ())
 
     @cached_property
     def _opening(self) -> Coroutine[Any, Any, Connection]:
@@ -389,139 +316,10 @@ class Connection(Unsupported, Coroutine[Any, Any, "Connection"]):
         result.add(done)
         return result
 
-    async def _run_script(self, script: str) -> None:
-        split, legacy = scripts.statements(script), self._control.is_legacy
-        if legacy:
-            await self._end("COMMIT")
-        for index, (line, sql) in enumerate(split):
-            with scripts.placed(index, line, sql):
-                # As in sqlite3, a script has its own BEGIN.
-                control = None if legacy else self._control
-                self._native.count_changes(await self._core.perform(RUN, sql, (), ..., control))
-
     def _check_open(self) -> None:
         if self._core.closed:
             text = "connection is closed"
             raise exceptions.NotConnectedError(text)
-
-
-class Cursor(CursorBase):
-    """The PEP 249 cursor with awaitable methods."""
-
-    def __init__(self, connection: Connection) -> None:
-        """Made by `Connection.cursor`."""
-        super().__init__()
-        self._connection = connection
-        self.row_factory: RowFactory | None = connection.row_factory
-        """The type of rows; the default is that of the connection."""
-
-    @property
-    def connection(self) -> Connection:
-        """The connection of this cursor."""
-        return self._connection
-
-    @property
-    def description(self) -> Description | None:
-        """The columns as PEP 249 defines them, without the converter name in brackets."""
-        described = super().description
-        parses = self._connection.detect_types & PARSE_COLNAMES
-        return plain_names(described) if parses else described
-
-    def _take(self, result: _native.Result | BatchResult | None) -> None:
-        super()._take(result)
-        parses, text = self._connection.detect_types, self._connection.text_factory
-        if result is not None and (parses or text is not str):
-            self._rows = converted_rows(result, self._rows, parses, text)
-        factory, rows = usable(self.row_factory), self._rows
-        if factory is not None:
-            self._rows = (factory(self, row) for row in rows)
-
-    def execute(
-        self, sql: str, params: Params | None = (), *, parameters: Params | None = None
-    ) -> PendingResult[Cursor]:
-        """Run one statement, drop the previous result, and return this cursor.
-
-        `parameters` is the name of `params` in aiosqlite.
-        """
-        given = params if parameters is None else parameters
-        return PendingResult(self._execute(sql, () if given is None else given))
-
-    async def _execute(self, sql: str, params: Params) -> Cursor:
-        self._check()
-        self._take(None)
-        self._take(await self._connection.run(sql, params))
-        return self
-
-    def executemany(self, sql: str, sets: Iterable[Params], /) -> PendingResult[Cursor]:
-        """Run a statement once for each set of parameters; all take effect or none."""
-        return PendingResult(self._executemany(sql, sets))
-
-    async def _executemany(self, sql: str, sets: Iterable[Params]) -> Cursor:
-        self._check()
-        self._take(None)
-        self._take(await self._connection.run_each(sql, sets))
-        return self
-
-    def executescript(self, script: str, /) -> PendingResult[Cursor]:
-        """Run the statements of a script one after the other, and ignore their rows."""
-        return PendingResult(self._executescript(script))
-
-    async def _executescript(self, script: str) -> Cursor:
-        self._check()
-        self._take(None)
-        await self._connection.run_script(script)
-        return self
-
-    async def fetchone(self) -> Any:
-        """Return the next row, or None."""
-        return self._one()
-
-    async def fetchmany(self, size: int | None = None) -> list[Any]:
-        """Return up to `size` rows (default `arraysize`); an empty list at the end."""
-        return self._many(size)
-
-    async def fetchall(self) -> list[Any]:
-        """Return the remaining rows."""
-        return self._all()
-
-    async def close(self) -> None:
-        """Drop the result; idempotent."""
-        self._close()
-
-    # SQLAlchemy calls the method of the base class without await.
-    async def setinputsizes(  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, *sizes: Any
-    ) -> None:
-        """Do nothing; PEP 249 requires this method."""
-
-    def __await__(self) -> Generator[Any, Any, Cursor]:
-        """Return the cursor itself: some drivers have ``await connection.cursor()``."""
-        return self
-        yield
-
-    def __aiter__(self) -> Cursor:
-        """Iterate over the remaining rows."""
-        return self
-
-    async def __anext__(self) -> Any:
-        """Return the next row."""
-        self._check()
-        for row in self._rows:
-            return row
-        raise StopAsyncIteration
-
-    async def __aenter__(self) -> Cursor:
-        """Return the cursor itself."""
-        return self
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
-        """Close it."""
-        self._close()
 
 
 def connect(
@@ -547,9 +345,9 @@ def connect(
     leader_fallback: bool = False,
     timeout: float | None = None,
     detect_types: int = False,  # False, unlike 0, means "not given"
-    check_same_thread: bool = True,  # noqa: ARG001 - sqlite3's signature
-    uri: bool = False,  # noqa: ARG001 - sqlite3's signature
-    iter_chunk_size: int = 64,  # noqa: ARG001 - aiosqlite's signature
+    check_same_thread: bool = True,
+    uri: bool = False,
+    iter_chunk_size: int = 64,
 ) -> Connection:
     """Return a `Connection`; ``await`` or ``async with`` finds the leader and opens the database::
 
@@ -562,28 +360,7 @@ def connect(
     `timeout` is its name in ``sqlite3``. `check_same_thread`, `uri` and `iter_chunk_size` have no
     effect. The end of the block closes the connection.
     """
-    if detect_types is not False and detect_types == 0 and types == "auto":
-        types = "raw"
-    checked = options(
-        database,
-        database=None,
-        timeout=statement_timeout,
-        tls=tls,
-        secret=secret,
-        connect_timeout=connect_timeout,
-        busy_timeout=busy_timeout if timeout is None else timeout,
-        types=types,
-        reconnect=reconnect,
-        name=name,
-        statement_cache_size=cached_statements,
-        max_rows=max_rows,
-        max_frame_bytes=max_frame_bytes,
-        max_buffered_bytes=max_buffered_bytes,
-        foreign_keys=foreign_keys,
-        consistency=consistency,
-        max_staleness=max_staleness,
-        leader_fallback=leader_fallback,
-    )
+    checked = sqlite3_options(locals(), busy_timeout if timeout is None else timeout)
     control = (
         AiosqliteControl(isolation_level)
         if autocommit is ...

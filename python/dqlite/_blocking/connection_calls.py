@@ -1,0 +1,160 @@
+# Generated from dqlite/aio/_connection_calls.py by tools/generate-python. Do not edit.
+"""The calls of a connection that are the same in both APIs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from dqlite._blocking.connection_base import ConnectionBase
+from dqlite._blocking.executor import finish
+from dqlite._connect_options import Options, Timeout
+from dqlite._core import batch
+from dqlite._core import transaction_retry as _transaction_retry
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.executor import RUN
+from dqlite._core.transaction import Mode, begin
+from dqlite._statement_batch import Statement, StatementResult
+from dqlite.statement import PreparedStatement
+from dqlite.transaction import Transaction
+
+if TYPE_CHECKING:
+    from dqlite.connection import Connection
+
+T = TypeVar("T")
+
+
+class ConnectionCalls(ConnectionBase):
+    """Transactions, batches and consistency levels of `Connection`."""
+
+    _others: dict[ReadLevel, Connection]
+    """The connections that `with_consistency` has made."""
+
+    def execute_batch(
+        self,
+        statements: Iterable[Statement],
+        /,
+        *,
+        timeout: Timeout = ...,
+    ) -> list[StatementResult]:
+        """Run a whole transaction in one call, and return the result of each statement::
+
+            order, line = conn.execute_batch([
+                ("INSERT INTO orders (customer) VALUES (?)", ["ann"]),
+                ("INSERT INTO lines (order_id, item) VALUES (last_insert_rowid(), ?)", ["tea"]),
+            ])
+            print(order.lastrowid)
+
+        All statements take effect or none. An error has the number of the statement in `.index`,
+        and its outcome is that of a single write. Our nodes get all statements at once, so that
+        this takes one round trip. Inside a transaction, the statements become part of it.
+        """
+        results = finish(batch.execute_batch(self._core, statements, timeout, self._implicit()))
+        self._total_changes += sum(max(result.rowcount, 0) for result in results)
+        return results
+
+    def prepare(self, sql: str) -> PreparedStatement:
+        """Return a statement that can be run many times; ProgrammingError if it is invalid."""
+        return PreparedStatement(self, sql)
+
+    def with_consistency(
+        self,
+        consistency: Consistency,
+        *,
+        max_staleness: float | None = None,
+        leader_fallback: bool = False,
+    ) -> Connection:
+        """Return a connection like this one with another consistency level::
+
+            conn.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
+
+        It has a separate session, so it is not part of this connection's transactions. It is cached
+        for later calls, and closed with this connection.
+        """
+        self._core.check()
+        level = ReadLevel(consistency, max_staleness, leader_fallback)
+        if level not in self._others:
+            self._others[level] = self._like(self._core.options.at_level(level))
+        return self._others[level]
+
+    def transaction(
+        self,
+        mode: Mode = "immediate",
+        *,
+        readonly: bool = False,
+        savepoint_name: str | None = None,
+        force_rollback: bool = False,
+        timeout: Timeout = ...,
+    ) -> Transaction:
+        """Return a block that commits at its end, and rolls back after an exception.
+
+        `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
+        first write. Inside another block this is a savepoint with the name `savepoint_name`. With
+        `readonly` the transaction is deferred, and a write is a ProgrammingError.
+        """
+        return Transaction(
+            self,
+            "deferred" if readonly else mode,
+            readonly=readonly,
+            savepoint_name=savepoint_name,
+            force_rollback=force_rollback,
+            timeout=timeout,
+        )
+
+    def run_transaction(
+        self,
+        fn: Callable[..., T],
+        /,
+        *args: Any,
+        mode: Mode = "immediate",
+        attempts: int = 8,
+        timeout: float = 30.0,
+        token: str | bytes | None = None,
+        if_applied: Any = _transaction_retry.UNSET,
+    ) -> T:
+        """Run ``fn(connection, *args)`` in a transaction and return its result.
+
+        `fn` may run several times, so it must have no side effects outside the database. It is
+        retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
+        `timeout` seconds.
+
+        If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
+        a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
+        necessary, and applied exactly once. If an earlier call has used the token, this returns
+        `if_applied`, or raises AlreadyAppliedError if that is not given.
+        """
+
+        async def work() -> T:
+            return fn(self, *args)
+
+        limits = _transaction_retry.TransactionAttempts(attempts, timeout, token, if_applied)
+        done: T = finish(_transaction_retry.run_transaction(self._core, work, mode, limits))
+        return done
+
+    def begin(self, mode: Mode = "immediate") -> None:
+        """Begin a transaction that `commit` or `rollback` ends; all callers take part in it."""
+        finish(self._core.perform(RUN, begin(mode), ()))
+        self._begun = True
+
+    def commit(self) -> None:
+        """Commit the open transaction; nothing happens without one.
+
+        Raises AmbiguousCommitError if the response is lost.
+        """
+        if self._has_own_transaction():
+            finish(self._core.commit())
+            self._begun = False
+
+    def rollback(self) -> None:
+        """Roll back the open transaction; nothing happens without one."""
+        if self._has_own_transaction():
+            finish(self._core.rollback())
+            self._begun = False
+
+    def ping(self, timeout: Timeout = ...) -> bool:
+        """Return whether the node of this connection is the live leader; False after `close`."""
+        return not self.closed and finish(self._ping(timeout))
+
+    def _like(self, checked: Options) -> Connection:
+        """Return a connection without a session that differs only in its options."""
+        raise NotImplementedError

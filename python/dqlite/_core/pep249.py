@@ -1,0 +1,39 @@
+"""What the synchronous and the asynchronous PEP 249 connections share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from dqlite import exceptions
+from dqlite._connect_options import Options, options_among
+
+
+class ErrorAttributes:
+    """PEP 249's exceptions as attributes of connections."""
+
+    Warning = exceptions.Warning
+    Error = exceptions.Error
+    InterfaceError = exceptions.InterfaceError
+    DatabaseError = exceptions.DatabaseError
+    DataError = exceptions.DataError
+    OperationalError = exceptions.OperationalError
+    IntegrityError = exceptions.IntegrityError
+    InternalError = exceptions.InternalError
+    ProgrammingError = exceptions.ProgrammingError
+    NotSupportedError = exceptions.NotSupportedError
+
+
+def sqlite3_options(arguments: Mapping[str, Any], busy_timeout: float) -> Options:
+    """Return the options for the arguments of a `connect` that has the names of ``sqlite3``."""
+    detect_types, types = arguments["detect_types"], arguments["types"]
+    detects_nothing = detect_types is not False and detect_types == 0
+    return options_among(
+        arguments,
+        arguments["database"],
+        database=None,
+        timeout=arguments["statement_timeout"],
+        busy_timeout=busy_timeout,
+        statement_cache_size=arguments["cached_statements"],
+        types="raw" if detects_nothing and types == "auto" else types,
+    )

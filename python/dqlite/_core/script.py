@@ -1,0 +1,28 @@
+"""`executescript`: several statements, one after the other."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dqlite._connect_options import Timeout
+from dqlite._core.executor import RUN, Executor
+from dqlite._core.transaction_control import TransactionControl
+from dqlite._sql import scripts
+
+
+async def run_script(
+    core: Executor,
+    script: str,
+    timeout: Timeout,
+    control: TransactionControl | None,
+    on_result: Callable[[object], None],
+) -> None:
+    """Run the statements of a script; `timeout` limits each one."""
+    split = scripts.statements(script)
+    with core.one_call():
+        if control is not None and control.is_legacy:  # as in sqlite3, a script has its own BEGIN
+            await core.commit()
+            control = None
+        for index, (line, sql) in enumerate(split):
+            with scripts.placed(index, line, sql):
+                on_result(await core.perform(RUN, sql, (), timeout, control))
