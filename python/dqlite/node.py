@@ -240,22 +240,29 @@ class Node(NodeProperties):
         slow_statement_ms: int | None = None,
         leader_probe_limit: int | None = None,
         timeout: float = ANSWER_TIMEOUT_S,
+        **options: object,
     ) -> None:
         """Change options of the running process; after a NodeError, none of them has changed::
 
             node.set(slow_statement_ms=250, trace_sql="off")
 
-        A restarted process has the options of the constructor again.
+        It takes every option that can be changed at run time; None keeps a value. A restarted
+        process has the options of the constructor again.
         """
-        native = self.native
-        native.set(log_level, trace_sql, slow_statement_ms, leader_probe_limit, timeout)
+        named = {
+            "log_level": log_level,
+            "trace_sql": trace_sql,
+            "slow_statement_ms": slow_statement_ms,
+            "leader_probe_limit": leader_probe_limit,
+        }
+        self.native.set(options_json(present(named | options)), timeout)
 
     def set_log_level(self, level: str, timeout: float = ANSWER_TIMEOUT_S) -> None:
         """Set the log level until the process ends: ``error warn info debug`` or ``trace``::
 
         node.set_log_level("debug")
         """
-        self.native.set_log_level(level, timeout)
+        self.set(log_level=level, timeout=timeout)
 
     def connect(self, database: str = "db.sqlite", **options: Any) -> Connection:
         """Connect to a database of the cluster, first through this node.

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use dqlite::control::{FromNode, Tried};
-use dqlite::{Changes, Event, LogLine, NodeError, Role, Stopped};
+use dqlite::{Event, LogLine, NodeError, Role, Stopped};
 use dqlite_proto::{Outcome, Retry};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -29,10 +29,8 @@ impl Node {
     /// `options` is a JSON object with the options that were set.
     #[new]
     fn new(py: Python<'_>, address: &str, data_dir: &str, options: &str) -> PyResult<Self> {
-        let options = serde_json::from_str(options)
-            .map_err(|error| PyValueError::new_err(format!("options are no JSON: {error}")))?;
         let node = dqlite::Node::builder(address, data_dir)
-            .options(options)
+            .options(parse_options(options)?)
             .app("python", env!("CARGO_PKG_VERSION"))
             .build()
             .map_err(|error| raise(py, address, 0, error))?;
@@ -104,23 +102,10 @@ impl Node {
         self.wait(py, |node, _| node.reload_tls(duration(timeout)))
     }
 
-    #[pyo3(signature = (log_level, trace_sql, slow_statement_ms, leader_probe_limit, timeout))]
-    fn set(
-        &self,
-        py: Python<'_>,
-        log_level: Option<String>,
-        trace_sql: Option<String>,
-        slow_statement_ms: Option<u64>,
-        leader_probe_limit: Option<u32>,
-        timeout: f64,
-    ) -> PyResult<()> {
-        let changes = Changes {
-            log_level,
-            trace_sql,
-            slow_statement_ms,
-            leader_probe_limit,
-        };
-        self.wait(py, |node, _| node.set(&changes, duration(timeout)))
+    /// `options` is a JSON object with the new values.
+    fn set(&self, py: Python<'_>, options: &str, timeout: f64) -> PyResult<()> {
+        let options = parse_options(options)?;
+        self.wait(py, |node, _| node.set_options(options, duration(timeout)))
     }
 
     /// Returns the events from now on.
@@ -135,10 +120,6 @@ impl Node {
         LogLines {
             receiver: Mutex::new(self.node.events()),
         }
-    }
-
-    fn set_log_level(&self, py: Python<'_>, level: &str, timeout: f64) -> PyResult<()> {
-        self.wait(py, |node, _| node.set_log_level(level, duration(timeout)))
     }
 
     fn after_fork(&self) {
@@ -372,4 +353,9 @@ fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) -> PyErr {
         _ => node("NodeError"),
     }
     .error()
+}
+
+fn parse_options(json: &str) -> PyResult<dqlite::control::Options> {
+    let options = serde_json::from_str(json);
+    options.map_err(|error| PyValueError::new_err(format!("options are no JSON: {error}")))
 }
