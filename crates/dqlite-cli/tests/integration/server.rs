@@ -149,11 +149,7 @@ fn handshake_reports_capabilities() {
     };
     assert_eq!(
         Capabilities::from_welcome(heartbeat_timeout_ms),
-        Capabilities::OURS
-            .without_files()
-            .with_local_reads()
-            .with_barriers()
-            .with_status()
+        Capabilities::NODE
     );
 }
 
