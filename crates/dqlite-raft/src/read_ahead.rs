@@ -1,15 +1,15 @@
 //! Reads on a second thread, so that decompression overlaps with the work on its result.
 
-use std::io::{self, Cursor, Read};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread;
+use std::io::{self, Cursor, ErrorKind, Read};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::{mem, thread};
 
-/// Both threads stay within the processor's cache.
-const PIECE_BYTES: usize = 256 << 10;
-const MAX_PIECES: usize = 4;
+/// So many buffers of this size go round between the threads, and stay in the processor's cache.
+const BUFFERS: usize = 4;
+const BUFFER_BYTES: usize = 256 << 10;
 
-/// An empty piece is the end.
-type Piece = io::Result<Vec<u8>>;
+/// An empty buffer is the end.
+type Filled = io::Result<Vec<u8>>;
 
 /// Lets `consume` read all of `source`, with its errors in their places.
 pub(crate) fn with<T>(
@@ -17,44 +17,57 @@ pub(crate) fn with<T>(
     consume: impl FnOnce(&mut dyn Read) -> io::Result<T>,
 ) -> io::Result<T> {
     thread::scope(|scope| {
-        let (sender, receiver) = sync_channel(MAX_PIECES);
+        let ((send_filled, filled), (send_used, used)) = (channel(), channel());
         let thread = thread::Builder::new().name("dqlite-read".to_owned());
-        thread.spawn_scoped(scope, move || produce(source, &sender))?;
-        consume(&mut Pieces {
-            receiver,
-            piece: Cursor::default(),
+        thread.spawn_scoped(scope, move || produce(source, used, &send_filled))?;
+        consume(&mut Consumer {
+            filled,
+            used: send_used,
+            current: Cursor::default(),
             has_ended: false,
         })
     })
 }
 
-fn produce(mut source: impl Read, sender: &SyncSender<Piece>) {
-    loop {
-        let mut piece = Vec::with_capacity(PIECE_BYTES);
-        let read = source
-            .by_ref()
-            .take(PIECE_BYTES as u64)
-            .read_to_end(&mut piece);
+/// Ends with the source, or with the consumer.
+fn produce(mut source: impl Read, used: Receiver<Vec<u8>>, filled: &Sender<Filled>) {
+    for mut buffer in vec![Vec::new(); BUFFERS].into_iter().chain(used) {
+        buffer.resize(BUFFER_BYTES, 0);
+        let read = loop {
+            match source.read(&mut buffer) {
+                Err(reason) if reason.kind() == ErrorKind::Interrupted => {}
+                read => break read,
+            }
+        };
         let is_last = !matches!(read, Ok(1..));
-        if sender.send(read.map(|_| piece)).is_err() || is_last {
+        let read = read.map(|bytes| {
+            buffer.truncate(bytes);
+            buffer
+        });
+        if filled.send(read).is_err() || is_last {
             return;
         }
     }
 }
 
-struct Pieces {
-    receiver: Receiver<Piece>,
-    piece: Cursor<Vec<u8>>,
+struct Consumer {
+    filled: Receiver<Filled>,
+    used: Sender<Vec<u8>>,
+    current: Cursor<Vec<u8>>,
     has_ended: bool,
 }
 
-impl Read for Pieces {
+impl Read for Consumer {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.piece.position() == self.piece.get_ref().len() as u64 && !self.has_ended {
-            self.piece = Cursor::new(self.receiver.recv().map_err(io::Error::other)??);
-            self.has_ended = self.piece.get_ref().is_empty();
+        if self.current.position() == self.current.get_ref().len() as u64 && !self.has_ended {
+            let next = self.filled.recv().map_err(io::Error::other)??;
+            self.has_ended = next.is_empty();
+            // The other thread may have reached the end.
+            let _ = self
+                .used
+                .send(mem::replace(&mut self.current, Cursor::new(next)).into_inner());
         }
-        self.piece.read(buffer)
+        self.current.read(buffer)
     }
 }
 

@@ -26,8 +26,10 @@ use crate::write_lock::WriteLock;
 const MAX_BATCH_PAGES: usize = (4 << 20) / PAGE_BYTES;
 /// With more uncommitted pages, the next writer waits.
 const MAX_BACKLOG_PAGES: usize = (16 << 20) / PAGE_BYTES;
-/// The longest that a batch waits for more transactions, like PostgreSQL's `commit_delay`.
-const COMMIT_DELAY: Duration = Duration::from_millis(2);
+/// The longest that a batch waits for more transactions, and the fewest queued writers for which it
+/// does so. PostgreSQL has settings of these names.
+const COMMIT_DELAY: Duration = Duration::from_millis(5);
+const COMMIT_SIBLINGS: usize = 4;
 
 pub(crate) struct Database {
     pub(crate) name: Vec<u8>,
@@ -78,6 +80,17 @@ struct Batch {
     /// It waits for more transactions, but not beyond its deadline.
     is_held: bool,
     deadline: Instant,
+}
+
+impl Batch {
+    /// A long queue means that the write lock limits the writers, and raft does not. Fewer entries
+    /// then leave more CPU time to its holder. But half of the writers must stay in the queue, so
+    /// that the lock is in use while the others wait for their commit.
+    fn should_wait(&self, next_writers: usize, now: Instant) -> bool {
+        next_writers >= COMMIT_SIBLINGS
+            && next_writers as u64 > self.transactions
+            && now < self.deadline
+    }
 }
 
 struct History {
@@ -203,12 +216,12 @@ impl Database {
 
     /// Moves the tip. The caller holds `write_lock`, and has made its changes to the tip.
     ///
-    /// If it `expects_more` transactions at once, the batch waits a moment for them.
+    /// `next_writers` wait for the lock, and can add their transactions to the batch.
     pub(crate) fn publish(
         &self,
         changes: Changes,
         write_lock: &WriteLock,
-        expects_more: bool,
+        next_writers: usize,
     ) -> Result<Published, Error> {
         let (now, mut history) = (Instant::now(), lock(&self.history));
         if write_lock.is_closed() {
@@ -217,7 +230,7 @@ impl Database {
         let was_ready = history.is_ready();
         let number = history.next_number();
         let last = history.enqueue(changes, number, now);
-        let is_held = expects_more && now < last.deadline;
+        let is_held = last.should_wait(next_writers, now);
         let was_held = mem::replace(&mut last.is_held, is_held);
         let (commit, held_until) = (
             last.commit.clone(),

@@ -65,11 +65,12 @@ pub(crate) fn has_our_page_size(first: &Bytes) -> bool {
 
 /// Changes a copy of the first page, from `offset` on, into what SQLite sees.
 pub(crate) fn show(stored: &Bytes, change_counter: u32, offset: usize, copy: &mut [u8]) {
-    let mut header: [u8; SCHEMA_TABLE.start] = std::array::from_fn(|index| stored[index]);
+    let mut header = [0; SCHEMA_TABLE.start];
+    header.copy_from_slice(&stored[..SCHEMA_TABLE.start]);
     stamp(&mut header, FORMAT_JOURNAL, change_counter);
-    for (byte, shown) in copy.iter_mut().zip(header.into_iter().skip(offset)) {
-        *byte = shown;
-    }
+    let shown = header.get(offset..).unwrap_or_default();
+    let bytes = shown.len().min(copy.len());
+    copy[..bytes].copy_from_slice(&shown[..bytes]);
 }
 
 /// The first page as it is stored. It equals `before` if SQLite has only counted a change.

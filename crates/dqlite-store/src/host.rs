@@ -16,6 +16,6 @@ pub trait Host: Send + Sync + 'static {
 
 /// Ends a waiting or running statement from outside.
 pub trait Interrupt: Send + Sync + 'static {
-    /// Polled while a statement runs, and every 20 ms while it waits for the write lock.
+    /// Polled while a statement runs, and every 20 to 200 ms while it waits for the write lock.
     fn is_requested(&self) -> bool;
 }

@@ -5,6 +5,7 @@ use std::mem;
 use crate::read_set::ReadSet;
 
 /// Describes the page cache and the schema of one connection.
+#[derive(Default)]
 pub(crate) struct PageCache {
     /// The number of the state in the cache, apart from staged changes.
     pub(crate) number: Option<u64>,
@@ -31,16 +32,6 @@ pub(crate) enum Purpose {
 }
 
 impl PageCache {
-    pub(crate) fn new() -> Self {
-        Self {
-            number: None,
-            change_counter: 0,
-            pages: ReadSet::new(),
-            has_data_version: false,
-            has_stale_schema: false,
-        }
-    }
-
     /// Call this before SQLite begins to read the state with this number.
     pub(crate) fn begin(&mut self, number: u64, purpose: Purpose) {
         let is_outdated = self.number.replace(number) != Some(number);

@@ -7,20 +7,20 @@ use crate::state::State;
 const BITS: usize = 32 << 10;
 
 /// It may contain more pages than were inserted, but never fewer.
-pub(crate) struct ReadSet(Box<[u64; BITS / 64]>);
+#[derive(Default)]
+pub(crate) struct ReadSet(Vec<u64>);
 
 impl ReadSet {
-    pub(crate) fn new() -> Self {
-        Self(Box::new([0; BITS / 64]))
-    }
-
     pub(crate) fn insert(&mut self, number: u32) {
         let (word, bit) = position(number);
+        if word >= self.0.len() {
+            self.0.resize(word + 1, 0);
+        }
         self.0[word] |= bit;
     }
 
     pub(crate) fn clear(&mut self) {
-        self.0.fill(0);
+        self.0.clear();
     }
 
     /// Returns true if all these pages have the same contents in both states.
@@ -36,7 +36,7 @@ impl ReadSet {
 
     fn contains(&self, number: u32) -> bool {
         let (word, bit) = position(number);
-        self.0[word] & bit != 0
+        self.0.get(word).is_some_and(|word| word & bit != 0)
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
             let read = if is_the_same_page { changed } else { read };
             let before = State::default().with([(1, zero_page())].into_iter(), 9000);
             let after = before.with([(changed, new_page(&[1; PAGE_BYTES]))].into_iter(), page_count);
-            let mut set = ReadSet::new();
+            let mut set = ReadSet::default();
             set.insert(read);
             let expected = read != changed && read <= page_count;
             prop_assert_eq!(set.is_unchanged(&before, &after), expected);

@@ -24,10 +24,6 @@ use crate::store::Shared;
 use crate::transaction::{Changes, Transaction};
 use crate::write_lock::{Ticket, WriteLock};
 
-/// While so many writers wait for the lock, it limits them, and raft does not. Fewer and larger
-/// entries then leave more CPU time to its holder.
-const COMMIT_SIBLINGS: usize = 4;
-
 /// Why a call on the file fails.
 #[derive(Clone, Copy)]
 pub(crate) enum Refusal {
@@ -132,7 +128,7 @@ impl View {
             busy_timeout,
             interrupt,
             activity: Activity::Idle,
-            cache: PageCache::new(),
+            cache: PageCache::default(),
             deletions: None,
             purpose: Purpose::Statement,
             returns_to: None,
@@ -393,8 +389,8 @@ impl View {
         let write_lock = self.write_lock.as_deref().ok_or(Error::NotLeader);
         let group_commit = self.store.settings.group_commit;
         let published = write_lock.and_then(|lock| {
-            let expects_more = group_commit && lock.waiters() >= COMMIT_SIBLINGS;
-            self.database.publish(changes, lock, expects_more)
+            let next_writers = if group_commit { lock.waiters() } else { 0 };
+            self.database.publish(changes, lock, next_writers)
         });
         let published = published.inspect_err(|_| self.cache.forget())?;
         self.cache.number = Some(published.number);

@@ -9,7 +9,11 @@ use std::time::{Duration, Instant};
 use crate::host::Interrupt;
 use crate::sync::lock;
 
-const INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
+/// Each waiter wakes to look for an interrupt. In a long queue it does so less often, or the waiters
+/// would take the CPU from the holder.
+const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
+const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(crate) struct WriteLock {
@@ -47,7 +51,10 @@ impl WriteLock {
             if left.is_zero() || interrupt.is_requested() {
                 break;
             }
-            thread::park_timeout(left.min(INTERRUPT_INTERVAL));
+            let interval = INTERRUPT_INTERVAL_PER_WAITER
+                .saturating_mul(self.waiters().try_into().unwrap_or(u32::MAX))
+                .clamp(MIN_INTERRUPT_INTERVAL, MAX_INTERRUPT_INTERVAL);
+            thread::park_timeout(left.min(interval));
         }
         None
     }

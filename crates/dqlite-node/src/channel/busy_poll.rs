@@ -1,8 +1,7 @@
 //! Decides when a connection polls for its next request instead of sleeping.
 //!
 //! A sleeping thread takes as long to wake up as a point query takes to run. So while a single
-//! client is active and its requests follow quickly, its thread stays awake between them. So does
-//! that of a client with the write lock, for which all other writers wait.
+//! client is active and its requests follow quickly, its thread stays awake between them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -37,13 +36,10 @@ impl BusyPoll {
         }
     }
 
-    /// Returns true if the next request probably arrives soon, and no other client needs the CPU
-    /// more than this one.
-    pub(super) fn should_poll(&self, last: &LastActive, has_lock: bool, now: Instant) -> bool {
+    /// Returns true if the next request probably arrives soon, and no other client needs the CPU.
+    pub(super) fn should_poll(&self, last: &LastActive, now: Instant) -> bool {
         let is_alone = last.0.swap(self.number, Ordering::Relaxed) == self.number;
-        (is_alone || has_lock)
-            && self.was_quick
-            && self.paused_until.is_none_or(|until| now >= until)
+        is_alone && self.was_quick && self.paused_until.is_none_or(|until| now >= until)
     }
 
     /// Lets other threads run. Returns false when the polling that began at `begun` must end.

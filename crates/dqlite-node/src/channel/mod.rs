@@ -88,14 +88,6 @@ pub(crate) enum ClientState {
     NoDatabase,
     Database,
     Transaction,
-    /// A transaction with the write lock. Other writers wait for its next request.
-    WriteTransaction,
-}
-
-impl ClientState {
-    const fn is_in_transaction(self) -> bool {
-        matches!(self, Self::Transaction | Self::WriteTransaction)
-    }
 }
 
 /// Why a statement must end.
@@ -265,12 +257,11 @@ impl State {
         } else {
             usize::MAX
         };
-        let has_lock = client == ClientState::WriteTransaction;
         let mut read = Err(io::ErrorKind::WouldBlock.into());
         if is_between
             && self
                 .busy_poll
-                .should_poll(&self.settings.last_active, has_lock, begun)
+                .should_poll(&self.settings.last_active, begun)
         {
             while would_block(&read) && self.busy_poll.pause(begun) {
                 read = self.read(most, Wait::No);
@@ -319,7 +310,7 @@ impl State {
                 ["no request", "idle_timeout"],
             ),
             (
-                idle_in_transaction.filter(|_| is_between && client.is_in_transaction()),
+                idle_in_transaction.filter(|_| is_between && client == ClientState::Transaction),
                 RefusalReason::IdleInTransaction,
                 ["idle in a transaction", "idle_in_transaction_timeout"],
             ),
@@ -400,7 +391,7 @@ impl State {
     /// Ends the connection because the node stops. Clients without a database only ask for the
     /// leader, and are not told.
     fn stop(&mut self, client: ClientState) -> Closed {
-        if client == ClientState::Database || client.is_in_transaction() {
+        if matches!(client, ClientState::Database | ClientState::Transaction) {
             return self.close_for("the node was stopped; connect again to find the new leader");
         }
         self.flush().err().unwrap_or(Closed)

@@ -145,12 +145,10 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) fn client_state(&self) -> ClientState {
-        if !self.executor.in_transaction() {
-            ClientState::Database
-        } else if self.executor.connection.is_writing() {
-            ClientState::WriteTransaction
-        } else {
+        if self.executor.in_transaction() {
             ClientState::Transaction
+        } else {
+            ClientState::Database
         }
     }
 

@@ -203,6 +203,7 @@ fn data_version_changes_only_with_commits_of_others() {
     // SQLite counts there how often it has emptied its page cache.
     let node = Node::with_script("CREATE TABLE t (a)");
     let client = node.writer();
+    client.connection.keep_data_version();
     let before = client.value("PRAGMA data_version");
     client.script("INSERT INTO t VALUES (1); BEGIN; DELETE FROM t; ROLLBACK; DELETE FROM t");
     assert_eq!(client.value("PRAGMA data_version"), before);
