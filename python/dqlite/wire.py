@@ -29,6 +29,7 @@ Requests and their fields (those with a value may be left out)::
     QUERY_SQL   sql, params=[]                  WEIGHT      weight
     POSITION    index=0, max_age_ms=0, timeout_ms=0
     BARRIER     -                               STATUS      commit_timeout_ms=0
+    BACKED_UP   name
 
 Replies and their fields::
 

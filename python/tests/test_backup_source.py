@@ -7,6 +7,8 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+import time
+import urllib.request
 from contextlib import closing
 
 import pytest
@@ -14,7 +16,7 @@ import pytest
 import dqlite
 from dqlite import transfer
 from dqlite._node.diagnostics import executable
-from dqlite.testing import Cluster
+from dqlite.testing import Cluster, free_addresses
 
 pytestmark = pytest.mark.cluster
 
@@ -83,3 +85,39 @@ def test_backup_is_on_the_disk_before_older_ones_are_deleted(url, database, tmp_
     ]
     assert re.search(r"[\s\S]*".join(steps), trace.read_text())
     assert len(list(directory.glob("*.db"))) == 2
+
+
+def test_metric_has_the_time_of_the_last_complete_backup(tmp_path, until):
+    address, admin = free_addresses(2)
+
+    def times():
+        with urllib.request.urlopen(f"http://{admin}/metrics") as answer:
+            sample = r'^dqlite_last_backup_timestamp_seconds{database="(.*)"} (.*)$'
+            return dict(re.findall(sample, answer.read().decode(), re.MULTILINE))
+
+    with dqlite.Node(address, tmp_path / "node", admin_address=admin):
+        for name in "failed", "unconfirmed", "app":
+            with dqlite.connect(address, database=name) as conn:
+                conn.execute("create table t(x)")
+        assert backup(f"{address}/failed", "-o", tmp_path / "missing" / "a.db").returncode == 1
+        transfer.backup(f"{address}/unconfirmed", tmp_path / "b.db", source=address)
+        before = int(time.time())
+        transfer.backup(f"{address}/app", tmp_path / "c.db")
+        found = until(times)
+    assert list(found) == ["app"]
+    assert before <= float(found["app"]) <= time.time()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["any", "leader"])
+def test_leader_without_its_lease_gives_no_backup(own_trio, tmp_path, source):
+    leader = own_trio.wait_for_leader()
+    with dqlite.connect(own_trio.url("app")) as conn:
+        conn.execute("create table t(x)")
+    for node in own_trio.nodes:
+        if node is not leader:
+            own_trio.pause(node)
+    time.sleep(1)  # longer than the lease; the node still calls itself the leader
+    target = f"{leader.address}/app?connect_timeout=1s"
+    done = backup(target, "-o", tmp_path / "app.db", "--from", source, "--patience", "1ms")
+    assert done.returncode == 3, done.stdout

@@ -113,9 +113,15 @@ fn raft(replica: &Replica) -> Value {
     })
 }
 
-/// The names and sizes of the first databases on this node.
+/// The names, sizes and last backups of the first databases on this node.
 pub(crate) fn databases(replica: &Replica) -> Value {
-    let describe = |(name, bytes)| json!({ "name": name, "size_bytes": bytes });
+    let describe = |(name, bytes): (String, u64)| {
+        let mut database = json!({ "name": name, "size_bytes": bytes });
+        if let Some(time) = replica.backups.lock().get(&name) {
+            database["last_backup_s"] = (*time).into();
+        }
+        database
+    };
     sizes(replica).take(MAX_NAMES).map(describe).collect()
 }
 

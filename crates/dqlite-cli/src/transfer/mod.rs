@@ -14,6 +14,7 @@ mod fresh;
 mod full_text;
 mod incoming;
 mod input;
+mod last_backup;
 mod new_node;
 mod outgoing;
 mod partial;

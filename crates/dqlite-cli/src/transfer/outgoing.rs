@@ -16,7 +16,7 @@ use super::failure::{Failure, Result};
 use super::progress::{Progress, counted};
 use super::retention::{self, Retention};
 use super::row_writer::{ExportFormat, Exported};
-use super::{Common, Report, partial};
+use super::{Common, Report, last_backup, partial};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::duration;
 
@@ -165,6 +165,11 @@ impl BackupCommand {
             self.output.clone()
         };
         let backup = backup::run(config, &path, &options, progress)?;
+        if backup.is_current
+            && let Err(error) = last_backup::report(config)
+        {
+            progress.note(&format!("the metrics do not show this backup: {error}"));
+        }
         if let Some(rules) = &self.keep {
             remove_expired(&self.output, rules, &config.database, &path)?;
         }

@@ -11,6 +11,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use dqlite::transfer::Transfer;
 use dqlite::{Node, NodeBuilder};
 use dqlite_client::tls::{Files, Identity, SecretSource, Source, Tls, stream};
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
@@ -144,6 +145,12 @@ fn members_and_leader_are_watched() {
     assert_eq!(get(&admins[leader], "/leader").0, 200);
     let mut connection = cluster.node(leader).connect_blocking("app").unwrap();
     connection.execute("CREATE TABLE t (a)", ()).unwrap();
+    let (backups, app) = (
+        tempfile::tempdir().unwrap(),
+        format!("{}/app", cluster.address(other)),
+    );
+    let backup = Transfer::backup(&app, backups.path()).executable(EXECUTABLE);
+    backup.run().unwrap();
     let sampled = || {
         let missing = metrics_without_samples(&admins[leader]);
         // This cluster has no certificates; `test_alert_rules.py` checks their metric.

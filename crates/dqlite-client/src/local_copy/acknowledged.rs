@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::session::LocalNeeds;
-use dqlite_proto::{Outcome, Request, Retry};
+use dqlite_proto::{Outcome, ParamsRef, Request, Retry};
 
 use crate::address::Address;
 use crate::admin::SingleRequest;
@@ -36,6 +36,7 @@ impl Acknowledged {
         let mut link = greet(config, &leader, &mut *interrupt)?;
         let mut log_end = None;
         if link.session().capabilities().reads_locally() {
+            confirm(&mut link, config, &mut *interrupt)?;
             request_position(&mut link, interrupt)?;
             log_end = link.session().last_position().map(|last| last.log_end);
         }
@@ -53,18 +54,13 @@ impl Acknowledged {
         node: &Address,
         interrupt: Interrupt<'_>,
     ) -> Result<()> {
-        let lags = |why: &str| {
-            let text = format!("{node} may lack acknowledged writes: {why}");
-            let error = Error::new(ErrorKind::Connect, text).with_address(node.as_str());
-            error.with_outcome(Outcome::Refused, Retry::Elsewhere)
-        };
         let mut link = greet(config, node, &mut *interrupt)?;
         let has_positions = link.session().capabilities().reads_locally();
         let Some(log_end) = self.log_end.filter(|_| has_positions) else {
             let leads = node.is_named(&self.leader);
             return leads
                 .then_some(())
-                .ok_or_else(|| lags("upstream servers report no positions"));
+                .ok_or_else(|| lags(node, "upstream servers report no positions"));
         };
         ask(
             &mut link,
@@ -78,10 +74,33 @@ impl Acknowledged {
             max_age_ms: 0,
             timeout_ms: CATCH_UP_TIMEOUT_MS,
         });
-        request_position(&mut link, interrupt).map_err(|error| match error.failure() {
-            Some(failure) => lags(&failure.message),
-            None => error,
-        })
+        request_position(&mut link, interrupt).map_err(|error| lags_if_refused(node, error))
+    }
+}
+
+/// A node that is cut off still calls itself the leader for a while, and another one may have
+/// acknowledged writes meanwhile. But it runs no statement without its lease.
+fn confirm(link: &mut Link, config: &Config, interrupt: Interrupt<'_>) -> Result<()> {
+    let leader = link.address().clone();
+    let begin = Request::ExecSql {
+        sql: "BEGIN",
+        params: ParamsRef::default(),
+    };
+    let opened = ask(link, &Request::open(&config.database), &mut *interrupt);
+    let begun = opened.and_then(|()| ask(link, &begin, interrupt));
+    begun.map_err(|error| lags_if_refused(&leader, error))
+}
+
+fn lags(node: &Address, why: &str) -> Error {
+    let text = format!("{node} may lack acknowledged writes: {why}");
+    let error = Error::new(ErrorKind::Connect, text).with_address(node.as_str());
+    error.with_outcome(Outcome::Refused, Retry::Elsewhere)
+}
+
+fn lags_if_refused(node: &Address, error: Error) -> Error {
+    match error.failure() {
+        Some(failure) => lags(node, &failure.message),
+        None => error,
     }
 }
 

@@ -220,15 +220,23 @@ fn add_members(text: &mut Text, document: &Value) {
 
 fn add_databases(text: &mut Text, document: &Value) {
     // Names that are not UTF-8 can look alike, and Prometheus takes each series once.
-    let mut sizes = BTreeMap::<String, f64>::new();
+    let (mut sizes, mut backups) = (BTreeMap::<String, f64>::new(), BTreeMap::new());
     for database in list(&document["databases"]) {
+        let name = labels(&[("database", word(&database["name"]))]);
+        backups.extend(number(&database["last_backup_s"]).map(|time| (name.clone(), time)));
         if let Some(size) = number(&database["size_bytes"]) {
-            let name = labels(&[("database", word(&database["name"]))]);
             *sizes.entry(name).or_default() += size;
         }
     }
     let help = "Size of a database on this node.";
     text.add("dqlite_database_size_bytes", "gauge", help, sizes);
+    let help = "When the last backup of a database was finished.";
+    text.add(
+        "dqlite_last_backup_timestamp_seconds",
+        "gauge",
+        help,
+        backups,
+    );
 }
 
 fn add_statements(text: &mut Text, statements: &Value) {

@@ -16,6 +16,7 @@ pub(crate) mod snapshot_transfer;
 pub(crate) mod thread_activity;
 pub(crate) mod traffic;
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
@@ -90,6 +91,8 @@ pub(crate) struct Replica {
     pub(crate) first_stream: FirstStream,
     /// The last member that this node has removed, if that member was running.
     pub(crate) retired: Mutex<Option<u64>>,
+    /// When a backup of each database was last reported, in seconds since 1970.
+    pub(crate) backups: Mutex<HashMap<String, u64>>,
     /// The option `voters`.
     pub(crate) wanted_voters: u32,
 }
@@ -140,6 +143,7 @@ impl Replica {
             affiliation: Arc::new(Affiliation::new(cluster)),
             first_stream: FirstStream::new(false),
             retired: Mutex::default(),
+            backups: Mutex::default(),
             wanted_voters: config.voters,
         };
         let own = (replica.own.clone(), Arc::clone(&replica.affiliation));

@@ -162,6 +162,13 @@ impl Client<'_> {
                 replica.weight.store(weight, Ordering::Relaxed);
                 return Response::Empty;
             }
+            AnyRequest::BackedUp { name } => {
+                if replica.store.state(name).is_some() {
+                    let now = crate::time::unix_ms() / 1000;
+                    replica.backups.lock().insert(name.to_owned(), now);
+                }
+                return Response::Empty;
+            }
             AnyRequest::Add { id, address } => Change::Add(Peer {
                 id,
                 address: address.to_owned(),

@@ -172,6 +172,8 @@ requests! {
             /// at most so long for it, and reports the result.
             commit_timeout_ms: u64 = 0,
         }
+        /// Reports that a checked backup is on a disk. The node shows the time in its status.
+        24 BACKED_UP BackedUp -> EMPTY, Setting { /** Name of the database. */ name: &'a str, }
     }
     also {
         /// The short form of ASSIGN that means voter.
