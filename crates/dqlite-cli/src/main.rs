@@ -6,6 +6,7 @@ mod cluster;
 mod decode_capture;
 mod doctor;
 mod engine;
+mod format;
 mod healthcheck;
 mod log;
 mod node;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use clap::{ArgMatches, Args, ColorChoice, ValueEnum as _};
 
-use super::format::Mode;
 use super::source::Source;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::{ClusterArgs, Words, is_target};
+use crate::format::Mode;
 
 const EXAMPLES: &str = "\
 Examples:

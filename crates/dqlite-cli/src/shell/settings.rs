@@ -1,8 +1,8 @@
 //! What the user can change with dot commands.
 
-use super::format::{Mode, Style};
 use super::output::Size;
 use super::parameters::Parameters;
+use crate::format::{Mode, Style};
 
 /// The settings of a shell.
 #[derive(Clone, Debug)]

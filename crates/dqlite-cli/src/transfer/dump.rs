@@ -12,7 +12,7 @@ use super::database::Database;
 use super::reader::Reader;
 use super::schema::{Content, Schema, Table};
 use crate::cli::exit_status::ExitStatus;
-use crate::shell::format::{literal, quoted_name, quoted_text};
+use crate::format::{literal, quoted_name, quoted_text};
 
 /// Print a database file as SQL. Python's `iterdump` runs this.
 #[derive(Debug, clap::Args)]

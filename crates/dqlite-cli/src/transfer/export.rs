@@ -16,7 +16,7 @@ use super::partial::{self, PartialDirectory};
 use super::progress::{Progress, Unit};
 use super::row_writer::{ExportFormat, Exported, RowWriter};
 use super::schema::quoted;
-use crate::shell::format::{Record, quoted_text};
+use crate::format::{Record, quoted_text};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const REPORTED_ROWS: u64 = 1024;

@@ -9,7 +9,7 @@ use rusqlite::params_from_iter;
 
 use super::database::Database;
 use super::reader::Reader;
-use crate::shell::format::{quoted_name, quoted_text};
+use crate::format::{quoted_name, quoted_text};
 
 /// The tables in which FTS5 stores an index.
 const SHADOW_SUFFIXES: [&str; 5] = ["config", "content", "data", "docsize", "idx"];

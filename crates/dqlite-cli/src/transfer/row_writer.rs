@@ -9,7 +9,7 @@ use dqlite_proto::ValueRef;
 
 use super::formulas;
 use super::progress::counted;
-use crate::shell::format::{self, Format, Mode, Record, Style};
+use crate::format::{self, Format, Mode, Record, Style};
 
 /// The formats of exported files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -7,7 +7,7 @@ use dqlite_proto::sql::{Token, TokenKind, Tokens};
 use super::database::Database;
 use super::full_text::Index;
 use super::reader::Reader;
-use crate::shell::format::quoted_text;
+use crate::format::quoted_text;
 
 /// Tables of this client. They describe one cluster and are not copied.
 pub(super) const OWN_TABLES: [&str; 3] = [STATE_TABLE, REJECTED, "_dqlite_fence"];

@@ -10,10 +10,10 @@ use dqlite_client::blocking::Admin;
 use dqlite_client::{NodeInfo, Role};
 use serde::Serialize;
 
-use super::super::format::Mode;
 use super::super::{Shell, confirm};
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
+use crate::format::Mode;
 
 /// The names that go-dqlite uses in JSON.
 #[derive(Serialize)]

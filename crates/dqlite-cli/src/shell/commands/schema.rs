@@ -3,11 +3,10 @@
 use anyhow::Result;
 
 use super::super::Shell;
-use super::super::format::quoted_name;
-use super::super::format::quoted_text;
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::terminal_text::{escaped_line, width};
+use crate::format::{quoted_name, quoted_text};
 
 /// Tables of SQLite and of this project. They are listed only if their name is given.
 const INTERNAL: &str = "name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \

@@ -7,12 +7,12 @@ use anyhow::Result;
 use clap::ValueEnum as _;
 
 use super::super::arguments::on_or_off;
-use super::super::format::{Mode, text};
 use super::super::source::Source;
 use super::super::{MAX_NESTED_FILES, Shell};
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::{ClusterArgs, Words};
+use crate::format::{Mode, text};
 
 /// Waits are this long, so that Ctrl-C ends them at once.
 const WAIT_STEP: Duration = Duration::from_millis(50);

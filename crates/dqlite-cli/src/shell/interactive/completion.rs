@@ -5,9 +5,9 @@ use std::time::Duration;
 use dqlite_client::proto::sql::{Token, TokenKind, Tokens};
 
 use super::super::commands::COMMANDS;
-use super::super::format::{Mode, quoted_name};
-use super::super::keywords::{FUNCTIONS, KEYWORDS};
 use super::super::session::Session;
+use crate::format::keywords::{FUNCTIONS, KEYWORDS};
+use crate::format::{Mode, quoted_name};
 
 /// A slow answer is not worth waiting for.
 const TIMEOUT: Duration = Duration::from_millis(200);

@@ -9,9 +9,9 @@ use rustyline::hint::{Hint, Hinter};
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper};
 
-use super::super::keywords::is_keyword;
 use super::super::split::{self, Next, Open};
 use super::completion::{Catalogue, Completion, complete};
+use crate::format::keywords::is_keyword;
 
 const KEYWORD: &str = "\x1b[1;34m";
 const TEXT: &str = "\x1b[32m";

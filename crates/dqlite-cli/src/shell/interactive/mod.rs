@@ -15,7 +15,6 @@ use rustyline::{CompletionType, Config, Editor};
 
 use super::arguments::ShellArgs;
 use super::commands::Flow;
-use super::format::Mode;
 use super::session::Transaction;
 use super::source::Source;
 use super::split::Kind;
@@ -23,6 +22,7 @@ use super::{Shell, error_place};
 use crate::cli::config_file::ConfigFile;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::terminal_text::{escaped, escaped_line};
+use crate::format::Mode;
 use completion::Catalogue;
 use helper::SqlHelper;
 

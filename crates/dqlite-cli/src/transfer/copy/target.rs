@@ -4,7 +4,7 @@ use dqlite_client::blocking::{Connection, Transaction};
 
 use super::STATEMENT_TIMEOUT;
 use super::steps::Position;
-use crate::shell::format::quoted_text;
+use crate::format::quoted_text;
 use crate::transfer::failure::Result;
 use crate::transfer::schema::{OF_USERS, OWN_TABLES, STATE_TABLE, quoted};
 

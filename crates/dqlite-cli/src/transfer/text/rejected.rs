@@ -10,7 +10,7 @@ use rusqlite::types::ValueRef;
 use super::loaded::LoadedTable;
 use super::options::{BadRows, TextOptions};
 use super::rows::Row;
-use crate::shell::format::hex;
+use crate::format::hex;
 use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::partial::{self, PartialDirectory};

@@ -6,7 +6,7 @@ use super::numbers::{self, Notation, Number};
 use super::options::Decimal;
 use super::rows::Cell;
 use super::target::Affinity;
-use crate::shell::format::real;
+use crate::format::real;
 use crate::transfer::failure::{Failure, Result};
 
 /// The values of a text column that are examined to find out whether it was meant to be one.

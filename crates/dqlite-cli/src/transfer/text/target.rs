@@ -2,7 +2,7 @@
 
 use dqlite_client::blocking::Connection;
 
-use crate::shell::format::quoted_text;
+use crate::format::quoted_text;
 use crate::transfer::failure::{Failure, Result};
 
 /// A column of an existing table.

@@ -6,6 +6,7 @@
 mod aligned;
 mod delimited;
 mod json;
+pub(crate) mod keywords;
 mod line;
 mod sql;
 mod value;

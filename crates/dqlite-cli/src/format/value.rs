@@ -66,7 +66,7 @@ pub(crate) fn quoted_name(name: &str) -> String {
     let is_plain = name.bytes().all(is_word)
         && !name.starts_with(|first: char| first.is_ascii_digit())
         && !name.is_empty()
-        && !crate::shell::keywords::is_keyword(name);
+        && !super::keywords::is_keyword(name);
     if is_plain {
         return name.to_owned();
     }
