@@ -4,7 +4,7 @@
 //! have read and to others. So a node that checks too little before the first write causes lost
 //! updates, write skew or phantoms, which [`serializability`] finds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::thread;
@@ -27,6 +27,8 @@ const KEY_STEP_MILLIS: u128 = 100;
 const MAX_RANGE: i64 = 4;
 /// The longest pause between the reads and the first write.
 const MAX_THOUGHT_MILLIS: u64 = 30;
+/// Among so many transactions that were overtaken, some have read nothing that changed.
+const MAX_CONFLICTS_ALONE: usize = 200;
 
 /// The padding spreads the keys that are in use over several pages, and makes pages split.
 const SCHEMA: &str = "
@@ -78,10 +80,9 @@ const COMMITS: Table = Table {
 #[derive(Debug)]
 pub struct Attempt {
     transaction: Transaction,
-    /// From the response to its first read until it sent its first write.
-    reading: Option<(Duration, Duration)>,
-    /// From sending its commit until that was acknowledged.
-    committing: Option<(Duration, Duration)>,
+    /// When the response to its first read arrived.
+    first_read: Option<Duration>,
+    commit_sent: Option<Duration>,
     error: Option<Code>,
 }
 
@@ -116,8 +117,8 @@ pub fn run(config: &Config, shared: &Shared, cheats: bool) -> Result<Vec<Attempt
     Ok(attempts)
 }
 
-/// Compares what the clients saw with what is stored. Returns what is wrong.
-pub fn check(config: &Config, attempts: &[Attempt]) -> Result<Option<String>> {
+/// Compares what the clients saw with what is stored. Also returns what is wrong.
+pub fn check(config: &Config, attempts: &[Attempt]) -> Result<(Summary, Option<String>)> {
     let mut connection = Connection::open(config)?;
     // It takes the write lock, so it sees every commit.
     let mut last = connection.transaction()?;
@@ -127,7 +128,10 @@ pub fn check(config: &Config, attempts: &[Attempt]) -> Result<Option<String>> {
     }
     last.commit()?;
     let transactions: Vec<_> = attempts.iter().map(|one| one.transaction.clone()).collect();
-    Ok(serializability::check(&transactions, &lists).err())
+    let order = lists.get(&COMMITS.key(0)).map_or(&[][..], Vec::as_slice);
+    let summary = Summary::new(attempts, order);
+    let verdict = serializability::check(&transactions, &lists).and_then(|()| summary.check());
+    Ok((summary, verdict.err()))
 }
 
 impl Attempt {
@@ -140,8 +144,8 @@ impl Attempt {
                 later_reads: Vec::new(),
                 effect: Effect::None,
             },
-            reading: None,
-            committing: None,
+            first_read: None,
+            commit_sent: None,
             error: None,
         }
     }
@@ -153,7 +157,7 @@ impl Attempt {
         let mut open = connection.transaction_with(Behavior::Deferred)?;
         let (table, keys) = choose(shared);
         self.transaction.reads = table.read(&mut open, &keys)?;
-        let first_read = shared.now();
+        self.first_read = Some(shared.now());
         thread::sleep(Duration::from_millis(fastrand::u64(..MAX_THOUGHT_MILLIS)));
         if fastrand::bool() {
             let (table, keys) = choose(shared);
@@ -163,7 +167,6 @@ impl Attempt {
             open.commit()?;
             open = connection.transaction()?;
         }
-        self.reading = Some((first_read, shared.now()));
         if fastrand::bool() {
             self.append(&mut open, table, fastrand::i64(keys.clone()))?;
         }
@@ -174,10 +177,9 @@ impl Attempt {
         if fastrand::bool() {
             self.transaction.later_reads = table.read(&mut open, &keys)?;
         }
-        let sent = shared.now();
+        self.commit_sent = Some(shared.now());
         let result = open.commit();
         self.transaction.effect = Effect::of(&result);
-        self.committing = result.is_ok().then(|| (sent, shared.now()));
         result
     }
 
@@ -237,27 +239,43 @@ impl Table {
 }
 
 impl Summary {
-    /// Counts the outcomes.
-    pub fn new(attempts: &[Attempt]) -> Self {
-        let mut commits: Vec<_> = attempts.iter().filter_map(|one| one.committing).collect();
-        commits.sort();
-        let has_commit_within = |(from, until): (Duration, Duration)| {
-            let later = &commits[commits.partition_point(|(sent, _)| *sent < from)..];
-            let mut sent = later.iter().take_while(|(sent, _)| *sent < until);
-            sent.any(|(_, acknowledged)| *acknowledged < until)
-        };
-        let count = |is: &dyn Fn(&Attempt) -> bool| attempts.iter().filter(|one| is(one)).count();
-        Self {
-            committed: commits.len(),
-            overtaken: count(&|one| {
-                one.committing
-                    .and(one.reading)
-                    .is_some_and(has_commit_within)
-            }),
-            conflicts: count(&|one| one.error == Some(Code::BUSY_SNAPSHOT)),
-            unknown: count(&|one| one.transaction.effect == Effect::Unknown),
+    /// Counts the outcomes. `order` has the transactions that committed.
+    fn new(attempts: &[Attempt], order: &[Id]) -> Self {
+        let mut summary = Self {
             total: attempts.len(),
+            ..Self::default()
+        };
+        let mut acknowledged = BTreeMap::new();
+        for attempt in attempts {
+            match attempt.transaction.effect {
+                Effect::Applied => drop(acknowledged.insert(attempt.transaction.id, attempt)),
+                Effect::Unknown => summary.unknown += 1,
+                Effect::None if attempt.error == Some(Code::BUSY_SNAPSHOT) => {
+                    summary.conflicts += 1;
+                }
+                Effect::None => {}
+            }
         }
+        summary.committed = acknowledged.len();
+        // An earlier commit came before the first write, which takes the lock. If it was sent after
+        // the first read, it is not in the snapshot.
+        let mut last_sent = None;
+        for attempt in order.iter().filter_map(|id| acknowledged.get(id)) {
+            summary.overtaken += usize::from(last_sent > attempt.first_read);
+            last_sent = last_sent.max(attempt.commit_sent);
+        }
+        summary
+    }
+
+    /// A node that refuses every overtaken transaction has no cycles either, so that is checked.
+    fn check(&self) -> Result<(), String> {
+        let conflicts = self.conflicts;
+        if self.overtaken == 0 && conflicts > MAX_CONFLICTS_ALONE {
+            return Err(format!(
+                "deferred: all {conflicts} overtaken transactions failed"
+            ));
+        }
+        Ok(())
     }
 }
 

@@ -33,7 +33,6 @@ use std::time::{Duration, Instant};
 use dqlite::{Config, LogLevel};
 
 use self::clients::ClientKind;
-use self::deferred::Summary;
 use self::disks::Disks;
 use self::faults::{Fault, Schedule, Step};
 use self::injector::Injector;
@@ -198,8 +197,9 @@ fn run_clients(
     violations.extend(workloads::check(&config()?, &journals)?);
     violations.extend(read_levels::check(&readers));
     let attempts: Vec<_> = attempts?.into_iter().flatten().collect();
-    violations.extend(deferred::check(&config()?, &attempts)?);
-    let mut report = Report::new(&past, &journals, Summary::new(&attempts), violations);
+    let (summary, violation) = deferred::check(&config()?, &attempts)?;
+    violations.extend(violation);
+    let mut report = Report::new(&past, &journals, summary, violations);
     report.calls += readers.iter().map(|(_, seen)| seen.len()).sum::<usize>();
     Ok(report)
 }
