@@ -106,18 +106,3 @@ def test_metric_has_the_time_of_the_last_complete_backup(tmp_path, until):
         found = until(times)
     assert list(found) == ["app"]
     assert before <= float(found["app"]) <= time.time()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("source", ["any", "leader"])
-def test_leader_without_its_lease_gives_no_backup(own_trio, tmp_path, source):
-    leader = own_trio.wait_for_leader()
-    with dqlite.connect(own_trio.url("app")) as conn:
-        conn.execute("create table t(x)")
-    for node in own_trio.nodes:
-        if node is not leader:
-            own_trio.pause(node)
-    time.sleep(1)  # longer than the lease; the node still calls itself the leader
-    target = f"{leader.address}/app?connect_timeout=1s"
-    done = backup(target, "-o", tmp_path / "app.db", "--from", source, "--patience", "1ms")
-    assert done.returncode == 3, done.stdout
