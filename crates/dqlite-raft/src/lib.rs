@@ -34,7 +34,6 @@ mod handle;
 mod interface;
 #[expect(unsafe_code, reason = "memory that raft owns or frees")]
 mod memory;
-mod paced;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
 mod read_ahead;

@@ -9,7 +9,7 @@
 //! with other names. That is why this checksum has a file of its own.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -17,7 +17,6 @@ use crc32fast::Hasher;
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
 use crate::interface::Content;
-use crate::paced::{self, PIECE_BYTES, WriteOut};
 
 /// The names of the files with checksums begin with this.
 pub const CHECKSUM_PREFIX: &str = "checksum-";
@@ -27,6 +26,8 @@ const UNFINISHED_PREFIX: &str = "tmp-";
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 /// In the byte after the magic number.
 const LZ4_HAS_CHECKSUM: u8 = 0b100;
+/// Larger pieces make a snapshot faster, and the commits beside it slower.
+pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 /// The content of a snapshot in either format.
 ///
@@ -166,6 +167,9 @@ fn stored_checksum(snapshot: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
+/// Sends what was written to a file to the disk, and waits for it.
+pub(crate) type WriteOut = fn(&File) -> io::Result<()>;
+
 /// Creates a complete, synced snapshot. The caller syncs the directory.
 pub(crate) fn write(
     (directory, name): (&Path, &str),
@@ -176,7 +180,12 @@ pub(crate) fn write(
     remove_unused_checksums(directory)?;
     let unfinished = directory.join(format!("{UNFINISHED_PREFIX}{name}"));
     let file = create(&unfinished)?;
-    let out = paced::writer(&file, write_out);
+    let paced = Paced {
+        file: &file,
+        cached: 0,
+        write_out,
+    };
+    let out = BufWriter::with_capacity(PIECE_BYTES, paced);
     let encoded = if compress {
         write_frame(content, out)
     } else {
@@ -236,6 +245,29 @@ fn remove_unused_checksums(directory: &Path) -> io::Result<()> {
 fn create(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Waits for the disk after each piece, so that a commit finds at most one piece in front of it.
+struct Paced<'a> {
+    file: &'a File,
+    cached: usize,
+    write_out: WriteOut,
+}
+
+impl Write for Paced<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.cached >= PIECE_BYTES {
+            (self.write_out)(self.file)?;
+            self.cached = 0;
+        }
+        let written = self.file.write(bytes)?;
+        self.cached += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

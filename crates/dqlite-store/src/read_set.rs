@@ -62,7 +62,8 @@ mod tests {
         ) {
             let read = if is_the_same_page { changed } else { read };
             let before = State::default().with([(1, zero_page())].into_iter(), 9000);
-            let after = before.with([(changed, new_page(&[1; PAGE_BYTES]))].into_iter(), page_count);
+            let written = [(changed, new_page(&[1; PAGE_BYTES]))];
+            let after = before.with(written.into_iter(), page_count);
             let mut set = ReadSet::default();
             set.insert(read);
             let expected = read != changed && read <= page_count;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::host::Interrupt;
 use crate::sync::lock;
 
-/// Each waiter wakes to look for an interrupt. In a long queue it does so less often, or the waiters
-/// would take the CPU from the holder.
+/// Each waiter wakes to look for an interrupt. In a long queue it does so less often, or the
+/// waiters would take the CPU from the holder.
 const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
 const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(200);

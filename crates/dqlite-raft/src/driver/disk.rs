@@ -8,8 +8,8 @@ use super::Driver;
 use crate::disk_writes::{DiskFitness, WriteFailure};
 use crate::error::Error;
 use crate::followers::Follower;
-use crate::memory;
 use crate::status::{Member, Role};
+use crate::{memory, segment_file};
 
 /// A node with a doubtful disk lets the others try for so many election timeouts.
 const HEAD_START: u32 = 6;
@@ -152,6 +152,7 @@ pub(super) unsafe extern "C" fn append(
         }));
         (*request).data = append.cast();
         driver.begin_write(bytes);
+        segment_file::record_append(bytes);
         let code = (driver.library.original().append)(io, request, entries, count, appended);
         if let Err(reason) = memory::result(code) {
             (*request).data = Box::from_raw(append).raft_data;

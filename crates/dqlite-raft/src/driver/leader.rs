@@ -123,8 +123,8 @@ impl Driver {
         self.state() == State::Leader && !self.leadership.is_transferring.get()
     }
 
-    /// Returns true while the newest entry is neither on this node's disk nor committed. The entries
-    /// of other databases wait for that, and then share one write and one message.
+    /// Returns true while the newest entry is neither on this node's disk nor committed.
+    /// The entries of other databases wait for that, and then share one write and one message.
     fn is_round_running(&self) -> bool {
         self.read(|raft| raft.last_stored.max(raft.commit_index)) < self.last_index()
     }

@@ -105,7 +105,9 @@ fn a_filled_segment_has_the_size_and_the_zeros_of_the_original() {
     assert_eq!(original.len(), BYTES);
     file.write_all_at(b"this must go", BYTES as u64 - 12)
         .unwrap();
-    segment_file::fill(&path, BYTES, write_out).unwrap();
+    segment_file::fill(&path, BYTES, write_out, || false).unwrap();
+    assert!(std::fs::read(&path).unwrap().ends_with(b"this must go"));
+    segment_file::fill(&path, BYTES, write_out, || true).unwrap();
     assert!(std::fs::read(&path).unwrap() == original);
 }
 
