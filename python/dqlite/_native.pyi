@@ -30,6 +30,7 @@ __all__ = [
     "LogLines",
     "Node",
     "NodeEvents",
+    "Places",
     "Projection",
     "Record",
     "Result",
@@ -164,6 +165,7 @@ def begins_transaction(sql: str) -> bool:
 def tokens(sql: str, limit: int | None = None) -> list[str]:
     """The first tokens of a text, without comments and semicolons."""
 
+
 def quote_identifier(name: str) -> str: ...
 def needs_fence(sql: str) -> bool:
     """Whether a linearizable statement needs `FENCE_WRITE` first, on a server without barriers."""
@@ -204,6 +206,30 @@ class Retries:
     def __new__(cls, attempts: float, timeout: float, token: bytes | None) -> Retries: ...
     def pause_after(self, outcome: str | None, retry: str, commit: bool) -> float | None:
         """The seconds before the next attempt after such an error; None if there is none."""
+
+@final
+class Places:
+    """The decisions of a pool. Connections are numbers; 0 is a place for a new one.
+
+    A method that returns a list returns the idle connections that must be closed.
+    """
+
+    def __new__(cls, limits: tuple[float, float, float, float, float]) -> Places: ...
+    @property
+    def size(self) -> int: ...
+    def lifetime(self) -> float:
+        """The seconds after which a new session is renewed."""
+    def ask(self) -> tuple[bool, int]:
+        """True and a connection, or False and a ticket; PoolTimeoutError if too many wait."""
+    def poll(self, ticket: int) -> int | None:
+        """The connection for a ticket, if it is its turn."""
+    def cancel(self, ticket: int) -> list[int]: ...
+    def give_back(self, connection: int) -> list[int]: ...
+    def release(self) -> None:
+        """Free a place whose connection is gone."""
+    def reserve_missing(self) -> int: ...
+    def close_unused(self, expired: Sequence[int]) -> list[int]: ...
+    def resize(self, limits: tuple[float, float, float, float, float]) -> list[int]: ...
 
 @final
 class Config:

@@ -4,32 +4,38 @@ from __future__ import annotations
 
 import select
 import warnings
-from collections.abc import Callable, Generator, Iterable
-from contextlib import contextmanager
+from collections.abc import Iterable
 from time import monotonic
-from types import EllipsisType, TracebackType
+from types import EllipsisType
 from typing import Any, TypeVar
 
 from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
+from dqlite._blocking.pool_calls import PoolCalls
 from dqlite._blocking.pooled_connection import Hook, PooledConnection
 from dqlite._blocking.session_pool import SessionMember, SessionPool
-from dqlite._connect_options import TLS, Secret, Target, Timeout, Types, options
-from dqlite._core.consistency import Consistency, ReadLevel
-from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
+from dqlite._connect_options import (
+    TLS,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    deadline_after,
+    options_among,
+)
+from dqlite._core.consistency import Consistency
+from dqlite._core.pool_state import PoolLimits
 from dqlite._core.transaction_control import TransactionControl
-from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params
-from dqlite._statement_batch import Statement, StatementResult
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor
 from dqlite.rows import RowFactory, record_row
-from dqlite.transaction import Mode
 
 T = TypeVar("T")
 
 
-class ConnectionPool:
+class ConnectionPool(PoolCalls):
     """Up to `max_size` connections; each is used by one thread at a time::
 
         pool = dqlite.ConnectionPool("dqlite://h1:9001,h2:9001/app", max_size=20)
@@ -88,31 +94,12 @@ class ConnectionPool:
         session; `ConnectionPool.check_ping` is such a function. The other options are those of
         `dqlite.connect`.
         """
-        self._sessions: SessionPool | None = None
-        self._others: dict[ReadLevel, ConnectionPool] = {}
         limits = PoolLimits(min_size, max_size, max_waiting, max_idle, max_lifetime).checked()
-        self._options = options(
-            target,
-            database=database,
-            timeout=timeout,
-            tls=tls,
-            secret=secret,
-            connect_timeout=connect_timeout,
-            busy_timeout=busy_timeout,
-            types=types,
-            reconnect=True,
-            name=name,
-            foreign_keys=foreign_keys,
-            consistency=consistency,
-            max_staleness=max_staleness,
-            leader_fallback=leader_fallback,
-        )
+        super().__init__(SessionPool(options_among(locals(), target), limits), acquire_timeout)
         TransactionControl(autocommit, isolation_level)  # raises for wrong values
         self._control = (autocommit, isolation_level)
         self._row_factory = row_factory
-        self._acquire_timeout = acquire_timeout
         self._hooks = (init, check, setup, reset)
-        self._sessions = SessionPool(limits, self._options)
         self._fill()
 
     @staticmethod
@@ -127,18 +114,7 @@ class ConnectionPool:
 
         Raises PoolTimeoutError if none is free within `timeout` seconds (default: the pool's).
         """
-        sessions = self._known()
-        started = monotonic()
-        seconds = self._acquire_timeout if timeout is ... else timeout
-        member = sessions.borrow(seconds)
-        connection = self._wrap(sessions, member)
-        try:
-            self._prepare(connection, member, None if seconds is None else started + seconds)
-        except BaseException:
-            connection.detach()
-            sessions.remove(member)
-            raise
-        return connection
+        return self._borrow(self._acquire_timeout if timeout is ... else timeout)
 
     connection = acquire
 
@@ -149,141 +125,48 @@ class ConnectionPool:
             raise exceptions.InterfaceError(text)
         connection.release()
 
-    def with_consistency(
-        self,
-        consistency: Consistency,
-        *,
-        max_staleness: float | None = None,
-        leader_fallback: bool = False,
-    ) -> ConnectionPool:
-        """Return a pool like this one with another consistency level::
-
-            pool.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
-
-        It opens up to `max_size` separate connections on demand. It is cached for later calls, and
-        closed with this pool.
-        """
-        sessions = self._known()
-        if sessions.closed:
-            text = "pool is closed"
-            raise exceptions.InterfaceError(text)
-        level = ReadLevel(consistency, max_staleness, leader_fallback)
-        if level not in self._others:
-            other = object.__new__(type(self))
-            vars(other).update(vars(self))
-            other._options = self._options.at_level(level)
-            other._sessions = SessionPool(sessions.limits._replace(min_size=0), other._options)
-            other._others = {}
-            self._others.setdefault(level, other)  # another thread may have been faster
-        return self._others[level]
-
     def execute(
         self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
     ) -> Cursor:
         """Call `Connection.execute` on a connection of the pool; the cursor has all rows."""
-        with self._borrowed() as connection:
+        connection = self._borrow(self._acquire_timeout)
+        with connection:
             return connection.execute_whole(sql, (params, *more), timeout)
 
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
         """Call `Connection.executemany` on a connection of the pool."""
-        with self._borrowed() as connection:
+        with self.acquire() as connection:
             return connection.executemany(sql, sets, timeout=timeout)
-
-    def execute_batch(
-        self, statements: Iterable[Statement], /, *, timeout: Timeout = ...
-    ) -> list[StatementResult]:
-        """Call `Connection.execute_batch` on a connection of the pool."""
-        with self._borrowed() as connection:
-            return connection.execute_batch(statements, timeout=timeout)
 
     def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch` on a connection of the pool."""
-        with self._borrowed() as connection:
+        with self.acquire() as connection:
             return connection.fetch(sql, *args, timeout=timeout)
 
     def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
         """Call `Connection.fetchrow` on a connection of the pool."""
-        with self._borrowed() as connection:
+        with self.acquire() as connection:
             return connection.fetchrow(sql, *args, timeout=timeout)
 
     def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
         """Call `Connection.fetchval` on a connection of the pool."""
-        with self._borrowed() as connection:
+        with self.acquire() as connection:
             return connection.fetchval(sql, *args, column=column, timeout=timeout)
 
     def fetchmany(self, sql: str, sets: Iterable[Params], *, timeout: Timeout = ...) -> list[Any]:
         """Run a statement with each set of parameters; return all rows of its RETURNING."""
-        with self._borrowed() as connection:
+        with self.acquire() as connection:
             return connection.executemany(sql, sets, timeout=timeout).fetchall()
-
-    @contextmanager
-    def transaction(
-        self, mode: Mode = "immediate", *, timeout: Timeout = ...
-    ) -> Generator[Connection]:
-        """Borrow a connection for one transaction::
-
-        with pool.transaction() as conn:
-            conn.execute("DELETE FROM log")
-        """
-        with self._borrowed() as connection, connection.transaction(mode, timeout=timeout):
-            yield connection
-
-    def run_transaction(
-        self,
-        fn: Callable[..., T],
-        /,
-        *args: Any,
-        mode: Mode = "immediate",
-        attempts: int = 8,
-        timeout: float = 30.0,
-        token: str | bytes | None = None,
-        if_applied: Any = UNSET,
-    ) -> T:
-        """Call `Connection.run_transaction` on a connection of the pool.
-
-        `timeout` includes the wait for the connection.
-        """
-        started = monotonic()
-        with self._borrowed(timeout) as connection:
-            timeout = max(timeout - (monotonic() - started), MIN_TIMEOUT_S)
-            return connection.run_transaction(
-                fn,
-                *args,
-                mode=mode,
-                attempts=attempts,
-                timeout=timeout,
-                token=token,
-                if_applied=if_applied,
-            )
-
-    def get_size(self) -> int:
-        """Return the number of connections, including those that are being opened."""
-        return self._known().size
-
-    def get_idle_size(self) -> int:
-        """Return the number of idle connections."""
-        return self._known().sizes()["idle"]
-
-    def get_min_size(self) -> int:
-        """Return the number of connections that stay open."""
-        return self._known().limits.min_size
-
-    def get_max_size(self) -> int:
-        """Return the largest number of connections."""
-        return self._known().limits.max_size
-
-    def get_stats(self) -> dict[str, float]:
-        """Return the current sizes, and counters since the pool was created."""
-        sessions = self._known()
-        return {**sessions.sizes(), **sessions.counters.stats()}
 
     def expire_connections(self) -> None:
         """Replace all sessions: idle ones at their next use, borrowed ones at their return."""
-        self._known().expire()
+        with self._lender.lock:
+            self._lender.expire()
 
     def resize(self, min_size: int, max_size: int | None = None) -> None:
         """Change the sizes; missing connections are opened now, surplus ones closed when idle."""
-        self._known().resize(min_size, max_size)
+        with self._lender.lock:
+            self._lender.resize(min_size, max_size)
         self._fill()
 
     def wait(self, timeout: float = 30.0) -> None:
@@ -297,59 +180,23 @@ class ConnectionPool:
     @property
     def closed(self) -> bool:
         """Whether `close` or `terminate` was called."""
-        return self._known().closed
-
-    def close(self, timeout: float | None = None) -> None:
-        """Refuse further use, wait for borrowed connections, close everything; idempotent.
-
-        After `timeout` seconds, connections that are still borrowed are closed as well.
-        """
-        for other in list(self._others.values()):
-            other.close(timeout)
-        sessions = self._known()
-        sessions.refuse()
-        sessions.wait_until_returned(timeout)
-        self.terminate()
-
-    def terminate(self) -> None:
-        """Close everything at once, including borrowed connections."""
-        for other in list(self._others.values()):
-            other.terminate()
-        sessions = self._known()
-        sessions.refuse()
-        for member in sessions.take_all():
-            member.connection.close()
+        return self._lender.closed
 
     def __enter__(self) -> ConnectionPool:
         """Return the pool itself."""
-        self._known()
         return self
-
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
-        """Close the pool."""
-        self.close()
 
     def __repr__(self) -> str:
         """Return the database and the sizes."""
-        sessions = self._known()
+        sessions = self._lender
         if sessions.closed:
             return "<dqlite.ConnectionPool closed>"
         sizes = f"{sessions.size} of {sessions.limits.max_size}"
-        return f"<dqlite.ConnectionPool {self._options.name!r} {sizes}>"
-
-    def __reduce__(self) -> Any:
-        """Raise TypeError: sockets cannot be pickled."""
-        text = "cannot pickle 'ConnectionPool': it owns sockets"
-        raise TypeError(text)
+        return f"<dqlite.ConnectionPool {sessions.options.name!r} {sizes}>"
 
     def __del__(self) -> None:
         """Warn if the pool was not closed."""
-        sessions = getattr(self, "_sessions", None)
+        sessions = getattr(self, "_lender", None)
         if sessions is None or sessions.closed or not sessions.size:
             return
         self.terminate()
@@ -360,51 +207,60 @@ class ConnectionPool:
             stacklevel=1,
         )
 
-    def _known(self) -> SessionPool:
-        if self._sessions is None:
-            text = "this pool was not opened"
-            raise exceptions.InterfaceError(text)
-        return self._sessions
+    def _like(self, checked: Options, limits: PoolLimits) -> ConnectionPool:
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        PoolCalls.__init__(other, SessionPool(checked, limits), self._acquire_timeout)
+        return other
 
-    def _wrap(self, sessions: SessionPool, member: SessionMember) -> PooledConnection:
-        return PooledConnection(self, sessions, member, self._control, self._row_factory)
+    def _wrap(self, member: SessionMember) -> PooledConnection:
+        return PooledConnection(self, self._lender, member, self._control, self._row_factory)
 
     def _fill(self, timeout: float | None = None) -> None:
         """Open the connections that are missing up to `min_size`, in parallel."""
-        sessions = self._known()
-        seconds = self._options.config.connect_timeout
+        config = self._lender.options.config
+        seconds = config.connect_timeout
         if timeout is not None:
             seconds = min(seconds, timeout)
-        members = sessions.add_missing()
-        dials = [_native.Dial(self._options.config, seconds) for _ in members]
+        members = self._lender.add_missing()
+        dials = [_native.Dial(config, seconds) for _ in members]
         try:
             for member, dial in zip(members, dials, strict=True):
                 _wait_readable(dial)
                 session = dial.result()
                 finish(member.connection.set_up(session, monotonic() + seconds))
                 member.connection.adopt(session)
-                self._initialise(sessions, member)
+                self._initialise(member)
         except BaseException:
             for dial in dials:
                 dial.cancel()
             for member in members:
-                sessions.remove(member)
+                self._lender.forget(member)
             raise
         for member in members:
-            sessions.put_back(member)
+            self._lender.take_back(member)
 
-    def _initialise(self, sessions: SessionPool, member: SessionMember) -> None:
-        """Record a new session, and call `init` with it."""
-        member.initialised = member.connection.session_number
-        member.expires = sessions.limits.expiry(monotonic())
-        sessions.counters.opened += 1
+    def _initialise(self, member: SessionMember) -> None:
+        """Call `init` if the session is new."""
         init = self._hooks[0]
-        if init is not None:
-            connection = self._wrap(sessions, member)
+        if self._lender.note_session(member) and init is not None:
+            connection = self._wrap(member)
             try:
                 init(connection)
             finally:
                 connection.detach()
+
+    def _borrow(self, seconds: float | None) -> PooledConnection:
+        deadline = deadline_after(seconds)
+        member = self._lender.acquire(seconds)
+        connection = self._wrap(member)
+        try:
+            self._prepare(connection, member, deadline)
+        except BaseException:
+            connection.detach()
+            self._lender.forget(member)
+            raise
+        return connection
 
     def _prepare(
         self, connection: PooledConnection, member: SessionMember, deadline: float | None
@@ -428,32 +284,21 @@ class ConnectionPool:
         self, connection: PooledConnection, member: SessionMember, deadline: float | None
     ) -> None:
         connection.open_by(deadline)
-        if member.initialised != member.connection.session_number:
-            self._initialise(self._known(), member)
-
-    @contextmanager
-    def _borrowed(self, limit: float | None = None) -> Generator[PooledConnection]:
-        connection = self.acquire(shorter(limit, self._acquire_timeout))
-        if not isinstance(connection, PooledConnection):
-            raise TypeError(connection)
-        try:
-            yield connection
-        finally:
-            connection.release()
+        self._initialise(member)
 
     def take_back(self, lent: PooledConnection, member: SessionMember) -> None:
         """Clean a connection and return it to the pool. For `PooledConnection`."""
-        sessions, reset = self._known(), self._hooks[3]
+        reset = self._hooks[3]
         try:
             lent.clean()
             if reset is not None and not member.connection.closed:
                 reset(lent)
         except BaseException:
             lent.detach()
-            sessions.remove(member)
+            self._lender.forget(member)
             raise
         lent.detach()
-        sessions.put_back(member)
+        self._lender.take_back(member)
 
 
 def _wait_readable(dial: _native.Dial) -> None:

@@ -15,6 +15,7 @@
 //! | `statement`, `transaction_state` | kind and effect of a statement, the open transaction |
 //! | `sql_text` | the lexer for Python: tokens, scripts, kinds of statements, quoting |
 //! | `retry` | back-off, attempts of a transaction, idempotency tokens |
+//! | `pool` | the decisions of pools |
 //! | `result_shape`, `result` | the requested and the complete result |
 //! | `encode`, `decode`, `datetime`, `record` | values and rows |
 //! | `config`, `connect` | connection options, the search for the leader |
@@ -47,6 +48,7 @@ mod future;
 mod interrupt;
 mod node;
 mod pending_statement;
+mod pool;
 mod record;
 mod result;
 mod result_shape;
@@ -84,6 +86,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<node::LogLines>()?;
     module.add_class::<node::Node>()?;
     module.add_class::<node::NodeEvents>()?;
+    module.add_class::<pool::Places>()?;
     module.add_class::<result_shape::ResultShape>()?;
     module.add_class::<result::Result>()?;
     module.add_class::<record::Record>()?;

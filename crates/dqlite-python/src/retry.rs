@@ -27,6 +27,11 @@ fn random() -> u64 {
     RandomState::new().hash_one(Instant::now())
 }
 
+/// A random number from 0 to 1.
+pub(crate) fn random_fraction() -> f64 {
+    f64::from(u16::try_from(random() >> 48).unwrap_or_default()) / f64::from(u16::MAX)
+}
+
 /// Pauses that double up to a maximum, in seconds.
 #[pyclass(module = "dqlite._native")]
 struct Backoff(backoff::Backoff);

@@ -109,7 +109,7 @@ class PooledConnection(Connection):
         session = member.connection.session
         if sessions.closed or (session is not None and session.foreign):
             return
-        sessions.remove(member)
+        sessions.forget(member)
         warnings.warn(
             f"{self.name!r} was garbage-collected before it was given back to its pool",
             ResourceWarning,

@@ -1,20 +1,20 @@
 """State of a connection pool: its limits, its connections and the callers that wait for one.
 
-Nothing here waits, locks or connects. `dqlite._blocking.session_pool` uses it for threads, under a
-lock, and `dqlite.aio._executor_pool` for tasks.
+The Rust client decides who gets which connection, and which ones are closed; this module carries
+that out. Nothing here waits, locks or connects. `dqlite._blocking.session_pool` uses it for
+threads, under a lock, and `dqlite.aio._executor_pool` for tasks.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Callable, Sequence
 from time import monotonic
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
-from dqlite import exceptions
-
-LIFETIME_JITTER: Final = 0.1
-"""Sessions are renewed up to this share of `max_lifetime` earlier, so not all at the same time."""
+from dqlite import _native, exceptions
+from dqlite._connect_options import Options
+from dqlite._core.executor import Executor
 
 MIN_TIMEOUT_S: Final = 0.001
 """The timeout of a transaction whose time has passed while it waited for a connection."""
@@ -49,10 +49,6 @@ class PoolLimits(NamedTuple):
         largest = max(min_size, self.max_size) if max_size is None else max_size
         return self._replace(min_size=min_size, max_size=largest).checked()
 
-    def expiry(self, now: float) -> float:
-        """Return the time at which a session that begins now is renewed."""
-        return now + self.max_lifetime * (1 - now * 1e6 % 1 * LIFETIME_JITTER)
-
 
 class PoolCounters:
     """Counters since the pool was created."""
@@ -66,44 +62,20 @@ class PoolCounters:
         self.leader_changes = 0
         self.wait_seconds_total = 0.0
 
-    def stats(self) -> dict[str, float]:
-        """Return the counters by name."""
-        return dict(vars(self))
 
-
-class PoolableConnection(Hashable, Protocol):
-    """The parts of a connection that the pool state uses."""
-
-    closed: bool
-    session_number: int
-
-    @property
-    def address(self) -> str | None:
-        """The node of the current session, or None."""
-        ...
-
-    def terminate(self) -> None:
-        """Close the session; the next use opens another."""
-        ...
-
-    def close(self) -> None:
-        """Close the session and refuse further use."""
-        ...
-
-
-C = TypeVar("C", bound=PoolableConnection)
+C = TypeVar("C", bound=Executor)
 
 
 class Member(Generic[C]):
     """A connection of the pool, idle or borrowed."""
 
-    __slots__ = ("connection", "expires", "idle_since", "initialised")
+    __slots__ = ("connection", "expires", "initialised")
 
-    def __init__(self, connection: C, expires: float = 0.0) -> None:
+    def __init__(self, connection: C, on_leader_lost: Callable[[str], None]) -> None:
         """Start without a session."""
+        connection.on_leader_lost = on_leader_lost
         self.connection = connection
-        self.expires = expires
-        self.idle_since = 0.0
+        self.expires = 0.0
         self.initialised = 0
         """The session number for which `init` was called."""
 
@@ -114,6 +86,8 @@ class Member(Generic[C]):
 
 class Waiter(Protocol):
     """A caller that waits for a connection."""
+
+    ticket: int
 
     def is_waiting(self) -> bool:
         """Return False once the caller was served or has given up."""
@@ -138,17 +112,23 @@ class PoolState(Generic[C, W]):
     `size` also counts the connections that are being opened.
     """
 
-    def __init__(self, limits: PoolLimits) -> None:
-        """Start empty."""
+    def __init__(self, options: Options, limits: PoolLimits) -> None:
+        """Start empty; `options` are those of the connections."""
+        self.options = options
         self.limits = limits
         self.counters = PoolCounters()
         self.closed = False
-        self.size = 0
-        self.idle: list[Member[C]] = []
-        """In the order of their return: the first has been idle for the longest time."""
+        self.idle: dict[int, Member[C]] = {}
+        """By their `id`, under which `_places` knows them."""
         self.borrowed: dict[C, Member[C]] = {}
         self.waiters: deque[W] = deque()
+        self._places = _native.Places(limits)
         self._lost_leader: str | None = None
+
+    @property
+    def size(self) -> int:
+        """The number of connections."""
+        return self._places.size
 
     def check_open(self) -> None:
         """Raise InterfaceError if the pool is closed."""
@@ -156,41 +136,30 @@ class PoolState(Generic[C, W]):
             text = "pool is closed"
             raise exceptions.InterfaceError(text)
 
-    def borrow_idle(self) -> Member[C] | None:
-        """Borrow the connection that was returned last, if one is idle."""
-        return self.borrow(self.idle.pop()) if self.idle else None
-
     def borrow(self, member: Member[C]) -> Member[C]:
         """Record that a connection is borrowed."""
         self.borrowed[member.connection] = member
         self.counters.acquired += 1
         return member
 
-    def reserve(self) -> bool:
-        """Reserve a place for a new connection; False if the pool is full."""
-        if self.size >= self.limits.max_size:
-            return False
-        self.size += 1
-        return True
+    def ask(self) -> Member[C] | int | None:
+        """Borrow an idle connection, or reserve a place and return None, or return a ticket.
 
-    def reserve_missing(self) -> int:
-        """Reserve the places that are missing up to `min_size`, and return their number."""
-        missing = max(self.limits.min_size - self.size, 0)
-        self.size += missing
-        return missing
-
-    def release_place(self) -> None:
-        """Release the place of a connection that is gone, or was never opened."""
-        self.size = max(self.size - 1, 0)
-        self._serve_places()
+        A caller with a ticket must `enqueue`. PoolTimeoutError if `max_waiting` callers wait.
+        """
+        is_granted, number = self._places.ask()
+        return self._granted(number) if is_granted else number
 
     def enqueue(self, waiter: W) -> None:
-        """Add a waiting caller; PoolTimeoutError if `max_waiting` callers wait already."""
-        waiting = len(self.waiters)
-        if 0 < self.limits.max_waiting <= waiting:
-            text = f"{waiting} callers wait for a connection of the pool already"
-            raise exceptions.PoolTimeoutError(text, stage="closed")
+        """Add a caller that has a ticket."""
         self.waiters.append(waiter)
+        self._act()
+
+    def cancel(self, waiter: W) -> None:
+        """Remove a caller that has given up before it was served."""
+        if waiter in self.waiters:
+            self.waiters.remove(waiter)
+            self._act(self._places.cancel(waiter.ticket))
 
     def timed_out(self, timeout: float | None) -> exceptions.PoolTimeoutError:
         """Count a caller that waited for too long, and return its error."""
@@ -201,50 +170,61 @@ class PoolState(Generic[C, W]):
         )
         return exceptions.PoolTimeoutError(text)
 
+    def reserve_missing(self) -> int:
+        """Reserve the places that are missing up to `min_size`, and return their number."""
+        return self._places.reserve_missing()
+
+    def release_place(self) -> None:
+        """Release the place of a connection that is gone, or was never opened."""
+        self._places.release()
+        self._act()
+
+    def note_session(self, member: Member[C]) -> bool:
+        """Return whether the session of a connection is new; its lifetime begins then."""
+        if member.initialised == member.connection.session_number:
+            return False
+        member.initialised = member.connection.session_number
+        member.expires = monotonic() + self._places.lifetime()
+        self.counters.opened += 1
+        return True
+
     def put_back(self, member: Member[C]) -> None:
         """Hand a clean connection to the next waiting caller, or keep it idle."""
-        self.borrowed.pop(member.connection, None)
-        if self.closed or member.connection.closed or self.size > self.limits.max_size:
+        if self.closed or member.connection.closed:
             self.remove(member)
             return
-        waiter = self._next_waiter()
-        if waiter is not None:
-            waiter.serve(self.borrow(member))
-            return
-        member.idle_since = monotonic()
-        self.idle.append(member)
+        self.borrowed.pop(member.connection, None)
+        self.idle[id(member)] = member
+        self._act(self._places.give_back(id(member)))
 
-    def decline(self, member: Member[C]) -> None:
-        """Put back a connection whose caller had given up in the moment in which it was served."""
-        self.counters.acquired -= 1
-        self.put_back(member)
+    def decline(self, member: Member[C] | None) -> None:
+        """Pass on what a caller has received in the moment in which it gave up."""
+        if member is None:
+            self.release_place()
+        else:
+            self.counters.acquired -= 1
+            self.put_back(member)
 
     def remove(self, member: Member[C]) -> None:
-        """Close a connection and release its place."""
+        """Close a connection that is not idle, and release its place."""
         self.borrowed.pop(member.connection, None)
-        member.connection.close()
-        if member.connection.session_number:
-            self.counters.closed += 1
+        self._close(member)
         self.release_place()
 
-    def remove_idle(self) -> None:
-        """Close connections above `min_size` that were idle for more than `max_idle` seconds."""
-        oldest = monotonic() - self.limits.max_idle
-        while self.size > self.limits.min_size and self.idle and self.idle[0].idle_since < oldest:
-            self.remove(self.idle.pop(0))
+    def remove_idle(self, expired: Sequence[int] = ()) -> None:
+        """Close these idle connections, and those above `min_size` that exceed `max_idle`."""
+        self._act(self._places.close_unused(expired))
 
-    def resize(self, limits: PoolLimits) -> None:
+    def resize(self, min_size: int, max_size: int | None) -> None:
         """Change the sizes; a borrowed connection that is too many is closed at its return."""
-        self.limits = limits
-        while self.idle and self.size > limits.max_size:
-            self.remove(self.idle.pop(0))
-        self._serve_places()
+        self.limits = self.limits.resized(min_size, max_size)
+        self._act(self._places.resize(self.limits))
 
     def expire(self) -> None:
         """Renew all sessions: of idle connections now, of borrowed ones after their return."""
-        for member in (*self.idle, *self.borrowed.values()):
+        for member in (*self.idle.values(), *self.borrowed.values()):
             member.expires = 0.0
-        for member in self.idle:
+        for member in list(self.idle.values()):
             member.connection.terminate()
 
     def leader_lost(self, address: str) -> None:
@@ -252,22 +232,26 @@ class PoolState(Generic[C, W]):
         if address != self._lost_leader:
             self._lost_leader = address
             self.counters.leader_changes += 1
-        for member in self.idle:
+        for member in list(self.idle.values()):
             if member.connection.address == address:
                 member.connection.terminate()
 
     def refuse(self) -> None:
         """Refuse further use; waiting callers get an error."""
         self.closed = True
-        while (waiter := self._next_waiter()) is not None:
-            waiter.refuse()
+        while self.waiters:
+            waiter = self.waiters.popleft()
+            self._places.cancel(waiter.ticket)
+            if waiter.is_waiting():
+                waiter.refuse()
 
     def take_all(self) -> list[Member[C]]:
-        """Remove all connections from the pool and return them."""
-        members = [*self.idle, *self.borrowed.values()]
+        """Forget all connections and waiting callers; return the connections."""
+        members = [*self.idle.values(), *self.borrowed.values()]
+        self._places = _native.Places(self.limits)
         self.idle.clear()
         self.borrowed.clear()
-        self.size = 0
+        self.waiters.clear()
         return members
 
     def sizes(self) -> dict[str, int]:
@@ -279,18 +263,25 @@ class PoolState(Generic[C, W]):
             "waiting": len(self.waiters),
         }
 
-    def _next_waiter(self) -> W | None:
-        while self.waiters:
-            waiter = self.waiters.popleft()
-            if waiter.is_waiting():
-                return waiter
-        return None
+    def _granted(self, number: int) -> Member[C] | None:
+        return self.borrow(self.idle.pop(number)) if number else None
 
-    def _serve_places(self) -> None:
-        """Let waiting callers open connections while the pool has places."""
-        while not self.closed and self.size < self.limits.max_size:
-            waiter = self._next_waiter()
-            if waiter is None:
+    def _close(self, member: Member[C]) -> None:
+        member.connection.close()
+        if member.connection.session_number:
+            self.counters.closed += 1
+
+    def _act(self, closed: Sequence[int] = ()) -> None:
+        """Close these idle connections, and serve the callers whose turn it is."""
+        for number in closed:
+            self._close(self.idle.pop(number))
+        while self.waiters:
+            waiter = self.waiters[0]
+            if not waiter.is_waiting():
+                self.waiters.popleft()
+                for number in self._places.cancel(waiter.ticket):
+                    self._close(self.idle.pop(number))
+            elif (granted := self._places.poll(waiter.ticket)) is None:
                 return
-            self.size += 1
-            waiter.serve(None)
+            else:
+                self.waiters.popleft().serve(self._granted(granted))

@@ -30,8 +30,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         self, options: Options, limits: PoolLimits, hooks: PoolHooks | None = None
     ) -> None:
         """Start empty; `open` connects."""
-        super().__init__(limits)
-        self.options = options
+        super().__init__(options, limits)
         self.hooks = hooks
         self._timeouts = WaiterTimeouts(self.waiters)
         self._resetting: set[_Member] = set()
@@ -74,12 +73,10 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         """Borrow an idle connection or a new one; wait if all are in use."""
         loop = self._bind()
         deadline = deadline_after(timeout)
-        member = self.borrow_idle()
-        if member is None:
-            if self.reserve():
-                member = self.borrow(await self._open(deadline))
-            else:
-                member = await self._wait(loop, timeout)
+        turn = self.ask()
+        if isinstance(turn, int):
+            turn = await self._wait(self._enqueue(turn, loop, timeout, None), timeout)
+        member = turn or self.borrow(await self._open(deadline))
         if self.closed or not self._is_ready(member):
             try:
                 self.check_open()
@@ -89,27 +86,24 @@ class ExecutorPool(PoolState[Executor, Waiter]):
                 raise
         return member.connection
 
-    lend = acquire
-
     async def run(self, request: Request, timeout: float | None) -> Any:
         """Run one statement on an idle connection, or on the first that becomes free."""
         loop = self._bind()
-        has_hooks = self.hooks is not None
-        member = None if has_hooks else self.borrow_idle()
-        if member is None and not has_hooks and self.size >= self.limits.max_size:
-            waiter = self._enqueue(loop, timeout, request)
+        if self.hooks is not None:
+            executor = await self.acquire(timeout)
+        elif isinstance(turn := self.ask(), int):
+            waiter = self._enqueue(turn, loop, timeout, request)
             try:
                 answer = await waiter.answer
             except BaseException as error:  # noqa: BLE001 - continues or raises
                 return await self._recover(waiter, error, timeout)
             self.counters.wait_seconds_total += waiter.waited()
-            member = waiter.member
-            if member is None:
-                member = self.borrow(await self._open(waiter.deadline))
-            elif answer is not SERVED:
-                self.take_back(member.connection)
+            executor = (waiter.member or self.borrow(await self._open(waiter.deadline))).connection
+            if answer is not SERVED:
+                self.take_back(executor)
                 return answer
-        executor = await self.acquire(timeout) if member is None else member.connection
+        else:
+            executor = (turn or self.borrow(await self._open(deadline_after(timeout)))).connection
         try:
             future = executor.lane.submit(*request)
             if future is None:
@@ -176,15 +170,12 @@ class ExecutorPool(PoolState[Executor, Waiter]):
     def discard(self) -> None:
         """Close from any thread, as the garbage collector does."""
         self.closed = True
-        for member in (*self.idle, *self.borrowed.values()):
+        for member in (*self.idle.values(), *self.borrowed.values()):
             member.connection.discard()
 
     async def maintain(self) -> None:
         """Close idle connections that are expired or unused; refill up to `min_size`."""
-        for member in [member for member in self.idle if member.is_expired()]:
-            self.idle.remove(member)
-            self.remove(member)
-        self.remove_idle()
+        self.remove_idle([number for number, member in self.idle.items() if member.is_expired()])
         for _ in range(self.reserve_missing()):
             with contextlib.suppress(exceptions.Error):
                 self._settle(await self._open(None))
@@ -225,7 +216,6 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         self._resetting.clear()
         self._tasks.clear()
         self._closing.clear()
-        self.waiters.clear()
         self._timeouts = WaiterTimeouts(self.waiters)
         self._loop = None
         return members
@@ -235,28 +225,21 @@ class ExecutorPool(PoolState[Executor, Waiter]):
 
     async def _open(self, deadline: float | None) -> _Member:
         """Open a connection in a reserved place."""
-        executor = Executor(self.options)
-        executor.on_leader_lost = self.leader_lost
-        member = Member(executor)
+        member = Member(Executor(self.options), self.leader_lost)
         try:
             await self._connect(member, deadline)
             self.check_open()
         except BaseException:
-            executor.close()
+            member.connection.close()
             self.release_place()
             raise
         return member
 
     async def _connect(self, member: _Member, deadline: float | None) -> None:
         """Open a session unless there is one, and call `init` with a new one."""
-        executor = member.connection
-        await executor.open(seconds_left(deadline))
-        if member.initialised != executor.session_number:
-            member.initialised = executor.session_number
-            member.expires = self.limits.expiry(monotonic())
-            self.counters.opened += 1
-            if self.hooks is not None:
-                await self.hooks.started(executor)
+        await member.connection.open(seconds_left(deadline))
+        if self.note_session(member) and self.hooks is not None:
+            await self.hooks.started(member.connection)
 
     def _is_ready(self, member: _Member) -> bool:
         """Return whether the connection can be used without further preparation."""
@@ -276,36 +259,31 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             raise exceptions.ConnectionFailedError(text, stage="open")
 
     def _enqueue(
-        self, loop: _event_loop.Loop, timeout: float | None, request: Request | None
+        self, ticket: int, loop: _event_loop.Loop, timeout: float | None, request: Request | None
     ) -> Waiter:
         started = monotonic()
         deadline = None if timeout is None else started + timeout
-        waiter = Waiter(_native.Answer(loop, self._has_trio), started, deadline, request)
+        waiter = Waiter(ticket, _native.Answer(loop, self._has_trio), started, deadline, request)
         self.enqueue(waiter)
         if deadline is not None:
             self._timeouts.schedule(loop, deadline)
         return waiter
 
-    async def _wait(self, loop: _event_loop.Loop, timeout: float | None) -> _Member:
-        waiter = self._enqueue(loop, timeout, None)
+    async def _wait(self, waiter: Waiter, timeout: float | None) -> _Member | None:
         try:
             await waiter.answer
         except BaseException as error:  # noqa: BLE001 - raises
             self._give_up(waiter, error, timeout)
         self.counters.wait_seconds_total += waiter.waited()
-        return waiter.member or self.borrow(await self._open(waiter.deadline))
+        return waiter.member
 
     def _give_up(self, waiter: Waiter, error: BaseException, timeout: float | None) -> NoReturn:
         """Clean up after a waiter that gets no connection, and raise."""
         self.counters.wait_seconds_total += waiter.waited()
         if waiter.is_served():  # in the moment in which the task was cancelled
-            if waiter.member is None:
-                self.release_place()
-            else:
-                self.decline(waiter.member)
+            self.decline(waiter.member)
             raise error
-        with contextlib.suppress(ValueError):
-            self.waiters.remove(waiter)
+        self.cancel(waiter)
         if isinstance(error, TimeoutError):
             raise self.timed_out(timeout) from error
         raise error

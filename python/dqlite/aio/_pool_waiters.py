@@ -28,6 +28,7 @@ class Waiter:
     event loop. `answer` then has the result of the statement.
     """
 
+    ticket: int
     answer: _native.Answer
     started: float
     deadline: float | None
@@ -90,7 +91,6 @@ class WaiterTimeouts:
             if waiter.deadline is None or not waiter.is_waiting():
                 continue
             if waiter.deadline <= now:
-                self._waiters.remove(waiter)
                 waiter.answer.set_exception(TimeoutError())
             else:
                 soonest = waiter.deadline if soonest is None else min(soonest, waiter.deadline)

@@ -4,36 +4,29 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import (
-    AsyncGenerator,
     AsyncIterable,
-    Awaitable,
-    Callable,
     Generator,
     Iterable,
 )
-from contextlib import asynccontextmanager
-from time import monotonic
 from types import EllipsisType, TracebackType
 from typing import Any, Final
 
 from dqlite import _native
-from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options
-from dqlite._core.consistency import Consistency, ReadLevel
-from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
-from dqlite._core.transaction_retry import UNSET
+from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._core.consistency import Consistency
+from dqlite._core.pool_state import PoolLimits
 from dqlite._sql.parameters import Params
-from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._executor_pool import ExecutorPool
+from dqlite.aio._pool_calls import PoolCalls
 from dqlite.aio._pool_hooks import Hook, PoolHooks
 from dqlite.aio.connection import Connection
 from dqlite.aio.cursor import Cursor, gathered
 from dqlite.rows import RowFactory, record_row, shape_of
-from dqlite.transaction import Mode
 
 CHECK_TIMEOUT_S: Final = 2.0
 
 
-class Pool:
+class Pool(PoolCalls):
     """Up to `max_size` connections; each is used by one task at a time::
 
         pool = await dqlite.create_pool("dqlite://h1:9001,h2:9001/app", max_size=20)
@@ -53,11 +46,8 @@ class Pool:
         row_factory: RowFactory | None = record_row,
     ) -> None:
         """Made by `create_pool`; opened by ``await`` or ``async with``."""
-        self._lender = lender
-        self._acquire_timeout = acquire_timeout
+        super().__init__(lender, acquire_timeout)
         self._row_factory = row_factory
-        self._others: dict[ReadLevel, Pool] = {}
-        """The pools that `with_consistency` has made."""
         shape, types = shape_of(row_factory), lender.options.types
         self._made = None if shape else row_factory
         self._all = _native.Projection("all" if shape else "result", shape or "tuple", types)
@@ -80,29 +70,6 @@ class Pool:
         core = connection.give_back()
         if core is not None:
             self._lender.take_back(core)
-
-    def with_consistency(
-        self,
-        consistency: Consistency,
-        *,
-        max_staleness: float | None = None,
-        leader_fallback: bool = False,
-    ) -> Pool:
-        """Return a pool like this one with another consistency level::
-
-            await pool.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
-
-        It opens up to `max_size` separate connections on demand. It is cached for later calls, and
-        closed with this pool.
-        """
-        lender = self._lender
-        lender.check_open()
-        level = ReadLevel(consistency, max_staleness, leader_fallback)
-        if level not in self._others:
-            checked = lender.options.at_level(level)
-            other = ExecutorPool(checked, lender.limits._replace(min_size=0), lender.hooks)
-            self._others[level] = Pool(other, self._acquire_timeout, self._row_factory)
-        return self._others[level]
 
     async def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch` on a connection of the pool."""
@@ -147,73 +114,6 @@ class Pool:
         async with self.acquire() as connection:
             return await connection.executemany(sql, sets, timeout=timeout)
 
-    async def execute_batch(
-        self, statements: Iterable[Statement], *, timeout: Timeout = ...
-    ) -> list[StatementResult]:
-        """Call `Connection.execute_batch` on a connection of the pool."""
-        async with self.acquire() as connection:
-            return await connection.execute_batch(statements, timeout=timeout)
-
-    @asynccontextmanager
-    async def transaction(
-        self, mode: Mode = "immediate", *, timeout: Timeout = ...
-    ) -> AsyncGenerator[Connection]:
-        """Borrow a connection for one transaction::
-
-        async with pool.transaction() as conn:
-            await conn.execute("DELETE FROM log")
-        """
-        async with self.acquire() as connection, connection.transaction(mode, timeout=timeout):
-            yield connection
-
-    async def run_transaction(
-        self,
-        fn: Callable[..., Awaitable[Any]],
-        /,
-        *args: Any,
-        mode: Mode = "immediate",
-        attempts: int = 8,
-        timeout: float = 30.0,
-        token: str | bytes | None = None,
-        if_applied: Any = UNSET,
-    ) -> Any:
-        """Call `Connection.run_transaction` on a connection of the pool.
-
-        `timeout` includes the wait for the connection.
-        """
-        started = monotonic()
-        async with self.acquire(timeout=shorter(timeout, self._acquire_timeout)) as connection:
-            timeout = max(timeout - (monotonic() - started), MIN_TIMEOUT_S)
-            return await connection.run_transaction(
-                fn,
-                *args,
-                mode=mode,
-                attempts=attempts,
-                timeout=timeout,
-                token=token,
-                if_applied=if_applied,
-            )
-
-    def get_size(self) -> int:
-        """Return the number of connections, including those that are being opened."""
-        return self._lender.size
-
-    def get_idle_size(self) -> int:
-        """Return the number of idle connections."""
-        return self._lender.sizes()["idle"]
-
-    def get_min_size(self) -> int:
-        """Return the number of connections that stay open."""
-        return self._lender.limits.min_size
-
-    def get_max_size(self) -> int:
-        """Return the largest number of connections."""
-        return self._lender.limits.max_size
-
-    def get_stats(self) -> dict[str, float]:
-        """Return the current sizes, and counters since the pool was created."""
-        return {**self._lender.sizes(), **self._lender.counters.stats()}
-
     async def expire_connections(self) -> None:
         """Replace all sessions: idle ones at their next use, borrowed ones at their return."""
         self._lender.expire()
@@ -224,7 +124,7 @@ class Pool:
 
     def resize(self, min_size: int, max_size: int | None = None) -> None:
         """Change the sizes; missing connections are opened soon, surplus ones closed when idle."""
-        self._lender.resize(self._lender.limits.resized(min_size, max_size))
+        self._lender.resize(min_size, max_size)
 
     async def wait(self, timeout: float = 30.0) -> None:
         """Wait until `min_size` connections are open; PoolTimeoutError after `timeout` seconds."""
@@ -238,20 +138,9 @@ class Pool:
         """
         await connection.fetchval("SELECT 1", timeout=CHECK_TIMEOUT_S)
 
-    async def close(self, timeout: float | None = None) -> None:
-        """Refuse further use, wait for borrowed connections, close everything; idempotent.
-
-        After `timeout` seconds, connections that are still borrowed are closed as well.
-        """
-        for other in list(self._others.values()):
-            await other.close(timeout)
-        await self._lender.close(timeout)
-
-    def terminate(self) -> None:
-        """Close everything at once, including borrowed connections."""
-        for other in list(self._others.values()):
-            other.terminate()
-        self._lender.terminate()
+    def _like(self, checked: Options, limits: PoolLimits) -> Pool:
+        lender = ExecutorPool(checked, limits, self._lender.hooks)
+        return Pool(lender, self._acquire_timeout, self._row_factory)
 
     async def _open(self) -> Pool:
         await self._lender.open()
@@ -264,20 +153,6 @@ class Pool:
     async def __aenter__(self) -> Pool:
         """Open the pool."""
         return await self._open()
-
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
-        """Close the pool."""
-        await self.close()
-
-    def __reduce__(self) -> Any:
-        """Raise TypeError: sockets cannot be pickled."""
-        text = "cannot pickle 'Pool': it owns sockets"
-        raise TypeError(text)
 
     def __del__(self) -> None:
         """Warn if the pool was not closed."""
@@ -375,22 +250,7 @@ def create_pool(
     of `dqlite.aio.connect`.
     """
     limits = PoolLimits(min_size, max_size, max_waiting, max_idle, max_lifetime).checked()
-    checked: Options = options(
-        target,
-        database=database,
-        timeout=timeout,
-        tls=tls,
-        secret=secret,
-        connect_timeout=connect_timeout,
-        busy_timeout=busy_timeout,
-        types=types,
-        reconnect=reconnect,
-        name=name,
-        foreign_keys=foreign_keys,
-        consistency=consistency,
-        max_staleness=max_staleness,
-        leader_fallback=leader_fallback,
-    )
+    checked = options_among(locals(), target)
     hooked = any(hook is not None for hook in (init, check, setup, reset))
     hooks = PoolHooks(init, check, setup, reset, row_factory) if hooked else None
     return Pool(ExecutorPool(checked, limits, hooks), acquire_timeout, row_factory)

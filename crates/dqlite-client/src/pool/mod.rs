@@ -31,7 +31,8 @@
 
 pub(crate) mod blocking;
 mod shared;
-mod state;
+#[doc(hidden)]
+pub mod state;
 #[cfg(feature = "tokio")]
 mod tokio;
 

@@ -198,8 +198,7 @@ impl<C: PooledConnection> PoolCore<C> {
     fn slot(&self, connection: C) -> Slot<C> {
         let now = clock::now();
         let epoch = self.config.leader_cache.epoch_of(connection.server());
-        let lifetime = self.options.limits.lifetime;
-        let jittered = lifetime.mul_f64(1.0 - 0.1 * fastrand::f64());
+        let jittered = self.options.limits.varied_lifetime(fastrand::f64());
         // A very long lifetime means never.
         let expires = now.checked_add(jittered);
         let expires = expires.unwrap_or_else(|| now + Duration::from_hours(1 << 20));

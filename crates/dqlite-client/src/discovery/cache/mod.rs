@@ -25,7 +25,7 @@ const MAX_CLASSES: usize = 1024;
 
 /// Tells whether an idle connection can still be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ConnectionValidity {
+pub enum ConnectionValidity {
     /// The server is still the leader, as far as is known.
     Valid,
     /// The server may have stopped leading. Check it first.

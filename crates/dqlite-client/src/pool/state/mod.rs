@@ -10,50 +10,54 @@
 //! ```
 //!
 //! Idle connections, those in use and those being opened together never exceed the maximum. A new
-//! caller queues behind the waiting ones.
+//! caller queues behind the waiting ones. The pools of the Python package use this state, too.
 
 use std::collections::VecDeque;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use crate::discovery::cache::ConnectionValidity;
+pub use crate::discovery::cache::ConnectionValidity;
 
 /// The limits of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PoolLimits {
+pub struct PoolLimits {
     /// The minimum number of connections.
-    pub(crate) min: usize,
+    pub min: usize,
     /// The maximum number of connections.
-    pub(crate) max: usize,
+    pub max: usize,
     /// The maximum number of waiting callers.
-    pub(crate) waiting_max: usize,
+    pub waiting_max: usize,
     /// Connections above `min` are closed after this idle time.
-    pub(crate) idle_timeout: Duration,
+    pub idle_timeout: Duration,
     /// The maximum age of a connection. Each one is replaced up to a tenth earlier.
-    pub(crate) lifetime: Duration,
+    pub lifetime: Duration,
     /// A connection is checked before use after this idle time.
-    pub(crate) check_after: Duration,
+    pub check_after: Duration,
+}
+
+impl PoolLimits {
+    /// The lifetime of one connection, so that not all end together. `random` is from 0 to 1.
+    pub fn varied_lifetime(&self, random: f64) -> Duration {
+        self.lifetime.mul_f64(1.0 - 0.1 * random)
+    }
 }
 
 /// A connection with its age.
 #[derive(Debug)]
-pub(crate) struct Slot<C> {
-    pub(crate) connection: C,
+pub struct Slot<C> {
+    /// The connection.
+    pub connection: C,
     /// The epoch in which its server was known to be the leader.
-    pub(crate) epoch: Option<u64>,
+    pub epoch: Option<u64>,
     /// The time at which it is replaced.
-    pub(crate) expires: Instant,
+    pub expires: Instant,
     /// The time at which it was returned.
     idle_since: Instant,
 }
 
 impl<C> Slot<C> {
-    pub(crate) const fn new(
-        connection: C,
-        epoch: Option<u64>,
-        now: Instant,
-        expires: Instant,
-    ) -> Self {
+    /// A connection that is idle from `now` on.
+    pub const fn new(connection: C, epoch: Option<u64>, now: Instant, expires: Instant) -> Self {
         Self {
             connection,
             epoch,
@@ -65,7 +69,7 @@ impl<C> Slot<C> {
 
 /// The result for a caller that got its turn.
 #[derive(Debug)]
-pub(crate) enum Grant<C> {
+pub enum Grant<C> {
     /// A connection that can be used at once.
     Lend(Slot<C>),
     /// A connection that must be checked first.
@@ -76,24 +80,27 @@ pub(crate) enum Grant<C> {
 
 /// The result of asking for a connection.
 #[derive(Debug)]
-pub(crate) enum AcquireStep<C> {
+pub enum AcquireStep<C> {
+    /// The caller got its turn.
     Granted(Grant<C>),
     /// The caller is queued; call [`PoolState::poll`] with this id.
     Wait(WaiterId),
     /// The queue is full.
     Full,
+    /// The pool is closed.
     Closed,
 }
 
 /// The id of a waiting caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WaiterId(u64);
+pub struct WaiterId(pub u64);
 
 /// Actions for the caller to perform without the lock: connections to close, callers to wake.
 #[derive(Debug)]
 #[must_use]
-pub(crate) struct PendingActions<C> {
-    pub(crate) close: Vec<C>,
+pub struct PendingActions<C> {
+    /// The connections to close.
+    pub close: Vec<C>,
     wake: Vec<Waker>,
 }
 
@@ -106,7 +113,7 @@ impl<C> PendingActions<C> {
     }
 
     /// Wakes the callers and returns the connections to close.
-    pub(crate) fn run(self) -> Vec<C> {
+    pub fn run(self) -> Vec<C> {
         self.wake.into_iter().for_each(Waker::wake);
         self.close
     }
@@ -140,7 +147,7 @@ pub struct Status {
 
 /// The state of a pool; `C` is the connection type.
 #[derive(Debug)]
-pub(crate) struct PoolState<C> {
+pub struct PoolState<C> {
     limits: PoolLimits,
     /// The most recently returned connection is last, and used first.
     idle: Vec<Slot<C>>,
@@ -154,11 +161,12 @@ pub(crate) struct PoolState<C> {
 }
 
 /// Returns the validity of a connection. The pool uses the leader cache for it.
-pub(crate) trait CheckValidity<C>: Fn(&Slot<C>) -> ConnectionValidity {}
+pub trait CheckValidity<C>: Fn(&Slot<C>) -> ConnectionValidity {}
 impl<C, F: Fn(&Slot<C>) -> ConnectionValidity> CheckValidity<C> for F {}
 
 impl<C> PoolState<C> {
-    pub(crate) fn new(limits: PoolLimits) -> Self {
+    /// An empty pool.
+    pub fn new(limits: PoolLimits) -> Self {
         Self {
             limits,
             idle: Vec::new(),
@@ -174,7 +182,7 @@ impl<C> PoolState<C> {
 
     /// Asks for a connection. Queues the caller if necessary; the waker is called when it is its
     /// turn.
-    pub(crate) fn ask(
+    pub fn ask(
         &mut self,
         waker: &Waker,
         now: Instant,
@@ -199,7 +207,7 @@ impl<C> PoolState<C> {
 
     /// Returns the result for a waiting caller; `None` if the pool was closed. An id is valid for
     /// one result.
-    pub(crate) fn poll(&mut self, waiter_id: WaiterId, waker: &Waker) -> Poll<Option<Grant<C>>> {
+    pub fn poll(&mut self, waiter_id: WaiterId, waker: &Waker) -> Poll<Option<Grant<C>>> {
         if let Some(at) = self.granted.iter().position(|(of, _)| *of == waiter_id) {
             return Poll::Ready(Some(self.granted.swap_remove(at).1));
         }
@@ -213,7 +221,7 @@ impl<C> PoolState<C> {
     }
 
     /// Removes a waiting caller. A result that it already has goes to the next one.
-    pub(crate) fn cancel(
+    pub fn cancel(
         &mut self,
         waiter_id: WaiterId,
         now: Instant,
@@ -229,7 +237,7 @@ impl<C> PoolState<C> {
     }
 
     /// Takes a connection back.
-    pub(crate) fn give_back(
+    pub fn give_back(
         &mut self,
         mut slot: Slot<C>,
         now: Instant,
@@ -238,7 +246,7 @@ impl<C> PoolState<C> {
         let mut actions = PendingActions::none();
         self.lent -= 1;
         slot.idle_since = now;
-        if self.totals.is_closed || slot.expires <= now {
+        if self.totals.is_closed || slot.expires <= now || self.size() >= self.limits.max {
             self.close(slot, &mut actions);
         } else {
             self.idle.push(slot);
@@ -248,11 +256,7 @@ impl<C> PoolState<C> {
     }
 
     /// A connection in use was closed.
-    pub(crate) fn lost(
-        &mut self,
-        now: Instant,
-        validity_of: impl CheckValidity<C>,
-    ) -> PendingActions<C> {
+    pub fn lost(&mut self, now: Instant, validity_of: impl CheckValidity<C>) -> PendingActions<C> {
         self.lent -= 1;
         self.totals.closed_total += 1;
         let mut actions = PendingActions::none();
@@ -261,7 +265,7 @@ impl<C> PoolState<C> {
     }
 
     /// A connection in use was closed, and the same caller opens another one.
-    pub(crate) const fn reopen(&mut self) {
+    pub const fn reopen(&mut self) {
         self.lent -= 1;
         self.opening += 1;
         self.totals.closed_total += 1;
@@ -269,7 +273,7 @@ impl<C> PoolState<C> {
     }
 
     /// A caller has opened a connection and uses it.
-    pub(crate) const fn opened(&mut self) {
+    pub const fn opened(&mut self) {
         self.opening -= 1;
         self.lent += 1;
         self.totals.opened_total += 1;
@@ -277,7 +281,7 @@ impl<C> PoolState<C> {
     }
 
     /// Adds a connection that the maintenance has opened.
-    pub(crate) fn add_idle(
+    pub fn add_idle(
         &mut self,
         slot: Slot<C>,
         now: Instant,
@@ -290,7 +294,7 @@ impl<C> PoolState<C> {
     }
 
     /// A permit to open a connection was dropped, or opening failed.
-    pub(crate) fn not_opened(
+    pub fn not_opened(
         &mut self,
         now: Instant,
         validity_of: impl CheckValidity<C>,
@@ -302,7 +306,7 @@ impl<C> PoolState<C> {
     }
 
     /// Closes the idle connections for which `useless` returns true.
-    pub(crate) fn retire(&mut self, useless: impl Fn(&Slot<C>) -> bool) -> PendingActions<C> {
+    pub fn retire(&mut self, useless: impl Fn(&Slot<C>) -> bool) -> PendingActions<C> {
         let mut actions = PendingActions::none();
         let (gone, kept) = std::mem::take(&mut self.idle)
             .into_iter()
@@ -317,11 +321,21 @@ impl<C> PoolState<C> {
 
     /// Closes connections that are too old, idle for too long, or invalid. Returns the number of
     /// connections to open; each has a reserved place.
-    pub(crate) fn run_maintenance(
+    pub fn run_maintenance(
         &mut self,
         now: Instant,
         validity_of: impl CheckValidity<C>,
     ) -> (usize, PendingActions<C>) {
+        let actions = self.close_unused(now, validity_of);
+        (self.reserve_missing(), actions)
+    }
+
+    /// Closes connections that are too old, idle for too long, or invalid.
+    pub fn close_unused(
+        &mut self,
+        now: Instant,
+        validity_of: impl CheckValidity<C>,
+    ) -> PendingActions<C> {
         let mut actions = self.retire(|slot| validity_of(slot) == ConnectionValidity::Invalid);
         let mut spare = self.size().saturating_sub(self.limits.min);
         // The first ones have been idle longest.
@@ -336,17 +350,44 @@ impl<C> PoolState<C> {
             }
         }
         self.serve(now, &validity_of, &mut actions);
+        actions
+    }
+
+    /// Reserves the places that are missing up to the minimum, and returns their number.
+    pub const fn reserve_missing(&mut self) -> usize {
         let missing = if self.totals.is_closed {
             0
         } else {
             self.limits.min.saturating_sub(self.size())
         };
         self.opening += missing;
-        (missing, actions)
+        missing
+    }
+
+    /// Changes the limits. A connection in use that is too many is closed at its return.
+    pub fn set_limits(
+        &mut self,
+        limits: PoolLimits,
+        now: Instant,
+        validity_of: impl CheckValidity<C>,
+    ) -> PendingActions<C> {
+        self.limits = limits;
+        let mut actions = PendingActions::none();
+        while self.size() > limits.max && !self.idle.is_empty() {
+            let slot = self.idle.remove(0);
+            self.close(slot, &mut actions);
+        }
+        self.serve(now, &validity_of, &mut actions);
+        actions
+    }
+
+    /// The limits in force.
+    pub const fn limits(&self) -> &PoolLimits {
+        &self.limits
     }
 
     /// Closes the pool: wakes the waiting callers and closes the idle connections.
-    pub(crate) fn close_idle(&mut self) -> PendingActions<C> {
+    pub fn close_idle(&mut self) -> PendingActions<C> {
         self.totals.is_closed = true;
         let mut actions = PendingActions::none();
         for slot in std::mem::take(&mut self.idle) {
@@ -361,7 +402,7 @@ impl<C> PoolState<C> {
     }
 
     /// Returns `Ready` when all connections of a closed pool were returned.
-    pub(crate) fn drained(&mut self, waker: &Waker) -> Poll<()> {
+    pub fn drained(&mut self, waker: &Waker) -> Poll<()> {
         if self.is_drained() {
             return Poll::Ready(());
         }
@@ -369,7 +410,8 @@ impl<C> PoolState<C> {
         Poll::Pending
     }
 
-    pub(crate) fn status(&self) -> Status {
+    /// The sizes and counters.
+    pub fn status(&self) -> Status {
         Status {
             size: self.size(),
             idle: self.idle.len(),

@@ -387,3 +387,22 @@ fn surplus_idle_connections_are_closed() {
     assert_eq!((status.idle, status.opening), (0, LIMITS.min), "replaced");
     assert_eq!(status.retired_total, 1);
 }
+
+#[test]
+fn smaller_maximum_closes_idle_connections_first_and_others_at_their_return() {
+    let mut model = PoolModel::new();
+    for _ in 0..LIMITS.max {
+        model.ask();
+        model.act(&Act::Opened(false));
+    }
+    model.act(&Act::GiveBack(0));
+    let smaller = PoolLimits { max: 1, ..LIMITS };
+    let actions = model
+        .state
+        .set_limits(smaller, model.now, model.validity_of());
+    model.actions(actions);
+    assert_eq!((model.closed.len(), model.state.status().size), (1, 2));
+    model.act(&Act::GiveBack(0));
+    model.act(&Act::GiveBack(0));
+    assert_eq!((model.closed.len(), model.state.status().idle), (2, 1));
+}

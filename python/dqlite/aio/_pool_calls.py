@@ -1,0 +1,167 @@
+"""The calls of a pool that are the same in both APIs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from time import monotonic
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from dqlite._connect_options import Options, Timeout
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
+from dqlite._core.transaction import Mode
+from dqlite._core.transaction_retry import UNSET
+from dqlite._statement_batch import Statement, StatementResult
+from dqlite.aio._executor_pool import ExecutorPool
+from dqlite.aio.connection import Connection
+
+if TYPE_CHECKING:
+    from dqlite.aio.pool import Pool
+
+T = TypeVar("T")
+
+
+class PoolCalls:
+    """Transactions, batches, consistency levels and statistics of `Pool`."""
+
+    def __init__(self, lender: ExecutorPool, acquire_timeout: float | None) -> None:
+        """Lend the connections of `lender`."""
+        self._lender = lender
+        self._acquire_timeout = acquire_timeout
+        self._others: dict[ReadLevel, Pool] = {}
+        """The pools that `with_consistency` has made."""
+
+    def acquire(
+        self,
+        *,  # async only
+        timeout: Timeout = ...,
+    ) -> AbstractAsyncContextManager[Connection, None]:
+        """Borrow a connection."""
+        raise NotImplementedError
+
+    def with_consistency(
+        self,
+        consistency: Consistency,
+        *,
+        max_staleness: float | None = None,
+        leader_fallback: bool = False,
+    ) -> Pool:
+        """Return a pool like this one with another consistency level::
+
+            await pool.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
+
+        It opens up to `max_size` separate connections on demand. It is cached for later calls, and
+        closed with this pool.
+        """
+        lender = self._lender
+        lender.check_open()
+        level = ReadLevel(consistency, max_staleness, leader_fallback)
+        if level not in self._others:
+            other = self._like(lender.options.at_level(level), lender.limits._replace(min_size=0))
+            self._others.setdefault(level, other)  # another thread may have been faster
+        return self._others[level]
+
+    async def execute_batch(
+        self,
+        statements: Iterable[Statement],  # sync too: /,
+        *,
+        timeout: Timeout = ...,
+    ) -> list[StatementResult]:
+        """Call `Connection.execute_batch` on a connection of the pool."""
+        async with self.acquire() as connection:
+            return await connection.execute_batch(statements, timeout=timeout)
+
+    @asynccontextmanager
+    async def transaction(
+        self, mode: Mode = "immediate", *, timeout: Timeout = ...
+    ) -> AsyncGenerator[Connection]:
+        """Borrow a connection for one transaction::
+
+        async with pool.transaction() as conn:
+            await conn.execute("DELETE FROM log")
+        """
+        async with self.acquire() as connection, connection.transaction(mode, timeout=timeout):
+            yield connection
+
+    async def run_transaction(
+        self,
+        fn: Callable[..., Awaitable[T]],
+        /,
+        *args: Any,
+        mode: Mode = "immediate",
+        attempts: int = 8,
+        timeout: float = 30.0,
+        token: str | bytes | None = None,
+        if_applied: Any = UNSET,
+    ) -> T:
+        """Call `Connection.run_transaction` on a connection of the pool.
+
+        `timeout` includes the wait for the connection.
+        """
+        started = monotonic()
+        async with self.acquire(timeout=shorter(timeout, self._acquire_timeout)) as connection:
+            timeout = max(timeout - (monotonic() - started), MIN_TIMEOUT_S)
+            return await connection.run_transaction(
+                fn,
+                *args,
+                mode=mode,
+                attempts=attempts,
+                timeout=timeout,
+                token=token,
+                if_applied=if_applied,
+            )
+
+    def get_size(self) -> int:
+        """Return the number of connections, including those that are being opened."""
+        return self._lender.size
+
+    def get_idle_size(self) -> int:
+        """Return the number of idle connections."""
+        return self._lender.sizes()["idle"]
+
+    def get_min_size(self) -> int:
+        """Return the number of connections that stay open."""
+        return self._lender.limits.min_size
+
+    def get_max_size(self) -> int:
+        """Return the largest number of connections."""
+        return self._lender.limits.max_size
+
+    def get_stats(self) -> dict[str, float]:
+        """Return the current sizes, and counters since the pool was created."""
+        return {**self._lender.sizes(), **vars(self._lender.counters)}
+
+    async def close(self, timeout: float | None = None) -> None:
+        """Refuse further use, wait for borrowed connections, close everything; idempotent.
+
+        After `timeout` seconds, connections that are still borrowed are closed as well.
+        """
+        for other in list(self._others.values()):
+            await other.close(timeout)
+        await self._lender.close(timeout)
+
+    def terminate(self) -> None:
+        """Close everything at once, including borrowed connections."""
+        for other in list(self._others.values()):
+            other.terminate()
+        self._lender.terminate()
+
+    def __reduce__(self) -> Any:
+        """Raise TypeError: sockets cannot be pickled."""
+        text = "cannot pickle 'Pool': it owns sockets"
+        raise TypeError(text)
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Close the pool."""
+        await self.close()
+
+    def _like(self, checked: Options, limits: PoolLimits) -> Pool:
+        """Return an empty pool that differs only in these options."""
+        raise NotImplementedError
