@@ -52,6 +52,7 @@ __all__ = [
     "statement_kind",
     "statement_verb",
     "stop_nodes",
+    "strip_comments",
     "token_finding",
     "token_pruning",
     "tokens",
@@ -165,6 +166,8 @@ def begins_transaction(sql: str) -> bool:
 def tokens(sql: str, limit: int | None = None) -> list[str]:
     """The first tokens of a text, without comments and semicolons."""
 
+def strip_comments(sql: str) -> str:
+    """The text from its first token that is no comment."""
 
 def quote_identifier(name: str) -> str: ...
 def needs_fence(sql: str) -> bool:

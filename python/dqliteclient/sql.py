@@ -2,15 +2,9 @@
 
 from __future__ import annotations
 
-import re
-from typing import Final
-
 from dqlite import _native
 
 __all__ = ["leading_keyword", "split_statements", "strip_leading_comments"]
-
-_COMMENTS: Final = re.compile(r"(?:\s+|--[^\n]*(?:\n|$)|/\*.*?(?:\*/|$))*", re.DOTALL)
-_WORD: Final = re.compile(r"[(\s]*(\w*)")
 
 
 def split_statements(sql: str) -> list[str]:
@@ -20,11 +14,10 @@ def split_statements(sql: str) -> list[str]:
 
 def strip_leading_comments(sql: str) -> str:
     """Return the text without leading comments and whitespace."""
-    found = _COMMENTS.match(sql)
-    return sql[found.end() :] if found else sql
+    return _native.strip_comments(sql)
 
 
 def leading_keyword(sql: str) -> str:
     """Return the first keyword in upper case, or ""."""
-    found = _WORD.match(strip_leading_comments(sql))
-    return found[1].upper() if found else ""
+    first = next((word for word in _native.tokens(sql) if word != "("), "")
+    return first.upper() if first.isidentifier() else ""

@@ -22,6 +22,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(split_lines, module)?)?;
     module.add_function(wrap_pyfunction!(statement_kind, module)?)?;
     module.add_function(wrap_pyfunction!(statement_verb, module)?)?;
+    module.add_function(wrap_pyfunction!(strip_comments, module)?)?;
     module.add_function(wrap_pyfunction!(tokens, module)?)
 }
 
@@ -76,6 +77,15 @@ fn tokens(sql: &Bound<'_, PyString>, limit: Option<usize>) -> Vec<String> {
         .take(limit.unwrap_or(usize::MAX))
         .map(|token| String::from_utf8_lossy(token.text).into_owned())
         .collect()
+}
+
+/// Returns the text from its first token that is no comment.
+#[pyfunction]
+fn strip_comments(sql: &Bound<'_, PyString>) -> String {
+    let sql = sql.to_string_lossy();
+    let first = Tokens::new(sql.as_bytes()).find(|token| token.kind != TokenKind::Comment);
+    let rest = first.and_then(|token| sql.get(token.start..));
+    rest.unwrap_or_default().to_owned()
 }
 
 /// Returns a name as a quoted identifier.
