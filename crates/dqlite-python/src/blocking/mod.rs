@@ -1,5 +1,6 @@
 //! Synchronous calls: they poll the socket with the GIL released, and check for signals.
 
+mod executemany;
 mod read_more;
 mod socket_io;
 mod staleness;
@@ -22,7 +23,6 @@ use crate::connection::{
 };
 use crate::detach::detach;
 use crate::errors::{self, Loss};
-use crate::executemany::{Batch, Step};
 use crate::interrupt::Waker;
 use crate::pending_statement::{PendingStatement, SendOptions};
 use crate::result_shape::ResultShape;
@@ -33,6 +33,7 @@ use crate::wait::duration;
 
 use socket_io::{WaitError, exchange};
 
+pub(crate) use executemany::run_many;
 pub(crate) use read_more::wait_more;
 pub(crate) use staleness::staleness;
 
@@ -76,28 +77,6 @@ pub(crate) fn run(
     let answer = borrowed.answer(py, call, ticket, until, seconds)?;
     borrowed.prepare(py, &statement, until)?;
     Ok(answer)
-}
-
-/// Runs `executemany`.
-pub(crate) fn run_many(
-    connection: &Connection,
-    projection: ResultShape,
-    statement: Arc<Statement>,
-    sets: &Bound<'_, PyAny>,
-    timeout: Option<f64>,
-) -> PyResult<Py<PyAny>> {
-    let (py, started) = (sets.py(), Instant::now());
-    connection.affinity.check_process(py)?;
-    connection.circuit_breaker.check(py, &statement)?;
-    let context = connection.state().transaction.context(&statement);
-    let mut batch = Batch::new(statement, projection, sets, context)?;
-    let mut borrowed = BorrowedSocket::new(connection, py)?;
-    let seconds = timeout.unwrap_or_default();
-    let until = timeout.map(|seconds| started + duration(seconds));
-    borrowed.drain(py, until, seconds)?;
-    borrowed.notice_end(py)?;
-    borrowed.queue(py, |link| batch.start(link.session_mut()))?;
-    borrowed.answer_many(py, batch, until, seconds)
 }
 
 /// Ends the synchronous call that uses the socket. The call sees the end of the stream.
@@ -300,10 +279,7 @@ impl<'a> BorrowedSocket<'a> {
                     if let Some(why) = ending {
                         return Err(self.given_up(py, &call, ticket, &why));
                     }
-                    let why = match wait {
-                        WaitError::Interrupted => Loss::Interrupted,
-                        _ => Loss::Deadline(seconds),
-                    };
+                    let why = wait.loss(seconds);
                     if !self.end_statement(ticket) {
                         return Err(self.given_up(py, &call, ticket, &why));
                     }
@@ -328,72 +304,6 @@ impl<'a> BorrowedSocket<'a> {
         asked
     }
 
-    /// Sends the executions of a batch and waits for all replies.
-    fn answer_many(
-        &mut self,
-        py: Python<'_>,
-        mut batch: Batch,
-        until: Option<Instant>,
-        seconds: f64,
-    ) -> PyResult<Py<PyAny>> {
-        let address = &self.home.address;
-        let why = loop {
-            if batch.wants_more_sets() {
-                while let Some(link) = self.link.as_deref_mut().filter(|_| batch.pull(py)) {
-                    if !batch.queue(py, link.session_mut()) {
-                        break;
-                    }
-                }
-            }
-            if matches!(batch.step(), Step::Done) {
-                if let Some(link) = self.link.as_deref_mut() {
-                    batch.finalize(link.session_mut());
-                }
-                return batch.finish(py);
-            }
-            match self.next_event(py, until, None) {
-                Ok(Some(Event::Reply { ticket, response })) => batch.reply(py, ticket, &response),
-                Ok(Some(Event::Rows { frame, done, .. })) => {
-                    let mut known = self.home.state().header.clone();
-                    let taken = batch.rows(py, &frame, done, &mut known);
-                    self.home.state().header = known;
-                    if let Err(error) = taken {
-                        break Loss::Protocol(error.to_string());
-                    }
-                }
-                Ok(Some(Event::Failed { ticket, failure })) => {
-                    let mut transaction = std::mem::take(&mut self.home.state().transaction);
-                    let after = batch.failed(py, ticket, &failure, &mut transaction, address);
-                    self.home.state().transaction = transaction;
-                    if after == After::Lost {
-                        break Loss::Closed;
-                    }
-                }
-                Ok(None) => break Loss::Closed,
-                Err(WaitError::Lost(why)) => break why,
-                Err(WaitError::Raised(error)) => {
-                    self.abandon_all(&batch);
-                    return Err(error);
-                }
-                Err(WaitError::TimedOut) => {
-                    self.abandon_all(&batch);
-                    return Err(self
-                        .home
-                        .fail_batch(py, &mut batch, &Loss::Deadline(seconds)));
-                }
-                Err(WaitError::Interrupted) => {
-                    self.abandon_all(&batch);
-                    return Err(self.home.fail_batch(py, &mut batch, &Loss::Interrupted));
-                }
-            }
-        };
-        let link = self.link.take();
-        if why.must_park() {
-            std::mem::forget(link);
-        }
-        Err(self.home.fail_batch(py, &mut batch, &why))
-    }
-
     /// Cancels the request of a call and returns its error.
     fn given_up(
         &mut self,
@@ -404,12 +314,6 @@ impl<'a> BorrowedSocket<'a> {
     ) -> PyErr {
         let progress = self.abandon(ticket);
         call.loss(py, progress, why, &self.home.address)
-    }
-
-    fn abandon_all(&mut self, batch: &Batch) {
-        for ticket in batch.tickets() {
-            self.abandon(ticket);
-        }
     }
 
     /// Closes the socket and returns the error of the call.

@@ -30,13 +30,9 @@ pub(crate) fn wait_more(
     match borrowed.next_event(py, until, Some(stream)) {
         Ok(_) => Ok(()),
         Err(WaitError::Raised(error)) => Err(error),
-        Err(WaitError::TimedOut) => {
+        Err(wait @ (WaitError::TimedOut | WaitError::Interrupted)) => {
             drop(borrowed);
-            Err(end(connection, py, stream, &Loss::Deadline(seconds)))
-        }
-        Err(WaitError::Interrupted) => {
-            drop(borrowed);
-            Err(end(connection, py, stream, &Loss::Interrupted))
+            Err(end(connection, py, stream, &wait.loss(seconds)))
         }
         Err(WaitError::Lost(why)) => {
             let link = borrowed.link.take();

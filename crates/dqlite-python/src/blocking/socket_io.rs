@@ -18,6 +18,16 @@ pub(super) enum WaitError {
     Raised(PyErr),
 }
 
+impl WaitError {
+    /// The reason why a reply is not awaited any more; `seconds` is the timeout of the call.
+    pub(super) const fn loss(&self, seconds: f64) -> Loss {
+        match self {
+            Self::Interrupted => Loss::Interrupted,
+            _ => Loss::Deadline(seconds),
+        }
+    }
+}
+
 /// Writes the pending bytes, waits for the socket, and reads once.
 pub(super) fn exchange(
     link: &mut Link,

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_client::fd::Link;
+use dqlite_proto::outcome::After;
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{Abandoned, Event, Progress, Request, Session, Ticket};
 use pyo3::prelude::*;
@@ -258,6 +259,33 @@ impl Connection {
     pub(crate) fn closed_error(&self, py: Python<'_>) -> PyErr {
         let reason = self.state().close_reason.clone();
         errors::not_sent(py, &self.address, reason.as_deref())
+    }
+
+    /// Passes a reply to the batch that expects it. After an error the session must be closed.
+    pub(crate) fn batch_event(
+        &self,
+        py: Python<'_>,
+        batch: &mut Batch,
+        event: Event,
+    ) -> Result<(), Loss> {
+        match event {
+            Event::Reply { ticket, response } => batch.reply(py, ticket, &response),
+            Event::Rows { frame, done, .. } => {
+                let mut known = self.state().header.clone();
+                let taken = batch.rows(py, &frame, done, &mut known);
+                self.state().header = known;
+                taken.map_err(|error| Loss::Protocol(error.to_string()))?;
+            }
+            Event::Failed { ticket, failure } => {
+                let mut transaction = std::mem::take(&mut self.state().transaction);
+                let after = batch.failed(py, ticket, &failure, &mut transaction, &self.address);
+                self.state().transaction = transaction;
+                if after == After::Lost {
+                    return Err(Loss::Closed);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the error of a batch whose replies will not arrive.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_proto::outcome::After;
 use dqlite_proto::{Event, Ticket, Violation};
 use pyo3::prelude::*;
 
@@ -74,35 +73,11 @@ pub(crate) fn event(slf: PyConnection<'_, '_>, ticket: Ticket, event: Event) -> 
     let Some(mut pending) = state.batch.take_if(|pending| pending.batch.expects(ticket)) else {
         return Some(event);
     };
-    let mut known = state.header.clone();
     drop(state);
-    let mut broken = None;
-    let mut over = false;
-    match event {
-        Event::Reply { response, .. } => pending.batch.reply(py, ticket, &response),
-        Event::Rows { frame, done, .. } => {
-            let taken = pending.batch.rows(py, &frame, done, &mut known);
-            broken = taken.err().map(|error| Loss::Protocol(error.to_string()));
-        }
-        Event::Failed { failure, .. } => {
-            // This runs no Python code, because the exception is created without any.
-            let mut transaction = std::mem::take(&mut connection.state().transaction);
-            let address = &connection.address;
-            let after = pending
-                .batch
-                .failed(py, ticket, &failure, &mut transaction, address);
-            connection.state().transaction = transaction;
-            over = after == After::Lost;
-        }
-    }
-    let mut state = connection.state();
-    state.header = known;
-    state.batch = Some(pending);
-    drop(state);
-    if let Some(why) = broken {
+    let handled = connection.batch_event(py, &mut pending.batch, event);
+    connection.state().batch = Some(pending);
+    if let Err(why) = handled {
         close_with(slf, &why);
-    } else if over {
-        close(slf);
     }
     None
 }
