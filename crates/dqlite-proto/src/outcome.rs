@@ -224,6 +224,13 @@ pub struct RequestContext {
     pub one_query: bool,
 }
 
+impl RequestContext {
+    /// Returns true if a failure with this outcome leaves open whether a transaction was committed.
+    pub const fn is_ambiguous_commit(self, outcome: Outcome) -> bool {
+        matches!((self.effect, outcome), (Effect::Commit, Outcome::Unknown))
+    }
+}
+
 /// The effect of a request on the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {

@@ -1,6 +1,6 @@
 //! Builds the exceptions of `dqlite.exceptions` from Rust errors.
 
-use dqlite_proto::outcome::Verdict;
+use dqlite_proto::outcome::{RequestContext, Verdict};
 use dqlite_proto::{Code, Failure, FailureKind, Outcome, ProtocolError, Retry, Violation};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -123,14 +123,13 @@ pub(crate) fn failure(
     py: Python<'_>,
     failure: &Failure,
     verdict: Verdict,
-    is_commit: bool,
+    context: RequestContext,
     address: &str,
 ) -> PyErr {
-    let unknown = verdict.outcome == Outcome::Unknown;
     let name = match verdict.kind {
-        _ if unknown && is_commit => "AmbiguousCommitError",
+        _ if context.is_ambiguous_commit(verdict.outcome) => "AmbiguousCommitError",
         FailureKind::LeadershipLost => "LeadershipLostError",
-        _ if unknown => "OutcomeUnknownError",
+        _ if verdict.outcome == Outcome::Unknown => "OutcomeUnknownError",
         FailureKind::NotLeader => "NotLeaderError",
         FailureKind::Constraint | FailureKind::Mismatch => "IntegrityError",
         FailureKind::Busy
@@ -218,10 +217,9 @@ pub(crate) fn lost(
     why: &Loss,
     address: &str,
     (outcome, retry): (Outcome, Retry),
-    is_commit: bool,
-    in_transaction: bool,
+    context: RequestContext,
 ) -> PyErr {
-    let unknown = outcome == Outcome::Unknown;
+    let lost_class = lost_class(outcome, context.in_transaction);
     let (name, what) = match why {
         Loss::Deadline(seconds) => ("StatementTimeoutError", no_answer(address, *seconds)),
         Loss::Ended(seconds) => ("StatementTimeoutError", {
@@ -236,21 +234,21 @@ pub(crate) fn lost(
             "DataError",
             format!("the statement gives more than max_rows = {most} rows"),
         ),
-        Loss::Connection(text) => (lost_class(outcome, in_transaction), {
+        Loss::Connection(text) => (lost_class, {
             format!("connection to {address} lost: {text}")
         }),
-        Loss::Closed => (lost_class(outcome, in_transaction), {
+        Loss::Closed => (lost_class, {
             format!("connection to {address} was closed before the answer came")
         }),
     };
     let is_broken = matches!(why, Loss::Protocol(_) | Loss::Endless(_) | Loss::Rows(_));
     let retry = if is_broken { Retry::No } else { retry };
-    let name = if unknown && is_commit {
+    let name = if context.is_ambiguous_commit(outcome) {
         "AmbiguousCommitError"
     } else {
         name
     };
-    let doubt = if unknown {
+    let doubt = if outcome == Outcome::Unknown {
         "; the statement may have run"
     } else {
         ""

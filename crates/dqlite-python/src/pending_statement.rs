@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dqlite_proto::outcome::{self, Effect, FailureKind, Outcome, Retry, Verdict};
+use dqlite_proto::outcome::{self, FailureKind, Retry, Verdict};
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{
     AnyRequest, DecodeError, Failure, Params, ParamsRef, Progress, Request, Response, RowsFrame,
@@ -231,7 +231,7 @@ impl PendingStatement {
         verdict: Verdict,
         address: &str,
     ) -> PyErr {
-        errors::failure(py, failure, verdict, self.is_commit(), address)
+        errors::failure(py, failure, verdict, self.context, address)
     }
 
     /// Returns the exception for a reply that will not arrive.
@@ -242,7 +242,8 @@ impl PendingStatement {
         why: &Loss,
         address: &str,
     ) -> PyErr {
-        self.lost(py, outcome::of_loss(progress, self.context), why, address)
+        let outcome = outcome::of_loss(progress, self.context);
+        errors::lost(py, why, address, outcome, self.context)
     }
 
     /// Returns the exception after the server was asked to end the statement, because of `why`, and
@@ -258,16 +259,13 @@ impl PendingStatement {
             Loss::Deadline(seconds) => &Loss::Ended(*seconds),
             why => why,
         };
-        self.lost(py, (verdict.outcome, verdict.retry), why, address)
-    }
-
-    fn lost(&self, py: Python<'_>, outcome: (Outcome, Retry), why: &Loss, address: &str) -> PyErr {
-        let in_transaction = self.context.in_transaction;
-        errors::lost(py, why, address, outcome, self.is_commit(), in_transaction)
-    }
-
-    fn is_commit(&self) -> bool {
-        self.context.effect == Effect::Commit
+        errors::lost(
+            py,
+            why,
+            address,
+            (verdict.outcome, verdict.retry),
+            self.context,
+        )
     }
 
     /// The list of rows, for Python's garbage collector.

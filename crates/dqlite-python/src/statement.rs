@@ -77,22 +77,7 @@ impl Statement {
         }
         let mut statements = sql::statements(sql);
         let Some(first) = statements.next() else {
-            return Ok(Self {
-                sql: String::new(),
-                kind: None,
-                returns_rows: false,
-                returning: false,
-                or_rollback: false,
-                may_write: false,
-                repeatable: false,
-                is_batch: false,
-                effect: Effect::Read,
-                nested_effect: Effect::Read,
-                names: Vec::new(),
-                positional: Parameters::default().positional_values(),
-                needs_mapping: None,
-                savepoint: String::new(),
-            });
+            return Ok(Self::empty());
         };
         if statements.next().is_some() {
             return Err(errors::programming(
@@ -125,12 +110,27 @@ impl Statement {
             kind: Some(StatementKind::Insert),
             returns_rows: true,
             returning: true,
-            or_rollback: false,
             may_write: true,
-            repeatable: false,
             is_batch: true,
             effect: Effect::Write,
             nested_effect: Effect::Write,
+            ..Self::empty()
+        }
+    }
+
+    /// A text that has only blanks and comments.
+    fn empty() -> Self {
+        Self {
+            sql: String::new(),
+            kind: None,
+            returns_rows: false,
+            returning: false,
+            or_rollback: false,
+            may_write: false,
+            repeatable: false,
+            is_batch: false,
+            effect: Effect::Read,
+            nested_effect: Effect::Read,
             names: Vec::new(),
             positional: Parameters::default().positional_values(),
             needs_mapping: None,
@@ -220,11 +220,8 @@ impl Statement {
     }
 
     /// The verb in lower case, for `statement_verb`.
-    pub(crate) const fn verb(&self) -> &'static str {
-        match self.kind {
-            None => "empty",
-            Some(kind) => word_of(kind),
-        }
+    pub(crate) fn verb(&self) -> &'static str {
+        self.kind.map_or("empty", StatementKind::verb)
     }
 
     /// Returns the effect on the database; `is_nested` if a transaction stays open behind it.
@@ -236,45 +233,14 @@ impl Statement {
         }
     }
 
-    /// Returns the number of changed rows and the id of the last inserted row. The server reports
-    /// the numbers of an earlier statement if this one has none.
+    /// Returns `rowcount` and `lastrowid` for the numbers of a reply.
     pub(crate) fn numbers(&self, rows_affected: u64, last_insert_id: i64) -> (i64, Option<i64>) {
-        let counts = self.kind.is_some_and(StatementKind::counts_rows);
-        let inserts = self.kind.is_some_and(StatementKind::sets_last_insert_id);
-        let rows = i64::try_from(rows_affected).unwrap_or(i64::MAX);
+        let kind = self.kind.unwrap_or(StatementKind::Other);
+        let (rows, row_id) = kind.own_numbers(rows_affected, last_insert_id);
         (
-            if counts { rows } else { -1 },
-            // Without a new row the server still reports the id of an earlier one.
-            (inserts && rows_affected > 0).then_some(last_insert_id),
+            rows.map_or(-1, |rows| i64::try_from(rows).unwrap_or(i64::MAX)),
+            row_id,
         )
-    }
-}
-
-const fn word_of(kind: StatementKind) -> &'static str {
-    match kind {
-        StatementKind::Alter => "alter",
-        StatementKind::Analyze => "analyze",
-        StatementKind::Attach => "attach",
-        StatementKind::Begin => "begin",
-        StatementKind::Commit => "commit",
-        StatementKind::Create => "create",
-        StatementKind::Delete => "delete",
-        StatementKind::Detach => "detach",
-        StatementKind::Drop => "drop",
-        StatementKind::Explain => "explain",
-        StatementKind::Insert => "insert",
-        StatementKind::Pragma => "pragma",
-        StatementKind::Reindex => "reindex",
-        StatementKind::Release => "release",
-        StatementKind::Replace => "replace",
-        StatementKind::Rollback => "rollback",
-        StatementKind::RollbackTo => "rollback to",
-        StatementKind::Savepoint => "savepoint",
-        StatementKind::Select => "select",
-        StatementKind::Update => "update",
-        StatementKind::Vacuum => "vacuum",
-        StatementKind::Values => "values",
-        StatementKind::Other => "other",
     }
 }
 

@@ -304,8 +304,8 @@ impl Error {
     }
 
     fn mark_commit(mut self, call: Call) -> Self {
-        self.0.commit = call.effect == Effect::Commit;
-        if self.is_commit_ambiguous() {
+        self.0.commit = call.is_ambiguous_commit(self.outcome());
+        if self.0.commit {
             self.0.kind = ErrorKind::CommitUnknown;
         }
         self

@@ -164,33 +164,56 @@ pub enum StatementKind {
 
 impl StatementKind {
     const VERBS: [(&'static str, Self); 22] = [
-        ("SELECT", Self::Select),
-        ("INSERT", Self::Insert),
-        ("UPDATE", Self::Update),
-        ("DELETE", Self::Delete),
-        ("BEGIN", Self::Begin),
-        ("COMMIT", Self::Commit),
-        ("ROLLBACK", Self::Rollback),
-        ("REPLACE", Self::Replace),
-        ("PRAGMA", Self::Pragma),
-        ("CREATE", Self::Create),
-        ("DROP", Self::Drop),
-        ("ALTER", Self::Alter),
-        ("SAVEPOINT", Self::Savepoint),
-        ("RELEASE", Self::Release),
-        ("VALUES", Self::Values),
-        ("END", Self::Commit),
-        ("EXPLAIN", Self::Explain),
-        ("ANALYZE", Self::Analyze),
-        ("ATTACH", Self::Attach),
-        ("DETACH", Self::Detach),
-        ("REINDEX", Self::Reindex),
-        ("VACUUM", Self::Vacuum),
+        ("select", Self::Select),
+        ("insert", Self::Insert),
+        ("update", Self::Update),
+        ("delete", Self::Delete),
+        ("begin", Self::Begin),
+        ("commit", Self::Commit),
+        ("rollback", Self::Rollback),
+        ("replace", Self::Replace),
+        ("pragma", Self::Pragma),
+        ("create", Self::Create),
+        ("drop", Self::Drop),
+        ("alter", Self::Alter),
+        ("savepoint", Self::Savepoint),
+        ("release", Self::Release),
+        ("values", Self::Values),
+        ("end", Self::Commit),
+        ("explain", Self::Explain),
+        ("analyze", Self::Analyze),
+        ("attach", Self::Attach),
+        ("detach", Self::Detach),
+        ("reindex", Self::Reindex),
+        ("vacuum", Self::Vacuum),
     ];
 
     fn of(verb: &Token<'_>) -> Self {
         let found = Self::VERBS.iter().find(|(word, _)| verb.is(word));
         found.map_or(Self::Other, |(_, kind)| *kind)
+    }
+
+    /// The verb in lower case; `other` for an unknown one.
+    pub fn verb(self) -> &'static str {
+        match Self::VERBS.iter().find(|(_, kind)| *kind == self) {
+            Some((verb, _)) => verb,
+            None if self == Self::RollbackTo => "rollback to",
+            None => "other",
+        }
+    }
+
+    /// Returns those numbers of a reply that belong to this statement: the changed rows, and the id
+    /// of the last inserted row. A server repeats earlier numbers if a statement has none.
+    pub fn own_numbers(
+        self,
+        rows_affected: u64,
+        last_insert_id: i64,
+    ) -> (Option<u64>, Option<i64>) {
+        let has_inserted = self.sets_last_insert_id() && rows_affected > 0;
+        (
+            self.counts_rows().then_some(rows_affected),
+            has_inserted.then_some(last_insert_id),
+        )
     }
 
     /// Returns true if it sets the number of changed rows.

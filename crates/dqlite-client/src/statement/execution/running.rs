@@ -166,14 +166,11 @@ impl<'s> RunningStatement<'s> {
         })
     }
 
-    /// The server reports the last values of the connection, even if this statement did not set
-    /// them.
     fn done(&self, last_insert_id: i64, rows_affected: u64) -> ExecResult {
-        let kind = self.plan.kind;
-        let inserted = kind.sets_last_insert_id() && rows_affected > 0;
+        let (rows, last_insert_id) = self.plan.kind.own_numbers(rows_affected, last_insert_id);
         ExecResult {
-            last_insert_id: inserted.then_some(last_insert_id),
-            rows_affected: if kind.counts_rows() { rows_affected } else { 0 },
+            last_insert_id,
+            rows_affected: rows.unwrap_or_default(),
         }
     }
 
