@@ -33,6 +33,7 @@ pub(crate) mod blocking;
 mod shared;
 #[doc(hidden)]
 pub mod state;
+mod status;
 #[cfg(feature = "tokio")]
 mod tokio;
 
@@ -40,7 +41,7 @@ use std::time::Duration;
 
 #[cfg(feature = "tokio")]
 pub use self::tokio::{Guard, Pool, RetryingPool};
-pub use state::Status;
+pub use status::Status;
 
 use crate::error::{Error, Result};
 

@@ -13,7 +13,8 @@ use crate::connection::shared::driver::Driver;
 use crate::connection::shared::{ConnectHook, ConnectionCore};
 use crate::discovery::cache::ConnectionValidity;
 use crate::error::{Error, ErrorKind, Result};
-use crate::pool::state::{AcquireStep, Grant, PendingActions, PoolState, Slot, Status, WaiterId};
+use crate::pool::state::{AcquireStep, Grant, PendingActions, PoolState, Slot, WaiterId};
+use crate::pool::status::Status;
 use dqlite_proto::{Outcome, Retry};
 
 /// The time limits for checking and for cleaning up a connection.
