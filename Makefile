@@ -267,13 +267,13 @@ build-tests:
 	command -v cargo-nextest >/dev/null || $(STAGE) nextest cargo install --locked cargo-nextest
 	$(STAGE) "build of the tests" cargo build $(TESTED) --bins --tests
 
-# The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, and
-# promtool checks the alert rules.
+# The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, strace
+# watches a backup sync, and promtool checks the alert rules.
 .PHONY: test-tools
 test-tools: $(BIN)/.test-tools
 	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
-	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl; } >/dev/null || \
-	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl
+	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl && command -v strace; } >/dev/null || \
+	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace
 	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
 
 # Debian 12 has it in the package of the server, whose installation would start a service.
