@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | SHARED lock | shows the committed state, or the tip if it holds the write lock |
 //! | RESERVED lock | waits for the write lock; SQLite begins again if it has not seen the tip |
+//! | SHARED lock in an upgrade | shows the tip, or the former state if the upgrade has failed |
 //! | write | keeps the page to itself |
 //! | commit | stages the pages |
 //! | end of the statement | publishes or discards them, and waits for raft |
