@@ -3,12 +3,24 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 
+use dqlite_client::proto::ValueRef;
+
 use super::value::{Blob, bytes};
-use super::{Format, Mode, Record, Style};
+use super::{Format, Mode, Record, Style, formulas};
+
+/// What a user has chosen in place of the defaults of a mode.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Delimiters {
+    pub(crate) column: Option<String>,
+    pub(crate) row: Option<String>,
+    /// CSV has no apostrophe in front of text that a spreadsheet would run.
+    pub(crate) keeps_formulas: bool,
+}
 
 /// Writes a row per line.
 pub(super) struct Delimited {
     mode: Mode,
+    delimiters: Delimiters,
     null: Vec<u8>,
     has_header: bool,
     line: Vec<u8>,
@@ -18,10 +30,15 @@ impl Delimited {
     pub(super) fn new(style: &Style) -> Self {
         Self {
             mode: style.mode,
+            delimiters: style.delimiters.clone(),
             null: style.null.clone().into_bytes(),
             has_header: style.has_headers(),
             line: Vec::new(),
         }
+    }
+
+    fn escapes_formulas(&self) -> bool {
+        self.mode == Mode::Csv && !self.delimiters.keeps_formulas
     }
 
     fn write<'v>(
@@ -29,32 +46,40 @@ impl Delimited {
         values: impl Iterator<Item = Option<Cow<'v, [u8]>>>,
         out: &mut dyn Write,
     ) -> io::Result<()> {
-        let (separator, end): (u8, &[u8]) = match self.mode {
-            Mode::Csv => (b',', b"\r\n"),
-            Mode::List => (b'|', b"\n"),
-            _ => (b'\t', b"\n"),
+        let (separator, end) = match self.mode {
+            Mode::Csv => (",", "\r\n"),
+            Mode::List => ("|", "\n"),
+            _ => ("\t", "\n"),
         };
+        let separator = self.delimiters.column.as_deref().unwrap_or(separator);
+        let end = self.delimiters.row.as_deref().unwrap_or(end);
+        let is_separator = |byte: &u8| separator.as_bytes().contains(byte);
         self.line.clear();
         for (at, value) in values.enumerate() {
             if at > 0 {
-                self.line.push(separator);
+                self.line.extend_from_slice(separator.as_bytes());
             }
             match (&value, self.mode) {
                 (None, _) => self.line.extend_from_slice(&self.null),
+                (Some(value), Mode::Csv) if value.iter().any(is_separator) => {
+                    csv_quoted(value, &mut self.line);
+                }
                 (Some(value), Mode::Csv) => csv(value, &mut self.line),
                 (Some(value), Mode::Tsv) => tsv(value, &mut self.line),
                 (Some(value), _) => self.line.extend_from_slice(value),
             }
         }
-        self.line.extend_from_slice(end);
+        self.line.extend_from_slice(end.as_bytes());
         out.write_all(&self.line)
     }
 }
 
 impl Format for Delimited {
     fn row(&mut self, record: &Record<'_>, out: &mut dyn Write) -> io::Result<()> {
+        let escapes = self.escapes_formulas();
         if std::mem::take(&mut self.has_header) {
-            let names = record.names.iter().map(|name| Some(name.as_bytes().into()));
+            let names = record.names.iter();
+            let names = names.map(|name| Some(as_text(name.as_bytes(), escapes)));
             self.write(names, out)?;
         }
         let blob = if self.mode == Mode::Tabular {
@@ -62,8 +87,25 @@ impl Format for Delimited {
         } else {
             Blob::Hex
         };
-        let values = record.values.iter().map(|value| bytes(*value, blob));
+        let values = record.values.iter().map(|value| match value {
+            ValueRef::Text(text) | ValueRef::Iso8601(text) => Some(as_text(text, escapes)),
+            other => bytes(*other, blob),
+        });
         self.write(values, out)
+    }
+}
+
+/// Keeps a spreadsheet from running a text, if `escapes_formulas`.
+fn as_text(text: &[u8], escapes_formulas: bool) -> Cow<'_, [u8]> {
+    if escapes_formulas
+        && matches!(
+            formulas::escape(&String::from_utf8_lossy(text)),
+            Cow::Owned(_)
+        )
+    {
+        [b"'", text].concat().into()
+    } else {
+        text.into()
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod aligned;
 mod delimited;
+pub(crate) mod formulas;
 mod json;
 pub(crate) mod keywords;
 mod line;
@@ -17,7 +18,7 @@ use clap::ValueEnum;
 use dqlite_client::Row;
 use dqlite_client::proto::ValueRef;
 
-pub(crate) use delimited::{csv, csv_quoted, tsv};
+pub(crate) use delimited::{Delimiters, csv, csv_quoted, tsv};
 pub(crate) use value::{hex, literal, quoted_name, quoted_text, real, text};
 
 /// An output format.
@@ -26,14 +27,18 @@ pub(crate) enum Mode {
     /// A human-readable table with borders.
     Table,
     /// The same with Unicode borders.
+    #[value(alias = "qbox")]
     Box,
     /// Aligned columns.
+    #[value(alias = "columns")]
     Column,
     /// A Markdown table.
     Markdown,
     /// A value per line, with its name.
+    #[value(alias = "lines")]
     Line,
     /// Values separated by tabs; tabs and line breaks in them are escaped.
+    #[value(alias = "tabs", alias = "tab")]
     Tsv,
     /// Values separated by tabs, as go-dqlite's shell prints them.
     Tabular,
@@ -56,6 +61,14 @@ impl Mode {
     pub(crate) fn name(self) -> String {
         let value = self.to_possible_value();
         value.map_or_else(String::new, |value| value.get_name().to_owned())
+    }
+
+    /// Finds a mode by its name, or by the beginning of only one name.
+    pub(crate) fn abbreviated(name: &str) -> Option<Self> {
+        let modes = Self::value_variants().iter().copied();
+        let mut fitting = modes.filter(|mode| mode.name().starts_with(name));
+        let only = fitting.next().filter(|_| fitting.next().is_none());
+        Self::from_str(name, true).ok().or(only)
     }
 
     /// All names, for messages.
@@ -82,6 +95,7 @@ pub(crate) struct Style {
     pub(crate) width: Option<usize>,
     /// The widths of columns in tables; 0 and missing ones follow from the content.
     pub(crate) widths: Vec<usize>,
+    pub(crate) delimiters: Delimiters,
 }
 
 impl Style {
@@ -151,6 +165,7 @@ mod tests {
             table: "t".to_owned(),
             width,
             widths: Vec::new(),
+            delimiters: Delimiters::default(),
         };
         let names = ["id", "name", "id"].map(str::to_owned);
         let rows = [

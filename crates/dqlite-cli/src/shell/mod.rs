@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::ArgMatches;
-use dqlite_client::proto::sql;
+use dqlite_client::proto::sql::{self, StatementKind};
 
 pub(crate) use arguments::ShellArgs;
 
@@ -165,6 +165,9 @@ impl Shell {
     }
 
     fn run_piece(&mut self, piece: &Piece) -> Result<Flow> {
+        if self.settings.has_echo {
+            self.write(&piece.text)?;
+        }
         match piece.kind {
             Kind::Statement => self.run_sql(&piece.text).map(|()| Flow::Continue),
             Kind::Command => commands::run(self, &piece.text),
@@ -174,6 +177,12 @@ impl Shell {
     /// Runs a statement of the user and prints its result.
     fn run_sql(&mut self, sql: &str) -> Result<()> {
         self.check_danger(sql)?;
+        let kind = sql::statements(sql).next().map(|statement| statement.kind);
+        let has_plan = |kind: StatementKind| kind == StatementKind::Select || kind.counts_rows();
+        if self.settings.has_plans && kind.is_some_and(has_plan) {
+            let plan = commands::plan(self, sql)?;
+            self.write(&plan)?;
+        }
         let mut writer = self.output.start();
         let terminal = match &writer {
             output::Writer::Screen(_) => Some(output::terminal_size()),
@@ -256,13 +265,18 @@ impl Shell {
 
     /// Prints the text of a dot command.
     fn print(&mut self, text: &str) -> Result<()> {
+        self.write(text)?;
+        self.output.end_result()
+    }
+
+    /// Prints lines that belong to the next result.
+    fn write(&mut self, text: &str) -> Result<()> {
         let mut writer = self.output.start();
         writer.write_all(text.as_bytes())?;
         if !text.ends_with('\n') && !text.is_empty() {
             writer.write_all(b"\n")?;
         }
-        writer.finish()?;
-        self.output.end_result()
+        Ok(writer.finish()?)
     }
 }
 

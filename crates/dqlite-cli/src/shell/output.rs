@@ -55,7 +55,11 @@ impl Output {
     /// Writes further results to a new file.
     pub(crate) fn open_file(&mut self, path: &Path, is_once: bool) -> Result<()> {
         self.close_file()?;
-        let file = File::create_new(path).with_context(|| format!("write {}", path.display()))?;
+        let mut options = File::options();
+        options.append(true).create_new(!is_stream(path));
+        let file = options
+            .open(path)
+            .with_context(|| format!("write {}", path.display()))?;
         self.file = Some(OutputFile {
             path: path.to_owned(),
             writer: BufWriter::with_capacity(BUFFER_BYTES, file),
@@ -105,6 +109,14 @@ impl Output {
         }
         Ok(())
     }
+}
+
+/// Returns true for the files that exist, and lose nothing if they are written.
+pub(crate) fn is_stream(path: &Path) -> bool {
+    matches!(
+        path.to_str(),
+        Some("/dev/null" | "/dev/stdout" | "/dev/stderr")
+    )
 }
 
 /// Receives one result.

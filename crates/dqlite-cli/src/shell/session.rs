@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use dqlite_client::proto::sql::{self, Statement, StatementKind};
+use dqlite_client::proto::sql::{self, Statement, StatementKind, TokenKind, Tokens};
 use dqlite_client::{Config, Connection, Error, ErrorKind, Outcome, Retry, Row, connect};
 use tokio::runtime::Runtime;
 
@@ -13,7 +13,6 @@ use super::parameters::{Bound, Parameters};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::terminal_text::escaped_line;
 
-/// The time in which a locked database is tried again.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The measurements of the network, and the timeout of each.
@@ -22,6 +21,8 @@ const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection that is opened when it is needed.
 pub(crate) struct Session {
+    /// The time in which a locked database is tried again.
+    pub(crate) busy_timeout: Duration,
     config: Config,
     runtime: Runtime,
     interrupt: Interrupt,
@@ -87,6 +88,7 @@ impl Session {
             .enable_all()
             .build()?;
         Ok(Self {
+            busy_timeout: BUSY_TIMEOUT,
             config,
             runtime,
             interrupt,
@@ -203,6 +205,8 @@ impl Session {
         parameters: &Parameters,
         on_row: OnRow<'_>,
     ) -> Result<Done> {
+        let answer = self.take_busy_timeout(sql);
+        let sql = answer.as_deref().unwrap_or(sql);
         let Some(statement) = sql::statements(sql).next() else {
             return Ok(Done::default());
         };
@@ -232,6 +236,21 @@ impl Session {
                 Err(stop) => return Err(self.fail(stop, Some(statement.kind))),
             }
         }
+    }
+
+    /// Applies `PRAGMA busy_timeout`, which servers refuse. Returns a query with its result.
+    fn take_busy_timeout(&mut self, sql: &str) -> Option<String> {
+        let pragma = sql::statements(sql).next()?.pragma;
+        pragma.filter(|pragma| pragma.is("busy_timeout"))?;
+        let number = Tokens::new(sql.as_bytes()).find(|token| token.kind == TokenKind::Number);
+        if let Some(milliseconds) = number.and_then(|it| str::from_utf8(it.text).ok()?.parse().ok())
+        {
+            self.busy_timeout = Duration::from_millis(milliseconds);
+        }
+        Some(format!(
+            "SELECT {} AS timeout",
+            self.busy_timeout.as_millis()
+        ))
     }
 
     fn check(&self, statement: &Statement<'_>) -> Result<()> {
@@ -342,7 +361,7 @@ impl Session {
     fn may_repeat(&self, error: &Error, started: Instant) -> bool {
         let limit = match error.retry() {
             Retry::No => return false,
-            Retry::Here => BUSY_TIMEOUT,
+            Retry::Here => self.busy_timeout,
             Retry::Elsewhere | Retry::Transaction => self.config.connect_timeout,
         };
         self.transaction == Transaction::None

@@ -2,10 +2,11 @@
 
 use super::output::Size;
 use super::parameters::Parameters;
-use crate::format::{Mode, Style};
+use crate::format::{Delimiters, Mode, Style};
 
 /// The settings of a shell.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent switches")]
 pub(crate) struct Settings {
     pub(crate) mode: Mode,
     /// `None` for the default of the mode.
@@ -16,6 +17,11 @@ pub(crate) struct Settings {
     pub(crate) table: String,
     /// The widths of columns; 0 and missing ones follow from the content.
     pub(crate) widths: Vec<usize>,
+    pub(crate) delimiters: Delimiters,
+    /// Prints each statement and command before it runs.
+    pub(crate) has_echo: bool,
+    /// Prints the query plan before each statement.
+    pub(crate) has_plans: bool,
     /// Prints the time of each statement.
     pub(crate) has_timer: bool,
     /// Prints the number of rows.
@@ -26,13 +32,16 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) const fn new(mode: Mode, is_interactive: bool) -> Self {
+    pub(crate) fn new(mode: Mode, is_interactive: bool) -> Self {
         Self {
             mode,
             headers: None,
             null: None,
             table: String::new(),
             widths: Vec::new(),
+            delimiters: Delimiters::default(),
+            has_echo: false,
+            has_plans: false,
             has_timer: is_interactive,
             has_counts: is_interactive,
             keeps_going: false,
@@ -62,6 +71,7 @@ impl Settings {
             },
             width: terminal.map(|size| size.columns),
             widths: self.widths.clone(),
+            delimiters: self.delimiters.clone(),
         }
     }
 }

@@ -7,7 +7,7 @@ use dqlite_proto::sql::{self, Token, TokenKind, Tokens};
 pub(crate) enum Kind {
     /// SQL, with its `;`.
     Statement,
-    /// `.command` or `\command`, without the end of its line.
+    /// `.command`, `\command` or `# comment`, without the end of its line.
     Command,
 }
 
@@ -67,6 +67,9 @@ pub(crate) fn next(text: &[u8], is_end: bool) -> Next {
         return command(text, start, is_end);
     }
     let rest = text.get(start..).unwrap_or_default();
+    if rest.starts_with(b"#") {
+        return command(text, start, is_end);
+    }
     let Some(statement) = sql::statements(rest).next() else {
         let open = Open::Comment;
         return Next::More { start, open };
@@ -87,10 +90,15 @@ pub(crate) fn next(text: &[u8], is_end: bool) -> Next {
 
 /// A dot command ends with its line, or with a `;` outside of quotes.
 fn command(text: &[u8], start: usize, is_end: bool) -> Next {
+    // To these, a `;` is text.
+    const WHOLE_LINE: [&[u8]; 3] = [b"#", b".pri", b".sep"];
+    let rest = text.get(start..).unwrap_or_default();
+    let takes_line = WHOLE_LINE.iter().any(|name| rest.starts_with(name));
     let mut quote = None;
     for (at, byte) in text.iter().enumerate().skip(start) {
         let is_over = match (byte, quote) {
-            (b'\n', _) | (b';', None) => true,
+            (b'\n', _) => true,
+            (b';', None) => !takes_line,
             (b'\'' | b'"', None) => {
                 quote = Some(byte);
                 false

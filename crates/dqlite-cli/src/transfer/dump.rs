@@ -23,32 +23,27 @@ pub(crate) struct DumpFile {
 impl DumpFile {
     pub(crate) fn run(&self) -> Result<ExitStatus> {
         let mut out = BufWriter::new(io::stdout().lock());
-        write(&mut &Database::open(&self.file)?, None, &mut out)?;
+        write(&mut &Database::open(&self.file)?, &[], &mut out)?;
         out.flush()?;
         Ok(ExitStatus::Success)
     }
 }
 
-/// Writes the tables whose names match a pattern of LIKE, with all that belongs to them.
+/// Writes the tables whose names match a pattern of LIKE, with all that belongs to them. Without
+/// patterns, it writes all.
 ///
 /// If the rows of a table cannot be read, the rest is written first and the error names it.
 pub(crate) fn write(
     source: &mut impl Reader,
-    pattern: Option<&str>,
+    patterns: &[&str],
     out: &mut dyn Write,
 ) -> Result<()> {
-    let schema = Schema::read(source, pattern)?;
+    let schema = Schema::read(source, patterns.iter().copied())?;
     writeln!(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;")?;
     for table in &schema.tables {
         write_statement(&table.sql, out)?;
     }
-    for table in &schema.tables {
-        match &table.content {
-            Content::Rows => write_rows(source, table, out)?,
-            Content::Recovered(documents) => write_rows(&mut &*documents, table, out)?,
-            Content::None | Content::Unreadable => {}
-        }
-    }
+    write_tables(source, &schema, out)?;
     let objects = schema.indexes.iter().chain(&schema.others);
     for sql in schema
         .settings
@@ -58,12 +53,34 @@ pub(crate) fn write(
         write_statement(sql, out)?;
     }
     for (pragma, value) in schema.numbers {
-        if value != 0 && pattern.is_none() {
+        if value != 0 && patterns.is_empty() {
             writeln!(out, "PRAGMA {pragma}={value};")?;
         }
     }
     writeln!(out, "COMMIT;")?;
     schema.require_all_rows()
+}
+
+/// Writes only the INSERT statements of these tables.
+pub(crate) fn write_only_rows(
+    source: &mut impl Reader,
+    patterns: &[&str],
+    out: &mut dyn Write,
+) -> Result<()> {
+    let schema = Schema::read(source, patterns.iter().copied())?;
+    write_tables(source, &schema, out)?;
+    schema.require_all_rows()
+}
+
+fn write_tables(source: &mut impl Reader, schema: &Schema, out: &mut dyn Write) -> Result<()> {
+    for table in &schema.tables {
+        match &table.content {
+            Content::Rows => write_rows(source, table, out)?,
+            Content::Recovered(documents) => write_rows(&mut &*documents, table, out)?,
+            Content::None | Content::Unreadable => {}
+        }
+    }
+    Ok(())
 }
 
 fn write_statement(sql: &str, out: &mut dyn Write) -> io::Result<()> {

@@ -9,7 +9,6 @@ mod digest;
 pub(crate) mod dump;
 mod export;
 mod failure;
-mod formulas;
 mod fresh;
 mod full_text;
 mod incoming;

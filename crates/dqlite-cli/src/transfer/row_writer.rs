@@ -7,9 +7,8 @@ use std::path::Path;
 use clap::ValueEnum;
 use dqlite_proto::ValueRef;
 
-use super::formulas;
 use super::progress::counted;
-use crate::format::{self, Format, Mode, Record, Style};
+use crate::format::{self, Delimiters, Format, Mode, Record, Style, formulas};
 
 /// The formats of exported files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -105,6 +104,7 @@ impl RowWriter {
             table: String::new(),
             width: None,
             widths: Vec::new(),
+            delimiters: Delimiters::default(),
         };
         Self {
             json: mode.map(|mode| style(mode).start()),

@@ -103,12 +103,18 @@ impl Table {
 
 impl Schema {
     /// Reads all objects, or those of the tables whose names match a pattern of LIKE.
-    pub(super) fn read(source: &mut impl Reader, pattern: Option<&str>) -> Result<Self> {
+    pub(super) fn read<'p>(
+        source: &mut impl Reader,
+        patterns: impl IntoIterator<Item = &'p str>,
+    ) -> Result<Self> {
         let mut schema = Self::default();
-        let pattern = quoted_text(pattern.unwrap_or("%"));
+        let like = |pattern| format!("tbl_name LIKE {}", quoted_text(pattern));
+        let chosen = patterns.into_iter().map(like);
+        let chosen = chosen.reduce(|all, next| format!("{all} OR {next}"));
         let objects = format!(
             "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND {OF_USERS} \
-             AND tbl_name LIKE {pattern} ORDER BY type = 'trigger', rowid"
+             AND ({}) ORDER BY type = 'trigger', rowid",
+            chosen.as_deref().unwrap_or("true")
         );
         for [kind, name, sql] in source.text_rows(&objects)? {
             match kind.as_str() {

@@ -16,18 +16,27 @@ use crate::transfer::reader::{OnRow, Reader};
 const DEFAULT_DATABASE: &str = "db.bin";
 
 pub(super) fn dump(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    let is_address = |word: &String| word.contains(':') && Address::parse(word).is_ok();
+    let is_address = |word: &String| word.contains([':', '@', '/']) && Address::parse(word).is_ok();
     match call.words.as_slice() {
-        [address] if is_address(address) => {
+        [address] if address.contains(':') && is_address(address) => {
             cluster::dump_files(shell, address, DEFAULT_DATABASE)?;
         }
-        [address, database] => cluster::dump_files(shell, address, database)?,
-        _ => write(shell, call.at_most_one()?)?,
+        [address, database] if is_address(address) || shell.is_go_dqlite => {
+            cluster::dump_files(shell, address, database)?;
+        }
+        _ => {
+            // A dump keeps row ids and line breaks anyway.
+            let patterns = call.without(&["data-only", "newlines", "nosys", "preserve-rowids"]);
+            if patterns.iter().any(|word| word.starts_with("--")) {
+                return Err(call.usage());
+            }
+            write(shell, &patterns, call.has("data-only"))?;
+        }
     }
     Ok(Flow::Continue)
 }
 
-fn write(shell: &mut Shell, pattern: Option<&str>) -> Result<()> {
+fn write(shell: &mut Shell, patterns: &[&str], has_only_rows: bool) -> Result<()> {
     // All reads see the same state.
     let begins = shell.session.transaction() == Transaction::None;
     if begins {
@@ -35,14 +44,19 @@ fn write(shell: &mut Shell, pattern: Option<&str>) -> Result<()> {
     }
     let has_pager = std::mem::take(&mut shell.output.has_pager);
     let mut writer = shell.output.start();
-    let written = dump::write(&mut shell.session, pattern, &mut writer);
+    let written = if has_only_rows {
+        dump::write_only_rows(&mut shell.session, patterns, &mut writer)
+    } else {
+        dump::write(&mut shell.session, patterns, &mut writer)
+    };
     let finished = writer.finish();
     shell.output.has_pager = has_pager;
     if begins {
         shell.session.query("ROLLBACK")?;
     }
     written?;
-    Ok(finished?)
+    finished?;
+    shell.output.end_result()
 }
 
 impl Reader for Session {

@@ -2,8 +2,10 @@
 
 mod cluster;
 mod dump;
+mod names;
 mod reconfigure;
 mod schema;
+mod script;
 mod settings;
 mod transfer;
 
@@ -12,6 +14,8 @@ use anyhow::Result;
 use super::Shell;
 use super::split;
 use crate::cli::exit_status::ExitStatus;
+
+pub(super) use schema::plan;
 
 /// Whether the shell goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +28,7 @@ pub(super) enum Flow {
 pub(super) struct DotCommand {
     pub(super) name: &'static str,
     pub(super) arguments: &'static str,
+    /// Empty for a command of `sqlite3` that is accepted and has no effect.
     pub(super) help: &'static str,
     effect: Effect,
     run: fn(&mut Shell, &Call<'_>) -> Result<Flow>,
@@ -61,11 +66,13 @@ macro_rules! commands {
 commands! {
     "tables" "[PATTERN]" Reads schema::tables, "List tables and views";
     "schema" "[NAME]" Reads schema::schema, "Print the CREATE statements";
+    "fullschema" "" Reads schema::schema, "Print all CREATE statements";
     "indexes" "[TABLE]" Reads schema::indexes, "List indexes";
     "columns" "TABLE" Reads schema::columns, "List the columns of a table";
     "databases" "" Reads schema::databases, "Print the name of the open database";
     "explain" "STATEMENT" Reads schema::explain, "Print the query plan of a statement";
-    "dump" "[PATTERN]" Reads dump::dump, "Print the database as SQL";
+    "eqp" "on|off" Reads script::eqp, "Print the query plan before each statement";
+    "dump" "[--data-only] [PATTERN...]" Reads dump::dump, "Print the database as SQL";
     "import" "FILE [TABLE] [OPTIONS]" Writes transfer::import, "Run dqlite import";
     "backup" "FILE [OPTIONS]" Reads transfer::backup, "Run dqlite backup";
     "restore" "FILE [OPTIONS]" Writes transfer::restore, "Run dqlite restore";
@@ -74,6 +81,7 @@ commands! {
     "mode" "[MODE [TABLE]]" Reads settings::mode, "Set the output format";
     "headers" "on|off" Reads settings::headers, "Print the names of the columns";
     "null" "[TEXT]" Reads settings::null, "Set the text for NULL";
+    "separator" "COLUMN [ROW]" Reads script::separator, "Set the separators of list, csv and tsv";
     "width" "[WIDTH...]" Reads settings::width, "Set column widths; 0 fits the content";
     "timer" "on|off" Reads settings::timer, "Print the time of each statement";
     "changes" "on|off" Reads settings::changes, "Print the number of rows";
@@ -82,6 +90,10 @@ commands! {
     "pager" "on|off" Reads settings::pager, "Show long results in $PAGER";
     "param" "[set NAME VALUE | unset NAME]" Reads settings::param, "Set or list parameters";
     "bail" "on|off" Reads settings::bail, "Stop a script at its first error";
+    "echo" "on|off" Reads script::echo, "Print each statement before it runs";
+    "print" "TEXT..." Reads script::print, "Print a line";
+    "timeout" "MILLISECONDS" Reads script::timeout, "Set how long to retry a locked database";
+    "cd" "DIRECTORY" Reads script::cd, "Change the working directory";
     "show" "" Reads settings::show, "Print the settings";
     "use" "DATABASE" Reads settings::use_database, "Open another database";
     "connect" "TARGET [DATABASE]" Reads settings::connect, "Connect to another cluster";
@@ -96,46 +108,38 @@ commands! {
     "transfer" "[ADDRESS]" Writes cluster::transfer, "Transfer leadership to another voter";
     "reconfigure" "DIR CLUSTERYAML" Writes reconfigure::run, "Recover from quorum loss";
     "help" "[COMMAND]" Reads help, "Print this list";
-    "quit" "" Reads quit, "End the shell";
+    "quit" "[STATUS]" Reads quit, "End the shell";
+    "binary" "on|off" Reads script::ignore, "";
+    "crlf" "on|off" Reads script::ignore, "";
+    "log" "FILE|off" Reads script::ignore, "";
+    "progress" "STEPS" Reads script::ignore, "";
+    "prompt" "MAIN [CONTINUE]" Reads script::ignore, "";
+    "scanstats" "on|off" Reads script::ignore, "";
+    "stats" "on|off" Reads script::ignore, "";
+    "trace" "FILE|off" Reads script::ignore, "";
 }
 
-/// Other names.
-const ALIASES: [(&str, &str); 15] = [
-    ("d", "schema"),
-    ("dt", "tables"),
-    ("di", "indexes"),
-    ("l", "databases"),
-    ("c", "use"),
-    ("timing", "timer"),
-    ("i", "read"),
-    ("o", "output"),
-    ("q", "quit"),
-    ("?", "help"),
-    ("exit", "quit"),
-    ("role", "assign"),
-    ("nodes", "cluster"),
-    ("parameter", "param"),
-    ("indices", "indexes"),
-];
-
-/// Runs a line that begins with `.` or `\`.
+/// Runs a line that begins with `.` or `\`. One with `#` is a comment, as in `sqlite3`.
 pub(super) fn run(shell: &mut Shell, line: &str) -> Result<Flow> {
     let line = line.trim();
+    if line.starts_with('#') {
+        return Ok(Flow::Continue);
+    }
     let body = line.get(1..).unwrap_or_default();
     let (name, rest) = body.split_once(char::is_whitespace).unwrap_or((body, ""));
     if name == "x" && line.starts_with('\\') {
         return settings::toggle_line(shell);
     }
-    let command = find(name).map_err(|text| ExitStatus::Usage.error(text))?;
+    let command = find(name, line)?;
     if command.effect == Effect::Writes {
         shell
             .session
             .permit_write(format_args!(".{} writes", command.name))?;
     }
-    let takes_statement = matches!(command.name, "explain" | "watch");
+    let takes_text = matches!(command.name, "explain" | "watch" | "print");
     let words = match split::words(rest) {
         Ok(words) => words,
-        Err(_) if takes_statement => Vec::new(),
+        Err(_) if takes_text => Vec::new(),
         Err(text) => return Err(ExitStatus::Usage.error(text)),
     };
     let rest = rest.trim();
@@ -149,28 +153,14 @@ pub(super) fn run(shell: &mut Shell, line: &str) -> Result<Flow> {
     )
 }
 
-/// Finds a command by its name, an alias, or the beginning of only one name.
-fn find(name: &str) -> Result<&'static DotCommand, String> {
-    let lower = name.to_ascii_lowercase();
-    let full = ALIASES.iter().find(|(alias, _)| *alias == lower);
-    let full = full.map_or(lower.as_str(), |(_, full)| full);
-    if let Some(command) = COMMANDS.iter().find(|command| command.name == full) {
-        return Ok(command);
-    }
-    let mut matching = COMMANDS
-        .iter()
-        .filter(|command| command.name.starts_with(full));
-    if let (Some(command), None, false) = (matching.next(), matching.next(), full.is_empty()) {
-        return Ok(command);
-    }
-    let distance = |command: &&DotCommand| strsim::damerau_levenshtein(command.name, full);
-    let nearest = COMMANDS.iter().min_by_key(distance);
-    let nearest = nearest.filter(|command| distance(command) <= 2);
-    let hint = nearest.map_or_else(
-        || ".help lists the commands".to_owned(),
-        |command| format!("did you mean .{}?", command.name),
-    );
-    Err(format!("unknown command .{name}; {hint}"))
+/// `typed` has the name with its dot or backslash.
+fn find(name: &str, typed: &str) -> Result<&'static DotCommand> {
+    let found = if typed.starts_with('\\') {
+        names::after_backslash(name)
+    } else {
+        names::after_dot(name)
+    };
+    found.map_err(|text| ExitStatus::Usage.error(text))
 }
 
 impl Call<'_> {
@@ -180,6 +170,17 @@ impl Call<'_> {
             name, arguments, ..
         } = self.command;
         ExitStatus::Usage.error(format!("write .{name} {arguments}").trim_end())
+    }
+
+    /// The arguments without these options of `sqlite3`, which may have one dash or two.
+    fn without(&self, options: &[&str]) -> Vec<&str> {
+        let is_kept = |word: &&str| !options.iter().any(|option| is_option(word, option));
+        let words = self.words.iter().map(String::as_str);
+        words.filter(is_kept).collect()
+    }
+
+    fn has(&self, option: &str) -> bool {
+        self.words.iter().any(|word| is_option(word, option))
     }
 
     /// The only argument.
@@ -200,43 +201,39 @@ impl Call<'_> {
     }
 }
 
+fn is_option(word: &str, name: &str) -> bool {
+    word.starts_with('-') && word.trim_start_matches('-') == name
+}
+
 fn help(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let line = |command: &DotCommand| {
         let usage = format!(".{} {}", command.name, command.arguments);
         format!("{usage:36} {}\n", command.help)
     };
     let text = if let Some(name) = call.at_most_one()? {
-        let name = name.trim_start_matches(['.', '\\']);
-        line(find(name).map_err(|text| ExitStatus::Usage.error(text))?)
+        line(find(name.trim_start_matches(['.', '\\']), name)?)
     } else {
-        let lines: String = COMMANDS.iter().map(line).collect();
+        let listed = COMMANDS.iter().filter(|command| !command.help.is_empty());
+        let lines: String = listed.map(line).collect();
+        let ignored = COMMANDS.iter().filter(|command| command.help.is_empty());
+        let ignored: Vec<&str> = ignored.map(|command| command.name).collect();
+        let ignored = ignored.join(" .");
         format!(
             "{lines}\nAll other input is SQL, which ends with a semicolon. Ctrl-C ends a \
              statement, Ctrl-D the shell.\n\\d \\dt \\di \\l \\c \\x \\timing \\i \\o \\q work \
-             as in psql.\n"
+             as in psql.\nScripts for sqlite3 can use .exit .nullvalue .open .parameter .save, \
+             and without effect\n.{ignored}\n"
         )
     };
     shell.print(&text)?;
     Ok(Flow::Continue)
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the type of all commands")]
-fn quit(_: &mut Shell, _: &Call<'_>) -> Result<Flow> {
-    Ok(Flow::Quit)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn commands_are_found_by_name_alias_and_beginning() {
-        for (given, name) in [("tables", "tables"), ("DT", "tables"), ("sch", "schema")] {
-            assert_eq!(find(given).map(|command| command.name), Ok(name));
-        }
-        let reason = |name| find(name).map(|command| command.name).unwrap_err();
-        assert!(reason("tablesx").ends_with("did you mean .tables?"));
-        assert!(reason("xyzzy").ends_with(".help lists the commands"));
-        assert!(reason("co").contains("unknown"), "columns or connect");
+/// The exit statuses of the shell have fixed meanings, so each one but 0 becomes 1.
+fn quit(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
+    let status = call.at_most_one()?.map_or(Ok(0), str::parse::<i32>);
+    if status.map_err(|_| call.usage())? != 0 {
+        shell.failed = Some(ExitStatus::Failed);
     }
+    Ok(Flow::Quit)
 }

@@ -76,7 +76,12 @@ fn list(shell: &mut Shell, names: &[String]) -> Result<Flow> {
 }
 
 pub(super) fn schema(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    let filter = filter("tbl_name", call.at_most_one()?);
+    let name = match call.without(&["indent", "nosys"])[..] {
+        [] => None,
+        [name] => Some(name),
+        _ => return Err(call.usage()),
+    };
+    let filter = filter("tbl_name", name);
     let sql = format!(
         "SELECT sql FROM sqlite_master WHERE sql IS NOT NULL AND {filter} \
          ORDER BY tbl_name, type DESC, name"
@@ -86,7 +91,7 @@ pub(super) fn schema(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         text.push_str(&row.get::<String>(0)?);
         text.push_str(";\n");
     }
-    if let (true, Some(name)) = (text.is_empty(), call.at_most_one()?) {
+    if let (true, Some(name)) = (text.is_empty(), name) {
         return Err(ExitStatus::Failed.error(format!("no table {name}")));
     }
     shell.print(&text)?;
@@ -116,24 +121,35 @@ pub(super) fn databases(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 }
 
 pub(super) fn explain(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    if call.rest.is_empty() {
-        return Err(call.usage());
+    match call.rest {
+        "" => return Err(call.usage()),
+        // In `sqlite3`, these choose the layout of EXPLAIN.
+        "on" | "off" | "auto" => {}
+        sql => {
+            let plan = plan(shell, sql)?;
+            shell.print(&plan)?;
+        }
     }
-    let rows = shell
-        .session
-        .query(&format!("EXPLAIN QUERY PLAN {}", call.rest))?;
+    Ok(Flow::Continue)
+}
+
+/// The query plan of a statement, as a tree.
+pub(in crate::shell) fn plan(shell: &mut Shell, sql: &str) -> Result<String> {
+    let sql = format!("EXPLAIN QUERY PLAN {sql}");
     let mut steps = Vec::new();
-    for row in &rows {
-        steps.push(Step {
-            id: row.get(0)?,
-            parent: row.get(1)?,
-            text: row.get(3)?,
-        });
-    }
+    shell
+        .session
+        .run(&sql, &shell.settings.parameters, &mut |row| {
+            steps.push(Step {
+                id: row.get(0)?,
+                parent: row.get(1)?,
+                text: row.get(3)?,
+            });
+            Ok(())
+        })?;
     let mut text = "QUERY PLAN\n".to_owned();
     draw(&steps, 0, "", &mut text);
-    shell.print(&text)?;
-    Ok(Flow::Continue)
+    Ok(text)
 }
 
 /// A step of a query plan.

@@ -1,40 +1,47 @@
 //! Commands that change the settings, the input or the output.
 
+use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use clap::ValueEnum as _;
 
 use super::super::arguments::on_or_off;
+use super::super::output::is_stream;
+use super::super::parameters::Parameters;
 use super::super::source::Source;
 use super::super::{MAX_NESTED_FILES, Shell};
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::{ClusterArgs, Words};
-use crate::format::{Mode, text};
+use crate::format::{Delimiters, Mode, text};
 
 /// Waits are this long, so that Ctrl-C ends them at once.
 const WAIT_STEP: Duration = Duration::from_millis(50);
 
 pub(super) fn mode(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    let (name, table) = match call.words.as_slice() {
-        [] => {
-            let text = format!("{}\nmodes: {}", shell.settings.mode.name(), Mode::names());
-            return shell.print(&text).map(|()| Flow::Continue);
-        }
-        [name] => (name, None),
-        [name, table] => (name, Some(table)),
-        _ => return Err(call.usage()),
+    let Some((name, options)) = call.words.split_first() else {
+        let text = format!("{}\nmodes: {}", shell.settings.mode.name(), Mode::names());
+        return shell.print(&text).map(|()| Flow::Continue);
     };
-    let Ok(mode) = Mode::from_str(name, true) else {
+    let Some(mode) = Mode::abbreviated(name) else {
         let text = format!("unknown mode {name:?}; modes: {}", Mode::names());
         return Err(ExitStatus::Usage.error(text));
     };
-    shell.settings.mode = mode;
-    if let Some(table) = table {
-        shell.settings.table.clone_from(table);
+    let mut settings = shell.settings.clone();
+    (settings.mode, settings.delimiters) = (mode, Delimiters::default());
+    let mut options = options.iter();
+    while let Some(option) = options.next() {
+        match option.as_str() {
+            "--keep-formulas" => settings.delimiters.keeps_formulas = true,
+            // These of `sqlite3` only arrange the cells of tables.
+            "--quote" | "--noquote" | "--ww" => {}
+            "--wrap" | "--wordwrap" => drop(options.next()),
+            unknown if unknown.starts_with("--") => return Err(call.usage()),
+            table => table.clone_into(&mut settings.table),
+        }
     }
+    shell.settings = settings;
     Ok(Flow::Continue)
 }
 
@@ -48,7 +55,7 @@ pub(super) fn toggle_line(shell: &mut Shell) -> Result<Flow> {
     Ok(Flow::Continue)
 }
 
-fn switch(call: &Call<'_>, current: bool) -> Result<bool> {
+pub(super) fn switch(call: &Call<'_>, current: bool) -> Result<bool> {
     match call.at_most_one()? {
         None => Ok(!current),
         Some(word) => on_or_off(word).map_err(|text| ExitStatus::Usage.error(text)),
@@ -67,7 +74,9 @@ pub(super) fn null(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 }
 
 pub(super) fn width(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    let widths = call.words.iter().map(|word| word.parse());
+    // A negative width means the same, and aligns to the right in `sqlite3`.
+    let widths = call.words.iter();
+    let widths = widths.map(|word| word.parse().map(isize::unsigned_abs));
     shell.settings.widths = widths.collect::<Result<_, _>>().map_err(|_| call.usage())?;
     Ok(Flow::Continue)
 }
@@ -93,25 +102,37 @@ pub(super) fn pager(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 }
 
 pub(super) fn output(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    match call.at_most_one()? {
-        None | Some("stdout") => shell.output.close_file()?,
-        Some(path) => to_file(shell, path, false)?,
+    match call.at_most_one() {
+        Ok(None | Some("stdout")) => shell.output.close_file()?,
+        _ => to_file(shell, call, false)?,
     }
     Ok(Flow::Continue)
 }
 
 pub(super) fn once(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    to_file(shell, call.one()?, true)?;
+    to_file(shell, call, true)?;
     Ok(Flow::Continue)
 }
 
-fn to_file(shell: &mut Shell, path: &str, is_once: bool) -> Result<()> {
-    let path = Path::new(path);
-    if path.exists() {
+fn to_file(shell: &mut Shell, call: &Call<'_>, is_once: bool) -> Result<()> {
+    let path = Path::new(match call.without(&["bom"])[..] {
+        ["off"] => "/dev/null",
+        ["stderr"] => "/dev/stderr",
+        [path] if path.starts_with('|') => {
+            return Err(ExitStatus::Usage.error("the shell runs no programs; name a file"));
+        }
+        [path] if !path.starts_with('-') => path,
+        _ => return Err(call.usage()),
+    });
+    if path.exists() && !is_stream(path) {
         let text = format!("{} exists and is not overwritten", path.display());
         return Err(ExitStatus::Unsafe.error(text));
     }
-    shell.output.open_file(path, is_once)
+    shell.output.open_file(path, is_once)?;
+    if call.has("bom") {
+        shell.output.start().write_all("\u{feff}".as_bytes())?;
+    }
+    Ok(())
 }
 
 pub(super) fn param(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
@@ -126,6 +147,8 @@ pub(super) fn param(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
             shell.print(&lines)?;
         }
         ["set", name, value] => shell.settings.parameters.set(name, value),
+        ["init"] => {}
+        ["clear"] => shell.settings.parameters = Parameters::new(),
         ["unset", name] => {
             if !shell.settings.parameters.unset(name) {
                 return Err(ExitStatus::Failed.error(format!("no parameter {name}")));

@@ -12,26 +12,50 @@ use anyhow::{Context as _, Result};
 
 use super::super::Shell;
 use super::super::session::Transaction;
-use super::{Call, Flow};
+use super::{Call, Flow, is_option};
 use crate::cli::exit_status::ExitStatus;
 
 pub(super) fn import(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    let (file, options) = file(call)?;
-    let mut args = vec![file.to_owned()];
-    match options {
-        [table, options @ ..] if !table.starts_with('-') => {
-            args.extend(["--table".to_owned(), table.clone()]);
-            args.extend_from_slice(options);
-        }
-        options => args.extend_from_slice(options),
+    let column = shell.settings.delimiters.column.as_deref();
+    let args = import_arguments(&call.words, column).ok_or_else(|| call.usage())?;
+    run(shell, call, args)
+}
+
+/// Translates `[OPTIONS] FILE [TABLE] [OPTIONS]`. The first options are those of `sqlite3`.
+fn import_arguments(mut words: &[String], mut separator: Option<&str>) -> Option<Vec<String>> {
+    let mut args = vec!["--detect-header".to_owned()];
+    loop {
+        words = match words {
+            [option, rest @ ..] if is_option(option, "v") => rest,
+            [option, rest @ ..] if is_option(option, "csv") => {
+                separator = Some(",");
+                rest
+            }
+            [option, main, rest @ ..] if is_option(option, "schema") && main == "main" => rest,
+            [option, lines, rest @ ..] if is_option(option, "skip") => {
+                args.push(format!("--skip={lines}"));
+                rest
+            }
+            _ => break,
+        };
     }
-    // The shell of sqlite3 names the format so.
-    let args = args.into_iter().map(|word| match word.as_str() {
+    let (file, mut options) = words.split_first().filter(|it| !it.0.starts_with('-'))?;
+    args.push(file.clone());
+    if let Some((table, rest)) = options.split_first().filter(|it| !it.0.starts_with('-')) {
+        args.push(format!("--table={table}"));
+        options = rest;
+    }
+    args.extend(options.iter().map(|word| match word.as_str() {
         "--csv" => "--format=csv".to_owned(),
         "--jsonl" => "--format=jsonl".to_owned(),
-        _ => word,
-    });
-    run(shell, call, args.collect())
+        _ => word.clone(),
+    }));
+    let lacks = |option: &str| !args.iter().any(|word| word.starts_with(option));
+    let format = (separator.is_some() && lacks("--format")).then(|| "--format=csv".to_owned());
+    let separator = separator.filter(|_| lacks("--separator"));
+    args.extend(format);
+    args.extend(separator.map(|it| format!("--separator={it}")));
+    Some(args)
 }
 
 pub(super) fn backup(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
@@ -45,8 +69,8 @@ pub(super) fn backup(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 }
 
 pub(super) fn restore(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    file(call)?;
-    run(shell, call, call.words.clone())
+    let (file, options) = file(call)?;
+    run(shell, call, [&[file.to_owned()], options].concat())
 }
 
 pub(super) fn status(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
@@ -71,6 +95,10 @@ pub(super) fn status(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 
 fn file<'c>(call: &'c Call<'_>) -> Result<(&'c str, &'c [String])> {
     match call.words.as_slice() {
+        // `sqlite3` takes the name of a schema first.
+        [main, file, options @ ..] if main == "main" && !file.starts_with('-') => {
+            Ok((file, options))
+        }
         [file, options @ ..] if !file.starts_with('-') => Ok((file, options)),
         _ => Err(call.usage()),
     }

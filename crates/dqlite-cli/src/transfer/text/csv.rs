@@ -12,8 +12,8 @@ use super::options::{BadRows, FileFormat, Switch, TextOptions};
 use super::records::{Field, Parser, Record};
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
+use crate::format::formulas;
 use crate::transfer::failure::{Failure, Result};
-use crate::transfer::formulas;
 use crate::transfer::input::Input;
 use crate::transfer::progress::{Progress, counted};
 
@@ -61,7 +61,7 @@ impl<'a> CsvFile<'a> {
         if encoding != UTF_8 {
             progress.note(&decode::describe(input, encoding, &sample));
         }
-        for note in dialect.notes(options) {
+        for note in dialect.notes() {
             progress.note(&note);
         }
         let has_escapes = match options.escapes {
@@ -151,6 +151,10 @@ impl<'a> CsvFile<'a> {
 }
 
 impl RowFile for CsvFile<'_> {
+    fn has_header(&self) -> bool {
+        self.dialect.has_header
+    }
+
     fn header(&self) -> &[String] {
         &self.dialect.header
     }

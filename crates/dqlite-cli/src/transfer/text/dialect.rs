@@ -18,6 +18,7 @@ pub(super) struct Dialect {
     pub(super) syntax: Syntax,
     /// The names of the columns; some may be empty.
     pub(super) header: Vec<String>,
+    pub(super) has_header: bool,
     pub(super) width: usize,
     /// The line where the first row of values may begin.
     pub(super) first_line: u64,
@@ -51,11 +52,12 @@ impl Dialect {
                 skips_blanks: has_blanks(&records),
             },
             header: vec![String::new(); width],
+            has_header: has_header(&records, options, existing),
             width,
             first_line: skipped + 1,
             above: Vec::new(),
         };
-        if options.no_header {
+        if !dialect.has_header {
             return Ok(dialect);
         }
         let is_title = |record: &&Record| {
@@ -83,13 +85,13 @@ impl Dialect {
     }
 
     /// Says how the header was found, if that may be wrong.
-    pub(super) fn notes(&self, options: &TextOptions) -> Vec<String> {
+    pub(super) fn notes(&self) -> Vec<String> {
         let above = self
             .above
             .iter()
             .map(|title| format!("left out, above the header: {title}"));
         let nameless = self.header.iter().filter(|name| name.is_empty()).count();
-        let doubt = (nameless > 0 && !options.no_header).then(|| {
+        let doubt = (nameless > 0 && self.has_header).then(|| {
             format!(
                 "line {0} is read as the header, and {nameless} of its names are empty. If the \
                  names are below it, use --skip {0}",
@@ -121,6 +123,16 @@ fn detect(sample: &str, format: FileFormat, has_quotes: bool, existing: &[Target
     candidates
         .find(gives_names)
         .unwrap_or_else(|| likeliest(sample, has_quotes))
+}
+
+fn has_header(records: &[Record], options: &TextOptions, existing: &[TargetColumn]) -> bool {
+    if options.no_header || !options.detect_header || existing.is_empty() {
+        return !options.no_header;
+    }
+    // A header with a wrong name must not become a row. A title may stand above a header.
+    let mut first = records.iter().take(1).flat_map(|record| &record.fields);
+    first.any(|field| TargetColumn::find(existing, field.text.trim()).is_some())
+        || records.iter().any(|record| names_columns(record, existing))
 }
 
 fn names_columns(record: &Record, existing: &[TargetColumn]) -> bool {

@@ -85,6 +85,9 @@ pub(in crate::transfer) struct TextOptions {
     /// The first row contains values, not names.
     #[arg(long)]
     pub(super) no_header: bool,
+    /// The first row contains values if the table exists and the file names none of its columns.
+    #[arg(long)]
+    pub(super) detect_header: bool,
     /// What to do with rows of another length, and with those that the table refuses.
     #[arg(long, value_enum, default_value_t = BadRows::Stop)]
     pub(in crate::transfer) on_bad_row: BadRows,

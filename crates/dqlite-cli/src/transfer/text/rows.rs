@@ -65,6 +65,11 @@ pub(super) trait RowFile {
     /// The names of the columns. They can be empty or equal.
     fn header(&self) -> &[String];
 
+    /// Returns false if the values belong to the columns by their position.
+    fn has_header(&self) -> bool {
+        true
+    }
+
     /// The field separator, if the format has one.
     fn separator(&self) -> Option<char>;
 

@@ -34,7 +34,9 @@ impl Loader<'_> {
         let names = unique_names(file.header());
         let targets = match self.existing {
             [] => Vec::new(),
-            all if self.options.no_header => target::by_position(&self.name, all, names.len())?,
+            all if self.options.no_header || !file.has_header() => {
+                target::by_position(&self.name, all, names.len())?
+            }
             all => target::by_name(&self.name, all, &names)?,
         };
         let is_generated = |at: &usize| targets.get(*at).is_some_and(|target| target.is_generated);

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 /// Puts an apostrophe in front of a formula.
-pub(super) fn escape(text: &str) -> Cow<'_, str> {
+pub(crate) fn escape(text: &str) -> Cow<'_, str> {
     if is_formula(text.trim_start_matches('\'')) && text.parse::<f64>().is_err() {
         Cow::Owned(format!("'{text}"))
     } else {
@@ -16,7 +16,7 @@ pub(super) fn escape(text: &str) -> Cow<'_, str> {
 }
 
 /// Removes the apostrophe again.
-pub(super) fn unescape(text: &str) -> &str {
+pub(crate) fn unescape(text: &str) -> &str {
     match text.strip_prefix('\'') {
         Some(rest) if is_formula(rest.trim_start_matches('\'')) => rest,
         _ => text,
