@@ -29,7 +29,10 @@ Requests and their fields (those with a value may be left out)::
     QUERY_SQL   sql, params=[]                  WEIGHT      weight
     POSITION    index=0, max_age_ms=0, timeout_ms=0
     BARRIER     -                               STATUS      commit_timeout_ms=0
-    BACKED_UP   name
+    BACKED_UP   name                            DATABASES   -
+    DROP_DATABASE  name
+    COPY_DATABASE  source, name, replace=0
+    RESTORE        name, replace=0, bytes, checksum=0, pages=[]
 
 Replies and their fields::
 

@@ -102,6 +102,7 @@ pub mod capability;
 pub mod capture;
 pub mod capture_text;
 pub mod database_name;
+pub mod databases_reply;
 mod decode_error;
 pub mod encoding;
 pub mod error;

@@ -2,6 +2,9 @@
 
 use std::collections::VecDeque;
 
+/// An entry that counts with this size exceeds all limits, so it leaves the log soon.
+pub(crate) const UNWANTED_ENTRY_BYTES: u64 = 1 << 44;
+
 /// The limits of the log. Raft itself counts only entries, whatever their size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {

@@ -75,6 +75,11 @@ pub trait StateMachine: Send + Sync {
     fn check(&self, entry: &[u8]) -> io::Result<()>;
     /// Applies a committed entry completely, or not at all.
     fn apply(&self, entry: &[u8]) -> io::Result<()>;
+    /// Returns false for an entry that upstream nodes cannot apply. A snapshot replaces it at once,
+    /// so that neither a new member nor an older program gets it.
+    fn is_portable(&self, _entry: &[u8]) -> bool {
+        true
+    }
     /// The current state. This must be fast.
     fn snapshot(&self) -> Arc<dyn Snapshot>;
     /// Reads and checks a snapshot, without changing the current state.

@@ -15,6 +15,8 @@ pub(crate) enum Outcome {
     Committed,
     Unknown,
     Refused,
+    /// The entry is committed, but the database that it copies was deleted before.
+    NoSource,
 }
 
 impl Commit {
@@ -29,6 +31,7 @@ impl Commit {
             Outcome::Committed => Ok(()),
             Outcome::Unknown => Err(Error::LeadershipLost),
             Outcome::Refused => Err(Error::NotLeader),
+            Outcome::NoSource => Err(Error::NoDatabase),
         }
     }
 

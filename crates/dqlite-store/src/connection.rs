@@ -93,6 +93,12 @@ impl Connection {
         is_closed(self.write_lock.as_deref())
     }
 
+    /// Returns true if the database was deleted since the opening. No statement can read it then,
+    /// nor a new database of the same name.
+    pub fn is_dropped(&self) -> bool {
+        lock(&self.view).is_dropped()
+    }
+
     /// Returns true while the connection holds the write lock.
     ///
     /// `PRAGMA optimize` reads before it writes, and can fail with `SQLITE_BUSY_SNAPSHOT` outside

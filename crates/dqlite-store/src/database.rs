@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use crate::commit::{Commit, Outcome};
 use crate::error::Error;
 use crate::format::FormatError;
 use crate::format::entry::{Entry, Frames};
+use crate::header;
 use crate::host::Host;
 use crate::readers::Readers;
 use crate::state::{PAGE_BYTES, State};
@@ -36,6 +38,8 @@ pub(crate) struct Database {
     pub(crate) readers: Readers,
     blank: State,
     history: Mutex<History>,
+    /// How often the database was deleted. It changes under the lock of the history.
+    deletions: AtomicU64,
 }
 
 /// Whether a database exists.
@@ -54,8 +58,6 @@ pub(crate) struct Version {
     pub(crate) state: State,
     /// Never used for two states of a database.
     pub(crate) number: u64,
-    /// How often the database was deleted. Its schema versions then begin anew.
-    pub(crate) deletions: u64,
     /// `None` if the state is committed.
     pub(crate) commit: Option<Commit>,
 }
@@ -74,6 +76,8 @@ pub(crate) struct Published {
 /// The transactions of one entry.
 struct Batch {
     changes: Changes,
+    /// If set, the entry has no pages, and names the database whose committed pages it takes.
+    source: Option<Vec<u8>>,
     number: u64,
     transactions: u64,
     commit: Commit,
@@ -98,7 +102,6 @@ struct History {
     committed: State,
     committed_number: u64,
     last_number: u64,
-    deletions: u64,
     proposed: Option<Arc<Batch>>,
     queued: VecDeque<Batch>,
     /// That of the present leadership, once a connection has asked for it.
@@ -127,6 +130,7 @@ impl History {
         } else {
             self.queued.push_back(Batch {
                 changes,
+                source: None,
                 number,
                 transactions: 1,
                 commit: Commit::default(),
@@ -148,7 +152,6 @@ impl History {
                 .map_or(&self.committed, |batch| &batch.changes.state)
                 .clone(),
             number: batch.map_or(self.committed_number, |batch| batch.number),
-            deletions: self.deletions,
             commit: batch.map(|batch| batch.commit.clone()),
         }
     }
@@ -177,7 +180,6 @@ impl Database {
             committed: blank.clone(),
             committed_number: 0,
             last_number: 0,
-            deletions: 0,
             proposed: None,
             queued: VecDeque::new(),
             write_lock: None,
@@ -187,6 +189,7 @@ impl Database {
             readers: Readers::default(),
             blank: blank.clone(),
             history: Mutex::new(history),
+            deletions: AtomicU64::new(0),
         }
     }
 
@@ -194,6 +197,11 @@ impl Database {
     pub(crate) fn state(&self, presence: Presence) -> Option<State> {
         let history = lock(&self.history);
         (history.presence >= presence).then(|| history.committed.clone())
+    }
+
+    /// How often the database was deleted. Read it after a version, to know whose that is.
+    pub(crate) fn deletions(&self) -> u64 {
+        self.deletions.load(Ordering::Acquire)
     }
 
     /// What readers see.
@@ -207,10 +215,10 @@ impl Database {
         history.version(history.batches().next_back())
     }
 
-    /// Returns the write lock of the present leadership.
-    pub(crate) fn open_for_writing(&self) -> Arc<WriteLock> {
+    /// Returns the write lock of the present leadership, and makes the database so present.
+    pub(crate) fn open_for_writing(&self, presence: Presence) -> Arc<WriteLock> {
         let mut history = lock(&self.history);
-        history.presence = history.presence.max(Presence::Opened);
+        history.presence = history.presence.max(presence);
         Arc::clone(history.write_lock.get_or_insert_default())
     }
 
@@ -249,6 +257,24 @@ impl Database {
         })
     }
 
+    /// Queues an entry that shares itself with no other: the caller holds `write_lock` from a
+    /// committed tip until the outcome.
+    pub(crate) fn publish_alone(
+        &self,
+        (changes, source): (Changes, Option<Vec<u8>>),
+        write_lock: &WriteLock,
+    ) -> Result<Commit, Error> {
+        let mut history = lock(&self.history);
+        if write_lock.is_closed() {
+            return Err(Error::NotLeader);
+        }
+        assert!(history.batches().next().is_none(), "the tip is committed");
+        let number = history.next_number();
+        let batch = history.enqueue(changes, number, Instant::now());
+        batch.source = source;
+        Ok(batch.commit.clone())
+    }
+
     /// Ends the wait for more transactions. Returns true if that makes an entry ready.
     pub(crate) fn release(&self) -> bool {
         let mut history = lock(&self.history);
@@ -276,7 +302,10 @@ impl Database {
         let batch = Arc::new(history.queued.pop_front()?);
         history.proposed = Some(Arc::clone(&batch));
         drop(history);
-        Some(Entry::new(&self.name, batch.changes.pages()))
+        Some(match &batch.source {
+            Some(source) => Entry::reference(&self.name, source),
+            None => Entry::new(&self.name, batch.changes.pages()),
+        })
     }
 
     /// Commits the proposed batch if this is its entry, and returns its number of transactions.
@@ -291,16 +320,38 @@ impl Database {
             return None;
         }
         let state = &batch.changes.state;
+        let kept = (header::page_count(state.first_page()) > 0).then_some(state);
         let mut history = lock(&self.history);
         // Another thread may have ended the leadership meanwhile.
         history.proposed.take()?;
-        history.presence = Presence::Stored;
-        history.committed_number = batch.number;
-        let before = mem::replace(&mut history.committed, state.clone());
+        let change = self.commit(&mut history, kept.cloned(), batch.number);
         drop(history);
         batch.commit.end(Outcome::Committed);
-        self.limit_readers(&before, state, batch.changes.numbers.len(), host);
+        self.limit_readers(change, batch.changes.numbers.len(), host);
         Some(batch.transactions)
+    }
+
+    /// Applies an entry that gives this database the pages of `source`, if that still exists.
+    pub(crate) fn apply_reference(&self, source: Option<State>, host: &dyn Host) {
+        let mut history = lock(&self.history);
+        let own = history.proposed.take_if(|batch| batch.source.is_some());
+        let _abandoned = own.is_none().then(|| history.abandon());
+        let change = source.map(|source| {
+            let (state, number) = (
+                replacing(&source, &history.committed),
+                history.next_number(),
+            );
+            self.commit(&mut history, Some(state), number)
+        });
+        drop(history);
+        if let Some(batch) = own {
+            let outcome = change.as_ref().map(|_| Outcome::Committed);
+            batch.commit.end(outcome.unwrap_or(Outcome::NoSource));
+        }
+        if let Some(change) = change {
+            let new_pages = change.after.page_count() as usize;
+            self.limit_readers(change, new_pages, host);
+        }
     }
 
     /// Applies the entry of another leader, or of an earlier leadership.
@@ -316,22 +367,36 @@ impl Database {
 
     /// Commits a state that no writer here has made; `None` deletes the database.
     pub(crate) fn replace(&self, state: Option<State>, new_pages: usize, host: &dyn Host) {
-        let presence = if state.is_some() {
-            Presence::Stored
-        } else {
-            Presence::Absent
-        };
-        let state = state.unwrap_or_else(|| self.blank.clone());
         let mut history = lock(&self.history);
         let _abandoned = history.abandon();
-        if history.presence == Presence::Stored && presence == Presence::Absent {
-            history.deletions += 1;
-        }
-        history.presence = presence;
-        history.committed_number = history.next_number();
-        let before = mem::replace(&mut history.committed, state.clone());
+        let number = history.next_number();
+        let change = self.commit(&mut history, state, number);
         drop(history);
-        self.limit_readers(&before, &state, new_pages, host);
+        self.limit_readers(change, new_pages, host);
+    }
+
+    /// Deletes the database, but keeps its write lock, whose holder has nothing uncommitted.
+    pub(crate) fn forget(&self, host: &dyn Host) {
+        let mut history = lock(&self.history);
+        let number = history.next_number();
+        let change = self.commit(&mut history, None, number);
+        drop(history);
+        self.limit_readers(change, 0, host);
+    }
+
+    /// Commits the state of a snapshot. That hides a deletion if the database was created again.
+    pub(crate) fn restore(&self, state: Option<&State>, host: &dyn Host) {
+        let before = self.committed().state;
+        if state
+            .is_some_and(|it| header::reuses_schema_version(before.first_page(), it.first_page()))
+        {
+            self.replace(None, 0, host);
+        }
+        self.replace(
+            state.cloned(),
+            state.map_or(0, State::page_count) as usize,
+            host,
+        );
     }
 
     /// Forgets what is not committed. If raft commits it after all, it arrives as a foreign entry.
@@ -339,8 +404,45 @@ impl Database {
         let _abandoned = lock(&self.history).abandon();
     }
 
-    fn limit_readers(&self, before: &State, after: &State, new_pages: usize, host: &dyn Host) {
+    /// Sets the committed state; `None` deletes the database.
+    fn commit(&self, history: &mut History, state: Option<State>, number: u64) -> Change {
+        let is_deleted = state.is_none() && history.presence == Presence::Stored;
+        if is_deleted {
+            self.deletions.fetch_add(1, Ordering::Release);
+        }
+        history.presence = match state {
+            Some(_) => Presence::Stored,
+            None => Presence::Absent,
+        };
+        history.committed_number = number;
+        let after = state.unwrap_or_else(|| self.blank.clone());
+        Change {
+            before: mem::replace(&mut history.committed, after.clone()),
+            after,
+            is_deleted,
+        }
+    }
+
+    #[expect(clippy::needless_pass_by_value, reason = "it frees the old pages")]
+    fn limit_readers(&self, change: Change, new_pages: usize, host: &dyn Host) {
+        let Change { before, after, .. } = &change;
+        if change.is_deleted {
+            return self.readers.expire();
+        }
         let removed_pages = before.page_count().saturating_sub(after.page_count()) as usize;
         self.readers.limit(new_pages + removed_pages, after, host);
     }
+}
+
+/// `new` as the successor of `before`.
+pub(crate) fn replacing(new: &State, before: &State) -> State {
+    let first = header::replacing(new.first_page(), new.page_count(), before.first_page());
+    new.with([(1, first)].into_iter(), new.page_count())
+}
+
+/// A step of the committed state. The old one is freed with it, after the lock.
+struct Change {
+    before: State,
+    after: State,
+    is_deleted: bool,
 }

@@ -18,7 +18,22 @@ pub enum Error {
     /// Explains `SQLITE_FULL`: see [`Host::may_grow`](crate::Host::may_grow).
     #[error("databases may not grow now, and the transaction was rolled back; delete data")]
     GrowthForbidden,
-    /// The reader kept too many old pages in memory, or its database was deleted.
+    /// The database was deleted after the connection was opened.
+    #[error("the database was dropped")]
+    Dropped,
+    /// The original of a copy, or the database to delete, does not exist.
+    #[error("the database does not exist")]
+    NoDatabase,
+    /// The database has a schema, and may not be replaced.
+    #[error("the database is not empty")]
+    NotEmpty,
+    /// The write lock for a change of a whole database was not free in time.
+    #[error("database is locked")]
+    Busy,
+    /// The file for a restore cannot be used.
+    #[error("{0}")]
+    BadFile(&'static str),
+    /// The reader kept too many old pages in memory.
     #[error("the state that the statement was reading is gone; run it again")]
     StateExpired,
     /// The transaction has read a state that is no longer the newest, and cannot write.

@@ -22,6 +22,7 @@ const PAYLOAD_FRACTIONS: Range<usize> = 21..24;
 const CHANGE_COUNTER: usize = 24;
 const PAGE_COUNT: usize = 28;
 const SCHEMA_VERSION: usize = 40;
+const TEXT_ENCODING: usize = 56;
 /// SQLite believes the page count only if this field equals the change counter.
 const VERSION_VALID_FOR: usize = 92;
 const SQLITE_VERSION: usize = 96;
@@ -48,6 +49,51 @@ pub(crate) fn blank() -> Page {
     );
     stamp(&mut page, FORMAT_WAL, 1);
     Arc::new(page)
+}
+
+/// A blank first page that claims this size. With 0, it deletes the database.
+pub(crate) fn blank_of(page_count: u32) -> Page {
+    let mut page = blank();
+    set_field(Arc::<Bytes>::make_mut(&mut page), PAGE_COUNT, page_count);
+    page
+}
+
+/// Checks the first page of a file with so many pages.
+pub(crate) fn check_file(first: &Bytes, pages: u32) -> Result<(), &'static str> {
+    let knows_size = change_counter(first) == field(first, VERSION_VALID_FOR);
+    if !first.starts_with(MAGIC) {
+        Err("the file is not a SQLite database")
+    } else if !has_our_page_size(first) {
+        Err("the page size of the file is not 4096")
+    } else if field(first, TEXT_ENCODING) > 1 {
+        Err("the encoding of the file is not UTF-8")
+    } else if knows_size && ![0, pages].contains(&page_count(first)) {
+        Err("the file has another size than its header says")
+    } else {
+        Ok(())
+    }
+}
+
+/// The first page of a file that replaces a database. Its schema version is new to all connections.
+pub(crate) fn replacing(first: &Bytes, page_count: u32, before: &Bytes) -> Page {
+    let mut page = stored(first, before);
+    let bytes = Arc::<Bytes>::make_mut(&mut page);
+    let version = field(first, SCHEMA_VERSION).max(field(before, SCHEMA_VERSION));
+    set_field(bytes, SCHEMA_VERSION, version.wrapping_add(1));
+    set_field(bytes, PAGE_COUNT, page_count);
+    page
+}
+
+/// Returns true if `sqlite_schema` has a row.
+pub(crate) fn has_schema(first: &Bytes) -> bool {
+    let (kind, cells) = (first[SCHEMA_TABLE.start], &first[SCHEMA_TABLE][3..5]);
+    kind != EMPTY_TABLE[0] || cells != [0, 0]
+}
+
+/// Returns true if one schema version stands for two schemas, as after a database was created anew.
+pub(crate) fn reuses_schema_version(one: &Bytes, other: &Bytes) -> bool {
+    field(one, SCHEMA_VERSION) == field(other, SCHEMA_VERSION)
+        && one[SCHEMA_TABLE.start..] != other[SCHEMA_TABLE.start..]
 }
 
 /// The size of the database in pages. Upstream writes 0 to delete a database.

@@ -22,6 +22,7 @@ mod commit;
 mod connection;
 mod database;
 mod error;
+mod exclusive;
 mod format;
 mod header;
 mod host;
@@ -34,6 +35,7 @@ mod sync;
 mod temp_directory;
 mod transaction;
 mod upgrade;
+mod upload;
 mod vfs;
 mod view;
 mod write_lock;
@@ -42,8 +44,9 @@ pub use rusqlite;
 
 pub use crate::connection::Connection;
 pub use crate::error::Error;
+pub use crate::exclusive::{IfExists, Target, Transfer};
 pub use crate::format::FormatError;
-pub use crate::format::entry::{Entry, check_entry};
+pub use crate::format::entry::{Entry, check_entry, is_portable};
 pub use crate::format::snapshot::Snapshot;
 pub use crate::host::{Host, Interrupt};
 pub use crate::readers::Access;
@@ -51,6 +54,7 @@ pub use crate::state::{PAGE_BYTES, State};
 pub use crate::store::{Settings, Statistics, Store};
 pub use crate::temp_directory::set_fallback_temp_directory;
 pub use crate::transaction::MAX_TRANSACTION_BYTES;
+pub use crate::upload::Upload;
 pub use crate::view::Ending;
 
 /// The version of the linked SQLite, such as `3.53.4`.

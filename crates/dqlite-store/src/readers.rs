@@ -70,6 +70,14 @@ impl Readers {
         reader
     }
 
+    /// Takes their states from all readers.
+    pub(crate) fn expire(&self) {
+        let readers = lock(&self.0).readers.clone();
+        for reader in readers.iter().filter_map(Weak::upgrade) {
+            reader.set(None);
+        }
+    }
+
     /// Call this when `committed` has replaced at most so many pages of the state before it.
     pub(crate) fn limit(&self, replaced_pages: usize, committed: &State, host: &dyn Host) {
         let mut list = lock(&self.0);

@@ -42,6 +42,11 @@ impl State {
         self.root.get(branch)?.get(leaf)?.get(page)
     }
 
+    /// The page with the header. Each state of a database has one.
+    pub(crate) fn first_page(&self) -> &Page {
+        self.page(1).expect("even a blank database has a page")
+    }
+
     /// The state after a transaction that wrote `pages` and left `page_count` of them.
     ///
     /// As in a WAL, the last copy of a page counts, and pages behind the end are ignored.

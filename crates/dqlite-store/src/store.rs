@@ -6,14 +6,19 @@ use std::sync::{Arc, Mutex};
 use crate::database::{Database, Presence};
 use crate::error::Error;
 use crate::format::FormatError;
-use crate::format::entry::{Entry, Frames};
+use crate::format::entry::{Command, Entry, Frames};
 use crate::format::snapshot::Snapshot;
 use crate::header;
 use crate::host::Host;
 use crate::readers::Access;
 use crate::state::State;
 use crate::sync::lock;
+use crate::transaction::Changes;
 use crate::write_lock::WriteLock;
+
+/// The database in which a large restore collects its pages. The name is not UTF-8, so no client
+/// can open it.
+pub(crate) const STAGING: &[u8] = b"\xffdqlite-restore";
 
 /// How a store works.
 #[derive(Clone, Copy, Debug)]
@@ -83,10 +88,18 @@ impl Store {
 
     /// The committed bytes of each database that has pages or was opened for writing, by name.
     pub fn sizes(&self) -> Vec<(String, u64)> {
-        let size = |(name, state): (Vec<u8>, State)| {
-            (String::from_utf8_lossy(&name).into_owned(), state.bytes())
-        };
-        self.states(Presence::Opened).map(size).collect()
+        self.sizes_of(Presence::Opened)
+    }
+
+    /// The same without the databases that were only opened. All nodes agree on these.
+    pub fn stored_sizes(&self) -> Vec<(String, u64)> {
+        self.sizes_of(Presence::Stored)
+    }
+
+    /// The bytes of all committed pages, also those of an unfinished restore.
+    pub fn bytes(&self) -> u64 {
+        let states = self.states(Presence::Stored);
+        states.map(|(_, state)| state.bytes()).sum()
     }
 
     /// The committed state of a database. As on upstream, one that was only opened has one page.
@@ -98,6 +111,13 @@ impl Store {
             .state(Presence::Opened)
     }
 
+    /// The same, but `None` for a database that was only opened.
+    pub fn stored_state(&self, name: &str) -> Option<State> {
+        let catalog = lock(&self.shared.catalog);
+        let database = catalog.databases.get(name.as_bytes())?;
+        database.state(Presence::Stored)
+    }
+
     /// What group commit has achieved.
     pub fn statistics(&self) -> Statistics {
         *lock(&self.shared.statistics)
@@ -105,7 +125,20 @@ impl Store {
 
     /// Accepts writers. All entries of earlier leaderships must have been applied.
     pub fn lead(&self) {
-        lock(&self.shared.catalog).is_leader = true;
+        let mut catalog = lock(&self.shared.catalog);
+        // A restore does not outlive its leader.
+        let left = catalog.databases.get(STAGING).cloned();
+        let left = left.filter(|staging| staging.state(Presence::Stored).is_some());
+        if let Some(staging) = &left {
+            let write_lock = staging.open_for_writing(Presence::Absent);
+            let published = staging.publish_alone((Changes::deletion(), None), &write_lock);
+            debug_assert!(published.is_ok(), "a new write lock is open");
+        }
+        catalog.is_leader = true;
+        drop(catalog);
+        if let Some(staging) = &left {
+            self.shared.announce(staging);
+        }
     }
 
     /// Forgets what is not committed, wakes all waiters, and ends all connections that may write.
@@ -132,13 +165,30 @@ impl Store {
     ///
     /// Afterwards [`Self::next_entry`] may have more, without a call of [`Host::entry_ready`].
     pub fn apply(&self, entry: &[u8]) -> Result<(), FormatError> {
-        let Some(frames) = Frames::parse(entry)? else {
-            return Ok(());
-        };
+        match Command::parse(entry)? {
+            Command::Nothing => {}
+            Command::Frames(frames) => self.apply_frames(&frames)?,
+            Command::Reference { database, source } => self.apply_reference(&database, &source),
+        }
+        Ok(())
+    }
+
+    fn apply_reference(&self, database: &[u8], source: &[u8]) {
+        let host = &*self.shared.host;
+        let [database, source] =
+            [database, source].map(|name| lock(&self.shared.catalog).database(name));
+        let state = source.state(Presence::Stored);
+        if source.name == STAGING {
+            source.forget(host);
+        }
+        database.apply_reference(state, host);
+    }
+
+    fn apply_frames(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
         let host = &*self.shared.host;
         let database = lock(&self.shared.catalog).database(&frames.database);
-        let Some(transactions) = database.apply_own(&frames, host) else {
-            return database.apply_foreign(&frames, host);
+        let Some(transactions) = database.apply_own(frames, host) else {
+            return database.apply_foreign(frames, host);
         };
         if database.is_ready() {
             lock(&self.shared.ready).push_back(database);
@@ -166,9 +216,7 @@ impl Store {
             .collect();
         drop(catalog);
         for database in self.databases() {
-            let state = snapshot.state(&database.name);
-            let pages = state.map_or(0, State::page_count) as usize;
-            database.replace(state.cloned(), pages, &*self.shared.host);
+            database.restore(snapshot.state(&database.name), &*self.shared.host);
         }
     }
 
@@ -178,6 +226,14 @@ impl Store {
             .values()
             .cloned()
             .collect()
+    }
+
+    fn sizes_of(&self, presence: Presence) -> Vec<(String, u64)> {
+        let size = |(name, state): (Vec<u8>, State)| {
+            (String::from_utf8_lossy(&name).into_owned(), state.bytes())
+        };
+        let states = self.states(presence).filter(|(name, _)| name != STAGING);
+        states.map(size).collect()
     }
 
     fn states(&self, presence: Presence) -> impl Iterator<Item = (Vec<u8>, State)> {
@@ -206,7 +262,18 @@ impl Shared {
             return Err(Error::NotLeader);
         }
         let database = catalog.database(name.as_bytes());
-        let write_lock = writes.then(|| database.open_for_writing());
+        let write_lock = writes.then(|| database.open_for_writing(Presence::Opened));
+        Ok((database, write_lock))
+    }
+
+    /// Returns a database and its write lock, but does not create it.
+    pub(crate) fn open_whole(&self, name: &[u8]) -> Result<(Arc<Database>, Arc<WriteLock>), Error> {
+        let mut catalog = lock(&self.catalog);
+        if !catalog.is_leader {
+            return Err(Error::NotLeader);
+        }
+        let database = catalog.database(name);
+        let write_lock = database.open_for_writing(Presence::Absent);
         Ok((database, write_lock))
     }
 

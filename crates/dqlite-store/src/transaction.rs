@@ -13,9 +13,14 @@ pub const MAX_TRANSACTION_BYTES: u64 = 400 << 20;
 /// What a page counts against the limit: a frame of a WAL. That leaves room for an entry's head.
 const FRAME_BYTES: u64 = PAGE_BYTES as u64 + 24;
 /// Smaller transactions never lack memory, so that a full node can still delete data.
-const SMALL_PAGES: usize = 256;
+pub(crate) const SMALL_PAGES: usize = 256;
 /// The host is asked for memory each time a transaction has written so many more pages.
 const ROOM_INTERVAL_PAGES: usize = 64;
+
+/// Returns true if one transaction may write so many pages.
+pub(crate) const fn fits_entry(pages: u64) -> bool {
+    pages * FRAME_BYTES <= MAX_TRANSACTION_BYTES
+}
 
 /// What one or more finished transactions have done.
 pub(crate) struct Changes {
@@ -25,6 +30,19 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
+    /// Changes that write every page of this state.
+    pub(crate) fn whole(state: State) -> Self {
+        let numbers = (1..=state.page_count()).collect();
+        Self { state, numbers }
+    }
+
+    /// The entry of these changes deletes the database.
+    pub(crate) fn deletion() -> Self {
+        let mut state = State::default();
+        state.push(header::blank_of(0));
+        Self::whole(state)
+    }
+
     /// Adds the changes that follow these.
     pub(crate) fn merge(&mut self, later: Self) {
         self.numbers.extend(later.numbers);
@@ -126,7 +144,7 @@ impl Transaction {
     fn check_limits(&mut self, number: u32, host: &dyn Host) -> Result<(), Error> {
         let added = number.saturating_sub(self.page_count).max(1) as usize;
         let pages = self.earlier_pages + self.written.len() + added;
-        if pages as u64 * FRAME_BYTES > MAX_TRANSACTION_BYTES {
+        if !fits_entry(pages as u64) {
             return Err(Error::TransactionTooLarge);
         }
         if number > self.base.page_count() && !host.may_grow() {

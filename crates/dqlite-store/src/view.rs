@@ -59,8 +59,8 @@ pub(crate) struct View {
     interrupt: Arc<dyn Interrupt>,
     activity: Activity,
     cache: PageCache,
-    /// See [`Version::deletions`](crate::database::Version::deletions). `None` before any read.
-    deletions: Option<u64>,
+    /// Those of the database when the view was opened.
+    deletions: u64,
     /// That of the next SHARED lock.
     purpose: Purpose,
     /// The state for the next SHARED lock, after an upgrade has failed.
@@ -124,13 +124,13 @@ impl View {
         Ok(Self {
             store: Arc::clone(store),
             reader: database.readers.add(access),
+            deletions: database.deletions(),
             database,
             write_lock,
             busy_timeout,
             interrupt,
             activity: Activity::Idle,
             cache: PageCache::default(),
-            deletions: None,
             purpose: Purpose::Statement,
             returns_to: None,
             ticket: None,
@@ -142,6 +142,10 @@ impl View {
 
     pub(crate) fn write_lock(&self) -> Option<Arc<WriteLock>> {
         self.write_lock.clone()
+    }
+
+    pub(crate) fn is_dropped(&self) -> bool {
+        self.database.deletions() != self.deletions
     }
 
     pub(crate) fn is_writing(&self) -> bool {
@@ -361,10 +365,8 @@ impl View {
         } else {
             self.database.committed()
         };
-        let known = self.deletions.replace(version.deletions);
-        if known.is_some_and(|known| known != version.deletions) {
-            self.cache.forget();
-            return Err(self.fail(Error::StateExpired));
+        if self.is_dropped() {
+            return Err(self.fail(Error::Dropped));
         }
         self.cache.begin(version.number, self.purpose);
         self.seen = version.commit.or(self.seen.take());
@@ -409,6 +411,11 @@ impl View {
 
     /// Keeps the reason for the end of the statement.
     fn fail(&mut self, error: Error) -> Refusal {
+        let error = if self.is_dropped() {
+            Error::Dropped
+        } else {
+            error
+        };
         let refusal = match error {
             Error::BusySnapshot => Refusal::Outdated,
             Error::TransactionTooLarge | Error::LacksMemory | Error::GrowthForbidden => {

@@ -45,3 +45,4 @@ mod trio;
 mod values;
 mod versions;
 mod watchdog;
+mod whole_databases;

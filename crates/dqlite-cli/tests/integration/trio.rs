@@ -200,7 +200,7 @@ impl Trio {
         Connection::open(&self.client_config()).unwrap()
     }
 
-    fn client_config(&self) -> Config {
+    pub(crate) fn client_config(&self) -> Config {
         let mut config = Config::parse(&self.addresses.join(",")).unwrap();
         config.connect_timeout = TIMEOUT;
         config.with_database("app")

@@ -1,8 +1,9 @@
-//! Cluster administration: members, roles and leadership.
+//! Cluster administration: members, roles, leadership and whole databases.
 //!
-//! Each change first reads the members, sends only the missing requests, and reads the members
-//! again to confirm. Therefore every change can be repeated after any error.
+//! Each change of the members first reads them, sends only the missing requests, and reads them
+//! again to confirm. Therefore it can be repeated after any error.
 
+mod databases;
 mod dump;
 mod membership_change;
 pub(crate) mod reply;
@@ -18,6 +19,7 @@ use dqlite_proto::{AnyRequest, Event, NodeInfo, Response, Session, Ticket};
 use crate::error::{Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
 
+pub use databases::{DatabaseInfo, IfExists};
 pub use dump::{Dump, Piece};
 
 /// A node and its address.

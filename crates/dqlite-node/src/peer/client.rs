@@ -7,7 +7,7 @@ use dqlite_client::answered_in_tls;
 use dqlite_client::tls::TlsError;
 use dqlite_proto::{
     AnyRequest, Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError,
-    Request, Response, Session, Violation, status_reply,
+    Request, RequestKind, Response, Session, Violation, status_reply,
 };
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -175,6 +175,14 @@ impl PeerClient {
         }
     }
 
+    /// Returns true if the node answers requests of this kind.
+    pub(crate) async fn supports(&mut self, kind: RequestKind) -> Result<bool, PeerError> {
+        if !self.session.capabilities().supports(kind) {
+            self.call(&Request::Client { id: 0 }).await?;
+        }
+        Ok(self.session.capabilities().supports(kind))
+    }
+
     /// Sends any request, which the node may take `extra_time` for. Returns `None` for an extension
     /// that the node does not support.
     pub(crate) async fn call_if_supported(
@@ -182,10 +190,7 @@ impl PeerClient {
         request: &AnyRequest<'_>,
         extra_time: Duration,
     ) -> Result<Option<Response>, PeerError> {
-        if !self.session.capabilities().supports(request.kind()) {
-            self.call(&Request::Client { id: 0 }).await?;
-        }
-        if !self.session.capabilities().supports(request.kind()) {
+        if !self.supports(request.kind()).await? {
             return Ok(None);
         }
         self.session.queue_any(request)?;

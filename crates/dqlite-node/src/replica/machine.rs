@@ -68,6 +68,10 @@ impl StateMachine for Machine {
         self.store.apply(entry).map_err(io::Error::other)
     }
 
+    fn is_portable(&self, entry: &[u8]) -> bool {
+        dqlite_store::is_portable(entry)
+    }
+
     fn snapshot(&self) -> Arc<dyn Snapshot> {
         self.wrap(self.store.snapshot())
     }
@@ -78,8 +82,7 @@ impl StateMachine for Machine {
     }
 
     fn compaction(&self) -> Compaction {
-        self.log_limit
-            .for_data(self.store.sizes().iter().map(|(_, bytes)| bytes).sum())
+        self.log_limit.for_data(self.store.bytes())
     }
 }
 

@@ -10,7 +10,7 @@ use dqlite_proto::{
     AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
 };
 
-use super::{Backend, Shared, dump, membership_changes, status_request};
+use super::{Backend, Shared, databases, dump, membership_changes, status_request};
 use crate::channel::{Channel, Closed, Request};
 use crate::counters::RefusalReason;
 use crate::peer::affiliation::Standing;
@@ -74,6 +74,13 @@ impl Client<'_> {
                     self.shared.sessions.max_reply_bytes,
                 );
             }
+            (AnyRequest::Databases, Some(replica)) => databases::list(&replica),
+            (
+                request @ (AnyRequest::DropDatabase { .. }
+                | AnyRequest::CopyDatabase { .. }
+                | AnyRequest::Restore { .. }),
+                Some(replica),
+            ) => databases::change((self.shared, &self.channel, &replica), &request)?,
             (request, Some(replica)) => self.administrate(&request, &replica),
         };
         self.channel.reply(&response);
@@ -83,7 +90,7 @@ impl Client<'_> {
     fn check<'r>(&self, request: &'r Request) -> Result<AnyRequest<'r>, (RefusalReason, Failure)> {
         let kind = request.kind();
         let invalid = |what: &str| (RefusalReason::Malformed, failure(Code::DQLITE_PARSE, what));
-        let needs_permission = kind == RequestKind::DUMP
+        let needs_permission = matches!(kind, RequestKind::DUMP | RequestKind::DATABASES)
             || matches!(
                 kind.effect(),
                 Some(RequestEffect::Membership | RequestEffect::Setting)

@@ -8,19 +8,17 @@ use std::thread;
 
 use dqlite_client::tls::stream::is_handshake;
 use dqlite_client::tls::{Peer, TlsError};
-use dqlite_proto::database_name::check_database;
 use dqlite_proto::frame::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::wire::Reader;
-use dqlite_proto::{Code, Failure, LOCAL_SESSION, RequestKind, Response, Violation, outcome};
+use dqlite_proto::{Code, Failure, LOCAL_SESSION, RequestKind, Response, outcome};
 use dqlite_store::Access;
 
 use super::cluster_requests::{Client, Permission, no_cluster};
 use super::registry::{Origin, Place};
-use super::{Shared, peer_streams};
+use super::{Shared, databases, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
 use crate::counters::RefusalReason;
-use crate::peer::cluster_id::INTERNAL_DATABASE;
-use crate::session::failures::{failure, malformed, not_leader, refused};
+use crate::session::failures::{failure, malformed, not_leader};
 use crate::session::{Session, check_schema, position};
 
 /// SQLite's recursion is limited to fit into this. Only the used part takes memory.
@@ -201,14 +199,7 @@ fn database_of(body: &[u8]) -> Result<(String, Access), Failure> {
         .text()
         .and_then(|name| Ok((name, body.u64()?)))
         .map_err(malformed)?;
-    let invalid = |why: &str| refused(format_args!("invalid database name, {why}"));
-    let name = str::from_utf8(name).map_err(|_| invalid("it is not UTF-8"))?;
-    if let Err(Violation::DatabaseName(why)) = check_database(name) {
-        return Err(invalid(why));
-    }
-    if name == INTERNAL_DATABASE {
-        return Err(invalid("it is reserved"));
-    }
+    let name = databases::checked_name(name)?;
     let access = if flags == LOCAL_SESSION {
         Access::ReadOnly
     } else {

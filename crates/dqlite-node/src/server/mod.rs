@@ -9,6 +9,7 @@
 mod accept;
 mod cluster_requests;
 mod connection;
+mod databases;
 mod dump;
 mod listener;
 mod membership_changes;
@@ -78,6 +79,8 @@ struct Shared {
     /// would take an empty list as proof that no cluster exists, and create a new one.
     known_members: Mutex<Vec<NodeInfo>>,
     handshake_timeout: Duration,
+    busy_timeout: Duration,
+    max_request_bytes: usize,
     runs_batches: bool,
 }
 
@@ -113,6 +116,8 @@ impl Server {
             logged: LogLimiter::default(),
             known_members: Mutex::default(),
             handshake_timeout: Duration::from_secs_f64(config.handshake_timeout),
+            busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
+            max_request_bytes: config.max_frame_bytes as usize,
             runs_batches: config.group_commit,
             state,
         });

@@ -9,7 +9,7 @@ use dqlite_store::rusqlite::TransactionState;
 use dqlite_store::{Access, Connection};
 use tokio::runtime::Handle;
 
-use super::failures::{failure, not_leader};
+use super::failures::{dropped, failure, not_leader};
 use crate::replica::Replica;
 
 /// A new leader applies the entries of its predecessor within this time, unless they are huge.
@@ -56,6 +56,9 @@ impl Consistency {
                 Self::Leader => failure(Code::NOT_LEADER, format!("not leader: {why}")),
                 Self::Local(_) => failure(Code::BUSY_STALE, why),
             });
+        }
+        if connection.is_dropped() {
+            return Err(dropped());
         }
         if let Self::Local(needs) = self {
             return needs.meet(replica, runtime);

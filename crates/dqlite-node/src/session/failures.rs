@@ -29,7 +29,7 @@ pub(crate) fn not_leader() -> Failure {
 
 /// Adds the problem of the disk to the loss of leadership that it has probably caused.
 pub(super) fn blame_disk(mut failure: Failure, replica: &Replica) -> Failure {
-    if ends_session(&failure)
+    if ends_leadership(&failure)
         && let Some(problem) = replica.disk.recent_problem()
     {
         let (message, address) = (&failure.message, &replica.own.address);
@@ -39,11 +39,15 @@ pub(super) fn blame_disk(mut failure: Failure, replica: &Replica) -> Failure {
 }
 
 pub(super) fn ends_session(failure: &Failure) -> bool {
+    ends_leadership(failure) || *failure == dropped()
+}
+
+fn ends_leadership(failure: &Failure) -> bool {
     [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code)
 }
 
 /// Refuses a statement that writes, if the disks would not let it commit.
-pub(super) fn check_disks(replica: &Replica) -> Result<(), Failure> {
+pub(crate) fn check_disks(replica: &Replica) -> Result<(), Failure> {
     if let Some(problem) = replica.disk.problem().filter(Problem::refuses_writes) {
         let code = if problem.is_lack_of_space() {
             Code::FULL
@@ -66,6 +70,11 @@ pub(super) fn check_disks(replica: &Replica) -> Result<(), Failure> {
             ),
         )),
     }
+}
+
+pub(super) fn dropped() -> Failure {
+    let message = "the database was dropped; the next connection to its name gets an empty one";
+    failure(Code::CANTOPEN, message)
 }
 
 pub(super) fn empty_statement() -> Failure {
@@ -105,7 +114,7 @@ pub(super) fn of_sqlite(error: rusqlite::Error) -> Failure {
     }
 }
 
-pub(super) fn of_store(error: Error, replica: &Replica) -> Failure {
+pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
     let memory_full = |consequence: &str| {
         let mebibytes = replica.memory.limit().unwrap_or(0) >> 20;
         let message = format!(
@@ -133,6 +142,11 @@ pub(super) fn of_store(error: Error, replica: &Replica) -> Failure {
             "the state that the query was reading is gone: too much has changed meanwhile; run \
              it again",
         ),
+        Error::Dropped => dropped(),
+        Error::NoDatabase => failure(Code::CANTOPEN, error.to_string()),
+        Error::NotEmpty => failure(Code::CONSTRAINT, error.to_string()),
+        Error::Busy => failure(Code::BUSY, error.to_string()),
+        Error::BadFile(why) => failure(Code::NOTADB, why),
         Error::BusySnapshot => failure(Code::BUSY_SNAPSHOT, "database is locked"),
         Error::Sqlite(error) => of_sqlite(error),
     }

@@ -40,7 +40,7 @@ pub enum RequestEffect {
     Statement,
     /// It changes members, roles or the leader.
     Membership,
-    /// It changes a setting of the node.
+    /// It changes a setting of the node, or a whole database.
     Setting,
 }
 
@@ -174,6 +174,34 @@ requests! {
         }
         /// Reports that a checked backup is on a disk. The node shows the time in its status.
         24 BACKED_UP BackedUp -> EMPTY, Setting { /** Name of the database. */ name: &'a str, }
+        /// Deletes a database on all nodes.
+        25 DROP_DATABASE DropDatabase -> EMPTY, Setting { /** Its name. */ name: &'a str, }
+        /// Gives one database the content of another.
+        26 COPY_DATABASE CopyDatabase -> EMPTY, Setting {
+            /// Name of the original.
+            source: &'a str,
+            /// Name of the copy.
+            name: &'a str,
+            /// 0: the copy must have no schema yet. 1: it is replaced.
+            replace: u64 = 0,
+        }
+        /// Gives a database the content of a SQLite file. The first request has no pages, and the
+        /// next ones have them in order. The rows of each reply are the most pages that the next
+        /// request may have. The reply to the last pages says that all are committed.
+        27 RESTORE Restore -> RESULT, Setting {
+            /// Name of the database.
+            name: &'a str,
+            /// As in [`CopyDatabase`](Self::CopyDatabase).
+            replace: u64 = 0,
+            /// The size of the file.
+            bytes: u64,
+            /// The CRC-32 of the file up to the end of these pages.
+            checksum: u64 = 0,
+            /// One blob.
+            pages: ParamsRef<'a> = ParamsRef::NONE,
+        }
+        /// Requests the databases of the node; see [`databases_reply`](crate::databases_reply).
+        28 DATABASES Databases [Unused] -> FILES, Read
     }
     also {
         /// The short form of ASSIGN that means voter.

@@ -123,8 +123,12 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
             let form = forms.find(|form| form.kind.name() == Some(name));
             let form = form.expect("a row of the table");
             let fields = form.fields.iter();
-            let values = fields.map(|(field, ..)| FieldValue::Number(number(field)));
-            form.build(values).expect("an extension with numbers")
+            let values = fields.map(|(field, ..)| match json[field].as_str() {
+                Some(text) => FieldValue::Text(text),
+                None => FieldValue::Number(number(field)),
+            });
+            form.build(values)
+                .expect("an extension with numbers and texts")
         }
     };
     Some(then(&request))

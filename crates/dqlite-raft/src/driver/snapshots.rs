@@ -14,7 +14,7 @@ use dqlite_raft_sys as sys;
 
 use super::receive::Incoming;
 use super::{Driver, Phase};
-use crate::compaction::{AppliedLog, Compaction, Trailing};
+use crate::compaction::{AppliedLog, Compaction, Trailing, UNWANTED_ENTRY_BYTES};
 use crate::error::Error;
 use crate::interface::Snapshot;
 use crate::memory::{self, Buffer};
@@ -214,11 +214,12 @@ unsafe extern "C" fn apply(fsm: *mut sys::raft_fsm, entry: *const sys::raft_buff
         )));
         return sys::RAFT_MALFORMED;
     }
-    driver
-        .snapshots
-        .log
-        .borrow_mut()
-        .push(index, entry.len() as u64);
+    let bytes = if driver.machine.is_portable(entry) {
+        entry.len() as u64
+    } else {
+        UNWANTED_ENTRY_BYTES
+    };
+    driver.snapshots.log.borrow_mut().push(index, bytes);
     driver.set_threshold(index);
     0
 }

@@ -11,6 +11,14 @@
 //! ```
 //!
 //! The first page tells the new size of the database. Without it, the size stays.
+//!
+//! One more type is ours alone. It gives a database the committed pages of another one, and is only
+//! written if that is too large for an entry:
+//!
+//! ```text
+//! u8 format, u8 type, 6 unused bytes
+//! name of the database, name of the source
+//! ```
 
 use super::{
     FormatError, Problem, WORD_BYTES, check_page_count, check_page_number, put_name, read_array,
@@ -26,6 +34,7 @@ const TYPE_FRAMES: u8 = 2;
 const TYPE_OPEN: u8 = 1;
 const TYPE_UNDO: u8 = 3;
 const TYPE_CHECKPOINT: u8 = 4;
+const TYPE_REFERENCE: u8 = 0x80;
 
 /// An entry to propose. It shares its pages with the database.
 pub struct Entry {
@@ -43,6 +52,14 @@ impl Entry {
         let words = [0, 1 << 32, pages.len() as u64 | (PAGE_BYTES as u64) << 32];
         let words = words.into_iter().chain(numbers.into_iter().map(u64::from));
         head.extend(words.flat_map(u64::to_le_bytes));
+        Self { head, pages }
+    }
+
+    pub(crate) fn reference(name: &[u8], source: &[u8]) -> Self {
+        let mut head = vec![FORMAT, TYPE_REFERENCE, 0, 0, 0, 0, 0, 0];
+        put_name(&mut head, name);
+        put_name(&mut head, source);
+        let pages = Vec::new();
         Self { head, pages }
     }
 
@@ -65,7 +82,51 @@ impl std::fmt::Debug for Entry {
 
 /// Checks the form of an entry. It copies no page.
 pub fn check_entry(entry: &[u8]) -> Result<(), FormatError> {
-    Frames::parse(entry).map(drop)
+    Command::parse(entry).map(drop)
+}
+
+/// Returns true if upstream and earlier nodes can apply this entry.
+pub fn is_portable(entry: &[u8]) -> bool {
+    !entry.starts_with(&[FORMAT, TYPE_REFERENCE])
+}
+
+/// What a received entry does.
+pub(crate) enum Command<'a> {
+    Nothing,
+    Frames(Frames<'a>),
+    Reference { database: Vec<u8>, source: Vec<u8> },
+}
+
+impl<'a> Command<'a> {
+    pub(crate) fn parse(mut input: &'a [u8]) -> Result<Self, FormatError> {
+        let general = |problem: Problem| problem.of(SUBJECT);
+        let [format, kind, ..] = read_array::<WORD_BYTES>(&mut input).map_err(general)?;
+        let mut name = || read_name(&mut input).map_err(general);
+        match (format, kind) {
+            (FORMAT, TYPE_FRAMES) => Self::frames(name()?, input),
+            (FORMAT, TYPE_REFERENCE) => Ok(Self::Reference {
+                database: name()?,
+                source: name()?,
+            }),
+            (FORMAT, TYPE_OPEN | TYPE_CHECKPOINT) => name().map(|_| Self::Nothing),
+            (FORMAT, TYPE_UNDO) => (read_word(&mut input).map(|_| Self::Nothing)).map_err(general),
+            (FORMAT, _) => Err(general(Problem::Type(kind))),
+            _ => Err(general(Problem::Format(format.into()))),
+        }
+    }
+
+    fn frames(database: Vec<u8>, input: &'a [u8]) -> Result<Self, FormatError> {
+        let (numbers, pages) =
+            read_pages(input).map_err(|problem| problem.of_database(SUBJECT, &database))?;
+        if pages.is_empty() {
+            return Ok(Self::Nothing);
+        }
+        Ok(Self::Frames(Frames {
+            database,
+            numbers,
+            pages,
+        }))
+    }
 }
 
 /// A received entry with at least one page.
@@ -76,20 +137,6 @@ pub(crate) struct Frames<'a> {
 }
 
 impl<'a> Frames<'a> {
-    /// Returns `None` for an entry that changes nothing.
-    pub(crate) fn parse(mut input: &'a [u8]) -> Result<Option<Self>, FormatError> {
-        let Some(database) = read_head(&mut input).map_err(|problem| problem.of(SUBJECT))? else {
-            return Ok(None);
-        };
-        let (numbers, pages) =
-            read_pages(input).map_err(|problem| problem.of_database(SUBJECT, &database))?;
-        Ok((!pages.is_empty()).then_some(Self {
-            database,
-            numbers,
-            pages,
-        }))
-    }
-
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &'a [u8; PAGE_BYTES])> {
         self.numbers.iter().copied().zip(self.pages)
     }
@@ -102,18 +149,6 @@ impl<'a> Frames<'a> {
             .map_err(|problem| problem.of_database(SUBJECT, &self.database))?;
         let pages = self.pages().map(|(number, page)| (number, new_page(page)));
         Ok((page_count > 0).then(|| before.with(pages, page_count)))
-    }
-}
-
-/// Returns the name of the database, if pages follow.
-fn read_head(input: &mut &[u8]) -> Result<Option<Vec<u8>>, Problem> {
-    let [format, kind, ..] = read_array::<WORD_BYTES>(input)?;
-    match (format, kind) {
-        (FORMAT, TYPE_FRAMES) => read_name(input).map(Some),
-        (FORMAT, TYPE_OPEN | TYPE_CHECKPOINT) => read_name(input).map(|_| None),
-        (FORMAT, TYPE_UNDO) => read_word(input).map(|_| None),
-        (FORMAT, _) => Err(Problem::Type(kind)),
-        _ => Err(Problem::Format(format.into())),
     }
 }
 

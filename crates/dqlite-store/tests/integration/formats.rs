@@ -226,12 +226,10 @@ fn first_page_with_size_zero_deletes_the_database() {
     // The new schema has the version that the reader knows.
     node.writer()
         .script("CREATE TABLE u (b); INSERT INTO u VALUES ('new')");
-    assert!(matches!(
-        reader.run("SELECT * FROM t"),
-        Err(Error::StateExpired)
-    ));
-    reader.run("SELECT * FROM t").unwrap_err();
-    assert_eq!(reader.value("SELECT b FROM u"), "new");
+    for sql in ["SELECT * FROM t", "SELECT * FROM u"] {
+        assert!(matches!(reader.run(sql), Err(Error::Dropped)));
+    }
+    assert_eq!(node.reader().value("SELECT b FROM u"), "new");
 }
 
 #[test]

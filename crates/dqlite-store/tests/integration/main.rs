@@ -8,3 +8,4 @@ mod limits;
 mod model;
 mod node;
 mod statements;
+mod whole_databases;

@@ -3,15 +3,16 @@
 mod node_connection;
 
 use std::fmt;
+use std::io::Read;
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{File, Metadata, NodeInfo, Request, Response, Role};
+use dqlite_proto::{AnyRequest, Code, File, Metadata, NodeInfo, Request, Response, Role};
 
 use super::Io;
 use super::mode::{self, Link, calls};
 use crate::address::Address;
 use crate::admin::membership_change::{ChangeOperation, MembershipChange, NextStep};
-use crate::admin::{Dump, NodeRef, Piece, reply};
+use crate::admin::{DatabaseInfo, Dump, IfExists, NodeRef, Piece, databases, reply};
 use crate::clock;
 use crate::config::Config;
 use crate::connection::shared::driver::Driver as _;
@@ -24,8 +25,11 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that does not respond within this time counts as unreachable.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Administers the configured cluster. Each call has its own deadline and can be repeated after any
-/// error.
+/// The pause before the next search for a leader.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Administers the configured cluster. Each call has its own deadline. All but those that change
+/// whole databases can be repeated after any error.
 pub struct Admin {
     config: Config,
     link: Option<NodeConnection>,
@@ -135,6 +139,68 @@ impl Admin {
             let request = Request::Dump { name: database };
             reply::files(self.ask_node(address, &request).await?, address)
         }
+
+        /// The databases that have been written to, in the order of their names, from the leader.
+        pub async fn databases(&mut self) -> Result<Vec<DatabaseInfo>> {
+            let deadline = clock::after(self.config.connect_timeout);
+            let (response, from) = self
+                .demand_of_leader(&AnyRequest::Databases, deadline)
+                .await?;
+            databases::list(response, &from)
+        }
+
+        /// The same from the node at `address`, which may lag behind the leader.
+        pub async fn databases_from(&self, address: &str) -> Result<Vec<DatabaseInfo>> {
+            let (mut node, deadline) = self.connect(address).await?;
+            let request = AnyRequest::Databases;
+            databases::list(node.demand(&self.io, &request, deadline).await?, address)
+        }
+
+        /// Deletes a database on all nodes. Returns false if it did not exist. The next statement
+        /// of each of its clients fails with [`Code::CANTOPEN`].
+        pub async fn drop_database(&mut self, name: &str) -> Result<bool> {
+            match self
+                .change_database(&AnyRequest::DropDatabase { name })
+                .await
+            {
+                Ok(()) => Ok(true),
+                Err(error) if error.code() == Some(Code::CANTOPEN) => Ok(false),
+                Err(error) => Err(error),
+            }
+        }
+
+        /// Makes the database `name` a copy of `source`, atomically. Clients of both stay
+        /// connected. Fails with [`Code::CANTOPEN`] if `source` does not exist.
+        pub async fn copy_database(
+            &mut self,
+            source: &str,
+            name: &str,
+            existing: IfExists,
+        ) -> Result<()> {
+            let request = AnyRequest::CopyDatabase {
+                source,
+                name,
+                replace: existing.to_wire(),
+            };
+            self.change_database(&request).await
+        }
+
+        /// Makes a SQLite file of `bytes` the content of a database, atomically. The file needs
+        /// pages of 4096 bytes and UTF-8. The node checks its header and that it arrives unchanged,
+        /// but not its integrity. The configured `timeout` limits each wait.
+        ///
+        /// `file` is read on the calling thread, at most 4 MiB at a time. [`Code::NOTFOUND`] means
+        /// that the leader or another member is too old for this.
+        pub async fn restore_database(
+            &mut self,
+            name: &str,
+            file: &mut (dyn Read + Send),
+            bytes: u64,
+            existing: IfExists,
+        ) -> Result<()> {
+            self.upload(databases::Upload::new(name, file, bytes, existing))
+                .await
+        }
     );
 
     async fn change(&mut self, change: MembershipChange) -> Result<()> {
@@ -170,10 +236,36 @@ impl Admin {
         }
     }
 
+    /// Repeats the request while nodes refuse it because they do not lead.
+    async fn change_database(&mut self, request: &AnyRequest<'_>) -> Result<()> {
+        let deadline = clock::after(self.config.timeout);
+        loop {
+            match self.demand_of_leader(request, deadline).await {
+                Ok((response, from)) => return reply::empty(&response, &from),
+                Err(error)
+                    if error.code() == Some(Code::NOT_LEADER)
+                        && clock::now() + RETRY_DELAY < deadline =>
+                {
+                    Link::sleep(RETRY_DELAY).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     /// Sends a request to the leader. Also returns the address of the leader.
     async fn ask_leader(
         &mut self,
         request: &Request<'_>,
+        deadline: Instant,
+    ) -> Result<(Response, String)> {
+        self.demand_of_leader(&request.to_any(), deadline).await
+    }
+
+    /// The same for a request that not every node supports.
+    async fn demand_of_leader(
+        &mut self,
+        request: &AnyRequest<'_>,
         deadline: Instant,
     ) -> Result<(Response, String)> {
         let mut known = self.link.take();
@@ -186,7 +278,7 @@ impl Admin {
             Some(leader) => leader,
             None => NodeConnection(self.find_leader(deadline).await?),
         };
-        let response = leader.ask(&self.io, &request.to_any(), deadline).await?;
+        let response = leader.demand(&self.io, request, deadline).await?;
         let address = leader.0.address().leads_as().to_owned();
         self.link = Some(leader);
         Ok((response, address))
@@ -215,6 +307,19 @@ impl Admin {
         let address = link.address().to_string();
         let dump = Dump::start(link.session_mut(), database, &address)?;
         Ok((link, dump))
+    }
+
+    /// Sends the requests of a restore to the leader, on a connection of its own.
+    async fn upload(&self, mut upload: databases::Upload<'_>) -> Result<()> {
+        let link = self.find_leader(clock::after(self.config.timeout)).await?;
+        let (address, mut leader) = (link.address().to_string(), NodeConnection(link));
+        loop {
+            let (request, deadline) = (upload.request(), clock::after(self.config.timeout));
+            let reply = leader.demand(&self.io, &request, deadline).await;
+            if !upload.advance(&reply.map_err(|error| upload.judge(error))?, &address)? {
+                return Ok(());
+            }
+        }
     }
 
     /// Waits for the next piece of a dump.

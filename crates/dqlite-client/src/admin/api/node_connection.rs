@@ -7,7 +7,7 @@ use dqlite_proto::{AnyRequest, Metadata, Request, Response};
 use super::Io;
 use super::mode::{Link, calls};
 use crate::address::Address;
-use crate::admin::{NodeView, SingleRequest, reply};
+use crate::admin::{NodeView, SingleRequest, databases, reply};
 use crate::config::Config;
 use crate::error::Result;
 
@@ -73,6 +73,17 @@ impl NodeConnection {
         let address = self.0.address().to_string();
         let mut request = SingleRequest::start(self.0.session_mut(), request, &address)?;
         io.run(&mut self.0, &mut request, deadline).await
+    }
+
+    /// Sends any request, and fails for an extension that the node does not support.
+    pub(super) async fn demand(
+        &mut self,
+        io: &Io,
+        request: &AnyRequest<'_>,
+        deadline: Instant,
+    ) -> Result<Response> {
+        let response = self.ask_if_supported(io, request, deadline).await?;
+        response.ok_or_else(|| databases::unsupported(request.kind(), self.0.address().as_str()))
     }
 
     async fn ask_if_supported(

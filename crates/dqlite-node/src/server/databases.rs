@@ -1,0 +1,230 @@
+//! Answers the requests that list, drop, copy and restore whole databases.
+
+use std::time::Duration;
+
+use dqlite_proto::database_name::check_database;
+use dqlite_proto::{
+    AnyRequest, Code, Failure, RequestKind, Response, Role, ValueRef, Violation, databases_reply,
+};
+use dqlite_store::{Error, IfExists, PAGE_BYTES, Target, Transfer, Upload};
+
+use super::Shared;
+use crate::channel::{Channel, ClientState, Closed, Request};
+use crate::memory_budget::Need;
+use crate::peer::client::PeerClient;
+use crate::peer::cluster_id::INTERNAL_DATABASE;
+use crate::replica::Replica;
+use crate::session::failures::{check_disks, failure, not_leader, of_store, refused};
+
+/// The time for a member to say what it supports.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pages of one RESTORE. Two pages of `max_frame_bytes` are left for its other fields.
+const MAX_REQUEST_BYTES: usize = 1 << 20;
+
+/// Fails for a name that no client may use.
+pub(super) fn checked_name(name: &[u8]) -> Result<&str, Failure> {
+    let invalid = |why: &str| refused(format_args!("invalid database name, {why}"));
+    let name = str::from_utf8(name).map_err(|_| invalid("it is not UTF-8"))?;
+    if let Err(Violation::DatabaseName(why)) = check_database(name) {
+        return Err(invalid(why));
+    }
+    if name == INTERNAL_DATABASE {
+        return Err(invalid("it is reserved"));
+    }
+    Ok(name)
+}
+
+pub(super) fn list(replica: &Replica) -> Response {
+    let sizes = replica.store.stored_sizes().into_iter();
+    databases_reply::encode(sizes.filter(|(name, _)| name != INTERNAL_DATABASE))
+}
+
+/// Runs `DROP_DATABASE`, `COPY_DATABASE` or all requests of a RESTORE, and returns the last reply.
+pub(super) fn change(
+    (shared, channel, replica): (&Shared, &Channel, &Replica),
+    request: &AnyRequest<'_>,
+) -> Result<Response, Closed> {
+    let leader = Leader {
+        shared,
+        channel,
+        replica,
+    };
+    // Earlier replies must not wait for a write lock.
+    channel.flush()?;
+    let result = match *request {
+        AnyRequest::DropDatabase { name } => leader.drop_database(name),
+        AnyRequest::CopyDatabase {
+            source,
+            name,
+            replace,
+        } => leader.copy(source, name, if_exists(replace)),
+        AnyRequest::Restore {
+            name,
+            replace,
+            bytes,
+            ..
+        } => leader.restore(name, bytes, if_exists(replace)),
+        _ => Err(refused("not a request about a whole database").into()),
+    };
+    match result {
+        Ok(response) => Ok(response),
+        Err(Stop::Failed(failure)) => Ok(Response::Failure(failure)),
+        Err(Stop::Store(error)) => Ok(Response::Failure(of_store(error, replica))),
+        Err(Stop::Closed) => Err(Closed),
+    }
+}
+
+/// Why a request ends early.
+enum Stop {
+    Failed(Failure),
+    Store(Error),
+    Closed,
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Store(error)
+    }
+}
+
+struct Leader<'a> {
+    shared: &'a Shared,
+    channel: &'a Channel,
+    replica: &'a Replica,
+}
+
+impl Leader<'_> {
+    fn drop_database(&self, name: &str) -> Result<Response, Stop> {
+        self.target(name)?.drop_database()?;
+        self.replica.backups.lock().remove(name);
+        tracing::info!("the database {name:?} was dropped");
+        Ok(Response::Empty)
+    }
+
+    fn copy(&self, source: &str, name: &str, existing: IfExists) -> Result<Response, Stop> {
+        if checked_name(source.as_bytes())? == name {
+            return Err(refused("a database cannot be copied to itself").into());
+        }
+        let target = self.target(name)?;
+        let state = self.replica.store.stored_state(source);
+        let transfer = self.prepare_for(state.ok_or(Error::NoDatabase)?.bytes())?;
+        target.copy(source, existing, transfer)?;
+        tracing::info!("the database {name:?} is now a copy of {source:?}");
+        Ok(Response::Empty)
+    }
+
+    fn restore(&self, name: &str, bytes: u64, existing: IfExists) -> Result<Response, Stop> {
+        let target = self.target(name)?;
+        let transfer = self.prepare_for(bytes)?;
+        let mut upload = Upload::begin(target, bytes, existing, transfer)?;
+        let (mut request, mut checksum) = (Request::default(), crc32fast::Hasher::new());
+        let limit = self.shared.max_request_bytes - 2 * PAGE_BYTES;
+        while !upload.is_complete() {
+            self.channel.reply(&wants(limit.min(MAX_REQUEST_BYTES)));
+            // Like an open transaction, the upload has a timeout for a silent client.
+            let received = self.channel.receive(&mut request, ClientState::Transaction);
+            received.or(Err(Stop::Closed))?;
+            let (pages, expected) = pages_of(&request)?;
+            checksum.update(pages);
+            if u64::from(checksum.clone().finalize()) != expected {
+                return Err(Error::BadFile("the file has changed on its way to the node").into());
+            }
+            check_disks(self.replica)?;
+            upload.push(pages)?;
+        }
+        if transfer == Transfer::Reference {
+            // Members may have come meanwhile.
+            self.check_members()?;
+        }
+        upload.finish()?;
+        tracing::info!("the database {name:?} was restored from a file of {bytes} bytes");
+        Ok(wants(0))
+    }
+
+    /// Waits until this node may write.
+    fn target<'a>(&'a self, name: &'a str) -> Result<Target<'a>, Failure> {
+        let name = checked_name(name.as_bytes())?;
+        // With the lease, a refusal rests on the newest state, too.
+        if !self.replica.affiliation.is_sound() || !self.replica.wait_for_lease() {
+            return Err(not_leader());
+        }
+        check_disks(self.replica)?;
+        Ok(Target {
+            store: &self.replica.store,
+            name,
+            busy_timeout: self.shared.busy_timeout,
+            interrupt: self.channel,
+        })
+    }
+
+    /// Checks that the cluster can take a database of this size. Even a copy that shares its pages
+    /// needs that much memory after a restart.
+    fn prepare_for(&self, bytes: u64) -> Result<Transfer, Failure> {
+        if !self.replica.memory.has_room(bytes, Need::Growth) {
+            let message = format!(
+                "refused: the node lacks the memory for {} MiB beside its present databases \
+                 (memory_limit_bytes); drop one first, or give all nodes more memory",
+                bytes.div_ceil(1 << 20)
+            );
+            return Err(failure(Code::FULL, message));
+        }
+        Transfer::choose(bytes, || self.check_members())
+    }
+
+    /// Fails unless each member that gets the log can apply a [`Transfer::Reference`].
+    fn check_members(&self) -> Result<(), Failure> {
+        let members = self.replica.members().into_iter();
+        for member in members.filter(|it| it.role != Role::Spare && it.id != self.replica.own.id) {
+            let address = &member.address;
+            let asked = self.shared.sessions.runtime.block_on(async {
+                let peer = PeerClient::connect(&self.shared.security, address, MEMBER_TIMEOUT);
+                peer.await?.supports(RequestKind::COPY_DATABASE).await
+            });
+            let why = match asked {
+                Ok(true) => continue,
+                Ok(false) => "is an upstream or earlier node; upgrade it".to_owned(),
+                Err(reason) => format!("does not answer ({reason}); start or remove it"),
+            };
+            let message = format!(
+                "refused: all members must take part in a change of this size, and {address} {why}"
+            );
+            return Err(failure(Code::NOTFOUND, message));
+        }
+        Ok(())
+    }
+}
+
+const fn if_exists(replace: u64) -> IfExists {
+    match replace {
+        1 => IfExists::Replace,
+        _ => IfExists::Fail,
+    }
+}
+
+/// The reply that asks for at most so many bytes of pages.
+const fn wants(bytes: usize) -> Response {
+    Response::Result {
+        last_insert_id: 0,
+        rows_affected: (bytes / PAGE_BYTES) as u64,
+    }
+}
+
+/// The pages and the checksum in a later request of a RESTORE.
+fn pages_of(request: &Request) -> Result<(&[u8], u64), Failure> {
+    if let Ok(AnyRequest::Restore {
+        checksum, pages, ..
+    }) = AnyRequest::decode(request.header(), &request.body)
+        && let Some(ValueRef::Blob(pages)) = pages.values().next()
+    {
+        return Ok((pages, checksum));
+    }
+    Err(refused(
+        "the restore has ended, because this request has no pages",
+    ))
+}
