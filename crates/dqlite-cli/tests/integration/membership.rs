@@ -8,6 +8,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::{self, Read as _};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +20,7 @@ use dqlite::blocking::Connection;
 use dqlite::control::{Stage, State};
 use dqlite::{Config, Node, NodeBuilder, NodeError, Outcome};
 use dqlite_client::cluster::blocking::Admin;
-use dqlite_proto::{NodeInfo, Request, Role};
+use dqlite_proto::{Header, NodeInfo, Request, RequestKind, Role};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
@@ -420,6 +422,45 @@ fn stand_by_without_a_list_keeps_its_id_only_if_it_is_added_again() {
     fleet.wait_until_equal();
     let members = fleet.wait_for_roles(&[Role::Voter, Role::StandBy]);
     assert!(members.iter().all(|one| one.id != 2), "{members:?}");
+}
+
+#[test]
+fn leader_does_not_tell_the_successor_of_a_removed_member_that_it_has_answered() {
+    let mut fleet = Fleet::start(1);
+    let place = ports::free_address().unwrap();
+    fleet.add(&place, |builder| builder.node_id(2));
+    fleet.nodes[1].start().unwrap();
+    fleet.admin().add(2, &place, Role::StandBy).unwrap();
+    fleet.fill();
+    fleet.wait_until_equal();
+    fleet.kill(1);
+    // Raft dials from its first failed message on, and does not stop for a removal.
+    for _ in 0..5 {
+        fleet.execute("UPDATE numbers SET rowid = rowid");
+    }
+    fleet.admin().remove(2).unwrap();
+    let listener = TcpListener::bind(&place).unwrap();
+    assert_eq!(next_introduction(&listener).last(), Some(&0));
+}
+
+/// The words of the next CONNECT. The last one says whether the recipient has answered before.
+fn next_introduction(listener: &TcpListener) -> Vec<u64> {
+    listener.set_nonblocking(true).unwrap();
+    wait("a stream of raft", || -> io::Result<_> {
+        let (mut stream, _) = listener.accept()?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        let mut word = || {
+            let mut bytes = [0; 8];
+            stream
+                .read_exact(&mut bytes)
+                .map(|()| u64::from_le_bytes(bytes))
+        };
+        let (_, header) = (word()?, Header::decode(word()?.to_le_bytes()));
+        if (header.kind, header.schema) != (RequestKind::CONNECT.0, 0) {
+            return Err(io::Error::other("another request"));
+        }
+        (0..header.words).map(|_| word()).collect()
+    })
 }
 
 #[test]

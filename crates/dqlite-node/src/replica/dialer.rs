@@ -79,7 +79,7 @@ impl Dialer {
     pub(super) fn connect(
         self: &Arc<Self>,
         recipient: &Peer,
-        has_answered: bool,
+        has_answered: impl FnOnce() -> bool + Send + 'static,
         done: Done<io::Result<OwnedFd>>,
     ) {
         let (dialer, Peer { id, address }) = (Arc::clone(self), recipient.clone());
@@ -88,11 +88,11 @@ impl Dialer {
             if let Standing::OldCopy(_) = dialer.affiliation.checked().await {
                 return done(Err(io::ErrorKind::NotConnected.into()));
             }
-            let introduction = Introduction {
-                has_answered,
+            let introduction = || Introduction {
+                has_answered: has_answered(),
                 ..dialer.affiliation.introduction(&dialer.own, id)
             };
-            let connected = dialer.open(&introduction, &address).await;
+            let connected = dialer.open(introduction, &address).await;
             if let Err(reason) = &connected {
                 if dialer.network.security.tls().is_some() && dialer.logged.is_due(&address) {
                     tracing::warn!("no stream to {address}: {reason}");
@@ -109,9 +109,12 @@ impl Dialer {
         });
     }
 
-    async fn open(&self, introduction: &Introduction, address: &str) -> io::Result<OwnedFd> {
-        let mut hello = HANDSHAKE.to_le_bytes().to_vec();
-        hello.extend(introduction.encode(RequestKind::CONNECT, 0));
+    /// The introduction is made last, so it is never older than the process that gets it.
+    async fn open(
+        &self,
+        introduction: impl FnOnce() -> Introduction,
+        address: &str,
+    ) -> io::Result<OwnedFd> {
         let limit = self.election_timeout.max(MIN_CONNECT_TIMEOUT);
         // The system's resolver has timeouts of its own, which may be longer.
         let targets: Vec<_> = tokio::net::lookup_host(address).await?.collect();
@@ -125,6 +128,8 @@ impl Dialer {
         }
         let mut socket = socket?;
         self.tune(&socket)?;
+        let mut hello = HANDSHAKE.to_le_bytes().to_vec();
+        hello.extend(introduction().encode(RequestKind::CONNECT, 0));
         let Some(tls) = self.network.security.tls() else {
             socket.write_all(&hello).await?;
             return Ok(socket.into_std()?.into());

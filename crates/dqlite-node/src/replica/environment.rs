@@ -31,7 +31,12 @@ impl Host for Environment {
     }
 
     fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
-        let has_answered = self.signals.traffic.last_message(recipient.id).is_some();
+        let (raft, signals, id) = (self.raft.clone(), Arc::clone(&self.signals), recipient.id);
+        // Raft goes on dialling a removed member, whose id a new node may take at any moment.
+        let has_answered = move || {
+            let is_member = raft.view().members.iter().any(|member| member.id == id);
+            is_member && signals.traffic.last_message(id).is_some()
+        };
         match &self.dialer {
             Some(dialer) => dialer.connect(recipient, has_answered, done),
             None => done(Err(io::ErrorKind::NotConnected.into())),
