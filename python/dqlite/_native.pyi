@@ -98,7 +98,8 @@ class Projection:
 
     `take`: ``"all"`` a list of rows, ``"first"`` a row or None, ``"value"`` one cell of the first
     row or None, ``"result"`` a `Result`, ``"stream"`` a `Result` if the answer fits one message and
-    else a `Stream`. `types` ``"client"`` is ``"raw"`` with every BOOLEAN cell as bool.
+    else a `Stream`. `types` ``"client"`` is ``"raw"`` with every BOOLEAN cell as bool. With
+    `escapes`, text in rows that is not UTF-8 gets surrogate escapes instead of a DataError.
     """
 
     def __new__(
@@ -109,6 +110,7 @@ class Projection:
         *,
         column: int = 0,
         tags: bool = False,
+        escapes: bool = False,
     ) -> Projection: ...
 
 @final
@@ -465,6 +467,17 @@ def arrow_stream(
     The reader may be in any thread. `close()` is called once, when nobody reads on.
     """
 
+FunctionKind: TypeAlias = Literal[
+    "scalar", "deterministic", "aggregate", "window", "collation", "authorizer"
+]
+
+@final
+class Definitions:
+    """The signatures of the functions of a connection. Sessions send them before a statement."""
+
+    def set(self, kind: FunctionKind, name: str, arguments: int, is_defined: bool) -> int:
+        """Define or remove a function, and return its id. ProgrammingError if it is invalid."""
+
 @final
 class Connection:
     """One server session over one socket.
@@ -487,6 +500,10 @@ class Connection:
     @property
     def has_barriers(self) -> bool:
         """The server can confirm that it leads before a statement: `barrier` may be true."""
+    def check_functions(self) -> None:
+        """Raise NotSupportedError if the server cannot call functions of the client."""
+    def use_functions(self, definitions: Definitions, callee: object) -> None:
+        """Pass the calls of the server to a `dqlite._core.functions.Callee`."""
     @property
     def doubtful(self) -> bool:
         """The transaction may have been rolled back; only a ROLLBACK settles it."""

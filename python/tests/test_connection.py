@@ -77,7 +77,6 @@ def test_values_that_change_type(conn, given, kept):
     [
         (2**63, dqlite.DataError, "beyond 64 bits"),
         (-(2**63) - 1, dqlite.DataError, "beyond 64 bits"),
-        ("a\0b", dqlite.DataError, "NUL"),
         ("\ud800", dqlite.DataError, "surrogate"),
         (UUID(int=1), dqlite.ProgrammingError, "type 'UUID' is not supported"),
         (1 + 2j, dqlite.ProgrammingError, "type 'complex' is not supported"),

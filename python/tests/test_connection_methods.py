@@ -40,7 +40,7 @@ async def test_cursor_optional_attributes(conn, aconn):
                 call(cursor)
 
 
-@pytest.mark.parametrize("method", ["create_function", "blobopen", "tpc_commit", "xid"])
+@pytest.mark.parametrize("method", ["load_extension", "blobopen", "tpc_commit", "xid"])
 async def test_unsupported_method_names_itself(conn, aconn, url, method):
     with contextlib.closing(dqlite.dbapi.connect(url)) as third:
         for connection in (conn, aconn, third):

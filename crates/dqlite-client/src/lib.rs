@@ -77,6 +77,7 @@ mod consistency;
 mod discovery;
 mod environment;
 pub mod error;
+pub mod function;
 mod integrations;
 mod leader;
 pub mod local_copy;

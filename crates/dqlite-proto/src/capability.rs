@@ -11,7 +11,7 @@
 //! +---------------+---------------+-------------------------------+
 //! ```
 //!
-//! The flags of an OPEN, which upstream servers ignore, have the same form.
+//! The flags of an OPEN and the id of a CLIENT, which upstream servers ignore, have the same form.
 
 /// The heartbeat time of every server.
 pub const HEARTBEAT_MS: u32 = 15_000;
@@ -120,6 +120,10 @@ impl Capabilities {
 /// The flags of an OPEN whose connection reads the memory of the node that it leads to, whether or
 /// not this node leads. It cannot write.
 pub const LOCAL_SESSION: u64 = mark(LOCAL_READS, 0);
+
+/// The id of a CLIENT that understands text with a length. Other clients get text up to its first
+/// NUL.
+pub const SIZED_TEXT_CLIENT: u64 = mark(1, 0);
 
 const fn mark(features: u16, number: u32) -> u64 {
     MARK << 48 | (features as u64) << 32 | number as u64

@@ -108,6 +108,7 @@ pub mod encoding;
 pub mod error;
 pub mod fence;
 pub mod framing;
+pub mod function;
 pub mod guard;
 pub mod in_flight_record;
 mod log_position;
@@ -129,7 +130,7 @@ mod violation;
 
 pub use bytes::{Bytes, BytesMut};
 
-pub use capability::{Capabilities, LOCAL_SESSION};
+pub use capability::{Capabilities, LOCAL_SESSION, SIZED_TEXT_CLIENT};
 pub use error::{DecodeError, Failure, ProtocolError, Violation};
 pub use framing::{Header, Limits};
 pub use log_position::LogPosition;

@@ -22,6 +22,19 @@ impl Failure {
     pub fn kind(&self) -> FailureKind {
         FailureKind::of(self)
     }
+
+    /// The failure of a statement that must not be retried, and with which a node ends the session.
+    pub fn ending_session(why: impl fmt::Display) -> Self {
+        Self {
+            code: Code::ERROR,
+            message: format!("{why}{SESSION_ENDED}"),
+        }
+    }
+
+    /// Returns true for a failure from [`ending_session`](Self::ending_session).
+    pub fn has_ended_session(&self) -> bool {
+        self.code == Code::ERROR && self.message.ends_with(SESSION_ENDED)
+    }
 }
 
 impl fmt::Display for Failure {
@@ -193,6 +206,7 @@ impl FailureKind {
     }
 }
 
+const SESSION_ENDED: &str = "; the node has rolled back and ended the session";
 /// Code 12: the connection has no database, or not any more.
 pub const NO_DATABASE: &str = "no database opened";
 /// Code 12: the statement id is unknown.
@@ -294,7 +308,11 @@ pub fn of_failure(failure: &Failure, call: RequestContext) -> FailureVerdict {
         kind,
         outcome,
         retry,
-        after: after(kind, call),
+        after: if failure.has_ended_session() {
+            SessionAfter::Lost
+        } else {
+            after(kind, call)
+        },
     }
 }
 

@@ -9,7 +9,7 @@
 //! late. Without parameters there is no tuple.
 
 use crate::decode_error::DecodeError;
-use crate::encoding::{Reader, padded, put_u32};
+use crate::encoding::{Reader, padded, put_blob, put_u32};
 use crate::value::{ValueRef, tag};
 use crate::violation::Violation;
 
@@ -59,6 +59,23 @@ impl Params {
         self.tags.push(value.tag());
         value.encode(&mut self.values);
         Ok(())
+    }
+
+    /// Like [`push`](Self::push), but also takes text with NUL and text that is not UTF-8. A
+    /// session sends such a tuple only to a server that supports it.
+    #[inline]
+    pub fn push_any(&mut self, value: ValueRef<'_>) -> Result<(), Violation> {
+        match (self.push(value), value) {
+            (
+                Err(Violation::Nul | Violation::NotUtf8),
+                ValueRef::Text(text) | ValueRef::Iso8601(text),
+            ) if self.tags.len() < PARAMS_MAX => {
+                self.tags.push(tag::SIZED_TEXT);
+                put_blob(&mut self.values, text);
+                Ok(())
+            }
+            (pushed, _) => pushed,
+        }
     }
 
     /// Appends the values of another tuple.
@@ -137,6 +154,15 @@ impl<'a> ParamsRef<'a> {
         self.tags
             .iter()
             .map_while(move |tag| ValueRef::decode(*tag, &mut reader).ok())
+    }
+
+    /// Returns an error if it has text that only our nodes take.
+    pub(crate) fn check_standard(&self) -> Result<(), Violation> {
+        if !self.tags.contains(&tag::SIZED_TEXT) {
+            return Ok(());
+        }
+        let mut standard = Params::new();
+        self.values().try_for_each(|value| standard.push(value))
     }
 
     /// Splits the tuple behind its first `count` values; `None` if it has fewer.

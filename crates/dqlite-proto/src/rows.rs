@@ -328,6 +328,12 @@ impl Row<'_, '_> {
         self.cursor.position()
     }
 
+    /// The tag of the next value, for [`ValueRef::at`].
+    #[inline]
+    pub fn tag(&self) -> u8 {
+        self.cursor.tags.to_le_bytes()[0] & 0x0f
+    }
+
     /// The column of the next value.
     #[inline]
     pub fn column(&self) -> usize {

@@ -14,6 +14,8 @@ pub mod tag {
     pub const UNIX_TIME: u8 = 9;
     pub const ISO8601: u8 = 10;
     pub const BOOLEAN: u8 = 11;
+    /// Text that is encoded like a blob, so it can contain NUL. Only our nodes know it.
+    pub const SIZED_TEXT: u8 = 12;
 }
 
 /// A value that owns its bytes.
@@ -31,7 +33,7 @@ pub enum Value {
     Null,
     /// Seconds since 1970, from a column declared DATE, DATETIME or TIMESTAMP.
     UnixTime(i64),
-    /// x
+    /// A time as text, from such a column. Upstream servers send `""` for NULL.
     Iso8601(String),
     /// A value of a column declared BOOLEAN; the raw integer. Upstream servers send 0 for NULL.
     Boolean(u64),
@@ -129,6 +131,7 @@ impl<'a> ValueRef<'a> {
             tag::UNIX_TIME => reader.i64().map(Self::UnixTime),
             tag::ISO8601 => reader.text().map(Self::Iso8601),
             tag::BOOLEAN => reader.u64().map(Self::Boolean),
+            tag::SIZED_TEXT => reader.blob().map(Self::Text),
             _ => Err(reader.error("an unknown value tag")),
         }
     }

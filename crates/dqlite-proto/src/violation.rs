@@ -4,8 +4,9 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Violation {
-    /// On the wire a text ends at its first NUL; the rest would be read as something else.
-    #[error("text with a NUL character cannot be sent; send it as a blob")]
+    /// In the standard protocol a text ends at its first NUL; the rest would be read as something
+    /// else.
+    #[error("text with a NUL character cannot be sent to this server; send it as a blob")]
     Nul,
     /// A text parameter is not UTF-8.
     #[error("text is not valid UTF-8")]
@@ -66,6 +67,15 @@ pub enum Violation {
     /// Too many requests are outstanding. Read replies first.
     #[error("too many requests are unanswered on this connection")]
     WindowFull,
+    /// SQLite would refuse this function.
+    #[error("invalid function: {0}")]
+    Function(&'static str),
+    /// The connection has functions, and the server cannot call them.
+    #[error(
+        "this server cannot call functions, collations or an authorizer of the client; \
+         it is an upstream server or an older node"
+    )]
+    NoFunctions,
     /// The connection accepts no more requests.
     #[error("the connection is lost")]
     Lost,

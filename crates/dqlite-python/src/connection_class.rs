@@ -1,6 +1,9 @@
 //! The Python methods of [`Connection`]. They are apart from its state, because they call the
 //! modules that use that state.
 
+use std::sync::Arc;
+
+use dqlite_proto::Violation;
 use pyo3::PyTraverseError;
 use pyo3::gc::PyVisit;
 use pyo3::prelude::*;
@@ -8,7 +11,9 @@ use pyo3::types::{PyString, PyTuple};
 
 use crate::blocking;
 use crate::connection::{Connection, SocketState};
+use crate::errors;
 use crate::event_loop::{self, backpressure, cancellation, executemany};
+use crate::functions::Definitions;
 use crate::pending_statement::{PendingStatement, SendOptions};
 use crate::result_shape::ResultShape;
 use crate::row_stream::Stream;
@@ -49,6 +54,23 @@ impl Connection {
     #[getter]
     const fn has_barriers(&self) -> bool {
         self.has_barriers
+    }
+
+    fn check_functions(&self, py: Python<'_>) -> PyResult<()> {
+        if self.has_functions {
+            return Ok(());
+        }
+        Err(errors::violation(py, &Violation::NoFunctions))
+    }
+
+    fn use_functions(&self, definitions: &Definitions, callee: Py<PyAny>) {
+        let mut state = self.state();
+        if let Some(link) = state.link() {
+            link.session_mut().use_functions(Arc::clone(&definitions.0));
+        }
+        let old = state.callee.replace(callee);
+        drop(state);
+        drop(old);
     }
 
     #[getter]
@@ -232,8 +254,8 @@ impl Connection {
             batch.batch.traverse(&visit)?;
             visit.call(&batch.future)?;
         }
-        for future in &state.drained {
-            visit.call(future)?;
+        for object in state.drained.iter().chain(&state.callee) {
+            visit.call(object)?;
         }
         state
             .timer
@@ -251,6 +273,7 @@ impl Connection {
                 state.batch.take(),
                 std::mem::take(&mut state.streams),
                 drained,
+                state.callee.take(),
                 state.timer.take(),
             )
         };

@@ -202,6 +202,24 @@ impl Collector {
         }
     }
 
+    /// Converts text that is not UTF-8, if that is wanted. Otherwise it returns the error.
+    #[cold]
+    fn escaped<'py>(
+        &self,
+        py: Python<'py>,
+        value: ValueRef<'_>,
+        error: PyErr,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        match value {
+            ValueRef::Text(text) | ValueRef::Iso8601(text)
+                if self.projection.escapes && str::from_utf8(text).is_err() =>
+            {
+                PyBytes::new(py, text).call_method1("decode", ("utf-8", "surrogateescape"))
+            }
+            _ => Err(error),
+        }
+    }
+
     fn row<'py>(
         &self,
         py: Python<'py>,
@@ -219,7 +237,7 @@ impl Collector {
         }
         let mut objects = Vec::with_capacity(values.len());
         for value in values {
-            objects.push(object(py, *value, types)?);
+            objects.push(object(py, *value, types).or_else(|it| self.escaped(py, *value, it))?);
         }
         Ok(match self.projection.row {
             RowShape::Record => {
@@ -247,7 +265,11 @@ pub(crate) enum Rowcount {
     Rows,
 }
 
-fn object<'py>(py: Python<'py>, value: ValueRef<'_>, types: Types) -> PyResult<Bound<'py, PyAny>> {
+pub(crate) fn object<'py>(
+    py: Python<'py>,
+    value: ValueRef<'_>,
+    types: Types,
+) -> PyResult<Bound<'py, PyAny>> {
     match value {
         ValueRef::Integer(number) => Ok(PyInt::new(py, number).into_any()),
         ValueRef::Text(bytes) => text(py, bytes),

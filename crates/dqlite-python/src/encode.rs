@@ -142,7 +142,7 @@ pub(crate) fn bind(
         let text = text
             .to_str()
             .map_err(|error| surrogate(py, &error, label))?;
-        params.push(ValueRef::Text(text.as_bytes()))
+        params.push_any(ValueRef::Text(text.as_bytes()))
     } else if let Ok(number) = value.cast::<PyFloat>() {
         let number: f64 = number.extract()?;
         if strict && number.is_nan() {

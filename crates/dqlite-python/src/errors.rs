@@ -318,7 +318,12 @@ fn as_interrupted(raise: ExceptionBuilder<'_>) -> ExceptionBuilder<'_> {
 /// The error for a request that must not be sent.
 pub(crate) fn violation(py: Python<'_>, violation: &Violation) -> PyErr {
     match violation {
-        Violation::RequestTooLarge { .. } => {
+        Violation::NoFunctions => {
+            ExceptionBuilder::new(py, "NotSupportedError", violation.to_string())
+                .with("outcome", "not_sent")
+                .error()
+        }
+        Violation::RequestTooLarge { .. } | Violation::Nul => {
             ExceptionBuilder::new(py, "DataError", violation.to_string())
                 .with("outcome", "not_sent")
                 .error()

@@ -9,6 +9,7 @@
 //! | `event_loop` | callbacks of the event loop, cancellation, backpressure |
 //! | `future` | the awaitable of a statement |
 //! | `pending_statement` | one statement that awaits its reply |
+//! | `functions` | the calls of a node to Python's functions |
 //! | `executemany` | one statement with many sets of parameters |
 //! | `row_stream` | the rows of an unfinished result |
 //! | `statement_lock`, `statement_queue` | the order of statements on one connection |
@@ -44,6 +45,7 @@ mod encode;
 mod errors;
 mod event_loop;
 mod executemany;
+mod functions;
 mod future;
 mod interrupt;
 mod node;
@@ -81,6 +83,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<config::Config>()?;
     module.add_class::<connection::Connection>()?;
     module.add_class::<connect::Dial>()?;
+    module.add_class::<functions::Definitions>()?;
     module.add_class::<statement_batch::StatementBatch>()?;
     module.add_class::<statement_lock::StatementLock>()?;
     module.add_class::<node::LogLines>()?;

@@ -61,6 +61,8 @@ pub(crate) struct ResultShape {
     pub(crate) types: Types,
     pub(crate) column: usize,
     pub(crate) tags: bool,
+    /// True if text that is not UTF-8 gets surrogate escapes; otherwise it is an error.
+    pub(crate) escapes: bool,
 }
 
 impl ResultShape {
@@ -73,7 +75,9 @@ impl ResultShape {
 #[pymethods]
 impl ResultShape {
     #[new]
-    #[pyo3(signature = (take, row = "record", types = "auto", *, column = 0, tags = false))]
+    #[pyo3(signature = (
+        take, row = "record", types = "auto", *, column = 0, tags = false, escapes = false
+    ))]
     fn new(
         py: Python<'_>,
         take: &str,
@@ -81,6 +85,7 @@ impl ResultShape {
         types: &str,
         column: usize,
         tags: bool,
+        escapes: bool,
     ) -> PyResult<Self> {
         let unknown = |word: &str| errors::programming(py, format!("unknown projection {word:?}"));
         let take = match take {
@@ -111,6 +116,7 @@ impl ResultShape {
             types,
             column,
             tags,
+            escapes,
         })
     }
 }

@@ -4,6 +4,7 @@
 //! own checks, or change the journal and the locks on which the store relies.
 
 use std::ffi::c_int;
+use std::sync::Arc;
 
 use rusqlite::ffi;
 
@@ -66,19 +67,42 @@ const VALUE_PRAGMAS: &[&str] = &[
     "user_version",
 ];
 
+/// Decides about the actions that the store allows. It returns a verdict of SQLite's authorizer.
+pub type ClientAuthorizer = Arc<dyn Fn(&Action<'_>) -> c_int + Send + Sync>;
+
+/// Who decides about the statements of a connection.
+pub(crate) struct Rules {
+    pub(crate) access: Access,
+    pub(crate) client: Option<ClientAuthorizer>,
+}
+
 /// What SQLite asks. Names need not be UTF-8.
-pub(crate) struct Action<'a> {
-    pub(crate) code: c_int,
+#[derive(Debug)]
+pub struct Action<'a> {
+    /// SQLite's number of the action.
+    pub code: c_int,
     /// The name of a pragma, or the file of ATTACH if it is a literal.
-    pub(crate) first: Option<&'a [u8]>,
+    pub first: Option<&'a [u8]>,
     /// The argument of a pragma, or the name of a function.
-    pub(crate) second: Option<&'a [u8]>,
+    pub second: Option<&'a [u8]>,
+    /// The schema, such as `main`.
+    pub database: Option<&'a [u8]>,
     /// The view or trigger that wants the action.
-    pub(crate) inside: Option<&'a [u8]>,
+    pub inside: Option<&'a [u8]>,
+}
+
+impl Rules {
+    pub(crate) fn verdict(&self, action: &Action<'_>) -> c_int {
+        match &self.client {
+            _ if !action.is_allowed(self.access) => ffi::SQLITE_DENY,
+            Some(client) => client(action),
+            None => ffi::SQLITE_OK,
+        }
+    }
 }
 
 impl Action<'_> {
-    pub(crate) fn is_allowed(&self, access: Access) -> bool {
+    fn is_allowed(&self, access: Access) -> bool {
         self.is_safe() && (access == Access::ReadWrite || self.only_reads())
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 
+use crate::authorizer::{ClientAuthorizer, Rules};
 use crate::error::Error;
 use crate::host::Interrupt;
 use crate::readers::Access;
@@ -31,6 +32,7 @@ pub struct Connection {
     sqlite: rusqlite::Connection,
     view: Arc<Mutex<View>>,
     access: Access,
+    client_authorizer: Mutex<Option<ClientAuthorizer>>,
     write_lock: Option<Arc<WriteLock>>,
 }
 
@@ -74,6 +76,7 @@ impl Connection {
             sqlite,
             view,
             access,
+            client_authorizer: Mutex::default(),
             write_lock,
         };
         connection.reset_schema()?;
@@ -128,6 +131,12 @@ impl Connection {
         lock(&self.view).keep_data_version();
     }
 
+    /// Lets a client forbid more than the store does. SQLite prepares all statements again.
+    pub fn set_authorizer(&self, authorizer: Option<ClientAuthorizer>) -> rusqlite::Result<()> {
+        *lock(&self.client_authorizer) = authorizer;
+        self.authorize()
+    }
+
     /// Sets the result of `last_insert_rowid()`, which a rollback does not restore.
     pub fn set_last_insert_rowid(&self, rowid: i64) {
         vfs::set_last_insert_rowid(&self.sqlite, rowid);
@@ -166,8 +175,16 @@ impl Connection {
     fn reset_schema(&self) -> Result<(), Error> {
         vfs::authorize(&self.sqlite, None)?;
         let reset = self.sqlite.execute_batch("PRAGMA writable_schema = RESET");
-        vfs::authorize(&self.sqlite, Some(self.access))?;
+        self.authorize()?;
         Ok(reset?)
+    }
+
+    fn authorize(&self) -> rusqlite::Result<()> {
+        let rules = Rules {
+            access: self.access,
+            client: lock(&self.client_authorizer).clone(),
+        };
+        vfs::authorize(&self.sqlite, Some(rules))
     }
 }
 

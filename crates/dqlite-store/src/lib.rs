@@ -42,6 +42,7 @@ mod write_lock;
 
 pub use rusqlite;
 
+pub use crate::authorizer::{Action, ClientAuthorizer};
 pub use crate::connection::Connection;
 pub use crate::error::Error;
 pub use crate::exclusive::{IfExists, Target, Transfer};

@@ -10,6 +10,7 @@ pages! {
     backup = "backup.md";
     connections = "connections.md";
     errors = "errors.md";
+    functions = "functions.md";
     monitoring = "monitoring.md";
     nodes = "nodes.md";
     transactions = "transactions.md";

@@ -7,14 +7,16 @@ from collections.abc import Generator
 from contextlib import contextmanager
 
 from dqlite import exceptions
+from dqlite._core.functions import Callee
 
 
 class ConnectionLock:
     """A lock that the thread of a transaction block holds until the end of the block."""
 
-    def __init__(self, name: str) -> None:
-        """Create an unlocked lock."""
+    def __init__(self, name: str, callee: Callee) -> None:
+        """Create an unlocked lock, which refuses the functions that `callee` runs."""
         self._name = name
+        self._callee = callee
         self._lock = threading.Lock()
         self.block: object | None = None
         self._owner: int | None = None
@@ -29,6 +31,8 @@ class ConnectionLock:
         Returns whether `give` must be called. Inside a block, the block already holds the lock.
         """
         if self.is_inside():
+            if self._callee.thread is not None:
+                self._callee.check_outside()
             return False
         self._take(timeout)
         return True
@@ -62,8 +66,10 @@ class ConnectionLock:
         self._lock.release()
 
     def _take(self, timeout: float | None) -> None:
-        wait = -1 if timeout is None else timeout
-        if self._lock.acquire(blocking=False) or self._lock.acquire(timeout=wait):
+        if self._lock.acquire(blocking=False):
+            return
+        self._callee.check_outside()
+        if self._lock.acquire(timeout=-1 if timeout is None else timeout):
             return
         holder = "a transaction" if self.block is not None else "another call"
         text = f"waited {timeout} s for {holder} on connection {self._name!r}"

@@ -13,6 +13,7 @@ from dqlite import _native, exceptions
 from dqlite._blocking.connection_lock import ConnectionLock
 from dqlite._connect_options import Options, Timeout, seconds_left
 from dqlite._core.executor import Executor
+from dqlite._core.functions import Callee
 from dqlite._core.transaction_control import TransactionControl
 
 T = TypeVar("T")
@@ -50,10 +51,10 @@ class Call:
 class BlockingExecutor(Executor):
     """Waits in the calling thread, without the GIL."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
-        super().__init__(options)
-        self.lock = ConnectionLock(options.name)
+        super().__init__(options, callee)
+        self.lock = ConnectionLock(options.name, self.callee)
         self.statements = 0
         """The number of statements so far."""
         self._interrupts = self._interrupts_sent = self._interrupts_before = 0
@@ -94,7 +95,8 @@ class BlockingExecutor(Executor):
     def end_lease(self) -> None:
         """Forget the borrower, also if it is still inside a transaction block."""
         super().end_lease()
-        self.lock, self.readonly, self._calls = ConnectionLock(self.options.name), 0, {}
+        self.lock = ConnectionLock(self.options.name, self.callee)
+        self.readonly, self._calls = 0, {}
 
     def seconds(self, timeout: Timeout) -> float | None:
         """Return the timeout of a statement, which ends at the latest with its call."""

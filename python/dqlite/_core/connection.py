@@ -77,6 +77,41 @@ class SharedConnection(Unsupported, Generic[E]):
         self._core.trace = callback
         self._core.settings_changed()
 
+    def create_function(
+        self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
+    ) -> None:
+        """Let SQL call `func` with `narg` arguments, or any number for -1; None removes it.
+
+        The node calls this client while the statement runs, so each call costs a round trip. An
+        exception fails the statement, and is the ``__cause__`` of its error. `func` must not use
+        this connection. Functions survive reconnects; for a pool, define them in its `init`.
+        NotSupportedError on upstream servers and older nodes.
+        """
+        self._core.define("deterministic" if deterministic else "scalar", name, narg, func)
+
+    def create_aggregate(
+        self, name: str, n_arg: int, aggregate_class: Callable[[], Any] | None
+    ) -> None:
+        """Define an aggregate: a class with ``step`` and ``finalize``. See `create_function`."""
+        self._core.define("aggregate", name, n_arg, aggregate_class)
+
+    def create_window_function(
+        self, name: str, num_params: int, aggregate_class: Callable[[], Any] | None, /
+    ) -> None:
+        """Define an aggregate for ``OVER``, whose class also has ``value`` and ``inverse``."""
+        self._core.define("window", name, num_params, aggregate_class)
+
+    def create_collation(self, name: str, callback: Callable[[str, str], int] | None, /) -> None:
+        """Define an order of texts: the sign of the result compares two. See `create_function`."""
+        self._core.define("collation", name, 2, callback)
+
+    def set_authorizer(self, authorizer_callback: Callable[..., int] | None) -> None:
+        """Let a function allow or deny each part of a statement, as in ``sqlite3``.
+
+        It can only forbid more than the node does. See `create_function`.
+        """
+        self._core.define("authorizer", "", 5, authorizer_callback)
+
     def add_query_logger(self, callback: Callable[[LoggedQuery], object]) -> None:
         """Call `callback` with a `LoggedQuery` after each statement::
 
@@ -105,6 +140,10 @@ class SharedConnection(Unsupported, Generic[E]):
         """Raise TypeError: sockets cannot be pickled."""
         text = "cannot pickle 'Connection': it owns a socket"
         raise TypeError(text)
+
+    def _share_functions(self, other: SharedConnection[E]) -> None:
+        """Let a connection without a session use the same functions."""
+        other._core.callee.table = self._core.callee.table
 
     def _implicit(self) -> TransactionControl | None:
         """Return the rules for implicit transactions; None if there are none."""

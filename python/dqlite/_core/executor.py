@@ -16,6 +16,7 @@ from dqlite._core.transaction_control import TransactionControl, check_readonly
 from dqlite._query_log import Logger, QueryTimer, shown_text
 
 if TYPE_CHECKING:
+    from dqlite._core.functions import Callee
     from dqlite._core.statement_retry import StatementAttempts
 
 RUN: Final = _native.Projection("result")
@@ -36,9 +37,9 @@ class Executor(SessionState, ABC):
     Subclasses say how to wait: for the lock, for a response, for a new session, and for a retry.
     """
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
-        super().__init__(options)
+        super().__init__(options, callee)
         self.readonly = 0
         """The number of read-only blocks around the running code."""
         self.lease = 0
@@ -162,6 +163,7 @@ class Executor(SessionState, ABC):
 
     async def set_up(self, session: _native.Connection, deadline: float | None) -> None:
         """Apply the options to a new session, and call `on_connect`."""
+        session.use_functions(self.callee.table.definitions, self.callee)
         if self.options.disables_foreign_keys:
             end = monotonic() + self._connect_seconds(deadline)
             with applying_settings():
@@ -324,7 +326,7 @@ class Executor(SessionState, ABC):
 
     def _guest(self) -> Executor:
         """Return an executor for `on_connect`."""
-        return type(self)(self.options._replace(reconnect=False))
+        return type(self)(self.options._replace(reconnect=False), self.callee)
 
     # What depends on the way of waiting.
 

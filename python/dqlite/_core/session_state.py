@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from dqlite import _native, exceptions
+from dqlite._core.functions import Callee
 from dqlite._core.statement_retry import StatementAttempts
 
 if TYPE_CHECKING:
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
 
     from dqlite._connect_options import Options, Types
     from dqlite._core.consistency import Consistency
+    from dqlite._native import FunctionKind
     from dqlite.rows import Shape
 
 
@@ -40,8 +42,12 @@ def refuse_released(*_args: object) -> NoReturn:
 class Projections:
     """The result shapes that a connection asks for."""
 
-    def __init__(self, types: Types) -> None:
-        """Create the common shapes; `types` is the option of `connect`."""
+    def __init__(self, types: Types, *, escapes: bool = False) -> None:
+        """Create the common shapes; `types` is the option of `connect`.
+
+        With `escapes`, `shaped` and `streamed` keep text that is not UTF-8, for a ``text_factory``.
+        """
+        self._escapes = escapes
         self._types: Types = types
         self._first_cell = _native.Projection("value", types=types)
         self.all = _native.Projection("all", types=types)
@@ -53,13 +59,17 @@ class Projections:
     def shaped(self, row: Shape) -> _native.Projection:
         """Return the shape of a complete result with rows of type `row`."""
         if row not in self._shaped:
-            self._shaped[row] = _native.Projection("result", row, self._types)
+            self._shaped[row] = _native.Projection(
+                "result", row, self._types, escapes=self._escapes
+            )
         return self._shaped[row]
 
     def streamed(self, row: Shape) -> _native.Projection:
         """Return the shape of a streamed result with rows of type `row`."""
         if row not in self._streamed:
-            self._streamed[row] = _native.Projection("stream", row, self._types)
+            self._streamed[row] = _native.Projection(
+                "stream", row, self._types, escapes=self._escapes
+            )
         return self._streamed[row]
 
     def cell(self, column: int) -> _native.Projection:
@@ -76,9 +86,10 @@ class SessionState:
     it failed or was cancelled.
     """
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
         self.options = options
+        self.callee = callee or Callee()
         self.projections = Projections(options.types)
         self.session: _native.Connection | None = None
         self.session_number = 0
@@ -126,6 +137,20 @@ class SessionState:
         self.session = session
         self.session_number += 1
         self.server_version = None
+
+    def use_text_factory(self, factory: Callable[[bytes], Any]) -> None:
+        """Keep text that is not UTF-8 in later results, unless `factory` is ``str``."""
+        self.projections = Projections(self.options.types, escapes=factory is not str)
+
+    def define(
+        self, kind: FunctionKind, name: str, count: int, function: Callable[..., Any] | None
+    ) -> None:
+        """Define a function for this session and all later ones; None removes it."""
+        if self.closed:
+            self.check()
+        if function is not None and self.session is not None and not self.session.closed:
+            self.session.check_functions()
+        self.callee.table.set(kind, name, count, function)
 
     @contextlib.contextmanager
     def linearizable(self) -> Generator[None]:
@@ -212,6 +237,7 @@ class SessionState:
 
     def note(self, error: exceptions.Error, sql: str) -> None:
         """Update the state after an error of a statement."""
+        self.callee.add_cause(error)
         if isinstance(error, exceptions.StatementTimeoutError):
             self.abandoned(sql)
         elif self.session is not None:

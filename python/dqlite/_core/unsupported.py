@@ -8,8 +8,7 @@ from typing import Any, Final, NoReturn
 
 from dqlite import exceptions
 
-_FUNCTION: Final = "functions would have to run inside the node"
-_EXTENSION: Final = "extensions would have to run inside the node"
+_EXTENSION: Final = "only nodes load extensions, with their option `extensions`"
 _LIMIT: Final = "limits are set on the node"
 _CONFIG: Final = "the configuration is set on the node"
 _TWO_PHASE: Final = "there are no two-phase commits"
@@ -32,21 +31,6 @@ def _unsupported(reason: str) -> Callable[[Callable[..., Any]], Callable[..., No
 
 class Unsupported:
     """Each method raises NotSupportedError with its name and the reason."""
-
-    @_unsupported(_FUNCTION)
-    def create_function(self, *_args: Any, **_options: Any) -> Any: ...
-
-    @_unsupported(_FUNCTION)
-    def create_aggregate(self, *_args: Any, **_options: Any) -> Any: ...
-
-    @_unsupported(_FUNCTION)
-    def create_window_function(self, *_args: Any, **_options: Any) -> Any: ...
-
-    @_unsupported("collations would have to run inside the node")
-    def create_collation(self, *_args: Any, **_options: Any) -> Any: ...
-
-    @_unsupported("the node has its own")
-    def set_authorizer(self, *_args: Any, **_options: Any) -> Any: ...
 
     @_unsupported("use timeout= to end statements")
     def set_progress_handler(self, *_args: Any, **_options: Any) -> Any: ...

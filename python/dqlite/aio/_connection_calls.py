@@ -72,6 +72,7 @@ class ConnectionCalls(ConnectionBase):
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
             self._others[level] = self._like(self._core.options.at_level(level))
+            self._share_functions(self._others[level])
         return self._others[level]
 
     def transaction(

@@ -13,6 +13,7 @@ from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after, seconds_left
 from dqlite._core import executor
 from dqlite._core.consistency import Consistency
+from dqlite._core.functions import Callee
 from dqlite.aio import _event_loop
 
 _BLOCKS: Final[ContextVar[tuple[object, ...]]] = ContextVar("dqlite_blocks", default=())
@@ -41,10 +42,10 @@ class Executor(executor.Executor):
     and has no loggers; `recover` handles errors of this fast path. `perform` does everything else.
     """
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
         self.lane = _native.Lane(_BLOCKS, options.timeout)
-        super().__init__(options)
+        super().__init__(options, callee)
         self._block: _Block | None = None
         self._loop: _event_loop.Loop | None = None
         self._deadline: float | None = None
@@ -283,7 +284,7 @@ class Executor(executor.Executor):
                 timer.cancel()
 
     def _guest(self) -> Executor:
-        guest = Executor(self.options._replace(reconnect=False))
+        guest = Executor(self.options._replace(reconnect=False), self.callee)
         guest._loop = self._loop
         return guest
 

@@ -18,6 +18,7 @@ import time
 from typing import Final
 
 from dqlite import _native
+from dqlite._core.functions import FunctionTable
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL
 from dqlite._native import Record as Row
 from dqlite.dbapi._adapters import (
@@ -102,7 +103,8 @@ def complete_statement(statement: str) -> bool:
 
 
 def enable_callback_tracebacks(enable: bool, /) -> None:
-    """Do nothing: SQLite runs on the server, which calls no Python functions."""
+    """Pass the exceptions of user-defined functions to ``sys.unraisablehook``, too."""
+    FunctionTable.reports_exceptions = bool(enable)
 
 
 __all__ = [

@@ -46,6 +46,7 @@ class Connection(ErrorAttributes, connection.Connection):
             text = f"text_factory must be callable, not {type(given).__name__}"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
         self._text_factory = value
+        self._core.use_text_factory(value)
 
     def cursor(self, factory: Callable[[Connection], Any] = Cursor, /) -> Cursor:
         """Return a new cursor of the class `factory`."""

@@ -125,7 +125,7 @@ def _converted(
     value: Any, converter: Callable[[bytes], Any] | None, text: Callable[[bytes], Any]
 ) -> Any:
     if converter is None and text is not str and isinstance(value, str):
-        return text(value.encode())
+        return text(value.encode(errors="surrogateescape"))
     if converter is None or value is None:
         return value
     if isinstance(value, bytes):

@@ -192,8 +192,8 @@ async def test_other_forms_of_calls(db: aiosqlite.Connection) -> None:
         assert rows == [("x",)]
     db.row_factory = sqlite3.Row
     assert (await db.execute_fetchall("SELECT a FROM t"))[0]["a"] == "x"
-    with pytest.raises(sqlite3.NotSupportedError, match="create_function"):
-        await db.create_function("twice", 1, str)
+    await db.create_function("twice", 1, lambda text: text * 2)
+    assert (await db.execute_fetchall("SELECT twice(a) AS b FROM t"))[0]["b"] == "xx"
 
 
 async def test_autocommit_false_includes_the_schema(db: aiosqlite.Connection, url: str) -> None:

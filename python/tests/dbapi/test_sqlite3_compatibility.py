@@ -240,11 +240,6 @@ def test_serialize(ours: Any, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "method",
     [
-        "create_function",
-        "create_aggregate",
-        "create_window_function",
-        "create_collation",
-        "set_authorizer",
         "set_progress_handler",
         "enable_load_extension",
         "load_extension",

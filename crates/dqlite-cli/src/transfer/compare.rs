@@ -68,9 +68,9 @@ fn is_equal(ours: &rusqlite::Row<'_>, theirs: &Row, column: usize) -> bool {
         (LocalValue::Null, ValueRef::Null) => true,
         (LocalValue::Integer(ours), ValueRef::Integer(theirs)) => ours == theirs,
         (LocalValue::Real(ours), ValueRef::Float(theirs)) => ours.to_bits() == theirs.to_bits(),
-        // Servers send text up to the first NUL character.
+        // Upstream servers and older nodes send text up to the first NUL character.
         (LocalValue::Text(ours), ValueRef::Text(theirs)) => {
-            ours.split(|byte| *byte == 0).next() == Some(theirs)
+            ours == theirs || ours.split(|byte| *byte == 0).next() == Some(theirs)
         }
         (LocalValue::Blob(ours), ValueRef::Blob(theirs)) => ours == theirs,
         _ => false,

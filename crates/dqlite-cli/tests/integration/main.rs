@@ -18,6 +18,7 @@ mod disk;
 mod failover;
 mod failover_downtime;
 mod failover_large_transactions;
+mod functions;
 mod group_commit;
 mod interop;
 mod isolation;

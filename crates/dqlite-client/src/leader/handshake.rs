@@ -146,8 +146,9 @@ impl Handshake {
             session.probe()?;
         }
         if self.goal.database.is_some() {
-            // Each time, because an upgrade changes the capabilities. Servers ignore the client id.
-            self.welcome = Some(session.queue(&Request::Client { id: 0 })?);
+            // Each time, because an upgrade changes the capabilities.
+            let id = dqlite_proto::SIZED_TEXT_CLIENT;
+            self.welcome = Some(session.queue(&Request::Client { id })?);
         }
         if self.goal.learn_members {
             self.members = Some(session.queue(&Request::cluster())?);

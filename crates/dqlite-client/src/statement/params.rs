@@ -93,7 +93,7 @@ fn by_position(
         };
         let pushed = value
             .to_param()
-            .and_then(|value| Ok(out.push(value.as_ref())?));
+            .and_then(|value| Ok(out.push_any(value.as_ref())?));
         pushed.map_err(|error| {
             Error::new(error.kind(), format!("parameter {}: {error}", index + 1))
         })?;
@@ -163,7 +163,7 @@ impl Params for &[(&str, &dyn ToParam)] {
             };
             let pushed = value
                 .to_param()
-                .and_then(|value| Ok(out.push(value.as_ref())?));
+                .and_then(|value| Ok(out.push_any(value.as_ref())?));
             let named =
                 |error: Error| Error::new(error.kind(), format!("parameter {shown}: {error}"));
             pushed.map_err(named)?;
@@ -244,14 +244,9 @@ mod tests {
 
     #[test]
     fn invalid_values_name_the_parameter() {
-        let error = bind("SELECT ?, ?", (1, "a\0b")).unwrap_err();
+        let error = bind("SELECT ?, ?", (1, f64::NAN)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Convert);
-        assert!(
-            error
-                .to_string()
-                .starts_with("parameter 2: text with a NUL"),
-            "{error}"
-        );
+        assert!(error.to_string().starts_with("parameter 2: NaN"), "{error}");
         let error = bind("SELECT ?", [u64::MAX]).unwrap_err();
         assert!(error.to_string().contains("does not fit"), "{error}");
     }

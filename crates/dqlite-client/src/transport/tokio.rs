@@ -16,6 +16,7 @@ use tokio::runtime::{Handle, Id};
 use crate::address::Address;
 use crate::clock;
 use crate::error::{Error, Loss, Result};
+use crate::function::Functions;
 use crate::transport::exchange::{self, Drain, Exchange, StopReason};
 use crate::transport::silence::{MIN_SILENCE, SILENCE_TIMEOUT, SilenceObserver, SilenceReporter};
 use crate::transport::socket;
@@ -100,6 +101,7 @@ pub(crate) struct TokioLink {
     /// The runtime that reports the readiness of the stream.
     runtime: Id,
     silence: SilenceReporter,
+    functions: Option<Arc<Functions>>,
 }
 
 impl TokioLink {
@@ -111,6 +113,7 @@ impl TokioLink {
             address,
             mid_reply: false,
             silence: SilenceReporter::default(),
+            functions: None,
         }
     }
 
@@ -120,6 +123,12 @@ impl TokioLink {
 
     pub(crate) const fn session_mut(&mut self) -> &mut Session {
         &mut self.session
+    }
+
+    pub(crate) fn use_functions(&mut self, functions: Arc<Functions>) {
+        let definitions = Arc::clone(&functions.definitions);
+        self.session.use_functions(definitions);
+        self.functions = Some(functions);
     }
 
     pub(crate) const fn address(&self) -> &Address {
@@ -262,6 +271,9 @@ impl TokioLink {
             }
             if let Some(output) = exchange.rest(&self.session) {
                 return Ok(output);
+            }
+            if let Some(functions) = &self.functions {
+                functions.serve(&mut self.session);
             }
             self.read(deadline).await?;
         }

@@ -63,8 +63,10 @@ impl Pages {
         while let Some(mut row) = cursor.next_row()? {
             loop {
                 let at = page.bytes.len() + row.position() - start;
+                let tag = row.tag();
                 let Some(value) = row.next() else { break };
-                let cell = Cell::new(value?, at).ok_or(DecodeError {
+                value?;
+                let cell = Cell::new(tag, at).ok_or(DecodeError {
                     what: "a row of more than 2 GiB",
                     at,
                 })?;
@@ -218,10 +220,10 @@ impl Cell {
 
     /// `None` if the position does not fit.
     #[inline]
-    fn new(value: ValueRef<'_>, at: usize) -> Option<Self> {
+    fn new(tag: u8, at: usize) -> Option<Self> {
         let word = u32::try_from(at / size_of::<u64>()).ok()?;
         let place = word.checked_mul(1 << Self::TAG_BITS)?;
-        Some(Self(place | u32::from(value.tag())))
+        Some(Self(place | u32::from(tag)))
     }
 
     #[inline]

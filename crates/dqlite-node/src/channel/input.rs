@@ -122,6 +122,29 @@ impl Input {
         self.cancelled > 0
     }
 
+    /// Removes the RETURN to a call from among the requests, if it is complete and nothing is
+    /// cancelled. Returns its body behind the number of the call.
+    pub(super) fn take_return(&mut self, call: u64) -> Option<Vec<u8>> {
+        let mut at = 0;
+        while !self.find_interrupt() {
+            let header = Header::decode(*self.unread().get(at..)?.first_chunk()?);
+            let end = at.saturating_add(size(header));
+            let body = self.unread().get(at + HEADER_BYTES..end)?;
+            if RequestKind(header.kind) == RequestKind::RETURN
+                && let Some(result) = body.strip_prefix(&call.to_le_bytes())
+            {
+                let result = result.to_vec();
+                let rest = self.start + end..self.end;
+                self.buffer.copy_within(rest, self.start + at);
+                self.end -= size(header);
+                self.searched -= size(header);
+                return Some(result);
+            }
+            at = end;
+        }
+        None
+    }
+
     /// Cancels all requests that have arrived.
     pub(super) const fn cancel_all(&mut self) {
         self.cancelled = self.end - self.start;
@@ -176,6 +199,18 @@ mod tests {
             }
             assert!(!input.take(&mut request));
         }
+    }
+
+    #[test]
+    fn a_return_overtakes_requests_and_leaves_them_whole() {
+        let mut input = Input::default();
+        let (exec, result) = (RequestKind::EXEC, RequestKind::RETURN);
+        let call = u64::from_le_bytes([result.0; 8]);
+        feed(&mut input, &[exec, result, exec], 2, 5);
+        assert_eq!(input.take_return(call + 1), None);
+        assert_eq!(input.take_return(call), Some(vec![result.0; 8]));
+        feed(&mut input, &[RequestKind::INTERRUPT], 1, 5);
+        assert_eq!(cancelled(&mut input), [true, true, true]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! now and then, to notice an INTERRUPT or a client that has left.
 
 mod busy_poll;
+mod call;
 mod input;
 mod socket;
 
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{Code, Failure, Response};
+use dqlite_proto::{Code, Failure, RequestKind, Response};
 use parking_lot::Mutex;
 
 use self::busy_poll::{BusyPoll, LastActive};
@@ -20,6 +21,7 @@ use self::input::Input;
 use crate::config::NodeConfig;
 use crate::counters::{Counters, RefusalReason, add};
 
+pub(crate) use self::call::NoResult;
 pub(crate) use self::input::Request;
 pub(crate) use self::socket::{Socket, Wait};
 
@@ -116,6 +118,9 @@ struct State {
     looked: Instant,
     statement_timeout: Option<Duration>,
     cancellation: Option<Cancellation>,
+    /// The number of the last call of the client's functions.
+    calls: u64,
+    has_sized_text: bool,
 }
 
 impl Channel {
@@ -139,12 +144,23 @@ impl Channel {
             looked: now,
             statement_timeout: None,
             cancellation: None,
+            calls: 0,
+            has_sized_text: false,
         })))
     }
 
     /// Limits the time of each later request.
     pub(crate) fn set_statement_timeout(&self, timeout: Option<Duration>) {
         self.0.lock().statement_timeout = timeout;
+    }
+
+    /// Records that the client understands text with a length.
+    pub(crate) fn allow_sized_text(&self) {
+        self.0.lock().has_sized_text = true;
+    }
+
+    pub(crate) fn has_sized_text(&self) -> bool {
+        self.0.lock().has_sized_text
     }
 
     /// Sends the waiting replies if it is time to, and waits for the next request.
@@ -154,9 +170,14 @@ impl Channel {
             return Err(state.stop(client));
         }
         state.check_size()?;
-        while !state.input.take(request) {
-            state.flush()?;
-            state.wait_for_input(client)?;
+        loop {
+            if !state.input.take(request) {
+                state.flush()?;
+                state.wait_for_input(client)?;
+            } else if request.kind() != RequestKind::RETURN || state.calls == 0 {
+                // A RETURN that comes after the end of its statement is dropped.
+                break;
+            }
             state.check_size()?;
         }
         let now = Instant::now();
@@ -257,21 +278,8 @@ impl State {
         } else {
             usize::MAX
         };
-        let mut read = Err(io::ErrorKind::WouldBlock.into());
-        if is_between
-            && self
-                .busy_poll
-                .should_poll(&self.settings.last_active, begun)
-        {
-            while would_block(&read) && self.busy_poll.pause(begun) {
-                read = self.read(most, Wait::No);
-            }
-        }
-        if would_block(&read) {
-            let wait = limit.map_or(Wait::Forever, |(timeout, ..)| Wait::Until(begun + timeout));
-            read = self.read(most, wait);
-        }
-        self.busy_poll.record_wait(begun.elapsed());
+        let wait = limit.map_or(Wait::Forever, |(timeout, ..)| Wait::Until(begun + timeout));
+        let read = self.read_soon(most, wait, begun, is_between);
         match (would_block(&read), read, limit) {
             (_, Ok(1..), _) => Ok(()),
             (_, Ok(0), _) if self.settings.is_draining() => Err(self.stop(client)),
@@ -284,6 +292,27 @@ impl State {
             }
             _ => Err(Closed),
         }
+    }
+
+    /// Reads once. If `may_poll`, it first polls for a client that has been quick.
+    fn read_soon(
+        &mut self,
+        most: usize,
+        wait: Wait,
+        now: Instant,
+        may_poll: bool,
+    ) -> io::Result<usize> {
+        let mut read = Err(io::ErrorKind::WouldBlock.into());
+        if may_poll && self.busy_poll.should_poll(&self.settings.last_active, now) {
+            while would_block(&read) && self.busy_poll.pause(now) {
+                read = self.read(most, Wait::No);
+            }
+        }
+        if would_block(&read) {
+            read = self.read(most, wait);
+        }
+        self.busy_poll.record_wait(now.elapsed());
+        read
     }
 
     /// The timeout of a wait for the client, with the words for its end.
@@ -332,13 +361,22 @@ impl State {
 
     /// Sends earlier replies and reads ahead, while a statement runs.
     fn look(&mut self, now: Instant) -> Option<Cancellation> {
-        let is_gone = self.flush().is_err() || self.read_ahead().is_err();
-        let counters = &self.settings.counters;
-        if is_gone {
-            add(&counters.abandoned, 1);
-            self.is_broken = true;
-            return Some(Cancellation::ClientGone);
+        if self.flush().is_err() || self.read_ahead().is_err() {
+            return Some(self.give_up());
         }
+        self.due(now)
+    }
+
+    /// Records that the client has left during a statement.
+    fn give_up(&mut self) -> Cancellation {
+        add(&self.settings.counters.abandoned, 1);
+        self.is_broken = true;
+        Cancellation::ClientGone
+    }
+
+    /// Returns the interrupt that has arrived, or the timeout that has passed.
+    fn due(&mut self, now: Instant) -> Option<Cancellation> {
+        let counters = &self.settings.counters;
         if self.input.find_interrupt() {
             add(&counters.interrupts, 1);
             return Some(Cancellation::Interrupt);

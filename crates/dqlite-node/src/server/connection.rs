@@ -10,7 +10,9 @@ use dqlite_client::tls::stream::is_handshake;
 use dqlite_client::tls::{Peer, TlsError};
 use dqlite_proto::frame::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::wire::Reader;
-use dqlite_proto::{Code, Failure, LOCAL_SESSION, RequestKind, Response, outcome};
+use dqlite_proto::{
+    Code, Failure, LOCAL_SESSION, RequestKind, Response, SIZED_TEXT_CLIENT, outcome,
+};
 use dqlite_store::Access;
 
 use super::cluster_requests::{Client, Permission, no_cluster};
@@ -110,6 +112,10 @@ impl Client<'_> {
             match request.kind() {
                 RequestKind::OPEN | RequestKind::DUMP if !place.become_client() => self.turn_away(),
                 RequestKind::OPEN => self.open(request)?,
+                RequestKind::CLIENT if request.body == SIZED_TEXT_CLIENT.to_le_bytes() => {
+                    self.channel.allow_sized_text();
+                    self.answer(request)?;
+                }
                 kind if Session::answers(kind) => {
                     place.while_busy(|| self.answer_without_database(request));
                 }

@@ -16,17 +16,22 @@ pub(super) fn bind(
         return Err(bad_parameters());
     }
     for (number, value) in (1..=count).zip(params.values()) {
-        let value = match value {
-            ValueRef::Null => types::ValueRef::Null,
-            ValueRef::Integer(value) => types::ValueRef::Integer(value),
-            ValueRef::Boolean(value) => types::ValueRef::Integer((value != 0).into()),
-            ValueRef::Float(value) => types::ValueRef::Real(value),
-            ValueRef::Text(text) | ValueRef::Iso8601(text) => types::ValueRef::Text(text),
-            ValueRef::Blob(blob) => types::ValueRef::Blob(blob),
-            ValueRef::UnixTime(_) => return Err(bad_parameters()),
-        };
+        let value = to_sqlite(value).ok_or_else(bad_parameters)?;
         let bound = statement.raw_bind_parameter(number, value);
         bound.map_err(|_| bad_parameters())?;
     }
     Ok(())
+}
+
+/// `None` for a value that clients cannot send.
+pub(super) fn to_sqlite(value: ValueRef<'_>) -> Option<types::ValueRef<'_>> {
+    Some(match value {
+        ValueRef::Null => types::ValueRef::Null,
+        ValueRef::Integer(value) => types::ValueRef::Integer(value),
+        ValueRef::Boolean(value) => types::ValueRef::Integer((value != 0).into()),
+        ValueRef::Float(value) => types::ValueRef::Real(value),
+        ValueRef::Text(text) | ValueRef::Iso8601(text) => types::ValueRef::Text(text),
+        ValueRef::Blob(blob) => types::ValueRef::Blob(blob),
+        ValueRef::UnixTime(_) => return None,
+    })
 }

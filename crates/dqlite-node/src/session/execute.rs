@@ -1,6 +1,7 @@
 //! Runs one statement, from its parameters to the end of its commit.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use dqlite_proto::{Code, Failure, ParamsRef, Response, sql};
 use dqlite_store::rusqlite::{self, Statement, StatementStatus, TransactionState};
@@ -8,8 +9,9 @@ use dqlite_store::{Access, Connection};
 
 use super::bind::bind;
 use super::failures::{self, failure};
+use super::functions::Functions;
 use super::history::{History, Learnt};
-use super::rows::encode_rows;
+use super::rows::{RowFormat, encode_rows};
 use super::upgrade::upgrade;
 use crate::channel::{Cancellation, Channel};
 use crate::replica::Replica;
@@ -30,8 +32,9 @@ pub(super) struct Executor<'a> {
     pub(super) replica: &'a Replica,
     pub(super) channel: &'a Channel,
     pub(super) connection: &'a Connection,
+    pub(super) functions: Functions<'a>,
     is_read_only: bool,
-    max_reply_bytes: usize,
+    format: RowFormat,
     buffer: RefCell<Vec<u8>>,
     /// Present while a transaction is open that has not written.
     history: RefCell<Option<History>>,
@@ -39,7 +42,7 @@ pub(super) struct Executor<'a> {
 
 impl<'a> Executor<'a> {
     pub(super) fn new(
-        (replica, channel, connection): (&'a Replica, &'a Channel, &'a Connection),
+        (replica, channel, connection): (&'a Replica, &'a Arc<Channel>, &'a Connection),
         access: Access,
         max_reply_bytes: usize,
     ) -> Self {
@@ -48,8 +51,12 @@ impl<'a> Executor<'a> {
             replica,
             channel,
             connection,
+            functions: Functions::new(channel, connection, max_reply_bytes),
             is_read_only,
-            max_reply_bytes,
+            format: RowFormat {
+                max_bytes: max_reply_bytes,
+                has_sized_text: channel.has_sized_text(),
+            },
             buffer: RefCell::default(),
             history: RefCell::default(),
         }
@@ -73,17 +80,19 @@ impl<'a> Executor<'a> {
         if mentions_data_version(sql) {
             self.connection.keep_data_version();
         }
-        let prepared = match self.connection.sqlite().prepare(sql) {
-            Ok(statement) if self.is_read_only && !statement.readonly() => {
+        let prepare = || match self.connection.sqlite().prepare(sql) {
+            Err(rusqlite::Error::Empty) => Ok(None),
+            prepared => prepared.map(Some).map_err(failures::of_sqlite),
+        };
+        let prepared = match self.functions.watch(false, prepare).0 {
+            Ok(Some(statement)) if self.is_read_only && !statement.readonly() => {
                 Err(failures::read_only())
             }
             // SQLite names the answer of the store's file system after its value.
-            Ok(statement) if is_journal_mode(sql, &statement) => {
+            Ok(Some(statement)) if is_journal_mode(sql, &statement) => {
                 return self.prepare("SELECT 'wal' AS journal_mode");
             }
-            Ok(statement) => Ok(Some(statement)),
-            Err(rusqlite::Error::Empty) => Ok(None),
-            Err(error) => Err(failures::of_sqlite(error)),
+            prepared => prepared,
         };
         if prepared.is_err()
             && let Some(history) = &mut *self.history.borrow_mut()
@@ -103,10 +112,18 @@ impl<'a> Executor<'a> {
         mut output: Output<'_>,
     ) -> Result<(), Failure> {
         let (mut buffer, is_query) = (self.buffer.borrow_mut(), matches!(output, Output::Client));
-        let mut step = |statement: &mut _| self.step(statement, &mut output, &mut buffer);
+        let may_write = !statement.readonly();
+        let mut step = |statement: &mut _| {
+            let step = || self.step(statement, &mut output, &mut buffer);
+            match self.functions.watch(may_write, step) {
+                // An upgrade cannot repeat it: a function may have effects.
+                (Ok(Learnt::Rows { .. }), true) => Ok(Learnt::Other),
+                (stepped, _) => stepped,
+            }
+        };
         let mut stepped = match self.channel.cancellation() {
             Some(why) => Err(failures::cancelled(why)),
-            None if statement.readonly() => Ok(()),
+            None if !may_write => Ok(()),
             None => failures::check_disks(self.replica),
         }
         .and_then(|()| bind(statement, params, is_query))
@@ -136,7 +153,8 @@ impl<'a> Executor<'a> {
         }
         self.history.take();
         // It is too short for an interrupt.
-        let rolled_back = self.connection.sqlite().execute_batch("ROLLBACK");
+        let roll_back = || self.connection.sqlite().execute_batch("ROLLBACK");
+        let rolled_back = self.functions.without_calls(roll_back);
         let finished = self.connection.finish_statement(rolled_back.is_ok());
         finished.map_err(|error| failures::of_store(error, self.replica))?;
         rolled_back.map_err(failures::of_sqlite)
@@ -151,7 +169,13 @@ impl<'a> Executor<'a> {
         buffer.clear();
         match output {
             Output::None => self.step_without_rows(statement)?,
-            Output::Message(message, most) => encode_rows(statement, message, *most, |_| Ok(()))?,
+            Output::Message(message, max_bytes) => {
+                let format = RowFormat {
+                    max_bytes: *max_bytes,
+                    ..self.format
+                };
+                encode_rows(statement, message, format, |_| Ok(()))?;
+            }
             Output::Client => return self.step_for_client(statement, buffer),
         }
         Ok(Learnt::without_digest(statement.column_count()))
@@ -179,7 +203,7 @@ impl<'a> Executor<'a> {
     ) -> Result<Learnt, Failure> {
         let mut digest = self.history.borrow().as_ref().map(History::new_digest);
         let instructions = statement.get_status(StatementStatus::VmStep);
-        encode_rows(statement, buffer, self.max_reply_bytes, |writer| {
+        encode_rows(statement, buffer, self.format, |writer| {
             writer.end_part();
             if self.will_commit() {
                 return Ok(());
@@ -215,7 +239,7 @@ impl<'a> Executor<'a> {
         // A query that writes may have sent rows already.
         let history = history.as_ref().filter(|_| !statement.readonly());
         let upgraded = history.map_or(Err(dqlite_store::Error::BusySnapshot), |history| {
-            upgrade(self.connection, history, self.max_reply_bytes)
+            upgrade(self.connection, &self.functions, history, self.format)
         });
         upgraded.map_err(|error| failures::of_store(error, self.replica))
     }

@@ -122,10 +122,11 @@ impl History {
         let is_bounded = self.cost.is_bounded();
         self.queries = self.queries.take().and_then(|mut queries| {
             (is_bounded && queries.len() < MAX_QUERIES).then_some(())?;
-            let values: Vec<_> = params.values().collect();
+            let mut kept = Params::new();
+            params.values().try_for_each(|it| kept.push_any(it)).ok()?;
             queries.push(Query {
                 sql: sql.into(),
-                params: values.as_slice().try_into().ok()?,
+                params: kept,
                 digest: digest.finish(),
             });
             Some(queries)

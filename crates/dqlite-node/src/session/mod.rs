@@ -10,6 +10,7 @@ mod bind;
 mod consistency;
 mod execute;
 pub(crate) mod failures;
+mod functions;
 mod history;
 mod rows;
 mod statement_log;
@@ -111,7 +112,7 @@ pub(crate) struct Session<'a> {
 impl<'a> Session<'a> {
     pub(crate) fn new(
         settings: &'a SessionSettings,
-        (replica, channel, connection): (&'a Replica, &'a Channel, &'a Connection),
+        (replica, channel, connection): (&'a Replica, &'a Arc<Channel>, &'a Connection),
         (name, access): (&str, Access),
     ) -> Self {
         Self {
@@ -141,6 +142,7 @@ impl<'a> Session<'a> {
                 | Kind::BATCH
                 | Kind::POSITION
                 | Kind::BARRIER
+                | Kind::DEFINE
         )
     }
 
@@ -152,12 +154,12 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Answers a request. Returns false if the session is over, because this node does not lead.
+    /// Answers a request. Returns false if the session is over.
     pub(crate) fn answer(&mut self, request: &Request) -> bool {
         let result = self.dispatch(request);
         self.log.end();
         let Err(failure) = result else { return true };
-        let is_over = failures::ends_session(&failure);
+        let is_over = failures::ends_session(&failure) || failure.has_ended_session();
         let failure = failures::blame_disk(failure, self.executor.replica);
         self.executor.channel.reply(&Response::Failure(failure));
         !is_over
@@ -180,6 +182,10 @@ impl<'a> Session<'a> {
         }
         match kind {
             RequestKind::BARRIER => self.barrier(),
+            RequestKind::DEFINE => {
+                self.executor.functions.define(self.params(schema, body)?)?;
+                self.reply(&Response::Empty)
+            }
             RequestKind::FINALIZE => self.finalize(id),
             RequestKind::PREPARE => self.prepare(self.sql(&mut body)?, schema),
             RequestKind::EXEC | RequestKind::QUERY => {
@@ -305,12 +311,14 @@ impl<'a> Session<'a> {
     fn batch(&mut self, tuple: ParamsRef<'_>) -> Result<(), Failure> {
         self.refuse_if_local()?;
         self.confirm()?;
-        let Some(batch) = batch::Batch::of(tuple).filter(|_| !self.executor.in_transaction())
-        else {
+        let functions = &self.executor.functions;
+        let may_run = !self.executor.in_transaction() && !functions.has_authorizer();
+        let Some(batch) = batch::Batch::of(tuple).filter(|_| may_run) else {
             return self.reply(&Response::Empty);
         };
         self.log.begin(RequestKind::BATCH, &batch.text());
-        let reply = batch.run(&self.executor, &mut self.statements)?;
+        // The client runs a failed batch again, which must not call a function twice.
+        let reply = functions.without_calls(|| batch.run(&self.executor, &mut self.statements))?;
         self.reply(&reply)
     }
 

@@ -1,17 +1,29 @@
 //! Encodes the rows of a statement as messages.
 
 use std::ffi::CStr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use dqlite_proto::encoding::{WORD, put_blob, put_text, put_u64, text_size};
-use dqlite_proto::value::tag::{BLOB, BOOLEAN, FLOAT, INTEGER, ISO8601, NULL, TEXT, UNIX_TIME};
+use dqlite_proto::value::tag::{
+    BLOB, BOOLEAN, FLOAT, INTEGER, ISO8601, NULL, SIZED_TEXT, TEXT, UNIX_TIME,
+};
 use dqlite_proto::{Code, Failure, Header, ResponseKind, rows};
 use dqlite_store::rusqlite::types::ValueRef;
 use dqlite_store::rusqlite::{Row, Statement};
 
-use super::failures::{failure, of_sqlite};
+use super::failures::{failure, of_sqlite, refused};
 
 /// A message ends after the row with which it reaches this size.
 const MESSAGE_BYTES: usize = (64 << 10) - WORD;
+
+/// How rows are encoded for a client.
+#[derive(Clone, Copy)]
+pub(super) struct RowFormat {
+    /// The limit for the rows that wait to be sent.
+    pub(super) max_bytes: usize,
+    /// False if the client gets text only up to its first NUL.
+    pub(super) has_sized_text: bool,
+}
 
 /// The tags of the integers and texts of a column. They follow from its declared type.
 #[derive(Clone, Copy)]
@@ -26,18 +38,18 @@ pub(super) struct RowsWriter<'a> {
     /// Where the open message begins.
     message: Option<usize>,
     columns: Vec<ColumnTags>,
-    max_bytes: usize,
+    format: RowFormat,
 }
 
-/// Runs a statement and encodes its rows into `out`, which is empty and may grow to `max_bytes`.
+/// Runs a statement and encodes its rows into `out`, which is empty.
 /// `when_full` is called before each row that a message of the usual size would not take.
 pub(super) fn encode_rows(
     statement: &mut Statement<'_>,
     out: &mut Vec<u8>,
-    max_bytes: usize,
+    format: RowFormat,
     mut when_full: impl FnMut(&mut RowsWriter<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut writer = RowsWriter::new(out, max_bytes);
+    let mut writer = RowsWriter::new(out, format);
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next().map_err(of_sqlite)? {
         if writer.is_message_full() {
@@ -46,17 +58,16 @@ pub(super) fn encode_rows(
         writer.push(row)?;
     }
     drop(rows);
-    writer.end(statement);
-    Ok(())
+    writer.end(statement)
 }
 
 impl<'a> RowsWriter<'a> {
-    const fn new(out: &'a mut Vec<u8>, max_bytes: usize) -> Self {
+    const fn new(out: &'a mut Vec<u8>, format: RowFormat) -> Self {
         Self {
             out,
             message: None,
             columns: Vec::new(),
-            max_bytes,
+            format,
         }
     }
 
@@ -68,7 +79,7 @@ impl<'a> RowsWriter<'a> {
     fn push(&mut self, row: &Row<'_>) -> Result<(), Failure> {
         // The columns are known after the first step, which notices a changed schema.
         if self.message.is_none() {
-            self.begin_message(row.as_ref());
+            self.begin_message(row.as_ref())?;
         }
         let tags = self.out.len();
         for _ in 0..self.columns.len().div_ceil(2 * WORD) {
@@ -79,7 +90,7 @@ impl<'a> RowsWriter<'a> {
             if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
                 self.check_room(bytes.len())?;
             }
-            let tag = put(self.out, value, *column);
+            let tag = put(self.out, value, *column, self.format.has_sized_text);
             self.out[tags + index / 2] |= tag << (index % 2 * 4);
         }
         self.check_room(0)
@@ -99,23 +110,34 @@ impl<'a> RowsWriter<'a> {
     }
 
     /// Ends the last message.
-    fn end(mut self, statement: &Statement<'_>) {
+    fn end(mut self, statement: &Statement<'_>) -> Result<(), Failure> {
         if self.message.is_none() {
-            self.begin_message(statement);
+            self.begin_message(statement)?;
         }
         self.end_message(rows::DONE);
+        Ok(())
     }
 
-    fn begin_message(&mut self, statement: &Statement<'_>) {
+    fn begin_message(&mut self, statement: &Statement<'_>) -> Result<(), Failure> {
         self.message = Some(self.out.len());
         put_u64(self.out, 0);
         put_u64(self.out, statement.column_count() as u64);
         self.columns.clear();
-        for column in statement.columns() {
-            put_text(self.out, column.name().as_bytes());
-            self.columns
-                .push(ColumnTags::of(column.decl_type().unwrap_or_default()));
-        }
+        // Rusqlite has only this way to the names, and it panics if one is not UTF-8.
+        let put_columns = AssertUnwindSafe(|| {
+            for column in statement.columns() {
+                put_text(self.out, column.name().as_bytes());
+                self.columns
+                    .push(ColumnTags::of(column.decl_type().unwrap_or_default()));
+            }
+        });
+        catch_unwind(put_columns).map_err(|_| {
+            refused(format_args!(
+                "the name or the declared type of column {} is not UTF-8; rename it, as in \
+                 `WITH v (a, b) AS (SELECT * FROM t) SELECT +a, +b FROM v`",
+                self.columns.len() + 1
+            ))
+        })
     }
 
     fn end_message(&mut self, mark: u64) {
@@ -132,7 +154,7 @@ impl<'a> RowsWriter<'a> {
     }
 
     fn check_room(&self, bytes: usize) -> Result<(), Failure> {
-        if self.out.len() + bytes <= self.max_bytes {
+        if self.out.len() + bytes <= self.format.max_bytes {
             Ok(())
         } else {
             Err(self.too_large())
@@ -144,7 +166,7 @@ impl<'a> RowsWriter<'a> {
         let message = format!(
             "refused: a row, or the rows that a write returns, may have {} MiB at most \
              (max_reply_bytes); select less at a time",
-            self.max_bytes >> 20
+            self.format.max_bytes >> 20
         );
         failure(Code::TOOBIG, message)
     }
@@ -172,9 +194,8 @@ impl ColumnTags {
     }
 }
 
-/// The protocol ends a text at its first NUL.
-fn put_text_until_nul(out: &mut Vec<u8>, text: &[u8]) {
-    let text = CStr::from_bytes_until_nul(text).map_or(text, CStr::to_bytes);
+/// Appends a text that has no NUL.
+fn put_plain_text(out: &mut Vec<u8>, text: &[u8]) {
     let end = out.len() + text_size(text.len());
     out.reserve(text.len() + WORD);
     out.extend_from_slice(text);
@@ -184,13 +205,20 @@ fn put_text_until_nul(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// Appends a value and returns its tag.
-fn put(out: &mut Vec<u8>, value: ValueRef<'_>, column: ColumnTags) -> u8 {
+fn put(out: &mut Vec<u8>, value: ValueRef<'_>, column: ColumnTags, has_sized_text: bool) -> u8 {
     let (tag, word) = match value {
         ValueRef::Null => (NULL, 0),
         ValueRef::Integer(value) => (column.integer, value.cast_unsigned()),
         ValueRef::Real(value) => (FLOAT, value.to_bits()),
         ValueRef::Text(text) => {
-            put_text_until_nul(out, text);
+            match CStr::from_bytes_until_nul(text) {
+                Err(_) => put_plain_text(out, text),
+                Ok(_) if has_sized_text => {
+                    put_blob(out, text);
+                    return SIZED_TEXT;
+                }
+                Ok(start) => put_plain_text(out, start.to_bytes()),
+            }
             return column.text;
         }
         ValueRef::Blob(blob) => {

@@ -3,23 +3,25 @@
 use dqlite_store::{Connection, Error};
 
 use super::bind::bind;
+use super::functions::Functions;
 use super::history::{Digest, History, Query};
-use super::rows::{RowsWriter, encode_rows};
+use super::rows::{RowFormat, RowsWriter, encode_rows};
 
 /// See [`Connection::upgrade`].
 pub(super) fn upgrade(
     connection: &Connection,
+    functions: &Functions<'_>,
     history: &History,
-    max_reply_bytes: usize,
+    format: RowFormat,
 ) -> Result<(), Error> {
     let is_unchanged = |query: &Query| {
-        repeat(connection, query, history.new_digest(), max_reply_bytes) == Some(query.digest)
+        let repeat = || Ok(repeat(connection, query, history.new_digest(), format));
+        // A query that now needs a function of the client cannot be compared.
+        functions.watch(false, repeat) == (Ok(Some(query.digest)), false)
     };
     let repeat_queries = history.queries().map(|all| || all.iter().all(is_unchanged));
-    connection.upgrade(
-        history.control().ok_or(Error::BusySnapshot)?,
-        repeat_queries,
-    )
+    let control = history.control().ok_or(Error::BusySnapshot)?;
+    functions.without_calls(|| connection.upgrade(control, repeat_queries))
 }
 
 /// Returns the digest of the query's result, unless it fails.
@@ -27,7 +29,7 @@ fn repeat(
     connection: &Connection,
     query: &Query,
     mut digest: Digest,
-    max_reply_bytes: usize,
+    format: RowFormat,
 ) -> Option<u64> {
     let mut statement = connection.sqlite().prepare(&query.sql).ok()?;
     bind(&mut statement, query.params.as_ref(), true).ok()?;
@@ -37,7 +39,7 @@ fn repeat(
         Ok(())
     };
     let mut last = Vec::new();
-    encode_rows(&mut statement, &mut last, max_reply_bytes, when_full).ok()?;
+    encode_rows(&mut statement, &mut last, format, when_full).ok()?;
     digest.add(&last);
     Some(digest.finish())
 }

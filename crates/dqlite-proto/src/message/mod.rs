@@ -202,6 +202,21 @@ requests! {
         }
         /// Requests the databases of the node; see [`databases_reply`](crate::databases_reply).
         28 DATABASES Databases [Unused] -> FILES, Read
+        /// Defines functions that run in the client; see [`function`](crate::function). A session
+        /// sends it by itself.
+        29 DEFINE Define [Database] -> EMPTY, Read {
+            /// For each function: its id, or NULL to remove it; kind; name; number of arguments.
+            changes: ParamsRef<'a>,
+        }
+        /// Answers a CALL; see [`Session::answer`](crate::Session::answer).
+        30 RETURN Return -> !, Read {
+            /// The number of the call.
+            call: u64,
+            /// 0, or the code of a failure.
+            code: u64 = 0,
+            /// The result, or the text of the failure.
+            value: ParamsRef<'a> = ParamsRef::NONE,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.
@@ -224,6 +239,7 @@ kinds! {
     FILES = 9,
     METADATA = 10,
     LOG_POSITION = 11,
+    CALL = 12,
 }
 
 impl<'a> Request<'a> {
@@ -283,16 +299,24 @@ impl<'a> Request<'a> {
 }
 
 impl<'a> AnyRequest<'a> {
-    /// Returns the schema for this class of server: the simplest one that can carry the request.
-    pub const fn schema(&self, class: ServerClass) -> Result<u8, Violation> {
-        let params = match self {
-            Self::Prepare { .. } => return Ok(if class.has_tail() { 1 } else { 0 }),
+    /// The parameters of a statement; none for other requests.
+    pub(crate) const fn params(&self) -> ParamsRef<'a> {
+        match self {
             Self::Exec { params, .. }
             | Self::Query { params, .. }
             | Self::ExecSql { params, .. }
             | Self::QuerySql { params, .. }
-            | Self::Batch { statements: params } => params.len(),
-            _ => return Ok(0),
+            | Self::Batch { statements: params } => *params,
+            _ => ParamsRef::NONE,
+        }
+    }
+
+    /// Returns the schema for this class of server: the simplest one that can carry the request.
+    pub const fn schema(&self, class: ServerClass) -> Result<u8, Violation> {
+        let params = match self {
+            Self::Prepare { .. } => return Ok(if class.has_tail() { 1 } else { 0 }),
+            Self::Define { changes } => changes.len(),
+            _ => self.params().len(),
         };
         if params <= PARAMS_V0_MAX {
             return Ok(0);

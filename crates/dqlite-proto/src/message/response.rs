@@ -111,7 +111,7 @@ impl Response {
         asked: &DecodeContext<'_>,
     ) -> Result<Self, ProtocolError> {
         let kind = ResponseKind(header.kind);
-        let is_standard = kind.name().is_some() && kind != ResponseKind::LOG_POSITION;
+        let is_standard = kind.0 < ResponseKind::LOG_POSITION.0;
         if header.schema > u8::from(kind == ResponseKind::STMT) || !is_standard {
             return Err(FrameError::Unknown {
                 kind: header.kind,

@@ -21,6 +21,7 @@
 //! A request that was cut before its last byte counts as *not sent*. It is never completed later:
 //! then it would take effect after it was reported as not sent.
 
+mod calls;
 mod positions;
 mod receive;
 mod send;
@@ -42,6 +43,7 @@ use crate::send_buffer::SendBuffer;
 use crate::server_class::ServerClass;
 
 pub use crate::outcome::Progress;
+use calls::Calls;
 use positions::LocalReads;
 
 pub use positions::{LONGEST_AGE_MS, LocalNeeds, Positions};
@@ -133,6 +135,7 @@ pub struct Session {
     /// The reply to a statement whose position is not known yet.
     held: Option<Event>,
     last_position: Option<LogPosition>,
+    calls: Calls,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,8 +179,8 @@ enum Purpose {
     ProbeQuery(Code),
     /// Requests the position of the statement before it.
     PositionOfStatement,
-    /// Confirms the leader for the request behind it.
-    Barrier,
+    /// The request behind it must not run without it: a BARRIER or a DEFINE.
+    Precondition,
 }
 
 impl Session {
@@ -208,6 +211,7 @@ impl Session {
             local: None,
             held: None,
             last_position: None,
+            calls: Calls::default(),
         }
     }
 
@@ -222,6 +226,7 @@ impl Session {
     pub fn queue_any(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
         self.check(request)?;
         let schema = request.schema(self.class.unwrap_or_default())?;
+        self.send_definitions(request.kind())?;
         self.tell_needs(request);
         let ticket = self.enqueue(request, schema, Purpose::Wanted)?;
         match *request {
@@ -247,7 +252,8 @@ impl Session {
     /// answers it with a failure. After an error nothing was queued or changed.
     pub fn queue_linearizable(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
         self.check(&AnyRequest::Barrier)?;
-        self.enqueue(&AnyRequest::Barrier, 0, Purpose::Barrier)?;
+        self.send_definitions(request.kind())?;
+        self.enqueue(&AnyRequest::Barrier, 0, Purpose::Precondition)?;
         self.queue_any(request)
             .inspect_err(|_| self.take_back_last())
     }

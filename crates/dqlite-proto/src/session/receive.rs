@@ -19,6 +19,12 @@ use crate::server_class::ServerClass;
 impl Session {
     pub(super) fn next_event(&mut self) -> Result<Option<Event>, ProtocolError> {
         while let Some((header, body)) = self.frame()? {
+            // A server that sends anything else has stopped waiting.
+            self.calls.open = None;
+            if ResponseKind(header.kind) == ResponseKind::CALL {
+                self.receive_call(&body)?;
+                continue;
+            }
             let event = match self.reply(header, &body)? {
                 Some(event) => self.hold_back(event),
                 None if self.is_position_next() => None,
@@ -66,7 +72,8 @@ impl Session {
         let Some(head) = self.queue.front() else {
             return Err(ProtocolError::Unsolicited(kind));
         };
-        if !reply_matching::answers(head.kind, kind) {
+        let is_call = kind == ResponseKind::CALL && self.expects_calls();
+        if !is_call && !reply_matching::answers(head.kind, kind) {
             return Err(ProtocolError::Unexpected {
                 request: head.kind,
                 reply: kind,
@@ -100,13 +107,13 @@ impl Session {
             let error = DecodeError { what, at: 4 };
             return Err(ProtocolError::Malformed { kind, error });
         }
-        if let (Purpose::Barrier, Response::Failure(failure)) = (head.purpose, &response)
+        if let (Purpose::Precondition, Response::Failure(failure)) = (head.purpose, &response)
             && !matches!(
                 failure.kind(),
                 FailureKind::NotLeader | FailureKind::LeadershipLost
             )
         {
-            // The server keeps the session, so it runs the next request without a confirmation.
+            // The server keeps the session, so it runs the next request nevertheless.
             let (request, reply) = (head.kind, kind);
             return Err(ProtocolError::Unexpected { request, reply });
         }
@@ -163,7 +170,7 @@ impl Session {
             Purpose::Wanted
             | Purpose::Unwanted
             | Purpose::PositionOfStatement
-            | Purpose::Barrier => {
+            | Purpose::Precondition => {
                 self.follow(&head, &response);
             }
         }
@@ -236,7 +243,7 @@ impl Session {
                 .queue
                 .iter()
                 .any(|later| later.kind == RequestKind::INTERRUPT),
-            _ => false,
+            _ => failure.has_ended_session(),
         };
         if over && with_database {
             if self.state == SessionState::Live {

@@ -8,9 +8,17 @@ use crate::error::Violation;
 use crate::message::AnyRequest;
 
 impl Session {
+    /// Returns true if text with NUL arrives whole. Nodes gained that together with functions.
+    pub const fn has_sized_text(&self) -> bool {
+        self.has_functions()
+    }
+
     pub(super) fn check(&self, request: &AnyRequest<'_>) -> Result<(), Violation> {
         if self.state != SessionState::Live {
             return Err(Violation::Lost);
+        }
+        if !self.has_sized_text() {
+            request.params().check_standard()?;
         }
         match *request {
             AnyRequest::Open { name, .. } => {
@@ -48,6 +56,7 @@ impl Session {
             | AnyRequest::QuerySql { .. }
             | AnyRequest::Batch { .. }
             | AnyRequest::Barrier => self.check_open(),
+            AnyRequest::Return { .. } => Err(Violation::Harmful("RETURN without a call")),
             AnyRequest::Heartbeat { .. } => Err(Violation::Harmful("HEARTBEAT")),
             AnyRequest::Connect { .. } => Err(Violation::Harmful("CONNECT")),
             AnyRequest::Cluster { format: 2.. } | AnyRequest::Describe { format: 1.. } => {
@@ -90,8 +99,8 @@ impl Session {
         }
         let size = bytes.saturating_add(WORD);
         let in_flight = self.bytes_in_flight.saturating_add(size);
-        // A barrier and the request behind it count as one.
-        let is_earlier = |pending: &Pending| pending.purpose != Purpose::Barrier;
+        // A precondition and the request behind it count as one.
+        let is_earlier = |pending: &Pending| pending.purpose != Purpose::Precondition;
         let last = self.queue.iter().rposition(is_earlier);
         let earlier = last.map_or(0, |at| at.saturating_add(1));
         let full = earlier >= self.limits.requests_in_flight_max

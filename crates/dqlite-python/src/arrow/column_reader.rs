@@ -156,7 +156,7 @@ impl Column {
                 return values.push(keys[at], params, scratch);
             }
         };
-        Ok(params.push(value)?)
+        Ok(params.push_any(value)?)
     }
 }
 

@@ -23,6 +23,7 @@ use crate::connection::{
 };
 use crate::detach::detach;
 use crate::errors::{self, Loss};
+use crate::functions;
 use crate::interrupt::Waker;
 use crate::pending_statement::{PendingStatement, SendOptions};
 use crate::result_shape::ResultShape;
@@ -419,6 +420,17 @@ impl<'a> BorrowedSocket<'a> {
                 Ok(None) if link.session().pending() == 0 => return Ok(None),
                 Ok(None) => {}
                 Err(error) => return Err(WaitError::Lost(Loss::of(&error))),
+            }
+            if let Some((call, is_first)) = link.session_mut().take_call() {
+                let answer = functions::run(py, self.home, &call, is_first);
+                link.session_mut().answer(&call, answer.result);
+                if let Some(error) = answer.raised {
+                    return Err(WaitError::Raised(error));
+                }
+                // During a series of calls there is always something to read.
+                if until.is_some_and(|until| Instant::now() >= until) {
+                    return Err(WaitError::TimedOut);
+                }
             }
             detach(py, || exchange(link, until, ending))?;
             self.reads = self.reads.wrapping_add(1);

@@ -47,6 +47,7 @@ pub(crate) struct Connection {
     pub(crate) affinity: Affinity,
     pub(crate) address: String,
     pub(crate) has_barriers: bool,
+    pub(crate) has_functions: bool,
     pub(crate) circuit_breaker: Arc<CircuitBreaker>,
     pub(crate) limits: ConnectionLimits,
     pub(crate) interrupt_flag: InterruptFlag,
@@ -76,6 +77,8 @@ pub(crate) struct ConnectionState {
     /// The deadline for the replies to cancelled statements.
     pub(crate) drain_until: Option<Instant>,
     pub(crate) drained: Vec<Py<PyAny>>,
+    /// The object that runs the functions that the server calls.
+    pub(crate) callee: Option<Py<PyAny>>,
     pub(crate) timer: Option<Timer>,
     pub(crate) writing: bool,
     /// True if a callback is scheduled that continues with data that was read.
@@ -188,6 +191,7 @@ impl Connection {
     pub(crate) fn over(link: Link, config: &Config) -> Self {
         let address = link.address().leads_as().to_owned();
         let has_barriers = link.session().has_barriers();
+        let has_functions = link.session().has_functions();
         let state = ConnectionState {
             link: SocketState::Available(Box::new(link)),
             waiting: VecDeque::new(),
@@ -200,6 +204,7 @@ impl Connection {
             close_reason: None,
             drain_until: None,
             drained: Vec::new(),
+            callee: None,
             timer: None,
             writing: false,
             resuming: false,
@@ -208,6 +213,7 @@ impl Connection {
             affinity: Affinity::new("Connection"),
             address,
             has_barriers,
+            has_functions,
             circuit_breaker: Arc::clone(&config.circuit_breaker),
             limits: config.limits,
             interrupt_flag: InterruptFlag::default(),

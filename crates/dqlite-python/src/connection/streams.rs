@@ -73,8 +73,13 @@ pub(crate) fn stream_event(
             };
             let verdict = call.verdict(&failure);
             state.transaction.failed(&call.statement, verdict.after);
+            let callee = state.callee.as_ref().map(|it| it.clone_ref(py));
             drop(state);
             let error = call.failure(py, &failure, verdict, &connection.address);
+            if let Some(callee) = callee {
+                // The error is complete without its cause.
+                let _ = callee.call_method1(py, "add_cause", (error.value(py),));
+            }
             stream.fail(py, error);
             if verdict.after == After::Lost {
                 StreamEvent::SessionOver

@@ -19,6 +19,7 @@ use pyo3::types::PyTuple;
 
 use crate::connection::{Connection, PendingReply, PyConnection, SocketState};
 use crate::errors::{self, Loss};
+use crate::functions;
 use crate::future::{StatementFuture, in_callback, resolve};
 use crate::pending_statement::{PendingStatement, SendOptions};
 use crate::result_shape::ResultShape;
@@ -206,7 +207,22 @@ fn pump(slf: PyConnection<'_, '_>, until: Instant) -> bool {
             }
         }
     }
+    answer_call(slf);
     settle(slf)
+}
+
+/// Runs the function that the server waits for, if there is one.
+fn answer_call(slf: PyConnection<'_, '_>) {
+    let (py, connection) = (slf.py(), slf.get());
+    let link_call = |link: &mut Link| link.session_mut().take_call();
+    let Some((call, is_first)) = connection.state().link().and_then(link_call) else {
+        return;
+    };
+    // Any exception reaches the task as the cause of the statement's error.
+    let answer = functions::run(py, connection, &call, is_first);
+    if let Some(link) = connection.state().link() {
+        link.session_mut().answer(&call, answer.result);
+    }
 }
 
 fn act(slf: PyConnection<'_, '_>, event: Event) {

@@ -8,14 +8,14 @@
 mod file;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use self::file::File;
-use crate::authorizer::Action;
-use crate::readers::Access;
+use crate::authorizer::{Action, Rules};
 use crate::view::View;
 
 const NAME: &CStr = c"dqlite-store";
@@ -55,18 +55,29 @@ pub(crate) fn attach(connection: &Connection, view: Arc<Mutex<View>>) -> rusqlit
     }
 }
 
-/// Restricts a connection to what a client with this access may do; `None` allows everything.
+/// Restricts a connection to what these rules allow; `None` allows everything.
 ///
 /// The authorizer of `rusqlite` panics on names that are not UTF-8.
-pub(crate) fn authorize(connection: &Connection, access: Option<Access>) -> rusqlite::Result<()> {
-    let (callback, access): (_, &'static Access) = match access {
-        Some(Access::ReadWrite) => (Some(ask as _), &Access::ReadWrite),
-        Some(Access::ReadOnly) => (Some(ask as _), &Access::ReadOnly),
-        None => (None, &Access::ReadWrite),
-    };
-    let argument = ptr::from_ref(access).cast_mut().cast();
-    // SAFETY: the connection is open. The argument is static, and `ask` only reads it.
-    check(unsafe { ffi::sqlite3_set_authorizer(connection.handle(), callback, argument) })
+pub(crate) fn authorize(connection: &Connection, rules: Option<Rules>) -> rusqlite::Result<()> {
+    unsafe extern "C" fn free(rules: *mut c_void) {
+        // SAFETY: SQLite passes the box below, once.
+        drop(unsafe { Box::from_raw(rules.cast::<Rules>()) });
+    }
+    // SAFETY: the connection is open, and no call of SQLite is running on it. It owns the box, and
+    // frees it when it closes or gets the next one, which no authorizer then points to.
+    unsafe {
+        let handle = connection.handle();
+        check(ffi::sqlite3_set_authorizer(handle, None, ptr::null_mut()))?;
+        let Some(rules) = rules else { return Ok(()) };
+        let rules = Box::into_raw(Box::new(rules)).cast();
+        check(ffi::sqlite3_set_clientdata(
+            handle,
+            NAME.as_ptr(),
+            rules,
+            Some(free),
+        ))?;
+        check(ffi::sqlite3_set_authorizer(handle, Some(ask), rules))
+    }
 }
 
 /// Rusqlite has no function for this.
@@ -174,28 +185,25 @@ unsafe extern "C" fn full_pathname(
 }
 
 unsafe extern "C" fn ask(
-    access: *mut c_void,
+    rules: *mut c_void,
     code: c_int,
     first: *const c_char,
     second: *const c_char,
-    _: *const c_char,
+    database: *const c_char,
     inside: *const c_char,
 ) -> c_int {
     // SAFETY: SQLite passes null or texts that outlive the call, and the argument of `authorize`.
-    let (action, access) = unsafe {
+    let (action, rules) = unsafe {
         let action = Action {
             code,
             first: text(first),
             second: text(second),
+            database: text(database),
             inside: text(inside),
         };
-        (action, *access.cast::<Access>())
+        (action, &*rules.cast::<Rules>())
     };
-    if action.is_allowed(access) {
-        ffi::SQLITE_OK
-    } else {
-        ffi::SQLITE_DENY
-    }
+    catch_unwind(AssertUnwindSafe(|| rules.verdict(&action))).unwrap_or(ffi::SQLITE_DENY)
 }
 
 /// # Safety

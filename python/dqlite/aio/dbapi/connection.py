@@ -51,10 +51,19 @@ class Connection(Unsupported, ErrorAttributes, Coroutine[Any, Any, "Connection"]
         self._others: dict[ReadLevel, Connection] = {}
         self.row_factory: RowFactory | None = None
         """The type of rows of new cursors; None for tuples. See `dqlite.rows`."""
-        self.text_factory: Callable[[bytes], Any] = str
-        """The type of TEXT values: ``str``, or a function that is called with their UTF-8 bytes."""
+        self._text_factory: Callable[[bytes], Any] = str
         self.detect_types = 0
         """``PARSE_COLNAMES``, ``PARSE_DECLTYPES``, both combined, or 0."""
+
+    @property
+    def text_factory(self) -> Callable[[bytes], Any]:
+        """The type of TEXT values: ``str``, or a function that is called with their bytes."""
+        return self._text_factory
+
+    @text_factory.setter
+    def text_factory(self, value: Callable[[bytes], Any]) -> None:
+        self._text_factory = value
+        self._core.use_text_factory(value)
 
     @property
     def native(self) -> Native:
@@ -134,6 +143,7 @@ class Connection(Unsupported, ErrorAttributes, Coroutine[Any, Any, "Connection"]
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
             core = Executor(self._core.options.at_level(level))
+            core.callee.table = self._core.callee.table
             other = self._others[level] = Connection(core, copy(self._control))
             other.row_factory, other.text_factory = self.row_factory, self.text_factory
             other.detect_types = self.detect_types
@@ -189,6 +199,36 @@ class Connection(Unsupported, ErrorAttributes, Coroutine[Any, Any, "Connection"]
     async def set_trace_callback(self, callback: Callable[[str], object] | None) -> None:
         """Call `callback` with each statement before it is sent; None turns this off."""
         self._native.set_trace_callback(callback)
+
+    async def create_function(
+        self,
+        name: str,
+        num_params: int,
+        func: Callable[..., Any] | None,
+        deterministic: bool = False,
+    ) -> None:
+        """Let SQL call `func`, in the event loop; see `dqlite.Connection.create_function`."""
+        self._native.create_function(name, num_params, func, deterministic=deterministic)
+
+    async def create_aggregate(
+        self, name: str, num_params: int, aggregate_class: Callable[[], Any] | None
+    ) -> None:
+        """Define an aggregate; see `dqlite.Connection.create_aggregate`."""
+        self._native.create_aggregate(name, num_params, aggregate_class)
+
+    async def create_window_function(
+        self, name: str, num_params: int, aggregate_class: Callable[[], Any] | None
+    ) -> None:
+        """Define a window function; see `dqlite.Connection.create_window_function`."""
+        self._native.create_window_function(name, num_params, aggregate_class)
+
+    async def create_collation(self, name: str, callback: Callable[[str, str], int] | None) -> None:
+        """Define an order of texts; see `dqlite.Connection.create_collation`."""
+        self._native.create_collation(name, callback)
+
+    async def set_authorizer(self, authorizer_callback: Callable[..., int] | None) -> None:
+        """Allow or deny each part of a statement; see `dqlite.Connection.set_authorizer`."""
+        self._native.set_authorizer(authorizer_callback)
 
     async def interrupt(self) -> None:
         """Raise NotSupportedError: cancel the task to end a statement."""

@@ -1,5 +1,6 @@
 //! Connections, in both [modes](crate::mode).
 
+mod functions;
 mod rows;
 mod transaction;
 

@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::connection::shared::driver::Driver;
 use crate::connection::shared::{ConnectHook, ConnectionCore};
 use crate::error::{Error, Result};
+use crate::function::Functions;
 use crate::leader;
 use crate::mode::blocking::{self as mode, Link, complete};
 use crate::transaction::idempotency_token::Token;
@@ -137,6 +138,10 @@ impl Driver for Link {
 
     fn session_mut(&mut self) -> &mut dqlite_proto::Session {
         self.session_mut()
+    }
+
+    fn use_functions(&mut self, functions: Arc<Functions>) {
+        self.use_functions(functions);
     }
 
     fn address(&self) -> &Address {

@@ -3,6 +3,7 @@
 //! The logic of connections is written once, as futures over a [`Driver`]. With tokio these futures
 //! wait as usual. The blocking driver waits inside the first poll; see [`mode`](crate::mode).
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::Session;
@@ -10,6 +11,7 @@ use dqlite_proto::Session;
 use crate::address::Address;
 use crate::config::Config;
 use crate::error::Result;
+use crate::function::Functions;
 use crate::transport::exchange::Exchange;
 
 /// A session with a server and its transport.
@@ -22,6 +24,9 @@ pub(crate) trait Driver: Sized + Send {
 
     /// The protocol session, for queueing requests.
     fn session_mut(&mut self) -> &mut Session;
+
+    /// Answers the calls of the server with these functions from now on.
+    fn use_functions(&mut self, functions: Arc<Functions>);
 
     /// The address of the server.
     fn address(&self) -> &Address;

@@ -15,14 +15,16 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlite_proto::function::FunctionKind;
 use dqlite_proto::outcome::Effect;
-use dqlite_proto::{Outcome, Request, Retry};
+use dqlite_proto::{Outcome, Request, Retry, Violation};
 use tracing::Instrument as _;
 
 use crate::circuit_breaker::Fingerprint;
 use crate::clock;
 use crate::config::Config;
 use crate::error::{Error, ErrorKind, Result};
+use crate::function::{Functions, Handler};
 use crate::statement::execution::{
     Chunk, Plan, RunningStatement, StatementResult, StreamingStatement,
 };
@@ -67,6 +69,7 @@ pub(crate) struct ConnectionCore<D> {
     /// changed it.
     last_row_id: Option<i64>,
     setup: SessionSetup<D>,
+    functions: Arc<Functions>,
 }
 
 impl<D: Driver> ConnectionCore<D> {
@@ -85,7 +88,16 @@ impl<D: Driver> ConnectionCore<D> {
         hook: Option<Arc<dyn ConnectHook<D>>>,
         deadline: Instant,
     ) -> Result<Self> {
-        let mut core = Self::dial(config, deadline).await?;
+        Self::open_with(config, hook, Arc::default(), deadline).await
+    }
+
+    async fn open_with(
+        config: &Config,
+        hook: Option<Arc<dyn ConnectHook<D>>>,
+        functions: Arc<Functions>,
+        deadline: Instant,
+    ) -> Result<Self> {
+        let mut core = Self::dial(config, functions, deadline).await?;
         if let Some(hook) = hook {
             (core.setup, core.limit) = (SessionSetup::Running, Some(deadline));
             core = hook.prepare(core).await?;
@@ -94,9 +106,12 @@ impl<D: Driver> ConnectionCore<D> {
         Ok(core)
     }
 
-    async fn dial(config: &Config, deadline: Instant) -> Result<Self> {
+    async fn dial(config: &Config, functions: Arc<Functions>, deadline: Instant) -> Result<Self> {
+        let mut driver = D::dial(config, deadline).await?;
+        driver.use_functions(Arc::clone(&functions));
         Ok(Self {
-            driver: D::dial(config, deadline).await?,
+            driver,
+            functions,
             config: config.clone(),
             state: TransactionState::None,
             savepoints: 0,
@@ -125,7 +140,8 @@ impl<D: Driver> ConnectionCore<D> {
         };
         let deadline = clock::after(self.config.connect_timeout);
         let deadline = self.limit.map_or(deadline, |limit| limit.min(deadline));
-        let new = Self::open_until(&self.config, hook, deadline).await?;
+        let functions = Arc::clone(&self.functions);
+        let new = Self::open_with(&self.config, hook, functions, deadline).await?;
         let old = mem::replace(self, new);
         // These belong to the call that reconnects.
         (self.within, self.limit) = (old.within, old.limit);
@@ -136,6 +152,18 @@ impl<D: Driver> ConnectionCore<D> {
 
     pub(crate) fn is_lost(&self) -> bool {
         self.driver.session().is_lost()
+    }
+
+    /// Defines a function, or removes it if there is no handler.
+    pub(crate) fn define(
+        &self,
+        signature: (FunctionKind, &str, i32),
+        handler: Option<Handler>,
+    ) -> Result<()> {
+        if handler.is_some() && !self.driver.session().has_functions() {
+            return Err(Violation::NoFunctions.into());
+        }
+        self.functions.set(signature, handler)
     }
 
     /// Sets the timeout of the next call.

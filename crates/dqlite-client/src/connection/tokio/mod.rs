@@ -15,6 +15,7 @@ use crate::config::Config;
 use crate::connection::shared::driver::Driver;
 use crate::connection::shared::{ConnectHook, ConnectionCore};
 use crate::error::{Error, Result};
+use crate::function::Functions;
 use crate::leader;
 use crate::mode::tokio::{self as mode, Link, TransactionFuture};
 use crate::transaction::idempotency_token::Token;
@@ -155,6 +156,10 @@ impl Driver for Link {
 
     fn session_mut(&mut self) -> &mut dqlite_proto::Session {
         self.session_mut()
+    }
+
+    fn use_functions(&mut self, functions: Arc<Functions>) {
+        self.use_functions(functions);
     }
 
     fn address(&self) -> &Address {

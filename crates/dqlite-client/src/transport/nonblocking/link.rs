@@ -12,6 +12,7 @@ use socket2::{Domain, SockRef, Socket};
 
 use crate::address::Address;
 use crate::error::{Error, ErrorKind, Loss, Result};
+use crate::function::Functions;
 use crate::transport::exchange::{self, Drain, Exchange, StopReason};
 use crate::transport::nonblocking::busy_poll::{self, BusyPoll};
 use crate::transport::nonblocking::poll::{Interrupt, is_readable_within, wait};
@@ -39,6 +40,7 @@ pub struct Link {
     mid_reply: bool,
     silence: SilenceReporter,
     busy_poll: BusyPoll,
+    functions: Option<Arc<Functions>>,
 }
 
 /// The result of a read.
@@ -69,6 +71,7 @@ impl Link {
             mid_reply: false,
             silence: SilenceReporter::default(),
             busy_poll: BusyPoll::default(),
+            functions: None,
         }
     }
 
@@ -80,6 +83,12 @@ impl Link {
     /// The protocol session, for queueing requests. Call [`flush`](Self::flush) afterwards.
     pub const fn session_mut(&mut self) -> &mut Session {
         &mut self.session
+    }
+
+    pub(crate) fn use_functions(&mut self, functions: Arc<Functions>) {
+        let definitions = Arc::clone(&functions.definitions);
+        self.session.use_functions(definitions);
+        self.functions = Some(functions);
     }
 
     /// The address of the server.
@@ -294,6 +303,14 @@ fn drive<X: Exchange>(
         }
         if let Some(output) = exchange.rest(link.session()) {
             return Ok(output);
+        }
+        // During a series of calls there is always something to read, so no wait times out.
+        if let Some(functions) = &link.functions
+            && functions.serve(&mut link.session)
+            && Instant::now() >= deadline
+        {
+            let after = deadline.saturating_duration_since(started);
+            return Err(StopReason::Late(after));
         }
         read(link, started, deadline, interrupt)?;
     }

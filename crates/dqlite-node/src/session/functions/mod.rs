@@ -1,0 +1,103 @@
+//! The functions, collations and authorizer that a client has defined for its session.
+
+mod caller;
+mod register;
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+
+use dqlite_proto::function::{self, FunctionKind};
+use dqlite_proto::{Code, Failure, ParamsRef};
+use dqlite_store::Connection;
+
+use self::caller::{Caller, Fault};
+use super::failures::{failure, of_sqlite};
+use crate::channel::Channel;
+
+pub(super) struct Functions<'a> {
+    channel: &'a Arc<Channel>,
+    connection: &'a Connection,
+    max_call_bytes: usize,
+    /// Absent until the first definition, so that other sessions pay nothing.
+    caller: OnceCell<Arc<Caller>>,
+    has_authorizer: Cell<bool>,
+}
+
+impl<'a> Functions<'a> {
+    pub(super) const fn new(
+        channel: &'a Arc<Channel>,
+        connection: &'a Connection,
+        max_call_bytes: usize,
+    ) -> Self {
+        Self {
+            channel,
+            connection,
+            max_call_bytes,
+            caller: OnceCell::new(),
+            has_authorizer: Cell::new(false),
+        }
+    }
+
+    /// Applies the tuple of a DEFINE.
+    pub(super) fn define(&self, tuple: ParamsRef<'_>) -> Result<(), Failure> {
+        let changes = function::changes(tuple)
+            .ok_or_else(|| failure(Code::DQLITE_PARSE, "an invalid definition of a function"))?;
+        let caller = self.caller.get_or_init(|| {
+            let interrupt = self.connection.sqlite().get_interrupt_handle();
+            let channel = Arc::clone(self.channel);
+            Arc::new(Caller::new(channel, interrupt, self.max_call_bytes))
+        });
+        for (id, signature) in changes {
+            match id {
+                Some(id) => register::add(self.connection, caller, id, &signature),
+                None => register::remove(self.connection, &signature),
+            }
+            .map_err(of_sqlite)?;
+            if signature.kind == FunctionKind::Authorizer {
+                self.has_authorizer.set(id.is_some());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) const fn has_authorizer(&self) -> bool {
+        self.has_authorizer.get()
+    }
+
+    /// Runs statements that the client does not expect, or that may run a second time. They fail if
+    /// they need a function, and the authorizer is not asked.
+    pub(super) fn without_calls<T>(&self, work: impl FnOnce() -> T) -> T {
+        match self.caller.get() {
+            Some(caller) => caller.without_calls(work),
+            None => work(),
+        }
+    }
+
+    /// Prepares or steps one statement. Returns its result, unless a call has failed in a way that
+    /// SQLite does not report, and whether the statement has called a function.
+    #[inline]
+    pub(super) fn watch<T>(
+        &self,
+        may_write: bool,
+        work: impl FnOnce() -> Result<T, Failure>,
+    ) -> (Result<T, Failure>, bool) {
+        let Some(caller) = self.caller.get() else {
+            return (work(), false);
+        };
+        let writes_in_transaction = may_write && !self.connection.sqlite().is_autocommit();
+        caller.take_report();
+        let result = work();
+        let report = caller.take_report();
+        let result = match report.fault {
+            None => result,
+            // Only a rollback surely removes what was written in a wrong order. Requests of the
+            // same transaction may be under way, so the session ends, too.
+            Some(Fault::Collation(why)) if writes_in_transaction && caller.is_enabled() => {
+                Err(Failure::ending_session(why))
+            }
+            Some(Fault::Collation(why)) => Err(failure(Code::ERROR, why)),
+            Some(Fault::NoResult(failure)) => Err(failure),
+        };
+        (result, report.has_called)
+    }
+}
