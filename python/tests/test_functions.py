@@ -230,7 +230,11 @@ def test_other_servers_refuse_functions_and_nul(relay, database):
             conn.create_function("same", 1, same)
         with pytest.raises(dqlite.DataError, match="NUL"):
             conn.fetchval("SELECT ?", "a\0b")
-        assert conn.fetchval("SELECT 1") == 1
+        conn.execute("CREATE TABLE t (a)")
+        for sql in "INSERT INTO t VALUES (?)", "INSERT INTO t SELECT ?":
+            with pytest.raises(dqlite.DataError, match="NUL"):
+                conn.executemany(sql, [("a",)] * 300 + [("a\0b",), ("c",)])
+        assert conn.fetchval("SELECT count(*) FROM t") == 0
 
 
 def test_pools_and_other_levels_have_the_functions(url):

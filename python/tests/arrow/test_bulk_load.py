@@ -142,7 +142,6 @@ def test_arrow_stream_as_source(table: dqlite.Connection, url: str) -> None:
         ([(1, 2), "ab"], dqlite.ProgrammingError, "row 1: a row is a sequence .* not str"),
         ([(1, 2), (3, object())], dqlite.ProgrammingError, "row 1, column 1: type 'object'"),
         ([(1, 2), (2**63, 2)], dqlite.DataError, "row 1, column 0: an integer beyond 64"),
-        ([(1, 2), (3, "a\0")], dqlite.DataError, "row 1, column 1"),
         (7, dqlite.ProgrammingError, "an iterable or .* __arrow_c_stream__"),
         (pa.table({"a": [[1]]}), dqlite.ProgrammingError, 'column "a": SQLite has nothing like'),
         (pa.table({"a": pa.array([2**63], pa.uint64())}), dqlite.DataError, "beyond what SQLite"),

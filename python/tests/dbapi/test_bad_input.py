@@ -81,7 +81,6 @@ VALUES = [
     (2**63, Data),
     (-(2**63) - 1, Data),
     (10**30, Data),
-    ("a\0b", Data),
     (HALF, Data),
     (f"x{HALF}y", Data),
     (dt.datetime(2001, 1, 1, tzinfo=ODD_OFFSET), Data),

@@ -148,7 +148,7 @@ async def test_params_must_be_a_sequence(conn, params) -> None:
         await conn.execute("SELECT ?", params)
 
 
-@pytest.mark.parametrize("value", ["a\0b", 2**63, "\ud800", object(), {}])
+@pytest.mark.parametrize("value", [2**63, "\ud800", object(), {}])
 async def test_unsupported_values_raise_data_error(conn, value) -> None:
     with pytest.raises(dqliteclient.DataError, match="wire encode failed"):
         await conn.execute("SELECT ?", [value])

@@ -30,7 +30,6 @@ STATEMENTS = [
     ("select ?", (object(),), exc.ProgrammingError),
     ("select ?", (2**63,), exc.DataError),
     ("select ?", (-(2**63) - 1,), exc.DataError),
-    ("select ?", ("a\0b",), exc.DataError),
     ("select ?", (HALF,), exc.DataError),
     ("select ?", (dt.datetime(2001, 1, 1, tzinfo=ODD_OFFSET),), exc.DataError),
 ]
@@ -61,7 +60,6 @@ Wrong = tuple[dict[str, Any], type[Exception]]
 
 VALUES: list[Wrong] = [
     ({"text": HALF}, exc.DataError),
-    ({"text": "a\0b"}, exc.DataError),
     ({"id": 2**63}, exc.DataError),
     ({"day": "2001-01-01"}, exc.StatementError),
     ({"at": "noon"}, exc.StatementError),

@@ -41,7 +41,6 @@ RAW: list[tuple[str, Any, type[Exception]]] = [
     ("SELECT %s", [1, 2], ProgrammingError),
     ("SELECT %s", [object()], ProgrammingError),
     ("SELECT %s", [2**63], DataError),
-    ("SELECT %s", ["a\0b"], DataError),
     ("SELECT %s", [HALF], DataError),
     ("SELECT %(a)s", {}, KeyError),
 ]
@@ -122,7 +121,6 @@ def lookups(note: Any) -> None:
 def values(note: Any) -> None:
     """Store unsupported values."""
     refused(DataError, note.objects.create, text=HALF)
-    refused(DataError, note.objects.create, text="a\0b")
     refused(DatabaseError, note.objects.create, text="kept")
     refused((DataError, OverflowError), note.objects.create, text="big", count=2**63)
     refused((TypeError, ValueError), note.objects.create, text="odd", count=object())
