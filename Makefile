@@ -68,18 +68,17 @@ test-all: test-tools build-tests build test-upgrade ## every check: those of `ma
 .PHONY: ci
 ci: ## what a submission must pass, from a fresh clone
 	$(MAKE) --jobs=2 test-tools lint-tools build-tests $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1)
-	$(MAKE) --jobs=2 ci-lints test
-	$(MAKE) --jobs=2 ci-wheel ci-suites
+	$(MAKE) wheel WHEEL_PROFILE=lint
+	$(MAKE) test
+	$(MAKE) --jobs=2 ci-lints ci-suites
 
-# Tests often wait, and compilers never do. So a compiler runs beside each series of tests, with the
-# lowest priority. The wheel comes after `make test`, because it replaces the executable.
-.PHONY: ci-lints ci-wheel ci-suites
+# An optimized wheel takes twice as long, so only `make test-wheel` builds one. The wheel comes
+# before `make test`, which replaces its executable. The suites often wait, and compilers never do,
+# so the linters run beside them, with the lowest priority.
+.PHONY: ci-lints ci-suites
 ci-lints:
 	nice -n 19 $(MAKE) --jobs=2 verify-rust verify-api
-
-ci-wheel:
-	nice -n 19 $(MAKE) wheel
-	$(MAKE) --assume-old=wheel test-wheel verify-python docs
+	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=lint
 
 ci-suites:
 	$(MAKE) chaos test-django test-sqlalchemy test-valgrind simulate-cluster
@@ -126,11 +125,13 @@ test-django: build $(SUITES)/django-$(DJANGO) ## Django's own tests on the backe
 	  $(SUITES)/django-$(DJANGO)/bin/python python/suites/django/run.py $(SUITES)/django-$(DJANGO)/source
 
 .PHONY: wheel
+WHEEL_PROFILE ?= release
 wheel: $(BIN)/.tools ## the wheel for every Linux with glibc 2.17 or newer, in dist
 	$(STAGE) "wheel tools" $(BIN)/pip install --group wheel
 	rm -f dist/dqlite-*.whl
 	PATH=$(CURDIR)/$(BIN):$$PATH $(STAGE) "wheel" \
-	  $(BIN)/pip wheel --no-build-isolation --no-deps --wheel-dir dist --config-settings portable=true .
+	  $(BIN)/pip wheel --no-build-isolation --no-deps --wheel-dir dist \
+	  --config-settings portable=true --config-settings profile=$(WHEEL_PROFILE) .
 
 .PHONY: crates
 crates: ## the packaged crates with Debian's libraries inside, in target/package
@@ -139,7 +140,8 @@ crates: ## the packaged crates with Debian's libraries inside, in target/package
 
 .PHONY: test-wheel
 test-wheel: build wheel ## installs the wheel in new environments
-	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_wheel.py tests/install/test_bad_input.py
+	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_wheel.py tests/install/test_bad_input.py \
+	  $(if $(filter-out release,$(WHEEL_PROFILE)),-k 'not optimized')
 
 .PHONY: test-install
 test-install: build ## installs in new environments from a git URL, the source distribution and the Rust crate

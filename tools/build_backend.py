@@ -2,7 +2,7 @@
 
 ``pip install .`` builds for this machine. ``--config-settings portable=true`` builds a wheel for
 every Linux with glibc 2.17 or newer; zig, which links it, comes from PyPI. The crates are compiled
-in the same way for both.
+in the same way for both. ``profile=NAME`` gives a portable wheel another of cargo's profiles.
 
 Where Debian's static libraries cannot be had, ``pip install .`` builds only the client. A source
 distribution contains them.
@@ -71,9 +71,12 @@ def build_wheel(
     LINKER.chmod(0o755)  # source distributions keep no modes
     # Optimizing the whole program takes minutes and makes the wheel smaller. These arguments apply
     # to the last crate only, so the other crates of a release build are reused.
-    link = ["-C", "lto=fat", "-C", "codegen-units=1", "-C", f"linker={LINKER}"]
-    _add_executable("-C", "strip=symbols", *link, required=True)
-    arguments = ["--compatibility", "manylinux2014", "--compression-level", "9", "--", *link]
+    profile = (config_settings or {}).get("profile", "release")
+    link = ["-C", "lto=fat", "-C", "codegen-units=1"] if profile == "release" else []
+    link += ["-C", f"linker={LINKER}"]
+    _add_executable("-C", "strip=symbols", *link, profile=profile, required=True)
+    arguments = ["--compatibility", "manylinux2014", "--compression-level", "9"]
+    arguments += ["--profile", profile, "--", *link]
     config_settings = {"build-args": shlex.join(arguments)}
     return maturin.build_wheel(directory, config_settings, metadata_directory)
 
@@ -111,13 +114,23 @@ def _check_cargo() -> None:
         )
 
 
-def _add_executable(*rustc_arguments: str, required: bool = False) -> None:
+def _add_executable(
+    *rustc_arguments: str, profile: str = "release", required: bool = False
+) -> None:
     """Put the executable and what belongs to it where maturin's `include` finds them."""
     _check_cargo()
     if sys.platform != "linux" or platform.libc_ver()[0] != "glibc":
         _say("a node needs Linux with glibc: only the client is built")
         return
-    build = ["cargo", "rustc", "--locked", "--release", "-p", "dqlite-cli", "--bin", "dqlite"]
+    build = [
+        "cargo",
+        "rustc",
+        "--locked",
+        f"--profile={profile}",
+        "-p",
+        "dqlite-cli",
+        "--bin=dqlite",
+    ]
     report = ["--message-format", "json-render-diagnostics"]
     command = [*build, *report, "--", *rustc_arguments]
     built = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)

@@ -22,8 +22,11 @@ def test_wheel_contents(wheel):
     assert {"NOTICE", "libdqlite", "LGPL-3.0", "GPL-3.0", "libuv", "sqlite"} <= licences
     packages = {one["name"] for one in bill["components"]}
     assert packages == {"libdqlite-dev", "libsqlite3-dev", "libuv1-dev"}
-    assert wheel.stat().st_size <= 12_000_000
     assert "manylinux_2_17_x86_64" in wheel.name
+
+
+def test_optimized_wheel_is_small(wheel):
+    assert wheel.stat().st_size <= 12_000_000
 
 
 def test_readme_example_runs(installed, tmp_path):
