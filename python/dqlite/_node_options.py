@@ -166,6 +166,13 @@ class NodeOptions(TypedDict, total=False):
         The maximum number of nodes that are asked for the leader at the same time.
     admin_token_file: path
         A file that contains the admin token. It is reloaded every `tls_reload_interval`.
+    archive: path
+        A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
+        all nodes the same one.
+    archive_keep: seconds, 60 to 1000000000; default 604800
+        How far back a restore from `archive` must be able to go.
+    archive_key_file: path
+        A file from `dqlite secret new`, with which `archive` is encrypted.
     engine: path
         Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
@@ -237,6 +244,9 @@ class NodeOptions(TypedDict, total=False):
     slow_statement_ms: int | None
     leader_probe_limit: int | None
     admin_token_file: Path | None
+    archive: Path | None
+    archive_keep: float | None
+    archive_key_file: Path | None
     engine: Path | None
     executable: Path | None
     start_timeout: float | None

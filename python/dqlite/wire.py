@@ -33,6 +33,7 @@ Requests and their fields (those with a value may be left out)::
     DROP_DATABASE  name
     COPY_DATABASE  source, name, replace=0
     RESTORE        name, replace=0, bytes, checksum=0, pages=[]
+    CAPTURE     archived_ms=0                   PAGES       name, numbers
     DEFINE      changes                         RETURN      call, code=0, value=[]
 
 Replies and their fields::

@@ -12,6 +12,7 @@
 //! [`storage::data_dir::plan`]); loops act on them. [`host::run`] runs a node.
 
 mod admin;
+mod archive;
 mod channel;
 pub mod command;
 pub mod config;

@@ -73,6 +73,8 @@ pub(crate) fn document(
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
     all.insert("disk".to_owned(), disk(state, replica));
+    let archived_ms = replica.map_or(0, |it| it.archived_ms.load(Ordering::Relaxed));
+    all.insert("archived_s".to_owned(), (archived_ms / 1000).into());
     all
 }
 

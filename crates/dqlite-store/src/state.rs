@@ -32,8 +32,23 @@ impl State {
             .flat_map(|leaf| leaf.iter().map(|page| &**page))
     }
 
-    pub(crate) fn page_count(&self) -> u32 {
+    /// The number of pages.
+    pub fn page_count(&self) -> u32 {
         self.page_count
+    }
+
+    /// The page with this number, from 1.
+    pub fn page_bytes(&self, number: u32) -> Option<&[u8; PAGE_BYTES]> {
+        self.page(number).map(|page| &**page)
+    }
+
+    /// The pages that this state does not share with `other`, with their numbers.
+    pub fn pages_not_in<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = (u32, &'a [u8; PAGE_BYTES])> {
+        self.replaced_in(other)
+            .filter_map(|number| Some((number, self.page_bytes(number)?)))
     }
 
     /// Pages are counted from 1, as in SQLite.

@@ -233,7 +233,9 @@ fn make_absolute(options: &mut Options, name: &str) {
     let Some(Value::String(path)) = options.get_mut(name) else {
         return;
     };
-    if let Ok(whole) = absolute(&*path)
+    // `archive` may be a URL.
+    if !path.contains("://")
+        && let Ok(whole) = absolute(&*path)
         && let Some(whole) = whole.to_str()
     {
         whole.clone_into(path);

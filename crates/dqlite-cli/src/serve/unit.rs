@@ -16,7 +16,12 @@ const UNIT: &str = include_str!("dqlite.service");
 /// The only place to which the service can write.
 const STATE_DIRECTORY: &str = "/var/lib/dqlite";
 /// The options that name a file: those with a secret, and the others.
-const PRIVATE_FILES: [&str; 3] = ["secret_file", "tls_key", "admin_token_file"];
+const PRIVATE_FILES: [&str; 4] = [
+    "secret_file",
+    "tls_key",
+    "admin_token_file",
+    "archive_key_file",
+];
 const PUBLIC_FILES: [&str; 2] = ["tls_cert", "tls_ca"];
 /// The name of the credential for the configuration file.
 const CONFIGURATION: &str = "configuration";
@@ -43,6 +48,16 @@ impl Unit {
                 "the service can only write to {STATE_DIRECTORY}: move data_dir there, or replace \
                  DynamicUser in the unit by User and ReadWritePaths"
             ));
+        }
+        match path("archive") {
+            Some(place) if place.starts_with("s3:") => warnings.push(
+                "the service does not get the AWS variables: add an EnvironmentFile to the unit"
+                    .to_owned(),
+            ),
+            Some(place) if !place.starts_with(STATE_DIRECTORY) => warnings.push(
+                "the service cannot write to archive: add ReadWritePaths to the unit".to_owned(),
+            ),
+            _ => {}
         }
         if !is_public(&executable) {
             let executable = executable.display();

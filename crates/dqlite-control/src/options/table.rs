@@ -249,6 +249,13 @@ options! {
     ExtraConfig {
         /// A file that contains the admin token. It is reloaded every `tls_reload_interval`.
         admin_token_file: Option<PathBuf> = None, Path;
+        /// A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
+        /// all nodes the same one.
+        archive: Option<PathBuf> = None, Path;
+        /// How far back a restore from `archive` must be able to go.
+        archive_keep: f64 = 604_800.0, Seconds(60.0, 1e9);
+        /// A file from `dqlite secret new`, with which `archive` is encrypted.
+        archive_key_file: Option<PathBuf> = None, Path;
     }
 }
 

@@ -61,6 +61,7 @@ pub async fn run(
     mut commands: mpsc::Receiver<Command>,
 ) -> Result<Bye, HostError> {
     let security = Security::load(&config)?;
+    crate::archive::open(&extra)?;
     let state = Arc::new(NodeState::new(events, &config.address, process.started));
     let handler = CommandHandler::new(&state, &security, &config, &extra);
     let (dir, plan) = open(&config).await?;

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::commands::CommandHandler;
 use super::stop::StopPlan;
 use crate::admin::AdminListener;
+use crate::archive::Archiving;
 use crate::command::{Bye, Command};
 use crate::error::HostError;
 use crate::membership::handover::{self, HandoverResult};
@@ -40,6 +41,7 @@ pub(super) struct RunningNode<'a> {
     membership: JoinHandle<HostError>,
     /// The loops that run until raft stops.
     tasks: JoinSet<()>,
+    archiving: Option<Archiving>,
     watchdog: Option<Watchdog>,
     verdicts: mpsc::Receiver<HostError>,
 }
@@ -81,6 +83,7 @@ impl<'a> RunningNode<'a> {
             admin.observe(Arc::clone(&node));
         }
         Self {
+            archiving: Archiving::start(&node),
             node,
             handler,
             server,
@@ -229,6 +232,9 @@ impl<'a> RunningNode<'a> {
         }
         let drained = self.server.drain(stop.drain).await;
         tracing::debug!("drained after {:?}", begun.elapsed());
+        if let Some(archiving) = self.archiving.take().filter(|_| !given.leadership) {
+            archiving.finish(stop.drain).await;
+        }
         self.stop_raft(stop.raft).await;
         tracing::debug!("raft stopped after {:?}", begun.elapsed());
         let leader = given

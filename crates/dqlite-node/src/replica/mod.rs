@@ -93,6 +93,8 @@ pub(crate) struct Replica {
     pub(crate) retired: Mutex<Option<u64>>,
     /// When a backup of each database was last reported, in seconds since 1970.
     pub(crate) backups: Mutex<HashMap<String, u64>>,
+    /// Until when an archiver has reported to have all commits, in milliseconds since 1970.
+    pub(crate) archived_ms: AtomicU64,
     /// The option `voters`.
     pub(crate) wanted_voters: u32,
 }
@@ -144,6 +146,7 @@ impl Replica {
             first_stream: FirstStream::new(false),
             retired: Mutex::default(),
             backups: Mutex::default(),
+            archived_ms: AtomicU64::new(0),
             wanted_voters: config.voters,
         };
         let own = (replica.own.clone(), Arc::clone(&replica.affiliation));

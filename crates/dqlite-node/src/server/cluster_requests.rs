@@ -1,5 +1,6 @@
 //! Answers the requests that need no open database.
 
+use std::cell::{RefCell, RefMut};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use dqlite_proto::{
     AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
 };
 
-use super::{Backend, Shared, databases, dump, membership_changes, status_request};
+use super::{Backend, Shared, capture, databases, dump, membership_changes, status_request};
+use crate::archive::feed::Feed;
 use crate::channel::{Channel, Closed, Request};
 use crate::counters::RefusalReason;
 use crate::peer::affiliation::Standing;
@@ -34,6 +36,8 @@ pub(super) struct Client<'a> {
     pub(super) permission: Permission,
     /// The version of the protocol.
     pub(super) version: u64,
+    /// Only an archiver has one.
+    pub(super) feed: RefCell<Option<Feed>>,
 }
 
 impl Client<'_> {
@@ -81,6 +85,12 @@ impl Client<'_> {
                 | AnyRequest::Restore { .. }),
                 Some(replica),
             ) => databases::change((self.shared, &self.channel, &replica), &request)?,
+            (AnyRequest::Capture { archived_ms }, Some(replica)) => {
+                capture::capture(&mut self.feed(replica), archived_ms)
+            }
+            (AnyRequest::Pages { name, numbers }, Some(replica)) => {
+                capture::pages(&mut self.feed(replica), name, numbers)
+            }
             (request, Some(replica)) => self.administrate(&request, &replica),
         };
         self.channel.reply(&response);
@@ -90,11 +100,13 @@ impl Client<'_> {
     fn check<'r>(&self, request: &'r Request) -> Result<AnyRequest<'r>, (RefusalReason, Failure)> {
         let kind = request.kind();
         let invalid = |what: &str| (RefusalReason::Malformed, failure(Code::DQLITE_PARSE, what));
-        let needs_permission = matches!(kind, RequestKind::DUMP | RequestKind::DATABASES)
-            || matches!(
-                kind.effect(),
-                Some(RequestEffect::Membership | RequestEffect::Setting)
-            );
+        let needs_permission = matches!(
+            kind,
+            RequestKind::DUMP | RequestKind::DATABASES | RequestKind::CAPTURE | RequestKind::PAGES
+        ) || matches!(
+            kind.effect(),
+            Some(RequestEffect::Membership | RequestEffect::Setting)
+        );
         match kind {
             RequestKind::CONNECT => return Err(invalid("unexpected CONNECT")),
             _ if kind.reply().is_none() => return Err(invalid("unrecognized request type")),
@@ -118,6 +130,11 @@ impl Client<'_> {
             }
             Err(RequestError::Frame(_)) => Err(invalid("unrecognized request type")),
         }
+    }
+
+    fn feed(&self, replica: Arc<Replica>) -> RefMut<'_, Feed> {
+        let new = || Feed::new(replica, &self.shared.sessions.runtime);
+        RefMut::map(self.feed.borrow_mut(), |feed| feed.get_or_insert_with(new))
     }
 
     fn welcome(&self) -> Response {

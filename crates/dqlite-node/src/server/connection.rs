@@ -2,6 +2,7 @@
 //!
 //! A panic ends this thread only. It drops the session, which frees the write lock.
 
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::thread;
@@ -65,6 +66,7 @@ fn serve(
         channel: Arc::new(channel),
         permission,
         version,
+        feed: RefCell::default(),
     };
     let introduced = client.serve(&place);
     if introduced.is_err() && place.is(Origin::Dismissed) {

@@ -7,6 +7,7 @@
 //! ```
 
 mod accept;
+mod capture;
 mod cluster_requests;
 mod connection;
 mod databases;

@@ -217,6 +217,19 @@ requests! {
             /// The result, or the text of the failure.
             value: ParamsRef<'a> = ParamsRef::NONE,
         }
+        /// Pins the committed states of all databases for an archiver, and lists the pages that
+        /// have changed since the last CAPTURE of this connection. Only a leader answers.
+        31 CAPTURE Capture -> FILES, Read {
+            /// Until when the archive is complete, in milliseconds since 1970, or 0.
+            archived_ms: u64 = 0,
+        }
+        /// Requests pages of the last CAPTURE.
+        32 PAGES Pages -> FILES, Read {
+            /// Name of the database.
+            name: &'a str,
+            /// At most 256 page numbers, separated by commas.
+            numbers: &'a str,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.

@@ -99,6 +99,12 @@ impl Snapshot {
         iter::once(&*self.head).chain(sections)
     }
 
+    /// The names and states.
+    pub fn databases(&self) -> impl Iterator<Item = (&[u8], &State)> {
+        let databases = self.databases.iter();
+        databases.map(|(name, section)| (name.as_slice(), &section.state))
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &[u8]> {
         self.databases.keys().map(Vec::as_slice)
     }

@@ -74,8 +74,9 @@ impl Graph {
     }
 }
 
-const OURS: [&str; 12] = [
+const OURS: [&str; 13] = [
     "dqlite",
+    "dqlite-archive",
     "dqlite-cli",
     "dqlite-client",
     "dqlite-control",
@@ -108,9 +109,11 @@ fn crates_depend_on_allowed_crates_only() {
         ("dqlite-store", &[]),
         ("dqlite-client", &["dqlite-proto"]),
         ("dqlite-control", &["dqlite-client"]),
+        ("dqlite-archive", &["dqlite-client", "dqlite-proto"]),
         (
             "dqlite-node",
             &[
+                "dqlite-archive",
                 "dqlite-client",
                 "dqlite-control",
                 "dqlite-proto",
@@ -123,6 +126,7 @@ fn crates_depend_on_allowed_crates_only() {
             "dqlite-cli",
             &[
                 "dqlite",
+                "dqlite-archive",
                 "dqlite-client",
                 "dqlite-control",
                 "dqlite-node",
@@ -210,7 +214,7 @@ fn applications_link_neither_sqlite_nor_raft() {
     for name in ["dqlite", "dqlite-python"] {
         let tree = graph.tree(name);
         assert!(tree.contains("dqlite-proto"), "the tree of {name} was read");
-        for library in ["libsqlite3-sys", "dqlite-raft-sys"] {
+        for library in ["libsqlite3-sys", "dqlite-raft-sys", "object_store"] {
             assert!(!tree.contains(library), "{name} links {library}");
         }
     }

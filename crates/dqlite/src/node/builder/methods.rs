@@ -76,6 +76,9 @@ impl NodeBuilder {
         fn admin_address(address: &str) => option(admin_address);
         fn admin_token(token: &str) => option(admin_token);
         fn admin_token_file(path: impl AsRef<Path>) => path(admin_token_file);
+        fn archive(place: impl AsRef<Path>) => path(archive);
+        fn archive_keep(time: Duration) => seconds(archive_keep);
+        fn archive_key_file(path: impl AsRef<Path>) => path(archive_key_file);
         fn handover_on_stop(handover: bool) => option(handover_on_stop);
         fn handover_timeout(timeout: Duration) => seconds(handover_timeout);
         fn watchdog_timeout(timeout: Duration) => seconds(watchdog_timeout);
@@ -235,6 +238,9 @@ mod tests {
             .restart_limit(1, SECOND)
             .admin_address("127.0.0.1:2")
             .admin_token("correct horse battery")
+            .archive("s3://bucket/prefix")
+            .archive_keep(60 * SECOND)
+            .archive_key_file("/k")
             .watchdog_timeout(SECOND)
             .log_level(LogLevel::Debug)
             .trace_sql(LogLevel::Debug)

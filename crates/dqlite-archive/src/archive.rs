@@ -1,0 +1,111 @@
+//! The files of an archive: lists, reads and creates them.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::{fmt, panic, thread};
+
+use bytes::Bytes;
+
+use crate::envelope::{Keys, corrupt};
+use crate::error::{Error, Result};
+use crate::layout::{Listing, PACKS, RECENT, SNAPSHOTS};
+use crate::place::{self, Place};
+use crate::record::Contents;
+
+/// Requests that are sent at the same time.
+const MAX_REQUESTS: usize = 8;
+
+/// A folder or a prefix in S3, with its keys. Its calls block. Clones share the connections.
+#[derive(Clone)]
+pub struct Archive {
+    pub(crate) place: Arc<dyn Place>,
+    pub(crate) keys: Arc<Keys>,
+}
+
+impl Archive {
+    /// Takes a path or `s3://BUCKET/PREFIX`. It reads only the key file.
+    pub fn open(place: &str, key_file: Option<&Path>) -> Result<Self> {
+        Ok(Self {
+            place: place::open(place)?,
+            keys: Arc::new(key_file.map(Keys::read).transpose()?.unwrap_or_default()),
+        })
+    }
+
+    /// Returns true for a URL, and for a folder to which an archiver has written.
+    pub fn is_at(place: &Path) -> bool {
+        place.to_str().is_some_and(place::is_url) || place.join(RECENT).is_dir()
+    }
+
+    pub(crate) fn listing(&self) -> Result<Listing> {
+        // In this order: compaction deletes a recent file after it has created the pack.
+        let recent = self.place.list(RECENT)?;
+        let (packs, snapshots) = (self.place.list(PACKS)?, self.place.list(SNAPSHOTS)?);
+        Ok(Listing::new(&recent, &packs, &snapshots))
+    }
+
+    /// The same, but an empty archive is an error.
+    pub(crate) fn existing_listing(&self) -> Result<Listing> {
+        let listing = self.listing()?;
+        if listing.highest_number() == 0 {
+            return Err(Error::NotCovered(format!("there is no archive in {self}")));
+        }
+        Ok(listing)
+    }
+
+    pub(crate) fn read(&self, name: &str) -> Result<Contents> {
+        let file = self.place.get(name)?;
+        let file = file.ok_or_else(|| Error::Damaged(format!("{name} is missing")))?;
+        Contents::decode(&self.keys.open(name, &file)?).map_err(|error| corrupt(name, error))
+    }
+
+    /// Reads a few files ahead.
+    pub(crate) fn read_all<'a>(
+        &'a self,
+        names: &'a [String],
+    ) -> impl Iterator<Item = (&'a String, Result<Contents>)> {
+        let batches = names.chunks(MAX_REQUESTS);
+        let contents = batches.flat_map(|names| at_once(names, |name| self.read(name)));
+        names.iter().zip(contents)
+    }
+
+    pub(crate) fn seal(&self, name: &str, contents: &Contents) -> Result<Bytes> {
+        self.keys.seal(name, &contents.encode()).map(Bytes::from)
+    }
+
+    /// Creates a file of compaction. If it exists, another process has done the same work.
+    pub(crate) fn create(&self, name: &str, contents: &Contents) -> Result<()> {
+        if !self.place.create(name, self.seal(name, contents)?)? {
+            self.read(name)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn delete_all(&self, names: &[String]) -> Result<()> {
+        let batches = names.chunks(MAX_REQUESTS);
+        batches
+            .flat_map(|names| at_once(names, |name| self.place.delete(name)))
+            .collect()
+    }
+}
+
+impl fmt::Display for Archive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.place.fmt(f)
+    }
+}
+
+impl fmt::Debug for Archive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Archive({self})")
+    }
+}
+
+fn at_once<T: Send>(names: &[String], work: impl Fn(&str) -> T + Sync) -> Vec<T> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = names.iter().map(|it| scope.spawn(|| work(it))).collect();
+        let results = threads.into_iter().map(thread::ScopedJoinHandle::join);
+        results
+            .map(|result| result.unwrap_or_else(|panic| panic::resume_unwind(panic)))
+            .collect()
+    })
+}

@@ -1,0 +1,267 @@
+//! Keeps an archive up to date.
+//!
+//! ```text
+//! recorder: leader ─► records ─► bounded queue ─► uploader ─► place ◄─ compaction
+//! ```
+//!
+//! These three threads form a *session*. It begins with the chain as the place has it, and so
+//! trusts nothing that an earlier session knew.
+
+mod queue;
+mod recorder;
+mod uploader;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use self::queue::Queue;
+use self::recorder::Recorder;
+use crate::archive::Archive;
+use crate::capture::Source;
+use crate::error::{Error, Result};
+use crate::record::MAX_UNSEEN_TIME;
+use crate::time::Time;
+
+/// The time between two captures.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// An idle cluster gets a record after this time, which shows that nothing has changed.
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(10);
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// After two conflicts within this time, the other archiver may go on alone.
+const CONFLICT_MEMORY: Duration = Duration::from_mins(1);
+/// The same problem is not reported more often.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What an archiver reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The archive is up to date, for the first time or after a problem.
+    Archiving(Time),
+    /// Something has failed, and is tried again.
+    Problem(Error),
+    /// An operator should know this, for example of a gap.
+    Warning(String),
+}
+
+/// Writes the commits of a cluster to an archive.
+pub struct Archiver {
+    archive: Archive,
+    keep: Duration,
+    pub(crate) interval: Duration,
+    on_event: Box<dyn Fn(Event) + Send + Sync>,
+    /// The time of the last point that this archiver has stored.
+    archived: AtomicU64,
+    health: Mutex<Health>,
+    stop: Signal,
+}
+
+#[derive(Clone, Copy)]
+enum Health {
+    Starting,
+    Archiving,
+    /// A problem was reported at this time.
+    Failing(Instant),
+}
+
+/// Ends the waits of other threads.
+#[derive(Default)]
+struct Signal(Mutex<bool>, Condvar);
+
+/// What the threads of a session share.
+struct Session<'a> {
+    archiver: &'a Archiver,
+    queue: Queue,
+    end: Signal,
+}
+
+/// Ends the other threads of a session when one ends, also by a panic. What is queued is stored.
+struct Closing<'a>(&'a Session<'a>);
+
+impl Drop for Closing<'_> {
+    fn drop(&mut self) {
+        self.0.queue.close();
+        self.0.end.raise();
+    }
+}
+
+impl Archiver {
+    /// The last `keep` stay restorable.
+    pub fn new(
+        archive: Archive,
+        keep: Duration,
+        on_event: impl Fn(Event) + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            archive,
+            keep,
+            interval: INTERVAL,
+            on_event: Box::new(on_event),
+            archived: AtomicU64::new(0),
+            health: Mutex::new(Health::Starting),
+            stop: Signal::default(),
+        }
+    }
+
+    /// Archives until [`stop`](Self::stop), through all failures except [`Error::Settings`]. Any
+    /// other error says that the last commits before the stop may be missing.
+    pub fn run(&self, source: &mut dyn Source) -> Result<()> {
+        let (mut last_conflict, mut trusts_archive) = (None::<Instant>, true);
+        while !self.stop.is_raised() {
+            if !source.is_responsible() {
+                *self.health.lock() = Health::Starting;
+                self.stop.wait(RETRY_PAUSE);
+                continue;
+            }
+            let ended = self.run_session(source, trusts_archive);
+            source.reset();
+            match ended {
+                ended @ Err(Error::Settings(_)) => return ended,
+                ended if self.stop.is_raised() => return ended,
+                Ok(()) => trusts_archive = true,
+                // The first one may be the last upload of the leader before.
+                Err(Error::Conflict) => {
+                    let before = last_conflict.replace(Instant::now());
+                    if before.is_some_and(|time| time.elapsed() < CONFLICT_MEMORY) {
+                        self.stand_by();
+                    }
+                    trusts_archive = true;
+                }
+                Err(Error::Damaged(damage)) => {
+                    self.warn(format!("{damage}; all databases are uploaded again"));
+                    trusts_archive = false;
+                }
+                Err(error) => {
+                    self.report(error.clone());
+                    if self.stop.wait(self.interval) {
+                        return Err(error);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes [`run`](Self::run) store the last commits and return.
+    pub fn stop(&self) {
+        self.stop.raise();
+    }
+
+    /// The time up to which this archiver has stored all commits; `None` before the first upload.
+    pub fn archived(&self) -> Option<Time> {
+        Some(Time(self.archived.load(Ordering::Relaxed))).filter(|time| time.0 > 0)
+    }
+
+    fn run_session(&self, source: &mut dyn Source, trusts_archive: bool) -> Result<()> {
+        let session = Session {
+            archiver: self,
+            queue: Queue::default(),
+            end: Signal::default(),
+        };
+        let recorder = Recorder::resume(&session, trusts_archive)?;
+        thread::scope(|scope| {
+            let uploader = scope.spawn(|| {
+                let _closing = Closing(&session);
+                uploader::run(&session)
+            });
+            let compaction = scope.spawn(|| session.compact());
+            let recorded = {
+                let _closing = Closing(&session);
+                recorder.run(source)
+            };
+            let join = |thread: thread::ScopedJoinHandle<'_, Result<()>>| {
+                let joined = thread.join();
+                joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            };
+            join(uploader).and(join(compaction)).and(recorded)
+        })
+    }
+
+    /// Waits until the other archiver has stopped.
+    fn stand_by(&self) {
+        self.warn(format!("{}; this one stands by", Error::Conflict));
+        *self.health.lock() = Health::Starting;
+        let (mut newest, mut changed) = (None, Instant::now());
+        while changed.elapsed() < HEARTBEAT + MAX_UNSEEN_TIME && !self.stop.wait(MAX_UNSEEN_TIME) {
+            let found = self.archive.listing().ok().map(|it| it.highest_number());
+            if found != newest {
+                (newest, changed) = (found, Instant::now());
+            }
+        }
+    }
+
+    fn note_archived(&self, time: Time) {
+        self.archived.store(time.0, Ordering::Relaxed);
+        let before = std::mem::replace(&mut *self.health.lock(), Health::Archiving);
+        if !matches!(before, Health::Archiving) {
+            (self.on_event)(Event::Archiving(time));
+        }
+    }
+
+    fn report(&self, problem: Error) {
+        let mut health = self.health.lock();
+        if !matches!(*health, Health::Failing(time) if time.elapsed() < REPORT_INTERVAL) {
+            *health = Health::Failing(Instant::now());
+            drop(health);
+            (self.on_event)(Event::Problem(problem));
+        }
+    }
+
+    fn warn(&self, text: String) {
+        (self.on_event)(Event::Warning(text));
+    }
+}
+
+impl std::fmt::Debug for Archiver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Archiver").field(&self.archive).finish()
+    }
+}
+
+impl Session<'_> {
+    /// Ends the session if the newest point cannot be restored.
+    fn compact(&self) -> Result<()> {
+        let archiver = self.archiver;
+        let (before, mut last_problem) = (archiver.archived(), None);
+        while !self.end.wait(COMPACTION_INTERVAL) {
+            // The first record of the session may be the one that mends the chain.
+            if archiver.archived() == before {
+                continue;
+            }
+            let problem = archiver.archive.compact(archiver.keep).err();
+            match &problem {
+                Some(damage @ Error::Damaged(_)) => {
+                    self.end.raise();
+                    return Err(damage.clone());
+                }
+                Some(error) if problem != last_problem => {
+                    archiver.warn(format!("compaction has failed: {error}"));
+                }
+                _ => {}
+            }
+            last_problem = problem;
+        }
+        Ok(())
+    }
+}
+
+impl Signal {
+    fn raise(&self) {
+        *self.0.lock() = true;
+        self.1.notify_all();
+    }
+
+    fn is_raised(&self) -> bool {
+        *self.0.lock()
+    }
+
+    /// Returns true if it is raised.
+    fn wait(&self, timeout: Duration) -> bool {
+        let mut is_raised = self.0.lock();
+        self.1.wait_while_for(&mut is_raised, |it| !*it, timeout);
+        *is_raised
+    }
+}

@@ -1,0 +1,161 @@
+//! What a leader tells an archiver, and the replies to CAPTURE and PAGES that carry it.
+
+use dqlite_proto::encoding::{put_blob, put_text, put_u32, put_u64};
+use dqlite_proto::wire::Reader;
+use dqlite_proto::{DecodeError, File, Response};
+use twox_hash::XxHash3_64;
+
+use crate::error::Result;
+use crate::time::Time;
+
+/// The size of a page.
+pub const PAGE_BYTES: usize = 4096;
+/// The most pages that one request may name.
+pub const MAX_REQUESTED_PAGES: usize = 256;
+
+const CAPTURE_FILE: &str = "capture";
+const PAGES_FILE: &str = "pages";
+
+/// The leader of a cluster, as an archiver sees it.
+pub trait Source {
+    /// Returns false while archiving is the job of another node.
+    fn is_responsible(&self) -> bool {
+        true
+    }
+
+    /// Pins the committed states and describes them. `archived` is the time up to which the archive
+    /// is complete, for the leader's metrics.
+    fn capture(&mut self, archived: Time) -> Result<Capture>;
+
+    /// Pages of the last capture, one after the other.
+    fn pages(&mut self, database: &str, numbers: &[u32]) -> Result<Vec<u8>>;
+
+    /// Forgets the last capture, so that the next one lists all pages.
+    fn reset(&mut self);
+}
+
+/// All databases at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Capture {
+    /// The id of the cluster.
+    pub cluster: u64,
+    /// The last committed entry of the log.
+    pub position: u64,
+    /// The leader's time after it has pinned the states: they have no later commit.
+    pub time: Time,
+    /// Each database, with the pages that may differ from the capture before.
+    pub databases: Vec<Change>,
+}
+
+/// A new state of a database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Change {
+    /// The name of the database.
+    pub name: String,
+    /// Its size; 0 if it was dropped.
+    pub page_count: u32,
+    /// The wrapping sum of the hashes of all its pages.
+    pub checksum: u64,
+    /// The numbers and hashes of its new pages.
+    pub pages: Vec<(u32, u64)>,
+}
+
+/// The hash of a page in its place. Pages are counted from 1.
+pub fn page_hash(number: u32, page: &[u8]) -> u64 {
+    XxHash3_64::oneshot_with_seed(number.into(), page)
+}
+
+impl Capture {
+    /// The reply to CAPTURE.
+    pub fn to_reply(&self) -> Response {
+        let mut body = Vec::new();
+        for word in [self.cluster, self.position, self.time.0] {
+            put_u64(&mut body, word);
+        }
+        put_list(&mut body, &self.databases, Change::put);
+        reply(CAPTURE_FILE, body)
+    }
+
+    /// The reply to PAGES.
+    pub fn pages_reply(pages: Vec<u8>) -> Response {
+        reply(PAGES_FILE, pages)
+    }
+
+    pub(crate) fn from_reply(reply: &Response) -> Option<Self> {
+        let mut body = Reader::new(content(reply, CAPTURE_FILE)?);
+        Some(Self {
+            cluster: body.u64().ok()?,
+            position: body.u64().ok()?,
+            time: Time(body.u64().ok()?),
+            databases: take_list(&mut body, Change::take).ok()?,
+        })
+    }
+
+    pub(crate) fn pages_from_reply(reply: &Response) -> Option<Vec<u8>> {
+        content(reply, PAGES_FILE).map(<[u8]>::to_vec)
+    }
+}
+
+impl Change {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        put_text(out, self.name.as_bytes());
+        put_u64(out, self.page_count.into());
+        put_u64(out, self.checksum);
+        let mut pages = Vec::with_capacity(self.pages.len() * 12);
+        for &(number, hash) in &self.pages {
+            put_u32(&mut pages, number);
+            put_u64(&mut pages, hash);
+        }
+        put_blob(out, &pages);
+    }
+
+    pub(crate) fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (name, page_count, checksum) = (take_name(input)?, take_count(input)?, input.u64()?);
+        let (mut list, mut pages) = (Reader::new(input.blob()?), Vec::new());
+        while !list.is_empty() {
+            pages.push((list.u32()?, list.u64()?));
+        }
+        Ok(Self {
+            name,
+            page_count,
+            checksum,
+            pages,
+        })
+    }
+}
+
+pub(crate) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&T, &mut Vec<u8>)) {
+    put_u64(out, items.len() as u64);
+    for item in items {
+        put(item, out);
+    }
+}
+
+pub(crate) fn take_list<T>(
+    input: &mut Reader<'_>,
+    take: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    (0..input.u64()?).map(|_| take(input)).collect()
+}
+
+pub(crate) fn take_name(input: &mut Reader<'_>) -> Result<String, DecodeError> {
+    String::from_utf8(input.text()?.to_vec()).map_err(|_| input.error("a name in UTF-8"))
+}
+
+pub(crate) fn take_count(input: &mut Reader<'_>) -> Result<u32, DecodeError> {
+    u32::try_from(input.u64()?).map_err(|_| input.error("a number of pages"))
+}
+
+fn reply(name: &str, content: Vec<u8>) -> Response {
+    Response::Files(vec![File {
+        name: name.to_owned(),
+        content: content.into(),
+    }])
+}
+
+fn content<'a>(reply: &'a Response, name: &str) -> Option<&'a [u8]> {
+    let Response::Files(files) = reply else {
+        return None;
+    };
+    Some(&files.iter().find(|file| file.name == name)?.content)
+}

@@ -1,0 +1,210 @@
+//! Keeps the files few, restores fast, and the archive within its retention time.
+//!
+//! No point is lost before it expires. Each step leaves a complete archive, so the process may be
+//! killed at any moment, and several may run at once.
+
+use std::time::Duration;
+
+use crate::archive::Archive;
+use crate::capture::{Change, PAGE_BYTES};
+use crate::error::{Error, Result};
+use crate::layout::{Listing, PAGES, Summary, pages_number, recent_name};
+use crate::pages::PageWriter;
+use crate::record::{Contents, Record};
+use crate::time::Time;
+
+/// So many small packs become one.
+const MERGED_PACKS: usize = 30;
+/// A small pack has fewer records and pages.
+const SMALL_PACK_RECORDS: u64 = 2 * MERGED_PACKS as u64 + 15;
+const SMALL_PACK_PAGES: u64 = 100_000;
+const MAX_SNAPSHOT_AGE: Duration = Duration::from_hours(24);
+/// A snapshot is also due when the records since the last one have this multiple of its pages.
+const MAX_GROWTH: u64 = 4;
+const MIN_GROWTH_PAGES: u64 = (1 << 30) / PAGE_BYTES as u64;
+
+impl Archive {
+    /// Packs the recent files. Takes a snapshot if one is due, and deletes what is not needed to
+    /// restore the last `keep`.
+    pub fn compact(&self, keep: Duration) -> Result<()> {
+        self.pack_recent(&self.existing_listing()?)?;
+        self.merge_packs(&self.listing()?)?;
+        // One wrong clock does not expire anything, and neither does the time without an archiver.
+        let Some(now) = self.newest_point()?.map(|it| it.time.min(Time::now())) else {
+            return Ok(());
+        };
+        if is_snapshot_due(&self.listing()?, now, keep) {
+            // Another process may have packed the recent pages meanwhile.
+            self.take_snapshot().or_else(|_| self.take_snapshot())?;
+        }
+        self.expire(&self.listing()?, now.minus(keep))
+    }
+
+    /// A damaged file stays, between two packs.
+    fn pack_recent(&self, listing: &Listing) -> Result<()> {
+        let Some((&newest, older)) = listing.recent.split_last() else {
+            return Ok(());
+        };
+        let names = |is_packed: bool| -> Vec<String> {
+            let chosen = older
+                .iter()
+                .filter(|it| listing.is_packed(**it) == is_packed);
+            chosen.map(|&first| recent_name(first)).collect()
+        };
+        let (mut obsolete, unpacked) = (names(true), names(false));
+        let mut writer = PageWriter::new(|name: &str, pages: &Contents| self.create(name, pages));
+        let mut records = Vec::new();
+        for (name, read) in self.read_all(&unpacked) {
+            let mut contents = match read {
+                Err(Error::Damaged(_)) => continue,
+                read => read?,
+            };
+            for mut record in std::mem::take(&mut contents.records) {
+                for extent in std::mem::take(&mut record.extents) {
+                    if extent.file != *name {
+                        record.extents.push(extent);
+                        continue;
+                    }
+                    for slot in (extent.first..).take(extent.count as usize) {
+                        let lost = || Error::Damaged(format!("{name} lacks a page"));
+                        let page = contents.page(slot).ok_or_else(lost)?;
+                        writer.add(newest - 1, page, &mut record.extents)?;
+                    }
+                }
+                records.push(record);
+            }
+            obsolete.push(name.clone());
+        }
+        writer.flush()?;
+        for run in records.chunk_by(is_followed_by) {
+            self.create_pack(run.to_vec())?;
+        }
+        self.delete_all(&obsolete)
+    }
+
+    fn merge_packs(&self, listing: &Listing) -> Result<()> {
+        let names: Vec<_> = mergeable(listing).iter().map(Summary::pack_name).collect();
+        let files = self.read_all(&names).map(|(_, read)| Ok(read?.records));
+        let records = match files.collect::<Result<Vec<_>>>() {
+            Err(Error::Damaged(_)) => return Ok(()),
+            files => files?.concat(),
+        };
+        self.create_pack(records)?;
+        self.delete_all(&names)?;
+        let spare: Vec<_> = listing.spare_packs.iter().map(Summary::pack_name).collect();
+        self.delete_all(&spare)
+    }
+
+    fn create_pack(&self, records: Vec<Record>) -> Result<()> {
+        let Some(summary) = Summary::of(&records) else {
+            return Ok(());
+        };
+        let pages = Vec::new();
+        self.create(&summary.pack_name(), &Contents { records, pages })
+    }
+
+    /// Copies the pages of the newest point within the archive, which also checks them.
+    fn take_snapshot(&self) -> Result<()> {
+        let replay = self.replay_all()?;
+        let (index, point) = (replay.index?, replay.point.unwrap_or_default());
+        let (names, databases): (Vec<_>, Vec<_>) = index.0.iter().unzip();
+        let mut record = Record {
+            point,
+            is_full: true,
+            ..Record::default()
+        };
+        let mut writer = PageWriter::new(|name: &str, pages: &Contents| self.create(name, pages));
+        self.read_pages(&databases, |position, number, page| {
+            let (name, database) = (names[position], databases[position]);
+            let listed = (number, database.pages[number as usize - 1].hash);
+            match record.changes.last_mut() {
+                Some(last) if last.name == *name => last.pages.push(listed),
+                _ => record.changes.push(Change {
+                    name: name.clone(),
+                    page_count: database.pages.len().try_into().unwrap_or(u32::MAX),
+                    checksum: database.checksum,
+                    pages: vec![listed],
+                }),
+            }
+            writer.add(point.number, page, &mut record.extents)
+        })?;
+        writer.flush()?;
+        let (records, pages) = (vec![record], Vec::new());
+        let summary = Summary::of(&records).expect("there is a record");
+        self.create(&summary.snapshot_name(), &Contents { records, pages })
+    }
+
+    /// Makes the newest snapshot at or before `horizon` the origin of the archive.
+    fn expire(&self, listing: &Listing, horizon: Time) -> Result<()> {
+        let expired = listing.snapshots.partition_point(|it| it.time <= horizon);
+        let Some((origin, older)) = listing.snapshots[..expired].split_last() else {
+            return Ok(());
+        };
+        let packs = listing.packs.iter().filter(|pack| pack.last <= origin.last);
+        let recent = listing.recent.iter().filter(|&&first| first < origin.last);
+        let recent = recent.filter(|&first| Some(first) != listing.recent.last());
+        let mut chain: Vec<_> = packs.map(|pack| (pack.first, pack.pack_name())).collect();
+        chain.extend(recent.map(|&first| (first, recent_name(first))));
+        chain.sort();
+        if chain.is_empty() && older.is_empty() {
+            return Ok(());
+        }
+        self.check_snapshot(*origin)?;
+        // One at a time and the oldest first, so that what remains has no hole.
+        let older = older.iter().map(Summary::snapshot_name);
+        for name in older.chain(chain.into_iter().map(|(_, name)| name)) {
+            self.place.delete(&name)?;
+        }
+        let Some(origin) = self.listing()?.origin() else {
+            return Ok(());
+        };
+        let mut pages = self.place.list(PAGES)?;
+        pages.retain(|name| pages_number(name).is_some_and(|number| number < origin.last));
+        let pages: Vec<_> = pages.iter().map(|name| format!("{PAGES}/{name}")).collect();
+        self.delete_all(&pages)
+    }
+
+    /// Reads a snapshot completely, before the files that could replace it are deleted.
+    fn check_snapshot(&self, snapshot: Summary) -> Result<()> {
+        let checked = self
+            .replay(Some(snapshot), snapshot.time)
+            .and_then(|(replay, _)| {
+                let index = replay.index?;
+                self.read_pages(&index.0.values().collect::<Vec<_>>(), |_, _, _| Ok(()))
+            });
+        // The newest point may be intact, so this is no reason to upload everything again.
+        checked.map_err(|error| Error::Place(format!("nothing expires for now: {error}")))
+    }
+}
+
+fn is_followed_by(one: &Record, next: &Record) -> bool {
+    one.point.number.checked_add(1) == Some(next.point.number)
+}
+
+/// The small and adjacent packs at the end, if they are enough.
+fn mergeable(listing: &Listing) -> &[Summary] {
+    let Some(first) = listing.packs.len().checked_sub(MERGED_PACKS) else {
+        return &[];
+    };
+    let packs = &listing.packs[first..];
+    let is_small = |pack: &Summary| {
+        pack.last.saturating_sub(pack.first) < SMALL_PACK_RECORDS && pack.pages < SMALL_PACK_PAGES
+    };
+    let is_adjacent = |pair: &[Summary]| pair[0].last.checked_add(1) == Some(pair[1].first);
+    if packs.iter().all(is_small) && packs.windows(2).all(is_adjacent) {
+        packs
+    } else {
+        &[]
+    }
+}
+
+/// The first pack has all pages, and counts as a snapshot.
+fn is_snapshot_due(listing: &Listing, now: Time, keep: Duration) -> bool {
+    let Some(base) = listing.snapshots.last().or(listing.packs.first()) else {
+        return false;
+    };
+    let later = listing.packs.iter().filter(|pack| pack.first > base.last);
+    let growth = later.fold(0, |sum: u64, pack| sum.saturating_add(pack.pages));
+    now.since(base.time) >= keep.min(MAX_SNAPSHOT_AGE)
+        || growth >= base.pages.saturating_mul(MAX_GROWTH).max(MIN_GROWTH_PAGES)
+}

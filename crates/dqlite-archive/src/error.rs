@@ -1,0 +1,30 @@
+//! Why an archive cannot be written or read.
+
+/// An error with its complete message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The place, the key or the cluster is the wrong one. Another attempt does not help.
+    #[error("{0}")]
+    Settings(String),
+    /// The folder or the S3 server has failed.
+    #[error("{0}")]
+    Place(String),
+    /// The leader has failed, or there is none.
+    #[error("{0}")]
+    Cluster(String),
+    /// A file is missing or corrupt.
+    #[error("{0}")]
+    Damaged(String),
+    /// The archive does not have this time or this database.
+    #[error("{0}")]
+    NotCovered(String),
+    /// The restored file cannot be written.
+    #[error("{0}")]
+    Output(String),
+    /// Another archiver has continued the chain.
+    #[error("another archiver writes to the same place")]
+    Conflict,
+}
+
+/// The result of most calls.
+pub type Result<T, E = Error> = std::result::Result<T, E>;

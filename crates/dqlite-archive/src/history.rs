@@ -1,0 +1,165 @@
+//! Follows the chain of records, also while it is written and compacted.
+
+use std::ops::ControlFlow;
+
+use crate::archive::Archive;
+use crate::envelope::corrupt;
+use crate::error::{Error, Result};
+use crate::index::Index;
+use crate::layout::Summary;
+use crate::record::{Contents, Point, Record};
+use crate::time::Time;
+
+/// What comes next in the chain.
+pub(crate) enum Step<'a> {
+    /// A record, with the name and the contents of its file.
+    Record(&'a Record, (&'a str, &'a Contents)),
+    /// Records are lost here.
+    Damage(Error),
+}
+
+/// The state after some steps.
+pub(crate) struct Replay {
+    /// The last readable point.
+    pub(crate) point: Option<Point>,
+    /// The index at that point, or the damage that has broken the chain. A full record mends it.
+    pub(crate) index: Result<Index>,
+    /// The last point that had an index.
+    intact_until: Option<Time>,
+}
+
+impl Replay {
+    pub(crate) fn new() -> Self {
+        Self {
+            point: None,
+            index: Err(Error::Damaged("the first record is missing".to_owned())),
+            intact_until: None,
+        }
+    }
+
+    pub(crate) fn apply(&mut self, record: &Record) {
+        let before = self.point.replace(record.point);
+        if record.is_full {
+            self.index = Ok(Index::default());
+        }
+        let Ok(index) = &mut self.index else {
+            return;
+        };
+        let time = record.point.time;
+        let applied = if record.is_full || before.is_some_and(|it| it.id == record.point.parent) {
+            index.apply(record)
+        } else {
+            let text = format!("the point {time} belongs to another chain");
+            Err(Error::Damaged(text))
+        };
+        match applied {
+            Ok(()) => self.intact_until = Some(time),
+            Err(damage) => self.break_off(&damage),
+        }
+    }
+
+    pub(crate) fn break_off(&mut self, damage: &Error) {
+        self.index = match self.intact_until {
+            Some(time) => Err(Error::Damaged(format!(
+                "{damage}; the last point before it is {time}"
+            ))),
+            None => Err(damage.clone()),
+        };
+    }
+}
+
+impl Archive {
+    /// Visits the records from the number `next` on.
+    pub(crate) fn walk(
+        &self,
+        mut next: u64,
+        mut visit: impl FnMut(Step<'_>) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        // Compaction may have moved what seems lost. So it must be lost in a new listing, too.
+        let (mut suspect, mut is_reported) = (None, false);
+        'listing: loop {
+            let names = self.listing()?.files_from(next);
+            for (name, read) in self.read_all(&names) {
+                let (contents, damage) = match read {
+                    Ok(contents) => {
+                        let hole = hole_before(&contents, next).filter(|_| !is_reported);
+                        (contents, hole)
+                    }
+                    Err(damage @ Error::Damaged(_)) => (Contents::default(), Some(damage)),
+                    Err(error) => return Err(error),
+                };
+                if let Some(damage) = damage {
+                    if suspect.replace(next) != Some(next) {
+                        continue 'listing;
+                    }
+                    is_reported = true;
+                    if visit(Step::Damage(damage))?.is_break() {
+                        return Ok(());
+                    }
+                }
+                for record in &contents.records {
+                    if record.point.number < next {
+                        continue;
+                    }
+                    (next, is_reported) = (record.point.number.saturating_add(1), false);
+                    if visit(Step::Record(record, (name, &contents)))?.is_break() {
+                        return Ok(());
+                    }
+                }
+            }
+            return Ok(());
+        }
+    }
+
+    /// Replays from a snapshot, or from the first record, to the last point at or before `until`.
+    /// Also returns the point after that one.
+    pub(crate) fn replay(
+        &self,
+        base: Option<Summary>,
+        until: Time,
+    ) -> Result<(Replay, Option<Point>)> {
+        let (mut replay, mut following) = (Replay::new(), None);
+        if let Some(snapshot) = base {
+            replay.apply(&self.read_snapshot(snapshot)?);
+        }
+        self.walk(base.map_or(1, |it| it.last.saturating_add(1)), |step| {
+            match step {
+                _ if replay.intact_until == Some(until) => return Ok(ControlFlow::Break(())),
+                Step::Record(record, _) if record.point.time > until => {
+                    following = Some(record.point);
+                    return Ok(ControlFlow::Break(()));
+                }
+                Step::Record(record, _) => replay.apply(record),
+                Step::Damage(damage) => replay.break_off(&damage),
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok((replay, following))
+    }
+
+    /// Replays to the newest point, from the newest snapshot that can be read.
+    pub(crate) fn replay_all(&self) -> Result<Replay> {
+        for base in self.listing()?.bases(Time(u64::MAX)) {
+            match self.replay(base, Time(u64::MAX)) {
+                Err(Error::Damaged(_)) => {}
+                replayed => return Ok(replayed?.0),
+            }
+        }
+        // A full record may follow the lost snapshots.
+        Ok(self.replay(None, Time(u64::MAX))?.0)
+    }
+
+    pub(crate) fn read_snapshot(&self, snapshot: Summary) -> Result<Record> {
+        let name = snapshot.snapshot_name();
+        let record = self.read(&name)?.records.pop();
+        record.ok_or_else(|| corrupt(&name, "it has no record"))
+    }
+}
+
+fn hole_before(contents: &Contents, next: u64) -> Option<Error> {
+    let first = contents.records.first()?.point.number;
+    (first > next).then(|| {
+        let last = first - 1;
+        Error::Damaged(format!("the records {next} to {last} are missing"))
+    })
+}

@@ -1,0 +1,43 @@
+//! Continuous backups of a cluster, in a folder or in S3.
+//!
+//! ```text
+//! leader ── captures ─► archiver ── records ─► archive ─► restore, survey
+//!                                              ▲     │
+//!                                              compaction
+//! ```
+//!
+//! An archive is one chain of *records*. Each is a point in time, and has the pages of all
+//! databases that have changed since the record before it. It also has a hash of each of these
+//! pages, and a checksum of each changed database, which the leader has computed. So the records
+//! alone give an *index* of all pages. With it, a new archiver continues the chain without an
+//! upload of everything, and a restore reads only the pages that it needs.
+//!
+//! Files are never changed, and are created only if their name is free. So two archivers cannot
+//! both continue the chain. Compaction creates the new files before it deletes the old ones.
+
+mod archive;
+mod archiver;
+mod capture;
+mod compaction;
+mod envelope;
+mod error;
+mod history;
+mod index;
+mod layout;
+mod pages;
+mod place;
+mod record;
+mod remote;
+mod restore;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod time;
+
+pub use crate::archive::Archive;
+pub use crate::archiver::{Archiver, Event};
+pub use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
+pub use crate::error::{Error, Result};
+pub use crate::remote::Remote;
+pub use crate::survey::{DatabaseSpan, Depth, Span, Survey};
+pub use crate::time::Time;

@@ -1,0 +1,111 @@
+//! An archive in a folder. Every change is on the disk when its call returns.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Place, failed};
+use crate::error::Result;
+
+const UNFINISHED: &str = ".unfinished-";
+/// An unfinished file of this age belongs to a process that was killed.
+const ABANDONED_AFTER: Duration = Duration::from_hours(1);
+
+pub(super) struct Folder(pub(super) PathBuf);
+
+impl Place for Folder {
+    fn create(&self, name: &str, file: Bytes) -> Result<bool> {
+        create(&self.0.join(name), &file).map_err(|error| failed("write", self, name, error))
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>> {
+        let file = unless_missing(fs::read(self.0.join(name)).map(Bytes::from));
+        file.map_err(|error| failed("read", self, name, error))
+    }
+
+    fn list(&self, directory: &str) -> Result<Vec<String>> {
+        list(&self.0.join(directory)).map_err(|error| failed("list", self, directory, error))
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        let path = self.0.join(name);
+        let deleted = unless_missing(fs::remove_file(&path).and_then(|()| sync_name(&path)));
+        deleted
+            .map(drop)
+            .map_err(|error| failed("delete", self, name, error))
+    }
+}
+
+impl fmt::Display for Folder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.components().as_path().display().fmt(f)
+    }
+}
+
+fn create(path: &Path, bytes: &[u8]) -> io::Result<bool> {
+    let directory = parent(path);
+    create_directory(directory)?;
+    let mut file = tempfile::Builder::new()
+        .prefix(UNFINISHED)
+        .tempfile_in(directory)?;
+    file.as_file_mut().write_all(bytes)?;
+    file.as_file().sync_all()?;
+    let is_new = match file.persist_noclobber(path) {
+        Ok(_) => true,
+        Err(failed) if failed.error.kind() == ErrorKind::AlreadyExists => false,
+        Err(failed) => return Err(failed.error),
+    };
+    // An earlier attempt may have failed here.
+    sync_name(path)?;
+    Ok(is_new)
+}
+
+fn create_directory(path: &Path) -> io::Result<()> {
+    let is_missing = |path: &&Path| *path != Path::new("") && !path.exists();
+    let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(path)?;
+    missing.into_iter().try_for_each(sync_name)
+}
+
+fn list(directory: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in unless_missing(fs::read_dir(directory))?
+        .into_iter()
+        .flatten()
+    {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+        if !name.starts_with(UNFINISHED) {
+            names.push(name);
+        } else if age().is_some_and(|age| age > ABANDONED_AFTER) {
+            // A reader may lack the permission.
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+    Ok(names)
+}
+
+fn sync_name(path: &Path) -> io::Result<()> {
+    match File::open(parent(path))?.sync_all() {
+        // Some network file systems cannot sync a directory.
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
+        synced => synced,
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    let named = path.parent().filter(|parent| *parent != Path::new(""));
+    named.unwrap_or(Path::new("."))
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,153 @@
+//! The HTTP client of `object_store`, on the hyper and the rustls that nodes have anyway.
+
+use std::error::Error;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use dqlite_client::tls::{Files, Source};
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{CONTENT_LENGTH, HOST};
+use hyper::{Response, Uri};
+use hyper_util::rt::TokioIo;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpService,
+};
+use parking_lot::Mutex;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+/// For a connection, for a response, and for each part of its body.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of an upload allows for this speed.
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
+/// S3 closes idle connections after 20 s.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(15);
+
+type Failure = Box<dyn Error + Send + Sync>;
+type Connection = SendRequest<HttpRequestBody>;
+
+#[derive(Debug)]
+pub(super) struct Connector;
+
+/// The client of one bucket, so all its connections lead to the same server.
+#[derive(Debug, Default)]
+struct Client {
+    idle: Mutex<Vec<(Connection, Instant)>>,
+    tls: OnceLock<Arc<rustls::ClientConfig>>,
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(Client::default()))
+    }
+}
+
+#[async_trait]
+impl HttpService for Client {
+    /// Every request of an archive can be repeated, which this kind of error tells the caller.
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let response = self.exchange(request).await;
+        response.map_err(|error| HttpError::new_boxed(HttpErrorKind::Request, error))
+    }
+}
+
+impl Client {
+    async fn exchange(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
+        let uri = request.uri().clone();
+        let mut connection = match self.take_idle() {
+            Some(connection) => connection,
+            None => within(SILENCE_TIMEOUT, self.open(&uri)).await??,
+        };
+        let (bytes, host) = (request.body().content_length() as u64, uri.authority());
+        if !request.headers().contains_key(HOST) {
+            let host = host.ok_or("the URL has no host")?.as_str().parse()?;
+            request.headers_mut().insert(HOST, host);
+        }
+        if bytes > 0 {
+            request.headers_mut().insert(CONTENT_LENGTH, bytes.into());
+        }
+        *request.uri_mut() = uri.path_and_query().map_or("/", |it| it.as_str()).parse()?;
+        let limit = SILENCE_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
+        within(SILENCE_TIMEOUT, connection.ready()).await??;
+        let response = within(limit, connection.send_request(request)).await??;
+        let ((head, mut incoming), mut body) = (response.into_parts(), Vec::new());
+        while let Some(frame) = within(SILENCE_TIMEOUT, incoming.frame()).await? {
+            body.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        self.idle.lock().push((connection, Instant::now()));
+        Ok(Response::from_parts(head, body.into()))
+    }
+
+    fn take_idle(&self) -> Option<Connection> {
+        let mut idle = self.idle.lock();
+        idle.retain(|(it, since)| !it.is_closed() && since.elapsed() < MAX_IDLE_TIME);
+        idle.pop().map(|(connection, _)| connection)
+    }
+
+    async fn open(&self, uri: &Uri) -> Result<Connection, Failure> {
+        let host = uri
+            .host()
+            .ok_or("the URL has no host")?
+            .trim_matches(['[', ']']);
+        let has_tls = uri.scheme_str() != Some("http");
+        let port = uri.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
+        let stream = TcpStream::connect((host, port)).await?;
+        stream.set_nodelay(true)?;
+        if !has_tls {
+            return handshake(stream).await;
+        }
+        let config = match self.tls.get() {
+            Some(config) => config,
+            None => tls_config().map(|config| self.tls.get_or_init(|| Arc::new(config)))?,
+        };
+        let name = ServerName::try_from(host.to_owned())?;
+        handshake(
+            TlsConnector::from(Arc::clone(config))
+                .connect(name, stream)
+                .await?,
+        )
+        .await
+    }
+}
+
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> Result<Connection, Failure> {
+    let (connection, driver) = http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(driver);
+    Ok(connection)
+}
+
+/// Trusts the certificates in `AWS_CA_BUNDLE`, or those of the system.
+fn tls_config() -> Result<rustls::ClientConfig, Failure> {
+    let named = std::env::var_os("AWS_CA_BUNDLE").map(|path| Ok(Source::Path(path.into())));
+    let pem = match named.unwrap_or_else(|| Files::system().map(|files| files.ca))? {
+        Source::Path(path) => {
+            std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?
+        }
+        Source::Pem(pem) => pem,
+    };
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth())
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> io::Result<T> {
+    timeout(limit, work).await.map_err(|_| {
+        let text = format!("no response within {} s", limit.as_secs());
+        io::Error::new(io::ErrorKind::TimedOut, text)
+    })
+}

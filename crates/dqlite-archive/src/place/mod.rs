@@ -1,0 +1,45 @@
+//! Where the files of an archive are.
+
+mod folder;
+mod http;
+mod s3;
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::error::{Error, Result};
+
+/// Stores files by names such as `recent/1`.
+pub(crate) trait Place: Display + Send + Sync {
+    /// Creates a file, completely and durably or not at all. Returns false if it exists.
+    fn create(&self, name: &str, file: Bytes) -> Result<bool>;
+
+    /// Returns `None` if the file does not exist.
+    fn get(&self, name: &str) -> Result<Option<Bytes>>;
+
+    /// The names within a directory, in any order.
+    fn list(&self, directory: &str) -> Result<Vec<String>>;
+
+    /// Succeeds if the file does not exist.
+    fn delete(&self, name: &str) -> Result<()>;
+}
+
+pub(crate) fn open(place: &str) -> Result<Arc<dyn Place>> {
+    match place.strip_prefix("s3://") {
+        Some(rest) => Ok(Arc::new(s3::Bucket::open(rest)?)),
+        None if is_url(place) || place.is_empty() => Err(Error::Settings(
+            "the place of an archive is a folder or s3://BUCKET/PREFIX".to_owned(),
+        )),
+        None => Ok(Arc::new(folder::Folder(place.into()))),
+    }
+}
+
+pub(crate) fn is_url(place: &str) -> bool {
+    place.contains("://")
+}
+
+fn failed(verb: &str, place: &dyn Place, name: &str, reason: impl Display) -> Error {
+    Error::Place(format!("cannot {verb} {place}/{name}: {reason}"))
+}

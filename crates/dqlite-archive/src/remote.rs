@@ -1,0 +1,96 @@
+//! The leader of a cluster, over the network.
+
+use std::time::{Duration, Instant};
+
+use dqlite_client::admin::blocking::{Admin, NodeConnection};
+use dqlite_client::{Address, Config};
+use dqlite_proto::{AnyRequest, Code, Response};
+
+use crate::capture::{Capture, Source};
+use crate::error::{Error, Result};
+use crate::time::Time;
+
+/// After this time a frozen leader is given up.
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The first capture of a connection hashes all pages.
+const FIRST_CAPTURE_TIMEOUT: Duration = Duration::from_mins(1);
+const PAGES_TIMEOUT: Duration = Duration::from_secs(15);
+/// A capture has 12 bytes for each page.
+const MAX_REPLY_BYTES: usize = 1 << 30;
+
+/// A [`Source`] that follows the leadership.
+#[derive(Debug)]
+pub struct Remote {
+    config: Config,
+    leader: Option<(String, NodeConnection)>,
+}
+
+impl Remote {
+    /// Sends nothing before the first capture.
+    pub fn new(mut config: Config) -> Self {
+        config.limits.reply_bytes_max = MAX_REPLY_BYTES;
+        let leader = None;
+        Self { config, leader }
+    }
+
+    fn connect(&self) -> dqlite_client::Result<(String, NodeConnection)> {
+        let address = Admin::new(&self.config).leader()?.address;
+        let deadline = Instant::now() + self.config.connect_timeout;
+        let node = NodeConnection::open(&self.config, &Address::advertised(&address)?, deadline)?;
+        Ok((address, node))
+    }
+
+    fn ask<T>(
+        &mut self,
+        request: &AnyRequest<'_>,
+        timeout: Duration,
+        read: fn(&Response) -> Option<T>,
+    ) -> Result<T> {
+        let leader = self.leader.take().map_or_else(|| self.connect(), Ok);
+        let (address, mut node) = leader.map_err(|it| failed(&it))?;
+        let reply = node.request(request, Instant::now() + timeout);
+        let wrong = |why| Error::Cluster(format!("the leader {address} {why}"));
+        let reply = reply.map_err(|it| failed(&it))?.ok_or_else(|| {
+            wrong("cannot be archived: it is an upstream node, or has an older version")
+        })?;
+        let value = read(&reply).ok_or_else(|| wrong("has sent an unexpected reply"))?;
+        self.leader = Some((address, node));
+        Ok(value)
+    }
+}
+
+impl Source for Remote {
+    fn capture(&mut self, archived: Time) -> Result<Capture> {
+        let timeout = match self.leader {
+            Some(_) => CAPTURE_TIMEOUT,
+            None => FIRST_CAPTURE_TIMEOUT,
+        };
+        let archived_ms = archived.0;
+        self.ask(
+            &AnyRequest::Capture { archived_ms },
+            timeout,
+            Capture::from_reply,
+        )
+    }
+
+    fn pages(&mut self, name: &str, numbers: &[u32]) -> Result<Vec<u8>> {
+        let numbers: Vec<String> = numbers.iter().map(u32::to_string).collect();
+        let numbers = &numbers.join(",");
+        self.ask(
+            &AnyRequest::Pages { name, numbers },
+            PAGES_TIMEOUT,
+            Capture::pages_from_reply,
+        )
+    }
+
+    fn reset(&mut self) {
+        self.leader = None;
+    }
+}
+
+fn failed(error: &dqlite_client::Error) -> Error {
+    if error.code() == Some(Code::AUTH) {
+        return Error::Settings(format!("{error}; an archiver needs administration rights"));
+    }
+    Error::Cluster(error.to_string())
+}

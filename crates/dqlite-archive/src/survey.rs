@@ -1,0 +1,233 @@
+//! Finds out what an archive can restore, and proves it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
+
+use crate::archive::Archive;
+use crate::capture::PAGE_BYTES;
+use crate::error::{Error, Result};
+use crate::history::{Replay, Step};
+use crate::index::Index;
+use crate::layout::Summary;
+use crate::pages::checked_page;
+use crate::record::{Contents, Record};
+use crate::time::Time;
+
+/// How much a survey reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// The chain of records, with the checksums of the databases.
+    Records,
+    /// Also all snapshots and pages.
+    Pages,
+}
+
+/// The time between two points.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// The earlier point.
+    pub from: Time,
+    /// The later point.
+    pub to: Time,
+}
+
+/// The life of a database in the archive. One that was dropped and created again has two.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatabaseSpan {
+    /// Its name.
+    pub name: String,
+    /// The first and the last point that have it.
+    pub span: Span,
+    /// Its size at the last one.
+    pub bytes: u64,
+}
+
+/// What an archive has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// The id of the cluster.
+    pub cluster: u64,
+    /// The number of points in the ranges.
+    pub points: u64,
+    /// The pages that were read and checked.
+    pub checked_pages: u64,
+    /// The times that the chain covers. Between two ranges is a gap.
+    pub ranges: Vec<Span>,
+    /// The databases, in the order of their appearance.
+    pub databases: Vec<DatabaseSpan>,
+    /// What is missing or corrupt.
+    pub damage: Vec<String>,
+}
+
+impl Survey {
+    /// The times between the ranges.
+    pub fn gaps(&self) -> impl Iterator<Item = Span> {
+        self.ranges.windows(2).map(|pair| Span {
+            from: pair[0].to,
+            to: pair[1].from,
+        })
+    }
+}
+
+impl Archive {
+    /// Follows the whole chain. Damage is part of the result.
+    pub fn survey(&self, depth: Depth) -> Result<Survey> {
+        let listing = self.existing_listing()?;
+        let first = listing.origin().map_or(1, |it| it.last.saturating_add(1));
+        let mut surveyor = Surveyor {
+            archive: self,
+            depth,
+            replay: Replay::new(),
+            snapshots: listing.snapshots.into(),
+            last_file: Default::default(),
+            living: BTreeMap::new(),
+            survey: Survey::default(),
+        };
+        surveyor.pass_snapshots(first)?;
+        self.walk(first, |step| surveyor.step(step).map(ControlFlow::Continue))?;
+        surveyor.pass_snapshots(u64::MAX)?;
+        Ok(surveyor.survey)
+    }
+}
+
+struct Surveyor<'a> {
+    archive: &'a Archive,
+    depth: Depth,
+    replay: Replay,
+    /// Those that are still ahead.
+    snapshots: VecDeque<Summary>,
+    /// Consecutive records have their pages in the same file.
+    last_file: (String, Contents),
+    /// The positions in the survey of the databases that exist.
+    living: BTreeMap<String, usize>,
+    survey: Survey,
+}
+
+impl Surveyor<'_> {
+    fn step(&mut self, step: Step<'_>) -> Result<()> {
+        match step {
+            Step::Record(record, file) => {
+                self.pass_snapshots(record.point.number)?;
+                self.advance(record);
+                let checked = self.check_pages(record, file);
+                self.note_damage(checked, record.point.number)
+            }
+            Step::Damage(damage) => {
+                let next = self
+                    .replay
+                    .point
+                    .map_or(0, |it| it.number.saturating_add(1));
+                self.pass_snapshots(next)?;
+                self.replay.break_off(&damage);
+                self.survey.damage.push(damage.to_string());
+                Ok(())
+            }
+        }
+    }
+
+    /// Checks the snapshots before this record. A broken chain goes on from them.
+    fn pass_snapshots(&mut self, number: u64) -> Result<()> {
+        while let Some(snapshot) = self.snapshots.pop_front_if(|it| it.last < number) {
+            if self.replay.index.is_err() || self.depth == Depth::Pages {
+                let checked = self.check_snapshot(snapshot);
+                self.note_damage(checked, snapshot.last)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_snapshot(&mut self, snapshot: Summary) -> Result<()> {
+        let record = self.archive.read_snapshot(snapshot)?;
+        match &self.replay.index {
+            Ok(chain) if self.replay.point == Some(record.point) => {
+                let mut own = Index::default();
+                own.apply(&record)?;
+                if !own.checksums().eq(chain.checksums()) {
+                    let name = snapshot.snapshot_name();
+                    return Err(Error::Damaged(format!("{name} differs from the records")));
+                }
+            }
+            Ok(_) => {
+                let text = format!("the records before {} are missing", snapshot.time);
+                let damage = Error::Damaged(text);
+                self.replay.break_off(&damage);
+                self.survey.damage.push(damage.to_string());
+                self.advance(&record);
+            }
+            Err(_) => self.advance(&record),
+        }
+        self.check_pages(&record, ("", &Contents::default()))
+    }
+
+    fn advance(&mut self, record: &Record) {
+        let (point, was_intact) = (record.point, self.replay.index.is_ok());
+        self.replay.apply(record);
+        let index = match &self.replay.index {
+            Ok(index) => index,
+            Err(damage) if was_intact || record.is_full => {
+                return self.survey.damage.push(damage.to_string());
+            }
+            Err(_) => return,
+        };
+        let survey = &mut self.survey;
+        (survey.cluster, survey.points) = (point.cluster, survey.points + 1);
+        let now = Span {
+            from: point.time,
+            to: point.time,
+        };
+        match survey.ranges.last_mut().filter(|_| was_intact) {
+            Some(range) if !point.ends_gap() => range.to = point.time,
+            Some(range) => {
+                range.to = point.since;
+                survey.ranges.push(now);
+            }
+            None => survey.ranges.push(now),
+        }
+        self.living.retain(|name, _| index.0.contains_key(name));
+        for (name, database) in &index.0 {
+            if !self.living.contains_key(name) {
+                self.living.insert(name.clone(), survey.databases.len());
+                let (name, span, bytes) = (name.clone(), now, 0);
+                survey.databases.push(DatabaseSpan { name, span, bytes });
+            }
+            let life = &mut survey.databases[self.living[name]];
+            (life.span.to, life.bytes) = (point.time, (database.pages.len() * PAGE_BYTES) as u64);
+        }
+    }
+
+    /// `own` is the file of the record.
+    fn check_pages(&mut self, record: &Record, own: (&str, &Contents)) -> Result<()> {
+        if self.depth == Depth::Records {
+            return Ok(());
+        }
+        let pages = record.changes.iter().flat_map(|change| &change.pages);
+        for (&page, (name, slot)) in pages.zip(record.locations()) {
+            if name != own.0 && name != self.last_file.0 {
+                self.last_file = (name.to_owned(), self.archive.read(name)?);
+            }
+            let contents = if name == own.0 {
+                own.1
+            } else {
+                &self.last_file.1
+            };
+            checked_page((name, contents), slot, page)?;
+            self.survey.checked_pages += 1;
+        }
+        Ok(())
+    }
+
+    /// Adds damage at this record to the survey, unless the record has expired meanwhile.
+    fn note_damage(&mut self, checked: Result<()>, number: u64) -> Result<()> {
+        let Err(Error::Damaged(text)) = checked else {
+            return checked;
+        };
+        if self.survey.damage.last() == Some(&text) {
+            return Ok(());
+        }
+        let origin = self.archive.listing()?.origin();
+        if origin.is_none_or(|origin| origin.last <= number) {
+            self.survey.damage.push(text);
+        }
+        Ok(())
+    }
+}

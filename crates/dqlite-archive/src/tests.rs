@@ -1,0 +1,433 @@
+//! Archives a model of a cluster into memory, with failures at every step, and restores each point.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dqlite_client::tls::Secret;
+use parking_lot::Mutex;
+
+use crate::envelope::Keys;
+use crate::place::Place;
+use crate::{
+    Archive, Archiver, Capture, Change, Depth, Error, Event, PAGE_BYTES, Result, Source, Span,
+    Survey, Time, page_hash,
+};
+
+type Databases = BTreeMap<String, Vec<[u8; PAGE_BYTES]>>;
+const FOREVER: Duration = Duration::from_hours(1_000_000);
+
+/// Files in memory. When its budget of changes is used up, it fails like a killed process.
+struct Memory {
+    files: Mutex<BTreeMap<String, Bytes>>,
+    budget: AtomicUsize,
+    /// So many of the next uploads fail after they have created their file.
+    lost_replies: AtomicUsize,
+}
+
+impl Memory {
+    fn with(files: BTreeMap<String, Bytes>) -> Arc<Self> {
+        Arc::new(Self {
+            files: Mutex::new(files),
+            budget: usize::MAX.into(),
+            lost_replies: 0.into(),
+        })
+    }
+
+    fn copy(&self) -> Arc<Self> {
+        Self::with(self.files.lock().clone())
+    }
+
+    fn archive(self: &Arc<Self>) -> Archive {
+        let (place, keys) = (self.clone(), Arc::default());
+        Archive { place, keys }
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.files.lock().keys().cloned().collect()
+    }
+
+    fn spend(&self) -> Result<()> {
+        take(&self.budget)
+            .then_some(())
+            .ok_or(Error::Place("killed".into()))
+    }
+}
+
+fn take(count: &AtomicUsize) -> bool {
+    let taken = count.try_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1));
+    taken.is_ok()
+}
+
+impl std::fmt::Display for Memory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("memory")
+    }
+}
+
+impl Place for Memory {
+    fn create(&self, name: &str, file: Bytes) -> Result<bool> {
+        self.spend()?;
+        let mut files = self.files.lock();
+        let is_new = !files.contains_key(name);
+        files.entry(name.to_owned()).or_insert(file);
+        if take(&self.lost_replies) {
+            return Err(Error::Place("timeout".into()));
+        }
+        Ok(is_new)
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>> {
+        Ok(self.files.lock().get(name).cloned())
+    }
+
+    fn list(&self, directory: &str) -> Result<Vec<String>> {
+        let within = |name: &String| Some(name.strip_prefix(directory)?[1..].to_owned());
+        Ok(self.names().iter().filter_map(within).collect())
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        self.spend()?;
+        self.files.lock().remove(name);
+        Ok(())
+    }
+}
+
+/// A cluster that changes before each capture, with a clock that advances by a second.
+struct Model {
+    cluster: u64,
+    random: fastrand::Rng,
+    now: Time,
+    databases: Databases,
+    history: BTreeMap<Time, Databases>,
+    sent_pages: usize,
+    /// The archiver, and the captures until it is stopped.
+    run: Option<(Arc<Archiver>, usize)>,
+    before_capture: Box<dyn FnMut(usize)>,
+}
+
+impl Model {
+    fn new() -> Self {
+        Self {
+            cluster: 1,
+            random: fastrand::Rng::with_seed(7),
+            now: Time(1_000_000),
+            databases: [("app".to_owned(), vec![[1; PAGE_BYTES]; 3])].into(),
+            history: BTreeMap::new(),
+            sent_pages: 0,
+            run: None,
+            before_capture: Box::new(|_| {}),
+        }
+    }
+
+    /// Runs an archiver for so many captures and the one of its stop. Returns its warnings.
+    fn archive(&mut self, archive: &Archive, captures: usize) -> Result<Vec<String>> {
+        let warnings = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&warnings);
+        let mut archiver = Archiver::new(archive.clone(), FOREVER, move |event| {
+            if let Event::Warning(text) = event {
+                seen.lock().push(text);
+            }
+        });
+        archiver.interval = Duration::ZERO;
+        let archiver = Arc::new(archiver);
+        self.run = Some((Arc::clone(&archiver), captures));
+        archiver.run(self)?;
+        Ok(warnings.lock().clone())
+    }
+
+    fn change(&mut self) {
+        let (random, app) = (&mut self.random, self.databases.get_mut("app").unwrap());
+        app[0][..8].copy_from_slice(&self.now.0.to_le_bytes());
+        let length = (app.len() + random.usize(..3)).saturating_sub(1).max(1);
+        app.resize(length, [random.u8(..); PAGE_BYTES]);
+        if random.bool() {
+            let pages = vec![[random.u8(..); PAGE_BYTES]; random.usize(1..3)];
+            self.databases.insert("other".to_owned(), pages);
+        } else {
+            self.databases.remove("other");
+        }
+    }
+
+    /// Each point from `first` on comes back exactly.
+    fn check(&self, archive: &Archive, first: Time) {
+        for (&time, databases) in self.history.range(first..) {
+            for name in ["app", "other"] {
+                match (restore(archive, name, time), databases.get(name)) {
+                    (Ok(file), Some(pages)) => assert!(file == pages.as_flattened(), "{time}"),
+                    (Err(Error::NotCovered(text)), None) if text.contains("no database") => {}
+                    (other, _) => panic!("{name} at {time}: {:?}", other.map(|it| it.len())),
+                }
+            }
+        }
+    }
+}
+
+impl Source for Model {
+    fn capture(&mut self, _: Time) -> Result<Capture> {
+        let (archiver, left) = self.run.as_mut().unwrap();
+        *left = left.saturating_sub(1);
+        if *left == 0 {
+            archiver.stop();
+        }
+        (self.before_capture)(*left);
+        self.now.0 += 1000;
+        self.change();
+        self.history.insert(self.now, self.databases.clone());
+        let describe = |(name, pages): (&String, &Vec<[u8; PAGE_BYTES]>)| {
+            let hashes = (1..).zip(pages).map(|(at, page)| (at, page_hash(at, page)));
+            Change {
+                name: name.clone(),
+                page_count: pages.len().try_into().unwrap(),
+                checksum: hashes.clone().fold(0, |sum, it| it.1.wrapping_add(sum)),
+                pages: hashes.collect(),
+            }
+        };
+        Ok(Capture {
+            cluster: self.cluster,
+            position: self.now.0,
+            time: self.now,
+            databases: self.databases.iter().map(describe).collect(),
+        })
+    }
+
+    fn pages(&mut self, database: &str, numbers: &[u32]) -> Result<Vec<u8>> {
+        self.sent_pages += numbers.len();
+        let page = |&number: &u32| &self.databases[database][number as usize - 1][..];
+        Ok(numbers.iter().map(page).collect::<Vec<_>>().concat())
+    }
+
+    fn reset(&mut self) {}
+}
+
+fn restore(archive: &Archive, name: &str, time: Time) -> Result<Vec<u8>> {
+    let (mut file, mut bytes) = (tempfile::tempfile().unwrap(), Vec::new());
+    archive.restore((name, Some(time)), &file, &mut |_, _| {})?;
+    file.read_to_end(&mut bytes).unwrap();
+    Ok(bytes)
+}
+
+fn sound(archive: &Archive) -> Survey {
+    let survey = archive.survey(Depth::Pages).unwrap();
+    assert_eq!(survey.damage, [""; 0]);
+    survey
+}
+
+/// An archive with a snapshot, packs and recent files, and nothing expired.
+fn mixed() -> (Model, Arc<Memory>) {
+    let (mut model, memory) = (Model::new(), Memory::with(BTreeMap::new()));
+    let archive = memory.archive();
+    for keep in [FOREVER, Duration::from_secs(5)] {
+        model.archive(&archive, 1).unwrap();
+        model.archive(&archive, 1).unwrap();
+        archive.compact(keep).unwrap();
+    }
+    model.archive(&archive, 1).unwrap();
+    model.archive(&archive, 1).unwrap();
+    assert_eq!(archive.listing().unwrap().snapshots.len(), 1);
+    (model, memory)
+}
+
+#[test]
+fn a_new_archiver_continues_with_the_changed_pages() {
+    let (mut model, archive) = (Model::new(), Memory::with(BTreeMap::new()).archive());
+    model
+        .databases
+        .insert("app".into(), vec![[2; PAGE_BYTES]; 1100]);
+    model.archive(&archive, 1).unwrap();
+    model.sent_pages = 0;
+    assert_eq!(model.archive(&archive, 1).unwrap(), [""; 0]);
+    assert!(model.sent_pages < 10, "{}", model.sent_pages);
+    model.check(&archive, model.now);
+    assert_eq!(sound(&archive).ranges.len(), 1);
+}
+
+#[test]
+fn uploads_whose_replies_are_lost_are_no_conflict() {
+    let (mut model, memory) = (Model::new(), Memory::with(BTreeMap::new()));
+    memory.lost_replies.store(1, Ordering::SeqCst);
+    let waited = Arc::clone(&memory);
+    model.before_capture = Box::new(move |left| {
+        while left == 2 && waited.lost_replies.load(Ordering::SeqCst) > 0 {
+            std::thread::yield_now();
+        }
+    });
+    assert_eq!(model.archive(&memory.archive(), 4).unwrap(), [""; 0]);
+    assert_eq!(sound(&memory.archive()).points, 5);
+    model.check(&memory.archive(), Time(0));
+}
+
+#[test]
+fn times_outside_of_the_ranges_are_refused() {
+    let (mut model, archive) = (Model::new(), Memory::with(BTreeMap::new()).archive());
+    model.archive(&archive, 2).unwrap();
+    let from = model.now;
+    model.now.0 += 60_000;
+    let warnings = model.archive(&archive, 2).unwrap();
+    assert!(warnings[0].starts_with("gap"), "{warnings:?}");
+    let to = Time(from.0 + 61_000);
+    assert_eq!(
+        sound(&archive).gaps().collect::<Vec<_>>(),
+        [Span { from, to }]
+    );
+    for (time, expected) in [
+        (5, "begins"),
+        (from.0 + 1, "gap"),
+        (model.now.0 + 1, "ends"),
+    ] {
+        let error = restore(&archive, "app", Time(time)).unwrap_err();
+        assert!(
+            matches!(&error, Error::NotCovered(it) if it.contains(expected)),
+            "{error}"
+        );
+    }
+    assert!(restore(&archive, "app", Time(to.0 + 999)) == restore(&archive, "app", to));
+    model.check(&archive, Time(0));
+}
+
+#[test]
+fn another_cluster_is_refused() {
+    let (mut model, memory) = mixed();
+    let before = memory.names();
+    model.cluster = 2;
+    let error = model.archive(&memory.archive(), 1).unwrap_err();
+    assert!(
+        matches!(&error, Error::Settings(it) if it.contains("another place")),
+        "{error}"
+    );
+    assert_eq!(memory.names(), before);
+}
+
+#[test]
+fn an_overtaken_archiver_does_not_fork_the_chain() {
+    for compacts in [false, true] {
+        let (mut model, memory) = mixed();
+        let (archive, mut other) = (memory.archive(), Model::new());
+        other.now = model.now;
+        let mut other = Some(other);
+        model.before_capture = Box::new(move |_| {
+            if let Some(mut other) = other.take() {
+                for _ in 0..3 {
+                    other.archive(&archive, 1).unwrap();
+                }
+                assert!(!compacts || archive.compact(FOREVER).is_ok());
+            }
+        });
+        assert_eq!(model.archive(&memory.archive(), 1), Err(Error::Conflict));
+        assert_eq!(sound(&memory.archive()).points, 12 + 6);
+    }
+}
+
+#[test]
+fn compaction_may_be_killed_at_any_step() {
+    let (model, original) = mixed();
+    let keep = Duration::from_secs(2);
+    for budget in 0.. {
+        let memory = original.copy();
+        let archive = memory.archive();
+        memory.budget.store(budget, Ordering::SeqCst);
+        let is_done = archive.compact(keep).is_ok();
+        memory.budget.store(usize::MAX, Ordering::SeqCst);
+        for is_repeated in [false, true] {
+            assert!(!is_repeated || archive.compact(keep).is_ok());
+            let ranges = sound(&archive).ranges;
+            assert!(ranges.len() == 1 && ranges[0].from <= model.now.minus(keep));
+            model.check(&archive, ranges[0].from);
+        }
+        assert!(archive.listing().unwrap().origin().is_some());
+        if is_done {
+            return assert!(budget > 5);
+        }
+    }
+}
+
+#[test]
+fn many_packs_are_merged() {
+    let (mut model, memory) = (Model::new(), Memory::with(BTreeMap::new()));
+    for _ in 0..32 {
+        model.archive(&memory.archive(), 1).unwrap();
+        memory.archive().compact(FOREVER).unwrap();
+    }
+    assert!(memory.archive().listing().unwrap().packs.len() < 30);
+    assert_eq!(sound(&memory.archive()).points, 64);
+}
+
+#[test]
+fn damage_to_any_file_is_found_and_never_restored() {
+    let (model, original) = mixed();
+    let names = original.names();
+    for (name, is_deleted) in names.iter().flat_map(|it| [(it, false), (it, true)]) {
+        let memory = original.copy();
+        let (archive, mut file) = (
+            memory.archive(),
+            memory.files.lock().remove(name).unwrap().to_vec(),
+        );
+        if !is_deleted {
+            file[20] ^= 1;
+            memory.files.lock().insert(name.clone(), file.into());
+        }
+        let (survey, mut lost) = (archive.survey(Depth::Pages).unwrap(), Vec::new());
+        for (&time, databases) in &model.history {
+            match restore(&archive, "app", time) {
+                Ok(file) => assert!(file == databases["app"].as_flattened(), "{name}"),
+                Err(_) => lost.push(time),
+            }
+        }
+        // Without its first or last file, an archive is just shorter.
+        let is_listed = |time: &Time| {
+            survey
+                .ranges
+                .iter()
+                .any(|it| (it.from..=it.to).contains(time))
+        };
+        let is_honest = is_deleted && !lost.iter().any(is_listed);
+        assert!(is_honest || !survey.damage.is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn a_broken_chain_is_mended_by_a_full_record() {
+    let (mut model, memory) = mixed();
+    let newest = memory
+        .names()
+        .into_iter()
+        .rfind(|it| it.starts_with("recent"));
+    memory
+        .files
+        .lock()
+        .insert(newest.unwrap(), Bytes::from("torn"));
+    let (archive, before) = (memory.archive(), model.now);
+    let warnings = model.archive(&archive, 1).unwrap();
+    assert!(warnings[0].contains("uploaded again"), "{warnings:?}");
+    archive.compact(FOREVER).unwrap();
+    model.check(&archive, Time(before.0 + 1));
+    let survey = archive.survey(Depth::Pages).unwrap();
+    assert_eq!((survey.damage.len(), survey.gaps().count()), (1, 1));
+}
+
+#[test]
+fn encrypted_files_need_their_key_and_their_name() {
+    let keys = |text: &str| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        Keys::read(file.path()).unwrap()
+    };
+    let secret = || Secret::generate().unwrap().reveal();
+    let (old, new) = (secret(), secret());
+    let sealed = keys(&old).seal("a", b"a secret row").unwrap();
+    assert!(!sealed.windows(6).any(|bytes| bytes == b"secret"));
+    let both = keys(&format!("{new}\n{old}\n"));
+    assert_eq!(both.open("a", &sealed).unwrap(), b"a secret row");
+    assert!(matches!(both.open("b", &sealed), Err(Error::Damaged(_))));
+    let plain = Keys::default().seal("a", b"row").unwrap();
+    for (keys, file) in [
+        (keys(&new), &sealed),
+        (Keys::default(), &sealed),
+        (both, &plain),
+    ] {
+        assert!(matches!(keys.open("a", file), Err(Error::Settings(_))));
+    }
+}

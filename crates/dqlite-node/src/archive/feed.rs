@@ -1,0 +1,147 @@
+//! Tells an archiver what has changed.
+//!
+//! A feed keeps the states of its last capture, and compares the committed ones with them by
+//! pointer. So commits do no work for it, and a capture costs as much as has changed.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use dqlite_archive::{Capture, Change, Error, PAGE_BYTES, Result, Source, Time, page_hash};
+use dqlite_store::State;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use crate::peer::cluster_id::INTERNAL_DATABASE;
+use crate::replica::Replica;
+
+/// A silent archiver does not keep old pages in memory for longer than twice this time.
+const PIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// If the process pauses for longer while it pins the states, their time is not known.
+const MAX_PIN_TIME: Duration = Duration::from_millis(500);
+
+/// The leader's side of one archiver.
+pub(crate) struct Feed {
+    replica: Arc<Replica>,
+    pinned: Arc<Mutex<Pinned>>,
+}
+
+#[derive(Default)]
+struct Pinned {
+    /// The states of the last capture, with their checksums.
+    databases: BTreeMap<String, (State, u64)>,
+    is_used: bool,
+}
+
+impl Feed {
+    pub(crate) fn new(replica: Arc<Replica>, runtime: &Handle) -> Self {
+        let pinned = Arc::default();
+        runtime.spawn(release_when_unused(Arc::downgrade(&pinned)));
+        Self { replica, pinned }
+    }
+
+    /// The id of the cluster, if this node may answer as its leader.
+    fn confirm(&self) -> Result<u64> {
+        let replica = &self.replica;
+        let refused = |why: &str| Error::Cluster(format!("not leader: {why}"));
+        if !replica.affiliation.is_sound() || !(replica.has_lease() || replica.wait_for_lease()) {
+            return Err(refused("no majority confirms this node"));
+        }
+        let cluster = replica.affiliation.cluster();
+        Ok(cluster
+            .ok_or_else(|| refused("the cluster has no id yet"))?
+            .number())
+    }
+}
+
+impl Source for Feed {
+    fn is_responsible(&self) -> bool {
+        self.replica.raft.status().state == dqlite_raft::State::Leader
+            && self.replica.affiliation.cluster().is_some()
+    }
+
+    fn capture(&mut self, archived: Time) -> Result<Capture> {
+        self.replica
+            .archived_ms
+            .fetch_max(archived.0, Ordering::Relaxed);
+        let (cluster, states, time) = loop {
+            let begun = Instant::now();
+            let pinned = (self.confirm()?, self.replica.store.snapshot(), Time::now());
+            if begun.elapsed() < MAX_PIN_TIME {
+                break pinned;
+            }
+        };
+        let position = self.replica.raft.status().committed;
+        let mut pinned = self.pinned.lock();
+        let before = std::mem::take(&mut pinned.databases);
+        let mut databases = Vec::new();
+        for (name, state) in states.databases() {
+            let Some(name) = str::from_utf8(name)
+                .ok()
+                .filter(|it| *it != INTERNAL_DATABASE)
+            else {
+                continue;
+            };
+            let change = describe(name, state, before.get(name).cloned().unwrap_or_default());
+            pinned
+                .databases
+                .insert(name.to_owned(), (state.clone(), change.checksum));
+            databases.push(change);
+        }
+        pinned.is_used = true;
+        Ok(Capture {
+            cluster,
+            position,
+            time,
+            databases,
+        })
+    }
+
+    fn pages(&mut self, database: &str, numbers: &[u32]) -> Result<Vec<u8>> {
+        let lacking = || Error::Cluster(format!("the capture has no such pages of {database}"));
+        let mut pinned = self.pinned.lock();
+        pinned.is_used = true;
+        let (state, _) = pinned.databases.get(database).ok_or_else(lacking)?;
+        let mut pages = Vec::with_capacity(numbers.len() * PAGE_BYTES);
+        for &number in numbers {
+            pages.extend_from_slice(state.page_bytes(number).ok_or_else(lacking)?);
+        }
+        Ok(pages)
+    }
+
+    fn reset(&mut self) {
+        self.pinned.lock().databases.clear();
+    }
+}
+
+/// Describes a state by its difference from an older one with this checksum.
+fn describe(name: &str, state: &State, (older, checksum): (State, u64)) -> Change {
+    let hashed = |(number, page): (u32, &[u8; PAGE_BYTES])| (number, page_hash(number, page));
+    let pages: Vec<_> = state.pages_not_in(&older).map(hashed).collect();
+    let removed = older.pages_not_in(state).map(hashed);
+    let checksum = removed.fold(checksum, |sum, (_, hash)| sum.wrapping_sub(hash));
+    Change {
+        name: name.to_owned(),
+        page_count: state.page_count(),
+        checksum: pages
+            .iter()
+            .fold(checksum, |sum, (_, hash)| sum.wrapping_add(*hash)),
+        pages,
+    }
+}
+
+async fn release_when_unused(pinned: Weak<Mutex<Pinned>>) {
+    loop {
+        tokio::time::sleep(PIN_TIMEOUT).await;
+        let Some(pinned) = pinned.upgrade() else {
+            return;
+        };
+        if let Some(mut pinned) = pinned.try_lock()
+            && !std::mem::take(&mut pinned.is_used)
+        {
+            let unused = std::mem::take(&mut pinned.databases);
+            tokio::task::spawn_blocking(move || drop(unused));
+        }
+    }
+}

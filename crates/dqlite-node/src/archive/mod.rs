@@ -1,0 +1,95 @@
+//! The option `archive`: this node writes the archive while it leads.
+
+pub(crate) mod feed;
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use dqlite_archive::{Archive, Archiver, Error, Event};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use self::feed::Feed;
+use crate::config::{Complaint, ExtraConfig};
+use crate::error::HostError;
+use crate::node_context::NodeContext;
+
+/// An operator may mend the place while the node runs.
+const WRONG_PLACE_PAUSE: Duration = Duration::from_secs(30);
+
+/// The thread of the archiver. It stops when this is dropped.
+pub(crate) struct Archiving {
+    archiver: Arc<Archiver>,
+    ended: oneshot::Receiver<dqlite_archive::Result<()>>,
+}
+
+/// The archive that the options name. Nothing is contacted, so an outage stops no node.
+pub(crate) fn open(extra: &ExtraConfig) -> Result<Option<Archive>, HostError> {
+    let Some(place) = &extra.archive else {
+        return Ok(None);
+    };
+    let opened = Archive::open(&place.to_string_lossy(), extra.archive_key_file.as_deref());
+    opened.map(Some).map_err(|error| {
+        HostError::Config(vec![Complaint {
+            option: "archive".to_owned(),
+            value: String::new(),
+            reason: format!("cannot be used: {error}"),
+        }])
+    })
+}
+
+impl Archiving {
+    /// Returns `None` without the option, and after a warning.
+    pub(crate) fn start(node: &NodeContext) -> Option<Self> {
+        let state = Arc::clone(&node.state);
+        let warn = move |text: String| state.warn("archive", format!("archive: {text}"));
+        let (archive, keep) = node.live.get(|_, extra| (open(extra), extra.archive_keep));
+        let archive = archive.map_err(|error| warn(error.to_string())).ok()??;
+        let (place, report) = (archive.to_string(), warn.clone());
+        let on_event = move |event| match event {
+            Event::Archiving(time) => tracing::info!("archiving to {place}: up to date at {time}"),
+            Event::Problem(error) => report(format!("{error}; trying again")),
+            Event::Warning(text) => report(text),
+        };
+        let archiver = Arc::new(Archiver::new(
+            archive,
+            Duration::from_secs_f64(keep),
+            on_event,
+        ));
+        let mut feed = Feed::new(Arc::clone(&node.replica), &Handle::current());
+        let ((end, ended), own, report) = (oneshot::channel(), Arc::clone(&archiver), warn.clone());
+        let run = move || loop {
+            match own.run(&mut feed) {
+                Err(Error::Settings(why)) => report(format!("nothing is archived: {why}")),
+                // The node may have stopped waiting.
+                result => return drop(end.send(result)),
+            }
+            thread::sleep(WRONG_PLACE_PAUSE);
+        };
+        let spawned = thread::Builder::new()
+            .name("dqlite-archive".to_owned())
+            .spawn(run);
+        spawned
+            .map_err(|error| warn(format!("cannot start a thread: {error}")))
+            .ok()?;
+        Some(Self { archiver, ended })
+    }
+
+    /// Stores the last commits of a leader that has no successor.
+    pub(crate) async fn finish(mut self, limit: Duration) {
+        self.archiver.stop();
+        let reason = match tokio::time::timeout(limit, &mut self.ended).await {
+            Ok(Ok(Ok(()) | Err(Error::Conflict))) => return,
+            Ok(Ok(Err(error))) => error.to_string(),
+            _ => format!("it has not finished within {} ms", limit.as_millis()),
+        };
+        tracing::warn!("the archive may lack the last commits: {reason}");
+    }
+}
+
+impl Drop for Archiving {
+    fn drop(&mut self) {
+        self.archiver.stop();
+    }
+}
