@@ -130,7 +130,7 @@ def run(bench: Bench, executable: Path, folder: Path, mebibytes: int, nodes: int
     bench.measure("`sqlite3`, `.backup`", "sqlite3", old, f".backup {new}")
     new.unlink(missing_ok=True)
     with cluster(folder, nodes) as app:
-        bench.measure("`dqlite import`, with the comparison", executable, "import", old, app)
+        bench.measure("`dqlite import` of an SQLite file", executable, "import", old, app)
         bench.measure("`dqlite backup`", executable, "backup", app, "-o", new)
         new.unlink(missing_ok=True)
         bench.measure("`Connection.backup` of Python", sys.executable, "-c", PYTHON, app, new)
@@ -156,7 +156,7 @@ def run(bench: Bench, executable: Path, folder: Path, mebibytes: int, nodes: int
         bench.measure("`dqlite import` of a dump", executable, "import", dump, app)
     dump.unlink()
     with cluster(folder, nodes) as app:
-        bench.measure("`dqlite restore`, with the comparison", executable, "restore", old, app)
+        bench.measure("`dqlite restore`", executable, "restore", old, app)
 
 
 def main() -> int:

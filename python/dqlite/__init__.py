@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from dqlite._statement_batch import StatementResult
     from dqlite.aio import Pool as Pool
     from dqlite.aio import create_pool as create_pool
-    from dqlite.client import Client, LeaderAddress, NodeInfo, NodeMetadata, Role
+    from dqlite.client import Client, DatabaseInfo, LeaderAddress, NodeInfo, NodeMetadata, Role
     from dqlite.connection import Connection, connect
     from dqlite.cursor import Cursor
     from dqlite.dbapi import (
@@ -124,6 +124,7 @@ __all__ = [
     "Cursor",
     "DataError",
     "DatabaseError",
+    "DatabaseInfo",
     "Date",
     "DateFromTicks",
     "EngineNotFoundError",
@@ -190,7 +191,7 @@ _NAMES = {
     "_statement_batch": "StatementResult",
     "_core.transaction_retry": "new_token",
     "aio": "Pool create_pool",
-    "client": "Client LeaderAddress NodeInfo NodeMetadata Role",
+    "client": "Client DatabaseInfo LeaderAddress NodeInfo NodeMetadata Role",
     "connection": "Connection connect",
     "cursor": "Cursor",
     "dbapi": (

@@ -81,6 +81,14 @@ class NodeMetadata(NamedTuple):
     weight: int
 
 
+class DatabaseInfo(NamedTuple):
+    """A database of a cluster."""
+
+    name: str
+    bytes: int
+    """The size of its file, which is also the memory that it takes on each node."""
+
+
 class LeaderAddress(str):
     """The address of the leader, a `str` with the attributes `address` and `id`."""
 
@@ -212,6 +220,27 @@ class Client:
     def set_weight(self, weight: int, address: str | None = None) -> None:
         """Set the weight of a node, by default of the leader. It is lost when the node restarts."""
         self._open().set_weight(_whole("weight", weight), address)
+
+    def databases(self, *, address: str | None = None) -> list[DatabaseInfo]:
+        """Return the databases that have been written to, in the order of their names.
+
+        With `address`, that node answers instead of the leader. It may lag.
+        """
+        return [DatabaseInfo(*database) for database in self._open().databases(address)]
+
+    def drop_database(self, name: str) -> bool:
+        """Delete a database on all nodes; return False if there was none.
+
+        The next statement of each of its connections fails.
+        """
+        return self._open().drop_database(name)
+
+    def copy_database(self, source: str, name: str, *, replace: bool = False) -> None:
+        """Make the database `name` a copy of `source`, atomically.
+
+        ClusterError if `source` does not exist, or if `name` has tables and `replace` is not set.
+        """
+        self._open().copy_database(source, name, replace)
 
     def dump(self, database: str, *, address: str | None = None) -> dict[str, bytes]:
         """Return the files of a database by name. An upstream leader blocks while it copies.

@@ -46,7 +46,7 @@ class Imported(NamedTuple):
     skipped: int
     """Bad rows that were left out."""
     compared: bool
-    """Whether everything was read back and compared with the file."""
+    """Whether the copy was compared with the file: pages by checksum, rows by reading them."""
     continued: bool
     """Whether an interrupted import was continued."""
     seconds: float
@@ -108,7 +108,7 @@ def import_file(
 ) -> Imported:
     """Copy a file into a database: SQLite, SQL text, CSV, TSV or JSON.
 
-    An interrupted import of the same file resumes. `options` are those of ``dqlite import``, for
+    An interrupted import can be repeated. `options` are those of ``dqlite import``, for
     example ``table="people"``, ``on_bad_row="skip"`` or ``no_header=True``.
     """
     return _result(Imported, _run(["import", file, target], options, progress))

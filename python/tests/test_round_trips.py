@@ -189,10 +189,14 @@ def test_dumps_load_into_sqlite_and_dqlite(server, tmp_path, examples):
                 {REST}""")
             expected = content(old)
         place.run("import", "old.db", place.target("app"))
+        # Beside another table, rows are copied instead of pages.
+        place.run("shell", place.target("rows"), "-e", "CREATE TABLE other (v)")
+        place.run("import", "old.db", place.target("rows"))
+        place.run("shell", place.target("rows"), "-e", "DROP TABLE other")
         dump = place.run("shell", place.target("app"), "--read-only", "-e", ".dump")
         place.run("shell", place.target("shell"), stdin=dump)
         place.run("import", "-", place.target("imported"), stdin=dump)
-        for name in "app", "shell", "imported":
+        for name in "app", "rows", "shell", "imported":
             with place.copy(name) as new:
                 assert content(new) == expected, name
         with place.open("loaded.db") as loaded:

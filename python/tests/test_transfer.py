@@ -33,6 +33,9 @@ def old(tmp_path):
 
 def test_data_goes_in_and_out(cluster, old, tmp_path):
     target = cluster.url("app")
+    # Beside another table, rows are copied.
+    with dqlite.connect(target) as conn:
+        conn.execute("CREATE TABLE other (v)")
     seen: list[transfer.Progress] = []
     done = transfer.import_file(old, target, progress=seen.append)
     assert (done.rows, done.tables, done.compared) == (500, 1, True)

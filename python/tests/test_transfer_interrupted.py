@@ -131,13 +131,16 @@ def test_backup_without_space_leaves_no_file(cluster, tmp_path, options):
 
 
 @pytest.mark.parametrize("command", ["import", "restore"])
-def test_interrupted_copy_continues(cluster, old, command):
+def test_interrupted_row_copy_continues(cluster, old, command):
     target = cluster.url(f"{command}ed")
+    # The node takes no pages for a database with a table, and this one stops no restore.
+    with dqlite.connect(target) as conn:
+        conn.execute("CREATE TABLE _dqlite_fence (id INTEGER PRIMARY KEY, n)")
     first = start(command, old, target, "--progress", "json")
     assert first.stderr is not None
     for line in first.stderr:
         event = json.loads(line)
-        if event["phase"] == "copying" and event["done"] > 0:
+        if event.get("unit") == "rows" and event["done"] > 0:
             break
     first.send_signal(signal.SIGINT)
     _, errors = first.communicate(timeout=60)
@@ -148,6 +151,27 @@ def test_interrupted_copy_continues(cluster, old, command):
     assert second.returncode == 0, errors
     report = json.loads(output)
     assert (report["rows"], report["continued"], report["compared"]) == (ROWS, True, True)
+
+
+@pytest.mark.slow
+def test_killed_restore_leaves_the_old_database(cluster, old, tmp_path):
+    with dqlite.connect(cluster.url("killed")) as conn:
+        conn.execute("CREATE TABLE t AS SELECT 1 AS v")
+        command = ("restore", old, cluster.url("killed"), "--force", "--progress", "json")
+        first = start(*command, cwd=tmp_path)
+        assert first.stderr is not None
+        for line in first.stderr:
+            event = json.loads(line)
+            if event.get("total") == old.stat().st_size and event["done"] > 0:
+                break
+        first.kill()
+        first.communicate(timeout=60)
+        # It may have been faster than the signal.
+        assert conn.fetchval("SELECT count(v) FROM t") in {1, ROWS}
+        second = start(*command, cwd=tmp_path)
+        _, errors = second.communicate(timeout=60)
+        assert second.returncode == 0, errors
+        assert conn.fetchval("SELECT count(v) FROM t") == ROWS
 
 
 def test_scheduled_backups_replace_old_ones(cluster, tmp_path):

@@ -8,6 +8,7 @@ use dqlite_control::options::help_text;
 
 use crate::cli::documentation::{Completions, Man};
 use crate::cluster::Cluster;
+use crate::databases::{CopyDatabase, Databases, DropDatabase};
 use crate::decode_capture::Wire;
 use crate::doctor::Doctor;
 use crate::engine::Engine;
@@ -47,11 +48,14 @@ pub(crate) enum Command {
     Play(Play),
     /// Run a node for the application that starts this process.
     Node(Node),
+    Databases(Databases),
+    Copy(CopyDatabase),
+    Drop(DropDatabase),
     /// Copy a file into a running cluster: an SQLite database, SQL text, CSV or JSON lines.
     Import(Import),
     /// Write a table, a query or the whole database to a file: CSV, JSON lines or SQLite.
     Export(ExportCommand),
-    /// Copy a database of a cluster to a file.
+    /// Copy a database of a cluster, or all of them, to files.
     Backup(BackupCommand),
     /// Fill an empty database with a backup.
     Restore(Restore),

@@ -3,6 +3,7 @@
 mod args;
 mod cli;
 mod cluster;
+mod databases;
 mod decode_capture;
 mod doctor;
 mod engine;
@@ -79,6 +80,9 @@ fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
         Command::Healthcheck(healthcheck) => healthcheck::run(healthcheck),
         Command::Doctor(doctor) => doctor::run(doctor),
         Command::Recover(recover) => recover::run(recover),
+        Command::Databases(databases) => databases.run(),
+        Command::Copy(copy) => copy.run(),
+        Command::Drop(drop) => drop.run(),
         Command::Import(import) => import.run(),
         Command::Backup(backup) => backup.run(),
         Command::Export(export) => export.run(),

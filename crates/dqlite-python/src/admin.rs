@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlite_client::admin::IfExists;
 use dqlite_client::blocking::{Admin as ClientAdmin, probe};
 use dqlite_client::{Address, Config as ClientConfig, Error, ErrorKind, Role};
 use nix::errno::Errno;
@@ -141,6 +142,40 @@ impl Admin {
         self.ask(py, move |admin| {
             let address = address.map_or_else(|| admin.leader().map(|l| l.address), Ok)?;
             admin.weight(&address, weight)
+        })
+    }
+
+    /// Returns name and size of each database, from the leader or from the node at `address`.
+    fn databases(&self, py: Python<'_>, address: Option<String>) -> PyResult<Vec<(String, u64)>> {
+        let databases = self.ask(py, move |admin| match address {
+            Some(address) => admin.databases_from(&address),
+            None => admin.databases(),
+        })?;
+        Ok(databases
+            .into_iter()
+            .map(|one| (one.name, one.bytes))
+            .collect())
+    }
+
+    /// Returns false if there was no such database.
+    fn drop_database(&self, py: Python<'_>, name: String) -> PyResult<bool> {
+        self.ask(py, move |admin| admin.drop_database(&name))
+    }
+
+    fn copy_database(
+        &self,
+        py: Python<'_>,
+        source: String,
+        name: String,
+        replace: bool,
+    ) -> PyResult<()> {
+        let existing = if replace {
+            IfExists::Replace
+        } else {
+            IfExists::Fail
+        };
+        self.ask(py, move |admin| {
+            admin.copy_database(&source, &name, existing)
         })
     }
 

@@ -13,7 +13,7 @@ from dqlite._connect_options import TLS, Host, Secret, Security, Target
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio.connection import Connecting, connect
 from dqlite.aio.stores import NodeStore
-from dqlite.client import LeaderAddress, NodeInfo, NodeMetadata, Role
+from dqlite.client import DatabaseInfo, LeaderAddress, NodeInfo, NodeMetadata, Role
 
 if TYPE_CHECKING:
     from dqlite.aio.pool import Pool
@@ -110,6 +110,18 @@ class Client:
     async def set_weight(self, weight: int, address: str | None = None) -> None:
         """Set the weight of a node, by default of the leader. It is lost when the node restarts."""
         await in_thread(lambda: self._sync.set_weight(weight, address))
+
+    async def databases(self, *, address: str | None = None) -> list[DatabaseInfo]:
+        """Return the databases with their sizes; see `dqlite.Client.databases`."""
+        return await in_thread(lambda: self._sync.databases(address=address))
+
+    async def drop_database(self, name: str) -> bool:
+        """Delete a database on all nodes; return False if there was none."""
+        return await in_thread(lambda: self._sync.drop_database(name))
+
+    async def copy_database(self, source: str, name: str, *, replace: bool = False) -> None:
+        """Make the database `name` a copy of `source`; see `dqlite.Client.copy_database`."""
+        await in_thread(lambda: self._sync.copy_database(source, name, replace=replace))
 
     async def dump(self, database: str, *, address: str | None = None) -> dict[str, bytes]:
         """Return the files of a database, by name; see `dqlite.Client.dump`."""

@@ -49,7 +49,7 @@ def test_go_dqlite_form_runs_several_statements(go):
 
 def test_database_may_have_the_name_of_a_command(run, server):
     done = run("-s", server.address, "node", ".databases")
-    assert done.stdout == "node\n"
+    assert "node" in done.stdout.split()
 
 
 def test_dump_writes_the_database_file(go, server, database, tmp_path):
@@ -123,7 +123,7 @@ def test_examples_of_transfers_work(run, own_server, database, tmp_path):
     old.close()
     (tmp_path / "dump.sql").write_text("CREATE TABLE t (a); INSERT INTO t VALUES (1);")
     (tmp_path / "people.csv").write_text("id,name\n1,Ada\n")
-    for name, count in {"import": 3, "backup": 3, "restore": 3, "export": 3}.items():
+    for name, count in {"import": 3, "backup": 4, "restore": 4, "export": 3}.items():
         if name == "export":
             (tmp_path / "people.csv").unlink()
         text = run(name, "--help").stdout
@@ -142,6 +142,7 @@ def test_examples_of_the_page_on_backups_work_in_an_empty_directory(
     page = MANUAL.with_name("backup.md").read_text()
     script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
     script = re.sub(r"h1:9001(,h2:9001)?/", f"{own_server.address}/{database}", script)
+    script = script.replace("h1:9001,h2:9001", own_server.address)
     # The scheduled backup would not end.
     script = script.replace(" --every 1h", "").replace("dqlite ", f"{executable()} ")
     subprocess.run(["sh", "-ec", script], cwd=tmp_path, env=environment, check=True)

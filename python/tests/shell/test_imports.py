@@ -123,6 +123,7 @@ def test_restore_checks_the_schema_before_it_replaces_anything(run, url, sql, tm
     "command",
     [
         *(".import a.csv", ".rest a.db --force", ".backup a.db --fresh", ".transfer"),
+        *(".drop a --force", ".copy a b"),
         *(".weight {0} 1", ".add 9 {0}", ".role {0} voter", ".remove {0}", ".reconfigure a b"),
     ],
 )

@@ -2,6 +2,7 @@
 
 pub(crate) mod command_line;
 pub(crate) mod config_file;
+pub(crate) mod confirmation;
 pub(crate) mod documentation;
 pub(crate) mod exit_status;
 pub(crate) mod report;

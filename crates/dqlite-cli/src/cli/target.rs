@@ -79,6 +79,13 @@ impl<'a> Words<'a> {
             }
         }
     }
+
+    /// Returns true if the words spell out this database, alone or at the end of the target.
+    pub(crate) fn names(self, database: &str) -> bool {
+        let without_options = self.target.and_then(|target| target.split('?').next());
+        let before = without_options.and_then(|target| target.strip_suffix(database));
+        self.database.is_some() || before.is_some_and(|before| before.ends_with('/'))
+    }
 }
 
 /// Returns true for addresses, URLs and paths with a slash. Other words are names of databases,

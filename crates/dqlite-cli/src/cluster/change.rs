@@ -1,14 +1,12 @@
 //! The commands that change a cluster. Each reads the members before and after the change.
 
-use std::io::{self, IsTerminal as _, Write as _};
-
-use anyhow::Context as _;
 use dqlite_client::Config;
 use dqlite_client::admin::blocking::Admin;
 use dqlite_proto::{NodeInfo, Role};
 
 use super::Target;
 use super::survey::{member_at, survey};
+use crate::cli::confirmation::is_confirmed_by_typing;
 use crate::cli::exit_status::ExitStatus;
 
 /// Options of `dqlite cluster add`.
@@ -156,19 +154,13 @@ impl Weight {
 fn confirm(member: &NodeInfo, members: &[NodeInfo]) -> anyhow::Result<()> {
     let voters = members.iter().filter(|one| one.role == Role::Voter).count();
     let what = format!("{} is one of {voters} voters", member.address);
-    if !io::stdin().is_terminal() {
-        return Err(ExitStatus::Unsafe.error(format!("{what}: --yes removes it")));
+    let question =
+        format!("{what}. Its data will not be used again. Type its address to remove it");
+    match is_confirmed_by_typing(&question, &member.address)? {
+        Some(true) => Ok(()),
+        Some(false) => Err(ExitStatus::Unsafe.error("not removed")),
+        None => Err(ExitStatus::Unsafe.error(format!("{what}: --yes removes it"))),
     }
-    eprint!("{what}. Its data will not be used again. Type its address to remove it: ");
-    io::stderr().flush()?;
-    let mut line = String::new();
-    io::stdin()
-        .read_line(&mut line)
-        .context("read the answer")?;
-    if line.trim() == member.address {
-        return Ok(());
-    }
-    Err(ExitStatus::Unsafe.error("not removed"))
 }
 
 /// Prints the members after a change.

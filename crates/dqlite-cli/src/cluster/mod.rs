@@ -61,7 +61,7 @@ pub(crate) struct Target {
     node: Option<String>,
     /// Print JSON.
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
     cluster: ClusterArgs,
 }

@@ -22,6 +22,23 @@ pub(crate) fn reason(error: &anyhow::Error) -> String {
     text
 }
 
+/// A line for a failed statement that other systems have, and SQLite does not.
+pub(crate) fn advice(statement: &str) -> Option<&'static str> {
+    const ADVICE: [(&str, &str, &str); 3] = [
+        (
+            "CREATE",
+            "DATABASE",
+            "\n.use NAME opens a database, and its first write creates it",
+        ),
+        ("DROP", "DATABASE", "\n.drop NAME deletes a database"),
+        ("SHOW", "DATABASES", "\n.databases lists them"),
+    ];
+    let mut tokens = Tokens::new(statement.as_bytes());
+    let (verb, noun) = (tokens.next()?, tokens.next()?);
+    let found = ADVICE.iter().find(|row| verb.is(row.0) && noun.is(row.1));
+    found.map(|(.., advice)| *advice)
+}
+
 /// The place of the error in a statement: where it begins, or the word that SQLite names.
 pub(crate) fn position(reason: &str, statement: &str, start: Position) -> Position {
     let Some(at) = named_word(reason, statement) else {

@@ -285,7 +285,8 @@ fn describe(error: &anyhow::Error, source: &Source, piece: &Piece) -> String {
     let reason = error_place::reason(error);
     let position = error_place::position(&reason, &piece.text, piece.position);
     let excerpt = error_place::excerpt(&reason, &piece.text);
-    format!("{}: {reason}{excerpt}", source.place(position))
+    let advice = error_place::advice(&piece.text).unwrap_or_default();
+    format!("{}: {reason}{excerpt}{advice}", source.place(position))
 }
 
 /// Asks a question on the terminal.

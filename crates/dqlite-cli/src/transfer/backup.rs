@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use dqlite_client::blocking::{Admin, LocalCopies};
 use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
+use serde_json::{Value, json};
 
 use super::database::Database;
 use super::digest::{self, Hashed};
@@ -46,8 +47,25 @@ pub(super) struct BackupOptions {
     pub(super) overwrites: bool,
     /// Writes the SHA-256 beside the file.
     pub(super) has_digest: bool,
+    /// A copy that fails the check is kept beside the file.
+    pub(super) keeps_corrupt: bool,
     /// How long to look for another node after one has failed.
     pub(super) patience: Duration,
+}
+
+impl BackupOptions {
+    /// A plain copy of the leader in a new file.
+    pub(super) const fn of_leader(patience: Duration) -> Self {
+        Self {
+            from: From::Leader,
+            is_fresh: false,
+            compresses: false,
+            overwrites: false,
+            has_digest: false,
+            keeps_corrupt: true,
+            patience,
+        }
+    }
 }
 
 /// A finished backup.
@@ -74,7 +92,7 @@ pub(super) fn run(
     refuse_existing(path, options)?;
     let directory = PartialDirectory::beside(path)?;
     let copy = fetch_fresh(config, &directory, path, options, progress)?;
-    check(&copy, path, progress)?;
+    check(&copy, options.keeps_corrupt.then_some(path), progress)?;
     let finished = directory.path().join("finished");
     let stored = store(copy.path(), &finished, options.compresses, progress);
     let unwritten = |error| Failure::unwritten(path, &error);
@@ -86,9 +104,14 @@ pub(super) fn run(
     fs::write(&digest, format!("{sha256}  {name}\n")).map_err(unwritten)?;
     // Another process may have created the file meanwhile.
     refuse_existing(path, options)?;
+    // The checksum of a replaced file would stop a restore of the new one.
+    let digest_path = digest::path_of(path);
+    if digest_path.exists() {
+        fs::remove_file(&digest_path).map_err(unwritten)?;
+    }
     partial::publish(&finished, path).map_err(unwritten)?;
     if options.has_digest {
-        partial::publish(&digest, &digest_path(path)).map_err(unwritten)?;
+        partial::publish(&digest, &digest_path).map_err(unwritten)?;
     }
     let stamp = copy.stamp();
     let is_leader = stamp.lag == Lag::Led;
@@ -119,11 +142,15 @@ fn store(
     digest::of_file(finished, progress)
 }
 
-/// The file with the SHA-256 of a backup, as `sha256sum --check` reads it.
-pub(super) fn digest_path(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".sha256");
-    name.into()
+/// Removes a backup and its checksum, as far as they exist.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    for file in [path, &digest::path_of(path)] {
+        match fs::remove_file(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+    }
+    Ok(())
 }
 
 fn refuse_existing(path: &Path, options: &BackupOptions) -> Result<()> {
@@ -233,21 +260,21 @@ fn leader(config: &Config) -> dqlite_client::Result<Address> {
     Address::advertised(&leader.address)
 }
 
-/// Runs SQLite's own check. A copy that fails it is kept under another name.
-fn check(copy: &LocalCopy, path: &Path, progress: &mut Progress) -> Result<()> {
+/// Runs SQLite's own check. A copy that fails it is kept beside `path`.
+fn check(copy: &LocalCopy, path: Option<&Path>, progress: &mut Progress) -> Result<()> {
     progress.begin("checking", Unit::Bytes, 0, 0);
     let finding = match check_integrity(&Database::open(copy.path())?, "integrity_check") {
         Err(failure) if failure.status == ExitStatus::Damaged => failure.message,
         checked => return checked,
     };
-    let mut kept = path.as_os_str().to_owned();
-    kept.push(".bad");
-    fs::rename(copy.path(), &kept)?;
-    Err(Failure::bad_data(format!(
-        "the copy from {}: {finding}. It is kept as {}. Try another node with --from",
-        copy.stamp().address,
-        kept.display(),
-    )))
+    let mut text = format!("the copy from {}: {finding}", copy.stamp().address);
+    if let Some(path) = path {
+        let mut kept = path.as_os_str().to_owned();
+        kept.push(".bad");
+        fs::rename(copy.path(), &kept)?;
+        text = format!("{text}. It is kept as {}", kept.display());
+    }
+    Err(Failure::bad_data(text + ". Try another node with --from"))
 }
 
 fn compress(from: &Path, to: &Path, progress: &mut Progress) -> io::Result<String> {
@@ -265,6 +292,15 @@ fn compress(from: &Path, to: &Path, progress: &mut Progress) -> io::Result<Strin
 }
 
 impl Backup {
+    /// The description for programs.
+    pub(super) fn to_json(&self) -> Value {
+        json!({
+            "file": self.path, "bytes": self.bytes, "file_bytes": self.file_bytes,
+            "sha256": self.sha256, "source": self.address, "leader": self.is_leader,
+            "current": self.is_current,
+        })
+    }
+
     /// One line for people.
     pub(super) fn summary(&self, seconds: f64) -> String {
         let role = match (self.is_leader, self.is_current) {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ring::digest::{Context, SHA256};
 
@@ -66,6 +66,13 @@ pub(super) fn copy(
             Err(error) => return Err(error),
         }
     }
+}
+
+/// The file with the SHA-256 of a backup, as `sha256sum --check` reads it.
+pub(super) fn path_of(backup: &Path) -> PathBuf {
+    let mut name = backup.as_os_str().to_owned();
+    name.push(".sha256");
+    name.into()
 }
 
 /// The SHA-256 of a file in hexadecimal.

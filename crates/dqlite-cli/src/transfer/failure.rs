@@ -84,6 +84,13 @@ impl Failure {
         self
     }
 
+    /// Says that a write may have taken effect, and why that could not be found out.
+    pub(super) fn with_unknown_outcome(self, doubt: &Self) -> Self {
+        let (cause, doubt) = (self.message, &doubt.message);
+        let text = format!("{cause}\nThe outcome is unknown: {doubt}. Check before you retry");
+        Self::new(ExitStatus::OutcomeUnknown, text)
+    }
+
     /// Returns true if the same step may succeed later or with another leader. Steps record their
     /// progress in their own transaction, so this does not depend on whether they took effect.
     pub(super) fn is_transient(&self) -> bool {

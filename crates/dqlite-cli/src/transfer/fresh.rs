@@ -7,18 +7,17 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlite_client::Config;
 use dqlite_client::blocking::Connection;
 
 use super::failure::{Failure, Result};
+use super::retry::patiently;
 
 /// The place of the number in the header.
 const SCHEMA_VERSION_AT: u64 = 40;
 const TABLE: &str = "_dqlite_backup";
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The number in the header after all earlier writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,15 +26,7 @@ pub(super) struct Mark(u32);
 impl Mark {
     /// Writes the mark through the leader.
     pub(super) fn write(config: &Config, patience: Duration) -> Result<Self> {
-        let begun = Instant::now();
-        loop {
-            match Self::try_write(config) {
-                Err(error) if error.is_transient() && begun.elapsed() < patience => {
-                    thread::sleep(RETRY_PAUSE);
-                }
-                written => return written,
-            }
-        }
+        patiently(patience, || Self::try_write(config))
     }
 
     fn try_write(config: &Config) -> Result<Self> {

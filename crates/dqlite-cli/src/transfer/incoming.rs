@@ -1,4 +1,4 @@
-//! `dqlite import` and `dqlite restore`.
+//! `dqlite import`, and the way of a file into a cluster, which `dqlite restore` shares.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -7,22 +7,23 @@ use dqlite_client::Config;
 use dqlite_client::blocking::Connection;
 use serde_json::json;
 
-use super::backup::{self, BackupOptions, From};
-use super::copy::{self, ClusterCopy, Copied, CopyOptions, Existing};
+use super::backup::{self, BackupOptions};
+use super::copy::{self, ClusterCopy, Copied, CopyOptions, Existing, Method, Present};
 use super::database::Database;
 use super::failure::{Failure, Result};
 use super::input::{Content, Input};
-use super::new_node::NewNode;
+use super::pages::{Image, PageCopy};
+use super::partial::{self, PartialDirectory};
 use super::progress::{Progress, Unit, counted};
-use super::schema::Schema;
-use super::source::{self, Source};
+use super::retention::name_part;
+use super::schema::{self, Schema};
+use super::source::{Source, State};
 use super::text::loaded::LoadedTable;
 use super::text::options::{BadRows, FileFormat, TextOptions};
 use super::text::target::TargetColumn;
 use super::text::{self, rejected};
-use super::{Common, Report, digest, partial};
+use super::{Common, Report, digest};
 use crate::cli::exit_status::ExitStatus;
-use crate::cli::target::node_address;
 
 const IMPORT_EXAMPLES: &str = "\
 Examples:
@@ -30,14 +31,7 @@ Examples:
   dqlite import dump.sql localhost:9001 copy                    SQL text of .dump
   dqlite import people.csv localhost:9001 app --table people    rows of a spreadsheet
 
-After Ctrl-C or a failure, the same command continues where it stopped.";
-
-const RESTORE_EXAMPLES: &str = "\
-Examples:
-  dqlite restore app.db localhost:9001 new            fill a new database
-  dqlite restore app.db localhost:9001 app --force    replace the content, which is saved first
-  dqlite restore app.db app --into data/n1 --address localhost:9001
-                                                      the first node of a new cluster";
+After Ctrl-C or a failure, run the same command again. It keeps the rows that were copied.";
 
 /// The refused rows that are named.
 const NAMED_ROWS: usize = 5;
@@ -61,37 +55,10 @@ pub(crate) struct Import {
     no_compare: bool,
 }
 
-/// Options of `dqlite restore`.
-#[derive(Debug, clap::Args)]
-#[command(after_help = RESTORE_EXAMPLES)]
-pub(crate) struct Restore {
-    /// A backup, or any SQLite database.
-    file: PathBuf,
-    #[command(flatten)]
-    common: Common,
-    /// Replace what the database contains. It is saved to a file first.
-    #[arg(long)]
-    force: bool,
-    /// Do not verify the data by reading it back.
-    #[arg(long)]
-    no_compare: bool,
-    /// Create the data directory of a new cluster's first node, without a running cluster. Large
-    /// databases are restored fastest this way.
-    #[arg(
-        long,
-        value_name = "DIR",
-        requires = "address",
-        conflicts_with = "force"
-    )]
-    into: Option<PathBuf>,
-    /// The address of that node.
-    #[arg(long, value_name = "HOST:PORT", requires = "into", value_parser = node_address)]
-    address: Option<String>,
-}
-
 impl Import {
     pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
         self.common.run(|progress| {
+            partial::remove_at_signals()?;
             let config = self.common.config()?;
             let options = CopyOptions {
                 existing: Existing::Keep,
@@ -104,36 +71,8 @@ impl Import {
     }
 }
 
-impl Restore {
-    pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
-        self.common.run(|progress| {
-            let config = self.common.config()?;
-            if let (Some(directory), Some(address)) = (&self.into, &self.address) {
-                self.common.refuse_target("--into creates a cluster")?;
-                let node = NewNode {
-                    directory,
-                    address,
-                    database: &config.database,
-                };
-                return node.restore(&self.file, progress);
-            }
-            let options = CopyOptions {
-                existing: if self.force {
-                    Existing::Replace
-                } else {
-                    Existing::Refuse
-                },
-                restart: false,
-                compares: !self.no_compare,
-                patience: self.common.patience,
-            };
-            let text = TextOptions::default();
-            copy_file(&config, &self.file, &text, options, progress)
-        })
-    }
-}
-
-fn copy_file(
+/// Copies a file of any kind into the configured database.
+pub(super) fn copy_file(
     config: &Config,
     file: &Path,
     text: &TextOptions,
@@ -146,25 +85,22 @@ fn copy_file(
         }
         rejected::check(path)?;
     }
-    partial::remove_at_signals(". What was copied is kept; the same command continues")?;
     let begun = Instant::now();
     let input = Input::open(file, progress)?;
     let (source, loaded) = open(config, &input, text, progress)?;
-    let schema = Schema::read(&mut &source.database, None)?;
-    let rehearsed = rehearse(&source, &schema, options.existing);
-    rehearsed.map_err(|error| error.during(&input).followed_by("Nothing was changed"))?;
-    let copy = ClusterCopy {
+    let checked = rehearse(&source.database).and_then(|()| match options.existing {
+        Existing::Replace => source.require_integrity(),
+        Existing::Keep | Existing::Refuse => Ok(()),
+    });
+    checked.map_err(|error| unchanged(error, &input))?;
+    let incoming = Incoming {
         config,
-        source: &source.database,
-        id: &source.id,
-        schema: &schema,
-        appended: loaded.as_ref().and_then(|loaded| loaded.appended.as_ref()),
+        input: &input,
+        source: &source,
+        loaded: loaded.as_ref(),
         options,
     };
-    if options.existing == Existing::Replace {
-        save_existing(&copy, progress)?;
-    }
-    let copied = copy.run(progress)?;
+    let copied = incoming.copy(progress)?;
     for (line, reason) in copied.refused.iter().take(NAMED_ROWS) {
         progress.note(&format!("left out: {input}:{line}: {reason}"));
     }
@@ -181,6 +117,85 @@ fn copy_file(
         skipped,
         begun.elapsed(),
     ))
+}
+
+/// A checked file and its destination.
+struct Incoming<'a> {
+    config: &'a Config,
+    input: &'a Input,
+    source: &'a Source,
+    loaded: Option<&'a LoadedTable>,
+    options: CopyOptions,
+}
+
+impl Incoming<'_> {
+    /// Copies pages if the file becomes the whole database and the cluster takes them, else rows.
+    fn copy(&self, progress: &mut Progress) -> Result<Copied> {
+        let (config, options) = (self.config, self.options);
+        let present = Present::read(config, Some(&self.source.id), options.patience)?;
+        if options.existing == Existing::Refuse {
+            present.refuse_content(&config.database)?;
+        }
+        let (is_whole, loses_data) = match present {
+            Present::Nothing => (true, false),
+            Present::Objects(_) if options.existing == Existing::Replace => (true, true),
+            Present::Objects(_) | Present::UnfinishedCopy => (false, false),
+        };
+        let image = is_whole
+            .then(|| self.image(progress))
+            .transpose()?
+            .flatten();
+        if loses_data {
+            save_existing(config, options.patience, progress)?;
+        }
+        if let Some(image) = &image {
+            let pages = PageCopy {
+                config,
+                image,
+                options,
+            };
+            if let Some(copied) = pages.run(progress)? {
+                return Ok(copied);
+            }
+        }
+        drop(image);
+        self.copy_rows(progress)
+    }
+
+    /// The pages of the file, if they can be used.
+    fn image(&self, progress: &mut Progress) -> Result<Option<Image<'_>>> {
+        match &self.source.state {
+            State::Sound => Image::of(&self.source.database, PartialDirectory::temporary, progress)
+                .map(Some)
+                .map_err(|error| unchanged(error, self.input)),
+            State::BadIndex(finding) => {
+                let finding = &finding.message;
+                progress.note(&format!("copying rows to rebuild the indexes: {finding}"));
+                Ok(None)
+            }
+            State::FromText => Ok(None),
+        }
+    }
+
+    fn copy_rows(&self, progress: &mut Progress) -> Result<Copied> {
+        let schema = Schema::read(&mut &self.source.database, None)?;
+        let complete = schema.require_all_rows();
+        complete.map_err(|error| unchanged(error.into(), self.input))?;
+        partial::say_at_signals(". What was copied is kept; the same command continues");
+        let copy = ClusterCopy {
+            config: self.config,
+            source: &self.source.database,
+            id: &self.source.id,
+            schema: &schema,
+            appended: self.loaded.and_then(|loaded| loaded.appended.as_ref()),
+            options: self.options,
+        };
+        copy.run(progress)
+    }
+}
+
+fn unchanged(error: Failure, input: &Input) -> Failure {
+    error.during(input).followed_by("Nothing was changed")
 }
 
 /// Opens a file of any kind as a database.
@@ -219,41 +234,29 @@ fn open(
 }
 
 /// Finds what a node would refuse, such as an unknown collation, before anything is changed.
-fn rehearse(source: &Source, schema: &Schema, existing: Existing) -> Result<()> {
-    schema.require_all_rows()?;
+fn rehearse(mut source: &Database) -> Result<()> {
     let empty = Database::temporary()?;
-    let tables = schema.tables.iter().map(|table| (&table.name, &table.sql));
-    let others = schema.indexes.iter().chain(&schema.others);
-    for (name, sql) in tables.chain(others.map(|object| (&object.name, &object.sql))) {
-        let created = empty.execute(sql).map_err(Failure::from);
+    empty.execute("BEGIN")?;
+    for [_, name, sql] in schema::objects(&mut source, None)? {
+        let created = empty.execute(&sql).map_err(Failure::from);
         created.map_err(|error| error.during(format_args!("cannot create {name}")))?;
-    }
-    if existing == Existing::Replace {
-        // The quick check does not notice rows that violate a unique index.
-        source::check_integrity(&source.database, "integrity_check")?;
     }
     Ok(())
 }
 
 /// Saves the content of a database that will be replaced.
-fn save_existing(copy: &ClusterCopy<'_>, progress: &mut Progress) -> Result<()> {
-    if !copy.replaces_data()? {
-        return Ok(());
-    }
+fn save_existing(config: &Config, patience: Duration, progress: &mut Progress) -> Result<()> {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    let name = copy.config.database.replace('/', "_");
-    let path = PathBuf::from(format!("{name}-before-restore-{}.db", now.as_secs()));
-    let options = BackupOptions {
-        from: From::Leader,
-        is_fresh: false,
-        compresses: false,
-        overwrites: false,
-        has_digest: false,
-        patience: copy.options.patience,
-    };
-    let saved = backup::run(copy.config, &path, &options, progress);
+    let name = name_part(&config.database);
+    // Several names can have the same part, and a database can be restored twice in a second.
+    let path_of = |number| PathBuf::from(format!("{name}-before-restore-{number}.db"));
+    let path = (now.as_secs()..u64::MAX)
+        .map(path_of)
+        .find(|path| !path.exists());
+    let options = BackupOptions::of_leader(patience);
+    let saved = backup::run(config, &path.unwrap_or_default(), &options, progress);
     let saved = saved.map_err(|error| error.during("the present content cannot be saved"))?;
     progress.note(&format!(
         "the present content is saved in {}",
@@ -275,11 +278,11 @@ fn report_copy(
         rows => format!(", {} left out", counted(rows, "row")),
     };
     let seconds = time.as_secs_f64();
-    let compared = if copied.compared {
-        ", compared with the file"
-    } else {
-        ""
+    let (method, proof) = match copied.method {
+        Method::Pages => ("pages", ", compared with the file by checksum"),
+        Method::Rows => ("rows", ", compared with the file"),
     };
+    let compared = if copied.compared { proof } else { "" };
     let continued = if copied.continued { " (continued)" } else { "" };
     let (what, count) = (file.display(), counted(rows, "row"));
     let tables = counted(copied.tables, "table");
@@ -291,6 +294,7 @@ fn report_copy(
         json: json!({
             "file": file,
             "database": config.database,
+            "method": method,
             "tables": copied.tables,
             "rows": rows,
             "skipped": skipped,

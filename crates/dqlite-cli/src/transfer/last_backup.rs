@@ -11,16 +11,17 @@ use dqlite_proto::{AnyRequest, NodeInfo};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tells all members at once. Fails if none of them can be reached.
-pub(super) fn report(config: &Config) -> Result<()> {
+pub(super) fn report(config: &Config, databases: &[&str]) -> Result<()> {
     let members = Admin::new(config).cluster()?;
     let deadline = Instant::now() + REPORT_TIMEOUT;
     let tell = |member: &NodeInfo| {
         let address = Address::advertised(&member.address)?;
-        let request = AnyRequest::BackedUp {
-            name: &config.database,
-        };
         let mut node = NodeConnection::open(config, &address, deadline)?;
-        node.request(&request, deadline).map(drop)
+        databases.iter().try_for_each(|name| {
+            let deadline = Instant::now() + REPORT_TIMEOUT;
+            node.request(&AnyRequest::BackedUp { name }, deadline)
+                .map(drop)
+        })
     };
     thread::scope(|scope| {
         let threads: Vec<_> = members

@@ -1,6 +1,7 @@
 //! Data in and out: `dqlite import`, `restore`, `backup` and `export`.
 
 mod backup;
+mod backup_set;
 mod batch;
 mod compare;
 mod copy;
@@ -16,10 +17,13 @@ mod input;
 mod last_backup;
 mod new_node;
 mod outgoing;
+mod pages;
 mod partial;
 mod progress;
 pub(crate) mod reader;
+mod restore;
 mod retention;
+mod retry;
 mod row_writer;
 mod schema;
 mod source;
@@ -37,8 +41,10 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::{ClusterArgs, Words, duration};
 use crate::cli::terminal_text::escaped;
 
-pub(crate) use incoming::{Import, Restore};
+pub(crate) use incoming::Import;
 pub(crate) use outgoing::{BackupCommand, ExportCommand};
+pub(crate) use progress::size;
+pub(crate) use restore::Restore;
 
 /// The cluster, and how the command reports.
 #[derive(Debug, clap::Args)]
@@ -72,6 +78,16 @@ impl Common {
             Some(target) => Err(Failure::usage(format!("{reason}: leave out {target}"))),
             None => Ok(()),
         }
+    }
+
+    /// Refuses the name of a database for a command that concerns all.
+    fn refuse_database(&self) -> Result<()> {
+        let database = self.config()?.database;
+        if Words::read(&self.words)?.names(&database) {
+            let text = format!("--all means every database: leave out {database}");
+            return Err(Failure::usage(text));
+        }
+        Ok(())
     }
 
     /// Runs a command and reports its result or its error.

@@ -1,6 +1,5 @@
 //! `dqlite backup` and `dqlite export`.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -11,10 +10,11 @@ use serde_json::json;
 use time::OffsetDateTime;
 
 use super::backup::{self, Backup, BackupOptions, From};
+use super::backup_set::{self, BackupSet};
 use super::export::Export;
 use super::failure::{Failure, Result};
-use super::progress::{Progress, counted};
-use super::retention::{self, Retention};
+use super::progress::{Progress, counted, size};
+use super::retention::{Retention, Series};
 use super::row_writer::{ExportFormat, Exported};
 use super::{Common, Report, last_backup, partial};
 use crate::cli::exit_status::ExitStatus;
@@ -25,8 +25,9 @@ Examples:
   dqlite backup localhost:9001 app -o app.db                   an ordinary SQLite file
   dqlite backup localhost:9001 app -o latest.db --from leader  not from a follower
   dqlite backup localhost:9001 app -o backups --compress --keep daily=7
+  dqlite backup localhost:9001 --all -o backups                every database
 
-With --every 1h, the last form repeats the backup until the command is stopped.";
+With --every 1h, the last two forms repeat the backup until the command is stopped.";
 
 const EXPORT_EXAMPLES: &str = "\
 Examples:
@@ -40,13 +41,17 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
 /// Options of `dqlite backup`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = BACKUP_EXAMPLES)]
+#[expect(clippy::struct_excessive_bools, reason = "options of the command line")]
 pub(crate) struct BackupCommand {
     #[command(flatten)]
     common: Common,
-    /// The new file, or a directory, where the file gets a timestamped name. With --every, --keep
-    /// or a final slash, the directory is created.
+    /// The new file, or a directory, where the file gets a timestamped name. With --all, --every,
+    /// --keep or a final slash, the directory is created.
     #[arg(short, long, value_name = "PATH")]
     output: PathBuf,
+    /// Copy every database, into a new directory with a timestamped name within the output.
+    #[arg(long, conflicts_with = "force")]
+    all: bool,
     /// The node to copy from: any (a follower with every acknowledged write, else the leader),
     /// leader, or an address (that node, even if it lags).
     #[arg(long, value_name = "NODE", default_value = "any")]
@@ -98,8 +103,11 @@ pub(crate) struct ExportCommand {
 impl BackupCommand {
     pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
         self.common.run(|progress| {
-            partial::remove_at_signals("")?;
+            partial::remove_at_signals()?;
             let config = self.common.config()?;
+            if self.all {
+                self.common.refuse_database()?;
+            }
             self.prepare_directory()?;
             let Some(interval) = self.every else {
                 return self.once(&config, progress);
@@ -126,12 +134,13 @@ impl BackupCommand {
     /// Creates the output, if the options show that it is meant to be a directory.
     fn prepare_directory(&self) -> Result<()> {
         let ends_with_slash = self.output.as_os_str().as_encoded_bytes().ends_with(b"/");
-        if self.output.is_dir() || self.every.is_none() && self.keep.is_none() && !ends_with_slash {
+        let has_series = self.all || self.every.is_some() || self.keep.is_some();
+        if self.output.is_dir() || !has_series && !ends_with_slash {
             return Ok(());
         }
         if self.output.exists() {
             let path = self.output.display();
-            let text = format!("--every and --keep need a directory, and {path} is not one");
+            let text = format!("--all, --every and --keep need a directory, and {path} is not one");
             return Err(Failure::usage(text));
         }
         partial::create_directory(&self.output)
@@ -149,6 +158,7 @@ impl BackupCommand {
             compresses: self.compress,
             overwrites: self.force,
             has_digest: true,
+            keeps_corrupt: true,
             patience: self.common.patience,
         };
         let begun = Instant::now();
@@ -157,23 +167,46 @@ impl BackupCommand {
             let text = format!("the directory {} is gone", self.output.display());
             return Err(Failure::refused(text));
         }
-        let now = OffsetDateTime::now_utc();
+        let series = if self.all {
+            Series::All
+        } else {
+            Series::Of(&config.database)
+        };
         let path = if is_directory {
-            let name = retention::file_name(&config.database, now, self.compress);
+            let name = series.name(OffsetDateTime::now_utc(), self.compress);
             self.output.join(name)
         } else {
             self.output.clone()
         };
-        let backup = backup::run(config, &path, &options, progress)?;
-        if backup.is_current
-            && let Err(error) = last_backup::report(config)
-        {
-            progress.note(&format!("the metrics do not show this backup: {error}"));
-        }
+        let report = if self.all {
+            let backups = backup_set::write(config, &path, &options, progress)?;
+            let named = backups.iter().map(|(name, backup)| (name.as_str(), backup));
+            announce(config, named, progress);
+            report_set(&path, &backups, begun.elapsed())
+        } else {
+            let backup = backup::run(config, &path, &options, progress)?;
+            announce(config, [(config.database.as_str(), &backup)], progress);
+            report_backup(&backup, begun.elapsed())
+        };
         if let Some(rules) = &self.keep {
-            remove_expired(&self.output, rules, &config.database, &path)?;
+            remove_expired(&self.output, rules, series, &path, progress)?;
         }
-        Ok(report_backup(&backup, begun.elapsed()))
+        Ok(report)
+    }
+}
+
+/// Tells the nodes of the backups that have every acknowledged write.
+fn announce<'b>(
+    config: &Config,
+    backups: impl IntoIterator<Item = (&'b str, &'b Backup)>,
+    progress: &mut Progress,
+) {
+    let current = backups.into_iter().filter(|(_, backup)| backup.is_current);
+    let names: Vec<&str> = current.map(|(name, _)| name).collect();
+    if !names.is_empty()
+        && let Err(error) = last_backup::report(config, &names)
+    {
+        progress.note(&format!("the metrics do not show this backup: {error}"));
     }
 }
 
@@ -187,35 +220,57 @@ fn interval(text: &str) -> Result<Duration, String> {
 }
 
 /// Removes the backups that the rules do not keep. The new one stays, even if the clock went back.
-fn remove_expired(directory: &Path, rules: &Retention, database: &str, new: &Path) -> Result<()> {
-    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
-    let names = entries
-        .iter()
-        .filter_map(|entry| entry.file_name().into_string().ok());
-    for name in rules.expired(&names.collect::<Vec<_>>(), database) {
+fn remove_expired(
+    directory: &Path,
+    rules: &Retention,
+    series: Series<'_>,
+    new: &Path,
+    progress: &mut Progress,
+) -> Result<()> {
+    for name in rules.expired(&partial::names_in(directory)?, series) {
         let path = directory.join(name);
-        if path == new {
-            continue;
-        }
-        fs::remove_file(&path)?;
-        match fs::remove_file(backup::digest_path(&path)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
-            _ => {}
+        match series {
+            _ if path == new => {}
+            Series::Of(_) => backup::remove(&path)?,
+            Series::All => match BackupSet::open(&path) {
+                Ok(set) => set.remove()?,
+                Err(error) => progress.note(&format!("not removed: {}", error.message)),
+            },
         }
     }
     Ok(())
 }
 
+fn report_set(directory: &Path, backups: &[(String, Backup)], time: Duration) -> Report {
+    let databases = backups.iter().map(|(name, backup)| {
+        let mut database = backup.to_json();
+        database["database"] = name.as_str().into();
+        database
+    });
+    let databases: Vec<_> = databases.collect();
+    let (count, seconds) = (
+        counted(backups.len() as u64, "database"),
+        time.as_secs_f64(),
+    );
+    let bytes = size(backups.iter().map(|(_, backup)| backup.bytes).sum());
+    let doubt = if backups.iter().all(|(_, backup)| backup.is_current) {
+        ""
+    } else {
+        ", from a node that may lack acknowledged writes"
+    };
+    let path = directory.display();
+    Report {
+        text: format!("{path}: {count}, {bytes}{doubt}, checked, in {seconds:.1} s"),
+        json: json!({ "directory": directory, "databases": databases, "seconds": seconds }),
+    }
+}
+
 fn report_backup(backup: &Backup, time: Duration) -> Report {
     let seconds = time.as_secs_f64();
-    Report {
-        text: backup.summary(seconds),
-        json: json!({
-            "file": backup.path, "bytes": backup.bytes, "file_bytes": backup.file_bytes,
-            "sha256": backup.sha256, "source": backup.address, "leader": backup.is_leader,
-            "current": backup.is_current, "seconds": seconds,
-        }),
-    }
+    let mut json = backup.to_json();
+    json["seconds"] = seconds.into();
+    let text = backup.summary(seconds);
+    Report { text, json }
 }
 
 impl ExportCommand {
@@ -224,19 +279,15 @@ impl ExportCommand {
             return self.print_rows();
         }
         self.common.run(|progress| {
-            partial::remove_at_signals("")?;
+            partial::remove_at_signals()?;
             let config = self.common.config()?;
             let path = self.output.as_deref().unwrap_or(Path::new(""));
             let begun = Instant::now();
             let export = self.export(&config)?;
             if export.format == ExportFormat::Sqlite {
                 let options = BackupOptions {
-                    from: From::Leader,
-                    is_fresh: false,
-                    compresses: false,
                     overwrites: self.force,
-                    has_digest: false,
-                    patience: self.common.patience,
+                    ..BackupOptions::of_leader(self.common.patience)
                 };
                 let backup = backup::run(&config, path, &options, progress)?;
                 return Ok(report_backup(&backup, begun.elapsed()));

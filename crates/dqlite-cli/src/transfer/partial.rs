@@ -16,6 +16,9 @@ const LOCK: &str = "lock";
 
 static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
+/// What the message of an interrupted command ends with.
+static HINT: Mutex<&str> = Mutex::new("");
+
 fn unfinished() -> MutexGuard<'static, Vec<PathBuf>> {
     UNFINISHED.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -120,9 +123,21 @@ fn remove_abandoned(directory: &Path) {
     }
 }
 
+/// The names in a directory that are UTF-8.
+pub(super) fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+    let names = entries.iter().map(fs::DirEntry::file_name);
+    Ok(names.filter_map(|name| name.into_string().ok()).collect())
+}
+
+/// Sets what the user is told after a signal from now on.
+pub(super) fn say_at_signals(hint: &'static str) {
+    *HINT.lock().unwrap_or_else(PoisonError::into_inner) = hint;
+}
+
 /// Ends the process at SIGINT and SIGTERM with the usual status, without unfinished files. A file
 /// that exceeds a size limit becomes an error, too.
-pub(super) fn remove_at_signals(hint: &'static str) -> io::Result<()> {
+pub(super) fn remove_at_signals() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -147,6 +162,7 @@ pub(super) fn remove_at_signals(hint: &'static str) -> io::Result<()> {
             for path in unfinished().iter() {
                 let _ = fs::remove_dir_all(path);
             }
+            let hint = HINT.lock().unwrap_or_else(PoisonError::into_inner);
             eprintln!("\ndqlite: interrupted{hint}");
             process::exit(status);
         })?;

@@ -216,7 +216,7 @@ pub(super) fn counted(number: u64, noun: &str) -> String {
 }
 
 /// A number of bytes in MB, or in kB if it is small.
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     #[expect(clippy::cast_precision_loss, reason = "one decimal is shown")]
     let kilobytes = bytes as f64 / 1e3;
     if kilobytes < 1e3 {

@@ -10,6 +10,8 @@ use time::macros::format_description;
 const STAMP: StaticFormatDescription =
     format_description!("[year][month][day]T[hour][minute][second]Z");
 const STAMP_CHARS: usize = 16;
+/// File systems allow 255 bytes for the whole name.
+const MAX_NAME_PART_BYTES: usize = 200;
 
 /// How many backups are kept, such as `hourly=24,daily=7`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,31 +68,65 @@ impl FromStr for Retention {
     }
 }
 
-/// The name of a backup that is made now.
-pub(super) fn file_name(database: &str, now: OffsetDateTime, is_compressed: bool) -> String {
-    // The format has no part that can fail.
-    let stamp = now.format(STAMP).unwrap_or_default();
-    let end = if is_compressed { ".lz4" } else { "" };
-    format!("{}-{stamp}.db{end}", database.replace('/', "_"))
+/// The backups in a directory that replace each other.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Series<'a> {
+    /// The files of one database.
+    Of(&'a str),
+    /// The directories with all databases.
+    All,
 }
 
-/// The time in the name of a backup of this database.
-fn time_of(name: &str, database: &str) -> Option<OffsetDateTime> {
-    let rest = name
-        .strip_prefix(&database.replace('/', "_"))?
-        .strip_prefix('-')?;
-    let (stamp, end) = rest.split_at_checked(STAMP_CHARS)?;
-    let is_backup = end == ".db" || end == ".db.lz4";
-    let time = time::PlainDateTime::parse(stamp, STAMP).ok()?;
-    is_backup.then_some(time.assume_utc())
+impl Series<'_> {
+    /// The name of a backup that is made now.
+    pub(super) fn name(self, now: OffsetDateTime, is_compressed: bool) -> String {
+        // The format has no part that can fail.
+        let stamp = now.format(STAMP).unwrap_or_default();
+        format!("{}-{stamp}{}", self.start(), self.end(is_compressed))
+    }
+
+    /// The name of the latest backup.
+    pub(super) fn newest(self, names: &[String]) -> Option<&String> {
+        let backups = names.iter().filter(|name| self.time_of(name).is_some());
+        backups.max_by_key(|name| self.time_of(name))
+    }
+
+    fn start(self) -> String {
+        match self {
+            Self::Of(database) => database.replace('/', "_"),
+            Self::All => "databases".to_owned(),
+        }
+    }
+
+    const fn end(self, is_compressed: bool) -> &'static str {
+        match (self, is_compressed) {
+            (Self::Of(_), false) => ".db",
+            (Self::Of(_), true) => ".db.lz4",
+            (Self::All, _) => "",
+        }
+    }
+
+    /// The time in the name of a backup of this series.
+    fn time_of(self, name: &str) -> Option<OffsetDateTime> {
+        let rest = name.strip_prefix(&self.start())?.strip_prefix('-')?;
+        let (stamp, end) = rest.split_at_checked(STAMP_CHARS)?;
+        let is_backup = end == self.end(false) || end == self.end(true);
+        let time = time::PlainDateTime::parse(stamp, STAMP).ok()?;
+        is_backup.then_some(time.assume_utc())
+    }
+}
+
+/// The name of a database as a part of a file's name. Several names can give the same part.
+pub(super) fn name_part(database: &str) -> String {
+    database[..database.floor_char_boundary(MAX_NAME_PART_BYTES)].replace('/', "_")
 }
 
 impl Retention {
     /// The names of the backups that no rule keeps. The newest one and all other files stay.
-    pub(super) fn expired(&self, names: &[String], database: &str) -> Vec<String> {
+    pub(super) fn expired(&self, names: &[String], series: Series<'_>) -> Vec<String> {
         let mut backups: Vec<(OffsetDateTime, &String)> = names
             .iter()
-            .filter_map(|name| Some((time_of(name, database)?, name)))
+            .filter_map(|name| Some((series.time_of(name)?, name)))
             .collect();
         backups.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
         let mut kept: HashSet<&String> =
@@ -119,13 +155,13 @@ mod tests {
     #[test]
     fn newest_backup_of_each_period_is_kept() {
         let start = datetime!(2024-03-01 00:10 UTC);
-        let names =
-            (0..72).map(|hour| file_name("a/b", start + Duration::hours(hour), hour % 2 == 0));
+        let series = Series::Of("a/b");
+        let names = (0..72).map(|hour| series.name(start + Duration::hours(hour), hour % 2 == 0));
         let mut names: Vec<String> = names.collect();
         assert_eq!(names[0], "a_b-20240301T001000Z.db.lz4");
         names.extend(["a_b-20240301T001000Z.db.sha256", "other.db"].map(str::to_owned));
         let rules: Retention = "hourly=2,daily=2".parse().unwrap();
-        let expired = rules.expired(&names, "a/b");
+        let expired = rules.expired(&names, series);
         let kept: Vec<&String> = names
             .iter()
             .filter(|name| !expired.contains(name))

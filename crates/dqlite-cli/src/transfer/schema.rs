@@ -108,17 +108,8 @@ impl Schema {
         patterns: impl IntoIterator<Item = &'p str>,
     ) -> Result<Self> {
         let mut schema = Self::default();
-        let like = |pattern| format!("tbl_name LIKE {}", quoted_text(pattern));
-        let chosen = patterns.into_iter().map(like);
-        let chosen = chosen.reduce(|all, next| format!("{all} OR {next}"));
-        let objects = format!(
-            "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND {OF_USERS} \
-             AND ({}) ORDER BY type = 'trigger', rowid",
-            chosen.as_deref().unwrap_or("true")
-        );
-        for [kind, name, sql] in source.text_rows(&objects)? {
+        for [kind, name, sql] in objects(source, patterns)? {
             match kind.as_str() {
-                _ if OWN_TABLES.contains(&name.as_str()) => {}
                 "table" => {
                     let table = table(source, &name, sql);
                     let table = table.with_context(|| format!("cannot read the table {name}"))?;
@@ -128,8 +119,6 @@ impl Schema {
                 _ => schema.others.push(Object { name, sql }),
             }
         }
-        // Virtual tables may refer to the others.
-        schema.tables.sort_by_key(Table::is_virtual);
         schema.settings = settings(source, &schema.tables)?;
         let mut number = |name| {
             let value = source.integer(&format!("SELECT * FROM pragma_{name}"));
@@ -149,7 +138,8 @@ impl Schema {
         }
         bail!(
             "the full-text table {} does not store its content (content=''), and its index cannot \
-             be copied through SQL. dqlite backup and dqlite restore --into copy it",
+             be copied through SQL. It needs a copy of pages: dqlite backup, and dqlite \
+             restore into an empty database",
             names.join(", ")
         )
     }
@@ -162,7 +152,28 @@ impl Schema {
     }
 }
 
-fn table(source: &mut impl Reader, name: &str, sql: String) -> Result<Table> {
+/// The type, name and statement of the users' objects, in an order in which they can be created.
+pub(super) fn objects<'p>(
+    source: &mut impl Reader,
+    patterns: impl IntoIterator<Item = &'p str>,
+) -> Result<Vec<[String; 3]>> {
+    let like = |pattern| format!("tbl_name LIKE {}", quoted_text(pattern));
+    let chosen = patterns.into_iter().map(like);
+    let chosen = chosen.reduce(|all, next| format!("{all} OR {next}"));
+    let mut objects = source.text_rows(&format!(
+        "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND {OF_USERS} \
+         AND ({}) ORDER BY rowid",
+        chosen.as_deref().unwrap_or("true")
+    ))?;
+    objects.retain(|[_, name, _]| !OWN_TABLES.contains(&name.as_str()));
+    // Virtual tables may refer to the others.
+    objects.sort_by_cached_key(|[kind, _, sql]| {
+        (kind == "trigger", kind != "table", module(sql).is_some())
+    });
+    Ok(objects)
+}
+
+pub(super) fn table(source: &mut impl Reader, name: &str, sql: String) -> Result<Table> {
     let literal = quoted_text(name);
     let names = source.texts(&format!(
         "SELECT name FROM pragma_table_xinfo({literal}) WHERE hidden = 0 ORDER BY cid"

@@ -1,8 +1,9 @@
 //! The file that is copied into a cluster.
 
 use std::fs::{self, File};
-use std::io::{BufReader, BufWriter, Write as _};
+use std::io::{BufReader, BufWriter, ErrorKind, Write as _};
 use std::path::Path;
+use std::{panic, thread};
 
 use lz4_flex::frame::FrameDecoder;
 use rusqlite::ffi;
@@ -12,25 +13,52 @@ use super::digest;
 use super::failure::{Failure, Result};
 use super::input::{Content, Input};
 use super::partial::PartialDirectory;
-use super::progress::{Progress, Unit};
+use super::progress::{Progress, ProgressMode, Unit};
 use super::reader::Reader as _;
+use crate::cli::exit_status::ExitStatus;
+
+const MAX_FINDINGS: usize = 1000;
+const SHOWN_LINES: usize = 4;
 
 /// A database that stays unchanged while it is read.
 pub(super) struct Source {
     pub(super) database: Database,
     /// The SHA-256 of the file.
     pub(super) id: String,
+    pub(super) state: State,
     /// Closing any descriptor of a file releases SQLite's locks on it, so this one is closed last.
     _file: Option<File>,
 }
 
+/// What the check of a source has found.
+pub(super) enum State {
+    Sound,
+    /// The tables are sound, but an index does not match them or cannot be checked.
+    BadIndex(Failure),
+    /// This process has built the database.
+    FromText,
+}
+
 /// Runs `PRAGMA quick_check` or `PRAGMA integrity_check`.
 pub(super) fn check_integrity(mut database: &Database, pragma: &str) -> Result<()> {
-    let findings = database.texts(&format!("PRAGMA {pragma}(3)"));
-    let findings = findings.map_err(|error| Failure::from(error).of_check())?;
-    if findings == ["ok"] {
+    let findings = database.texts(&format!("PRAGMA {pragma}({MAX_FINDINGS})"));
+    let mut findings = findings.map_err(|error| Failure::from(error).of_check())?;
+    // An FTS4 table with content='' has nothing that its index could be compared with.
+    let is_without_content = |finding: &str| {
+        finding.starts_with("unable to validate the inverted index for FTS4 table")
+            && finding.ends_with(": SQL logic error")
+    };
+    let is_complete = findings.len() < MAX_FINDINGS;
+    findings.retain(|finding| finding != "ok" && !(is_complete && is_without_content(finding)));
+    if findings.is_empty() {
         return Ok(());
     }
+    // One finding can have many lines.
+    let findings: Vec<&str> = findings
+        .iter()
+        .flat_map(|text| text.lines())
+        .take(SHOWN_LINES)
+        .collect();
     Err(Failure::bad_data(findings.join("; ")).of_check())
 }
 
@@ -38,10 +66,7 @@ impl Source {
     /// Opens and checks a database file, or a compressed one.
     pub(super) fn open(input: &Input, progress: &mut Progress) -> Result<Self> {
         let opened = match input.content() {
-            Content::Sqlite => Database::open(&input.path)
-                .map_err(Failure::from)
-                .and_then(|database| Self::check(database, &input.path, progress)),
-            Content::Lz4 => Self::decompressed(&input.path, progress),
+            Content::Sqlite | Content::Lz4 => Self::checked(input, progress),
             Content::Other if input.bytes == 0 => Err(Failure::bad_data("the file is empty")),
             Content::Other => Err(Failure::bad_data(
                 "this is not an SQLite database, or it is encrypted",
@@ -55,51 +80,41 @@ impl Source {
         Self {
             database,
             id,
+            state: State::FromText,
             _file: None,
         }
     }
 
-    fn decompressed(path: &Path, progress: &mut Progress) -> Result<Self> {
-        let directory = PartialDirectory::temporary()?;
-        let copy = directory.path().join("database");
-        progress.begin("decompressing", Unit::Bytes, 0, 0);
-        let mut from = FrameDecoder::new(BufReader::new(File::open(path)?));
-        let mut to = BufWriter::new(File::create(&copy)?);
-        digest::copy(&mut from, &mut to, progress).map_err(|error| match error.raw_os_error() {
-            Some(_) => Failure::from(error),
-            None => Failure::bad_data(format!("corrupt or incomplete: {error}")),
-        })?;
-        to.flush()?;
-        // The open file stays readable without its name.
-        let database = Database::open(&copy)?;
-        Self::check(database, path, progress)
+    /// Fails if an index does not match its table.
+    pub(super) fn require_integrity(&self) -> Result<()> {
+        match &self.state {
+            State::BadIndex(finding) if finding.status == ExitStatus::Damaged => {
+                let advice = "REINDEX in sqlite3 may repair the file";
+                Err(Failure::bad_data(format!("{}. {advice}", finding.message)))
+            }
+            _ => Ok(()),
+        }
     }
 
-    /// Takes a snapshot, checks it, and computes the hash of the file.
-    fn check(database: Database, path: &Path, progress: &mut Progress) -> Result<Self> {
-        const UNFINISHED: [i32; 3] = [
-            ffi::SQLITE_READONLY_RECOVERY,
-            ffi::SQLITE_READONLY_ROLLBACK,
-            ffi::SQLITE_READONLY_DBMOVED,
-        ];
-        let begun =
-            database.execute("PRAGMA cache_size = -8000; BEGIN; SELECT * FROM sqlite_schema");
-        begun.map_err(|error| {
-            let code = error.sqlite_extended_error_code().unwrap_or(0);
-            if UNFINISHED.contains(&code) || code & 0xff == ffi::SQLITE_CANTOPEN {
-                let text = "a program that was writing to it did not end properly. Open the file \
-                            once with that program or with sqlite3, which repairs it";
-                return Failure::refused(format!("{error}: {text}"));
-            }
-            Failure::from(error).of_check()
-        })?;
+    /// Takes a snapshot and checks it, while another thread computes the hash of the file.
+    fn checked(input: &Input, progress: &mut Progress) -> Result<Self> {
+        let mut file = File::open(&input.path)?;
+        let snapshot = match input.content() {
+            Content::Lz4 => decompressed(&input.path, progress),
+            _ => snapshot(&input.path),
+        };
         progress.begin("checking", Unit::Bytes, 0, 0);
-        check_integrity(&database, "quick_check")?;
-        progress.begin("reading", Unit::Bytes, 0, fs::metadata(path)?.len());
-        let mut file = File::open(path)?;
-        let mut id = digest::of(&mut file, progress)?;
+        let (checked, sha256) = thread::scope(|scope| {
+            let hash =
+                scope.spawn(|| digest::of(&mut file, &mut Progress::new(ProgressMode::None)));
+            let checked = snapshot.and_then(|database| Ok((state_of(&database)?, database)));
+            (checked, hash.join())
+        });
+        let mut id = sha256.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
+        let (state, database) = checked?;
+        verify_checksum(&input.path, &id)?;
         // Recent changes are in the log until SQLite moves them to the file.
-        let mut log = path.as_os_str().to_owned();
+        let mut log = input.path.as_os_str().to_owned();
         log.push("-wal");
         if fs::metadata(&log).is_ok_and(|log| log.len() > 0) {
             id.push('-');
@@ -108,7 +123,72 @@ impl Source {
         Ok(Self {
             database,
             id,
+            state,
             _file: Some(file),
         })
     }
+}
+
+fn decompressed(path: &Path, progress: &mut Progress) -> Result<Database> {
+    let directory = PartialDirectory::temporary()?;
+    let copy = directory.path().join("database");
+    progress.begin("decompressing", Unit::Bytes, 0, 0);
+    let mut from = FrameDecoder::new(BufReader::new(File::open(path)?));
+    let mut to = BufWriter::new(File::create(&copy)?);
+    digest::copy(&mut from, &mut to, progress).map_err(|error| match error.raw_os_error() {
+        Some(_) => Failure::from(error).during("cannot decompress it into TMPDIR"),
+        None => Failure::bad_data(format!("corrupt or incomplete: {error}")),
+    })?;
+    to.flush()?;
+    // The open file stays readable without its name.
+    snapshot(&copy)
+}
+
+/// Opens a file, and begins the transaction in which it is read.
+fn snapshot(path: &Path) -> Result<Database> {
+    const UNFINISHED: [i32; 3] = [
+        ffi::SQLITE_READONLY_RECOVERY,
+        ffi::SQLITE_READONLY_ROLLBACK,
+        ffi::SQLITE_READONLY_DBMOVED,
+    ];
+    let database = Database::open(path)?;
+    let begun = database.execute("PRAGMA cache_size = -8000; BEGIN; SELECT * FROM sqlite_schema");
+    begun.map_err(|error| {
+        let code = error.sqlite_extended_error_code().unwrap_or(0);
+        if UNFINISHED.contains(&code) || code & 0xff == ffi::SQLITE_CANTOPEN {
+            let text = "a program that was writing to it did not end properly. Open the file once \
+                        with that program or with sqlite3, which repairs it";
+            return Failure::refused(format!("{error}: {text}"));
+        }
+        Failure::from(error).of_check()
+    })?;
+    Ok(database)
+}
+
+fn state_of(database: &Database) -> Result<State> {
+    let Err(finding) = check_integrity(database, "integrity_check") else {
+        return Ok(State::Sound);
+    };
+    // This check leaves out only the comparison of indexes with their tables.
+    check_integrity(database, "quick_check")?;
+    Ok(State::BadIndex(finding))
+}
+
+/// Fails if the file has a checksum beside it, as backups do, and that is another one.
+fn verify_checksum(file: &Path, sha256: &str) -> Result<()> {
+    let path = digest::path_of(file);
+    let text = match fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        read => read.map_err(|error| Failure::from(error).during(path.display()))?,
+    };
+    // Without its NUL bytes, UTF-16 is readable, too.
+    let text = String::from_utf8_lossy(&text).replace('\0', "");
+    if text.to_ascii_lowercase().contains(sha256) {
+        return Ok(());
+    }
+    Err(Failure::bad_data(format!(
+        "the file is damaged or was changed: its checksum is not in {}. If the change is \
+         intended, delete that file",
+        path.display()
+    )))
 }

@@ -130,6 +130,12 @@ fn target(cluster: &Cluster, database: &str) -> String {
     format!("{}/{database}", cluster.addresses().join(","))
 }
 
+/// Runs a statement. While a database has a table, imports copy rows instead of pages.
+fn execute(target: &str, sql: &str) {
+    let mut connection = Connection::open(&Config::parse(target).unwrap()).unwrap();
+    connection.execute(sql, ()).unwrap();
+}
+
 /// Waits until an import has committed some rows.
 fn wait_until_half(target: &str, child: &mut Child) {
     let config = Config::parse(target).unwrap();
@@ -157,7 +163,10 @@ fn copied_database_is_equal() {
     python(EVERYTHING, &[&here.join("old.db")]);
     let cluster = Cluster::start(EXECUTABLE.as_ref(), 3).unwrap();
     let app = target(&cluster, "app");
+    execute(&app, "CREATE TABLE other (v)");
     let report = success(&["import", "old.db", &app], here);
+    execute(&app, "DROP TABLE other");
+    assert_eq!(report["method"], "rows");
     assert_eq!(
         (&report["tables"], &report["compared"]),
         (&7.into(), &true.into())
@@ -176,7 +185,9 @@ fn copied_database_is_equal() {
     );
     assert_eq!(backup["leader"], true);
     let copy = target(&cluster, "copy");
-    success(&["restore", "new.db.lz4", &copy], here);
+    let restored = success(&["restore", "new.db.lz4", &copy], here);
+    assert_eq!(restored["method"], "pages");
+    assert_eq!(restored["rows"], report["rows"]);
     success(&["backup", &copy, "-o", "new.db", "--from", "leader"], here);
     assert_eq!(
         python(DIFFERENCE, &[&here.join("old.db"), &here.join("new.db")]),
@@ -206,6 +217,7 @@ fn import_continues_after_failover_and_kill() {
     let cluster = Cluster::start(EXECUTABLE.as_ref(), 3).unwrap();
     let app = target(&cluster, "app");
     let import = ["import", "old.db", &app, "--json"];
+    execute(&app, "CREATE TABLE other (v)");
 
     let mut first = command(&import, here).spawn().unwrap();
     wait_until_half(&app, &mut first);
@@ -229,6 +241,7 @@ fn import_continues_after_failover_and_kill() {
         (&60000.into(), &true.into())
     );
 
+    execute(&app, "DROP TABLE other");
     // A follower may lack the last transaction.
     success(&["backup", &app, "-o", "new.db", "--from", "leader"], here);
     let sql = "SELECT count(*), sum(n), (SELECT count(*) FROM sqlite_master) FROM t";
@@ -412,7 +425,7 @@ fn library_reports_progress_and_kind_of_error() {
     assert_eq!(report.run().unwrap().tables, 7);
     let mut phases = phases.lock().unwrap().clone();
     phases.dedup();
-    assert_eq!(phases, ["checking", "reading", "copying", "comparing"]);
+    assert_eq!(phases, ["checking", "copying"]);
     assert_eq!(import().run().unwrap_err().kind, TransferErrorKind::Exists);
     let backup = Transfer::backup(&app, here.join("new.db")).executable(EXECUTABLE);
     assert_eq!(backup.run().unwrap().sha256.unwrap().len(), 64);

@@ -22,7 +22,7 @@ dqlite_raft_committed_index | gauge | /raft/committed | Last entry that is known
 dqlite_raft_applied_index | gauge | /raft/applied | Last entry that is applied on this node.
 dqlite_raft_stored_index | gauge | /raft/stored | Last entry on the disk of this node.
 dqlite_memory_limit_bytes | gauge | /process/memory_limit | Memory that the node may use.
-dqlite_databases | gauge | /database_count | Databases that clients opened.
+dqlite_databases | gauge | /database_count | Databases on this node.
 dqlite_connections | gauge | /connections/clients | Open connections of clients.
 dqlite_connections_total | counter | /connections/accepted | Accepted connections.
 dqlite_requests_total | counter | /totals/requests | Requests of clients.

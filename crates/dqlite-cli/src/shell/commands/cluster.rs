@@ -38,7 +38,10 @@ fn admin(shell: &Shell) -> Admin {
 }
 
 /// Runs `ask` so that Ctrl-C ends it.
-fn ask<T>(shell: &Shell, ask: impl FnOnce(&mut Admin) -> dqlite_client::Result<T>) -> Result<T> {
+pub(super) fn ask<T>(
+    shell: &Shell,
+    ask: impl FnOnce(&mut Admin) -> dqlite_client::Result<T>,
+) -> Result<T> {
     let interrupt = shell.session.interrupt().clone();
     let running = interrupt.start();
     let answer = ask(&mut admin(shell));

@@ -1,6 +1,7 @@
 //! The dot commands.
 
 mod cluster;
+mod databases;
 mod dump;
 mod names;
 mod reconfigure;
@@ -69,7 +70,9 @@ commands! {
     "fullschema" "" Reads schema::schema, "Print all CREATE statements";
     "indexes" "[TABLE]" Reads schema::indexes, "List indexes";
     "columns" "TABLE" Reads schema::columns, "List the columns of a table";
-    "databases" "" Reads schema::databases, "Print the name of the open database";
+    "databases" "" Reads databases::list, "List the databases of the cluster";
+    "copy" "DATABASE COPY [--force]" Writes databases::copy, "Copy a database";
+    "drop" "DATABASE [--force]" Writes databases::drop, "Delete a database with all its data";
     "explain" "STATEMENT" Reads schema::explain, "Print the query plan of a statement";
     "eqp" "on|off" Reads script::eqp, "Print the query plan before each statement";
     "dump" "[--data-only] [PATTERN...]" Reads dump::dump, "Print the database as SQL";

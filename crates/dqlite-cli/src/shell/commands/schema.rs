@@ -52,7 +52,7 @@ fn filter(column: &str, pattern: Option<&str>) -> String {
 }
 
 /// Prints a name per line, or several on a terminal.
-fn list(shell: &mut Shell, names: &[String]) -> Result<Flow> {
+pub(super) fn list(shell: &mut Shell, names: &[String]) -> Result<Flow> {
     let columns = shell.output.terminal().map(|size| size.columns);
     let longest = names
         .iter()
@@ -108,15 +108,6 @@ pub(super) fn columns(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         return Err(ExitStatus::Failed.error(format!("no table {}", quoted_name(table))));
     }
     shell.run_sql(&sql)?;
-    Ok(Flow::Continue)
-}
-
-pub(super) fn databases(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    if !call.words.is_empty() {
-        return Err(call.usage());
-    }
-    let name = shell.session.config().database.clone();
-    shell.print(&name)?;
     Ok(Flow::Continue)
 }
 

@@ -16,12 +16,12 @@ use std::iter;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlite_client::Config;
 use dqlite_client::blocking::{Connection, Transaction};
-use dqlite_client::{Behavior, Config};
 
 use self::attempt::Attempt;
 use self::steps::{Step, steps};
-use self::target::{drop_objects, objects, stored_position};
+use self::target::{drop_objects, objects, refuse};
 use super::database::Database;
 use super::failure::{Failure, Result};
 use super::progress::{Progress, Unit};
@@ -29,7 +29,7 @@ use super::reader::Reader as _;
 use super::schema::{STATE_TABLE, Schema, Table};
 use super::text::loaded::Appended;
 
-pub(super) use self::target::is_unfinished;
+pub(super) use self::target::{Present, is_unfinished};
 
 /// Creating the index of a large table takes one statement.
 const STATEMENT_TIMEOUT: Duration = Duration::from_mins(10);
@@ -58,9 +58,18 @@ pub(super) struct CopyOptions {
     pub(super) patience: Duration,
 }
 
+/// What a copy has sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Method {
+    #[default]
+    Rows,
+    Pages,
+}
+
 /// The result of a copy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Copied {
+    pub(super) method: Method,
     pub(super) tables: u64,
     pub(super) rows: u64,
     /// True if an earlier run had begun.
@@ -111,6 +120,7 @@ impl ClusterCopy<'_> {
         let continued = attempt.continued.unwrap_or_default();
         let refused = attempt.refused;
         Ok(Copied {
+            method: Method::Rows,
             tables: counts.len() as u64,
             rows: total,
             continued,
@@ -145,14 +155,6 @@ impl ClusterCopy<'_> {
                 Err(_) => {}
             }
         }
-    }
-
-    /// Returns true if the copy would replace objects of the cluster.
-    pub(super) fn replaces_data(&self) -> Result<bool> {
-        let mut connection = self.connect()?;
-        let is_begun = stored_position(&mut connection, self.id)?.is_some();
-        let mut transaction = connection.transaction_with(Behavior::Deferred)?;
-        Ok(!is_begun && !objects(&mut transaction)?.is_empty())
     }
 
     fn count(&self, table: &Table) -> Result<u64> {
@@ -194,7 +196,6 @@ impl ClusterCopy<'_> {
 
     /// Refuses to touch data that exists already.
     fn check_target(&self, transaction: &mut Transaction<'_>) -> Result<()> {
-        let database = &self.config.database;
         let mut existing = objects(transaction)?;
         if self.options.existing == Existing::Keep {
             let clashes = |name: &str| {
@@ -204,23 +205,6 @@ impl ClusterCopy<'_> {
             };
             existing.retain(|(_, name)| clashes(name));
         }
-        let Some(first) = existing.first() else {
-            return Ok(());
-        };
-        let more = match existing.len() {
-            1 => String::new(),
-            count => format!(" and {} more", count - 1),
-        };
-        let (kind, name) = first;
-        Err(Failure::unsafe_without_force(match self.options.existing {
-            Existing::Keep => format!(
-                "the database {database} has the {kind} {name}{more} already. Nothing was changed. \
-                 Import into another database, or rename them"
-            ),
-            _ => format!(
-                "the database {database} is not empty: it has the {kind} {name}{more}. Nothing was \
-                 changed. With --force, its content is saved to a file and replaced"
-            ),
-        }))
+        refuse(&self.config.database, &existing, self.options.existing)
     }
 }

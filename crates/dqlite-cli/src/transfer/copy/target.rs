@@ -1,12 +1,76 @@
 //! What the database of the cluster has already: objects, and the position of an unfinished copy.
 
-use dqlite_client::blocking::{Connection, Transaction};
+use std::time::Duration;
 
-use super::STATEMENT_TIMEOUT;
+use dqlite_client::blocking::{Connection, Transaction};
+use dqlite_client::{Behavior, Config};
+
 use super::steps::Position;
+use super::{Existing, STATEMENT_TIMEOUT};
 use crate::format::quoted_text;
-use crate::transfer::failure::Result;
+use crate::transfer::failure::{Failure, Result};
+use crate::transfer::retry;
 use crate::transfer::schema::{OF_USERS, OWN_TABLES, STATE_TABLE, quoted};
+
+/// What a database has before a copy.
+pub(in crate::transfer) enum Present {
+    Nothing,
+    /// Rows of the same file.
+    UnfinishedCopy,
+    /// The types and names of its objects.
+    Objects(Vec<(String, String)>),
+}
+
+impl Present {
+    /// Asks the cluster. `id` identifies the file.
+    pub(in crate::transfer) fn read(
+        config: &Config,
+        id: Option<&str>,
+        patience: Duration,
+    ) -> Result<Self> {
+        retry::once_reached(patience, || {
+            let mut connection = Connection::open(config)?;
+            if id.map_or(Ok(false), |id| is_unfinished(&mut connection, id))? {
+                return Ok(Self::UnfinishedCopy);
+            }
+            let objects = objects(&mut connection.transaction_with(Behavior::Deferred)?)?;
+            Ok(if objects.is_empty() {
+                Self::Nothing
+            } else {
+                Self::Objects(objects)
+            })
+        })
+    }
+
+    /// Fails if a restore would destroy something.
+    pub(in crate::transfer) fn refuse_content(&self, database: &str) -> Result<()> {
+        match self {
+            Self::Objects(objects) => refuse(database, objects, Existing::Refuse),
+            Self::Nothing | Self::UnfinishedCopy => Ok(()),
+        }
+    }
+}
+
+/// Fails if there are objects that are in the way of a copy.
+pub(super) fn refuse(database: &str, objects: &[(String, String)], rule: Existing) -> Result<()> {
+    let Some((kind, name)) = objects.first() else {
+        return Ok(());
+    };
+    let more = match objects.len() {
+        1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    };
+    Err(Failure::unsafe_without_force(match rule {
+        Existing::Keep => format!(
+            "the database {database} has the {kind} {name}{more} already. Nothing was changed. \
+             Import into another database, or rename them"
+        ),
+        Existing::Refuse | Existing::Replace => format!(
+            "the database {database} is not empty: it has the {kind} {name}{more}. Nothing was \
+             changed. With --force, its content is saved to a file and replaced"
+        ),
+    }))
+}
 
 /// The type and name of all objects that users created.
 pub(super) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, String)>> {

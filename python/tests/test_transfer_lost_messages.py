@@ -1,0 +1,117 @@
+"""Restores and backups whose decisive request or answer is lost on the network."""
+
+from __future__ import annotations
+
+import select
+import socket
+import sqlite3
+import subprocess
+import threading
+from contextlib import closing, suppress
+
+import pytest
+
+import dqlite
+from dqlite._node.diagnostics import executable
+from dqlite.testing import free_addresses
+
+
+class Gap:
+    """The address of a node. It cuts connections whose client has sent a mark."""
+
+    def __init__(self, node):
+        self.node, self.listener = node, socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        self.mark, self.marks, self.cuts = b"", 0, 0
+        """The first `cuts` of the connections with the mark are cut; `marks` counts them all."""
+        self.after_delivery = None
+        """If it is set, the request arrives, and this is called instead of passing the answer."""
+        self.threads = [threading.Thread(target=self.accept)]
+        self.threads[0].start()
+
+    def close(self):
+        self.listener.shutdown(socket.SHUT_RDWR)
+        for thread in self.threads:
+            thread.join(30)
+        self.listener.close()
+
+    def accept(self):
+        with suppress(OSError):
+            while True:
+                client, _ = self.listener.accept()
+                self.threads.append(threading.Thread(target=self.serve, args=[client]))
+                self.threads[-1].start()
+
+    def serve(self, client):
+        host, _, port = self.node.rpartition(":")
+        heard = b""
+        with suppress(OSError), client, socket.create_connection((host, port)) as node:
+            while data := (source := select.select([client, node], [], [])[0][0]).recv(1 << 16):
+                if source is node:
+                    client.sendall(data)
+                    continue
+                is_marked = self.mark not in heard and self.mark in heard + data
+                heard += data
+                self.marks += is_marked
+                if is_marked and self.marks <= self.cuts:
+                    if self.after_delivery:
+                        node.sendall(data)
+                        node.recv(1)
+                        self.after_delivery()
+                    return
+                node.sendall(data)
+
+
+@pytest.fixture
+def gap(tmp_path):
+    """A node behind a gap. Its database app has the value old."""
+    with (
+        closing(Gap(*free_addresses(1))) as gap,
+        dqlite.Node(gap.address, tmp_path / "node", bind_address=gap.node) as node,
+    ):
+        node.wait_ready()
+        execute(gap, "CREATE TABLE t AS SELECT 'old' AS v")
+        yield gap
+
+
+def execute(gap, sql):
+    with dqlite.connect(gap.address, database="app") as conn:
+        return [value for (value,) in conn.fetch(sql)]
+
+
+def run(directory, *arguments):
+    command = [executable(), *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False, cwd=directory)
+
+
+@pytest.mark.parametrize(
+    ("after_delivery", "expected"),
+    [
+        (None, (0, 2, ["from the file"])),
+        ("SELECT 1", (0, 1, ["from the file"])),
+        ("INSERT INTO t VALUES ('later')", (4, 1, ["from the file", "later"])),
+    ],
+    ids=["request", "answer", "answer, and a client writes"],
+)
+def test_upload_is_repeated_only_if_it_had_no_effect(gap, tmp_path, after_delivery, expected):
+    with closing(sqlite3.connect(tmp_path / "new.db")) as new:
+        # SQLite writes the last byte of this value at the very end of the file.
+        new.execute("CREATE TABLE t AS SELECT 'from the file' AS v")
+    gap.mark, gap.cuts = b"from the file", 1
+    gap.after_delivery = after_delivery and (lambda: execute(gap, after_delivery))
+    done = run(tmp_path, "restore", "new.db", gap.address, "app", "--force")
+    assert (done.returncode, gap.marks, execute(gap, "SELECT v FROM t")) == expected, done.stderr
+    (saved,) = tmp_path.glob("app-before-restore-*.db")
+    with closing(sqlite3.connect(saved)) as copy:
+        assert copy.execute("SELECT v FROM t").fetchall() == [("old",)]
+
+
+@pytest.mark.parametrize("source", ["any", "leader"])
+def test_backup_fails_unless_the_leader_confirms_that_it_leads(gap, tmp_path, source):
+    # A leader runs this statement only while it holds the lease.
+    gap.mark, gap.cuts = b"BEGIN", 1 << 30
+    backup = ("backup", gap.address, "app", "-o", "app.db", "--patience", "1ms", "--from")
+    assert run(tmp_path, *backup, source).returncode != 0
+    assert gap.marks > 0
+    assert not (tmp_path / "app.db").exists()
+    assert "may lack acknowledged writes" in run(tmp_path, *backup, gap.address).stdout
