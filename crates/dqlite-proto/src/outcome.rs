@@ -33,7 +33,7 @@ impl Failure {
 
     /// Returns true for a failure from [`ending_session`](Self::ending_session).
     pub fn has_ended_session(&self) -> bool {
-        self.code == Code::ERROR && self.message.ends_with(SESSION_ENDED)
+        matches!(self.code, Code::ERROR | Code::CANTOPEN) && self.message.ends_with(SESSION_ENDED)
     }
 }
 

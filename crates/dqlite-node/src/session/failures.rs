@@ -39,7 +39,7 @@ pub(super) fn blame_disk(mut failure: Failure, replica: &Replica) -> Failure {
 }
 
 pub(super) fn ends_session(failure: &Failure) -> bool {
-    ends_leadership(failure) || *failure == dropped()
+    ends_leadership(failure) || failure.has_ended_session()
 }
 
 fn ends_leadership(failure: &Failure) -> bool {
@@ -73,8 +73,10 @@ pub(crate) fn check_disks(replica: &Replica) -> Result<(), Failure> {
 }
 
 pub(super) fn dropped() -> Failure {
-    let message = "the database was dropped; the next connection to its name gets an empty one";
-    failure(Code::CANTOPEN, message)
+    Failure {
+        code: Code::CANTOPEN,
+        ..Failure::ending_session("the database was dropped")
+    }
 }
 
 pub(super) fn empty_statement() -> Failure {

@@ -159,7 +159,7 @@ impl<'a> Session<'a> {
         let result = self.dispatch(request);
         self.log.end();
         let Err(failure) = result else { return true };
-        let is_over = failures::ends_session(&failure) || failure.has_ended_session();
+        let is_over = failures::ends_session(&failure);
         let failure = failures::blame_disk(failure, self.executor.replica);
         self.executor.channel.reply(&Response::Failure(failure));
         !is_over
