@@ -8,6 +8,7 @@ use rusqlite::limits::Limit;
 
 use crate::authorizer::{ClientAuthorizer, Rules};
 use crate::error::Error;
+use crate::functions::{MAX_LENGTH_BYTES, add_functions};
 use crate::host::Interrupt;
 use crate::readers::Access;
 use crate::store::Store;
@@ -16,8 +17,6 @@ use crate::view::{Ending, View};
 use crate::write_lock::WriteLock;
 use crate::{upgrade, vfs};
 
-/// The largest value or row. A message between nodes is limited to 500 MiB.
-const MAX_LENGTH_BYTES: i32 = 480 << 20;
 /// Instructions of SQLite's machine between two looks at the interrupt.
 const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 1000;
 /// The page cache is small, because a miss only copies a page from memory.
@@ -70,6 +69,7 @@ impl Connection {
         sqlite.busy_handler(Some(move |_| lock(&busy_view).should_retry()))?;
         let leadership = write_lock.clone();
         let must_end = move || is_closed(leadership.as_deref()) || interrupt.is_requested();
+        add_functions(&sqlite, must_end.clone())?;
         sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
 
         let connection = Self {

@@ -9,6 +9,11 @@ from dqlite import _native
 CHANGING: Final = frozenset({"insert", "update", "delete", "replace"})
 """The verbs of statements that change rows."""
 
+HAS_BUILT_IN_FUNCTIONS: Final = (
+    "SELECT count(*) FROM pragma_function_list WHERE name = 'regexp_like'"
+)
+"""A query for whether a server has the functions that this project adds to SQLite's."""
+
 _SHOWN_CHARS: Final = 60
 
 

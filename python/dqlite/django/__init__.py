@@ -16,7 +16,7 @@ Without HOST the address of the cluster comes from the environment (``DQLITE_URL
 default is ``"IMMEDIATE"``: `atomic` takes the write lock at its beginning, so nobody changes what
 the block has read.
 
-Django's SQLite backend registers Python functions with SQLite. A remote node cannot run them, so
-this backend uses plain SQL for dates, durations, padding and similar functions. REGEXP lookups,
-hashes, standard deviation and variance raise NotSupportedError.
+Django's SQLite backend registers Python functions with SQLite. This backend uses plain SQL for
+dates, durations, padding and similar functions. REGEXP lookups, hashes, standard deviation and
+variance are built into nodes; upstream servers lack them, and NotSupportedError is raised.
 """

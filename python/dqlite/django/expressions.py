@@ -65,7 +65,7 @@ _REVERSE: Final = (
     "(WITH RECURSIVE r(i, a, s) AS (SELECT length({a}), {a}, '' UNION ALL "
     "SELECT i - 1, a, s || substr(a, i, 1) FROM r WHERE i > 0) SELECT s FROM r WHERE i = 0)"
 )
-_UNSUPPORTED: Final[dict[type, str]] = {
+_BUILT_IN: Final[dict[type, str]] = {
     text.MD5: "MD5",
     text.SHA1: "SHA1",
     text.SHA224: "SHA224",
@@ -77,17 +77,19 @@ _UNSUPPORTED: Final[dict[type, str]] = {
     lookups.Regex: "the lookup regex",
     lookups.IRegex: "the lookup iregex",
 }
+"""What has no equivalent in plain SQL. All else is plain SQL, which every node of a mixed cluster
+and every program that opens a backup can run."""
 
 
 def compiled(node: Any, compiler: Any, connection: Any) -> Compiled | None:
     """Return the SQL of an expression, or None for Django's own SQL.
 
-    NotSupportedError for a function that has no equivalent in SQL.
+    NotSupportedError for a function that the server lacks.
     """
     kind = type(node)
-    if kind in _UNSUPPORTED:
+    if kind in _BUILT_IN and not connection.features.has_built_in_functions:
         connection.ops.check_expression_support(node)  # what SQLite refuses has Django's message
-        message = f"{_UNSUPPORTED[kind]} needs a Python function, which dqlite cannot run"
+        message = f"{_BUILT_IN[kind]} needs a function that this server lacks; upgrade it"
         raise NotSupportedError(message)
     compile_node = _COMPILERS.get(kind) or _COMPILERS_BY_NAME.get(_function_name(node))
     return None if compile_node is None else compile_node(node, compiler, connection)

@@ -9,6 +9,7 @@ from django.db import InterfaceError
 from django.db.backends.sqlite3 import features as sqlite
 from django.utils.functional import cached_property
 
+from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS
 from dqlite.django.skips import SKIPS
 
 
@@ -34,6 +35,13 @@ class DatabaseFeatures(sqlite.DatabaseFeatures):
     def supports_aggregate_order_by_clause(self) -> bool:
         """Return whether aggregates accept ORDER BY."""
         return self.connection.get_database_version() >= (3, 44)
+
+    @cached_property
+    def has_built_in_functions(self) -> bool:
+        """Return whether the server has REGEXP, hashes, standard deviation and variance."""
+        with self.connection.cursor() as cursor, self.connection.wrap_database_errors:
+            # The driver's cursor is not logged, so tests that count queries do not see it.
+            return bool(cursor.cursor.execute(HAS_BUILT_IN_FUNCTIONS).fetchone()[0])
 
     @cached_property
     def django_test_skips(self) -> dict[str, set[str]]:  # type: ignore[override]

@@ -9,42 +9,13 @@ import django
 
 _VERSION: Final = tuple(map(int, django.VERSION[:2]))
 
-_FUNCTIONS: Final = "Hash functions are Python code in SQLite, which dqlite cannot run."
-_REGEXP: Final = "REGEXP is a Python function in SQLite, which dqlite cannot run."
-_DEVIATION: Final = (
-    "Standard deviation and variance are Python aggregates in SQLite, which dqlite cannot run."
-)
 _LIMITS: Final = "The test uses getlimit() or setlimit(); limits are set on the node."
 _FILES: Final = "The test checks file names."
-_HASHES: Final = ("md5.MD5", "sha1.SHA1", "sha224.SHA224", "sha256.SHA256", "sha384.SHA384")
-_FILTERED: Final = "aggregation.test_filter_argument.FilteredAggregateTests"
 _SQLITE: Final = "backends.sqlite"
 _EXTRACT: Final = "db_functions.datetime.test_extract_trunc"
 _YEARS: Final = ("exact", "greaterthan", "lessthan")
 
 SKIPS: Final[dict[str, set[str]]] = {
-    _FUNCTIONS: {
-        f"db_functions.text.test_{name}Tests.test_{test}"
-        for name in (*_HASHES, "sha512.SHA512")
-        for test in ("basic", "transform")
-    },
-    _REGEXP: {
-        "backends.sqlite.tests.Tests.test_regexp_function",
-        "lookup.tests.LookupTests.test_regex",
-        "lookup.tests.LookupTests.test_regex_non_ascii",
-        "lookup.tests.LookupTests.test_regex_non_string",
-        "lookup.tests.LookupTests.test_regex_null",
-        "model_fields.test_jsonfield.TestQuerying.test_key_iregex",
-        "model_fields.test_jsonfield.TestQuerying.test_key_regex",
-    },
-    _DEVIATION: {
-        f"{_FILTERED}.test_filtered_numerical_aggregates",
-        "aggregation.tests.AggregateTestCase.test_aggregation_default_expression",
-        "aggregation.tests.AggregateTestCase.test_aggregation_default_integer",
-        "aggregation.tests.AggregateTestCase.test_aggregation_default_unset",
-        "aggregation.tests.AggregateTestCase.test_aggregation_default_zero",
-        "aggregation_regress.tests.AggregationTests.test_stddev",
-    },
     "The test looks for the word extract in SQL; here it is strftime.": {
         f"{_EXTRACT}.{case}.test_extract_year_{lookup}_lookup"
         for case in ("DateFunctionTests", "DateFunctionWithTimeZoneTests")
@@ -81,7 +52,6 @@ SKIPS: Final[dict[str, set[str]]] = {
 }
 
 if _VERSION >= (6, 0):
-    SKIPS[_REGEXP].add("expressions.tests.BasicExpressionsTests.test_lookups_subquery")
     SKIPS[_LIMITS] = {
         f"{_SQLITE}.test_features.FeaturesTests.test_max_query_params_respects_variable_limit",
         (

@@ -18,6 +18,7 @@ from dqlite._core.consistency import ReadLevel
 from dqlite._core.transaction_control import SessionMode
 from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
 from dqlite._discovery.leader_request import DialFunc
+from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS
 from dqlite.sqlalchemy import _errors, _foreign_keys, _pool_events, _transactions
 from dqlite.sqlalchemy._connection import EngineConnection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
@@ -64,6 +65,8 @@ class BaseDialect(SQLiteDialect_pysqlite):
     """The ``autocommit`` of new connections."""
     protects_child_rows = False
     """Whether DROP TABLE keeps the rows of child tables although foreign keys are enforced."""
+    has_built_in_functions = True
+    """Whether the server of the first connection has REGEXP; upstream servers do not."""
 
     def __init__(self, session_mode: SessionMode = "auto", **kw: Any) -> None:
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
@@ -126,8 +129,14 @@ class BaseDialect(SQLiteDialect_pysqlite):
             _errors.register(engine)
             _pool_events.register(engine.pool, is_async=cls.is_async)
 
+    def initialize(self, connection: Any) -> None:
+        """Learn what the server supports."""
+        super().initialize(connection)
+        found = connection.exec_driver_sql(HAS_BUILT_IN_FUNCTIONS).scalar_one()
+        self.has_built_in_functions = bool(found)
+
     def on_connect(self) -> Any:
-        """Return None. SQLite's dialect registers Python functions, which dqlite cannot run."""
+        """Return None. The functions that SQLite's dialect registers are built into nodes."""
         return None
 
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:

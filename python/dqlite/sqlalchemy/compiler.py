@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, NoReturn
+from typing import Any, Literal
 
-from sqlalchemy import exc
+from sqlalchemy import exc, types
 from sqlalchemy.dialects.sqlite import base as sqlite
 
 
 class DqliteCompiler(sqlite.SQLiteCompiler):
-    """SQLite's compiler, without the functions that need Python code in the database."""
+    """SQLite's compiler, with the regular expressions that are built into nodes."""
 
     is_for_update = False
 
@@ -18,17 +18,32 @@ class DqliteCompiler(sqlite.SQLiteCompiler):
         self.is_for_update = True
         return ""
 
-    def visit_regexp_match_op_binary(self, binary: Any, operator: Any, **kw: Any) -> NoReturn:
-        """Raise CompileError for REGEXP."""
-        _no_regexp("regexp_match")
+    def visit_regexp_match_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
+        """Return REGEXP, or a call of ``regexp_like`` if there are flags."""
+        if binary.modifiers.get("flags"):
+            return self._regexp_call("regexp_like", binary, kw)
+        self._require_regexp()
+        return f"{self.process(binary.left, **kw)} REGEXP {self.process(binary.right, **kw)}"
 
-    def visit_not_regexp_match_op_binary(self, binary: Any, operator: Any, **kw: Any) -> NoReturn:
-        """Raise CompileError for NOT REGEXP."""
-        _no_regexp("regexp_match")
+    def visit_not_regexp_match_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
+        """Return the negation of a match."""
+        return f"(NOT {self.visit_regexp_match_op_binary(binary, operator, **kw)})"
 
-    def visit_regexp_replace_op_binary(self, binary: Any, operator: Any, **kw: Any) -> NoReturn:
-        """Raise CompileError for REGEXP_REPLACE."""
-        _no_regexp("regexp_replace")
+    def visit_regexp_replace_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
+        """Return a call of ``regexp_replace``."""
+        return self._regexp_call("regexp_replace", binary, kw)
+
+    def _regexp_call(self, function: str, binary: Any, kw: dict[str, Any]) -> str:
+        self._require_regexp()
+        arguments = [self.process(binary.left, **kw), self.process(binary.right, **kw)]
+        if flags := binary.modifiers.get("flags"):
+            arguments.append(self.render_literal_value(flags, types.String()))
+        return f"{function}({', '.join(arguments)})"
+
+    def _require_regexp(self) -> None:
+        if not getattr(self.dialect, "has_built_in_functions", True):
+            text = "REGEXP is a user function in SQLite, and this server lacks it; upgrade it"
+            raise exc.CompileError(text)
 
 
 class DqliteTypeCompiler(sqlite.SQLiteTypeCompiler):
@@ -57,8 +72,3 @@ class DqliteTypeCompiler(sqlite.SQLiteTypeCompiler):
 
     def _safe(self) -> bool:
         return getattr(self.dialect, "ddl_types", "safe") == "safe"
-
-
-def _no_regexp(name: str) -> NoReturn:
-    text = f"{name}: REGEXP is a user function in SQLite, which dqlite cannot run"
-    raise exc.CompileError(text)

@@ -22,8 +22,6 @@ CLOSED = {
     "parens_in_union_contained_select_w_limit_offset": "not in SQLite's grammar",
     "parens_in_union_contained_select_wo_limit_offset": "not in SQLite's grammar",
     "reflect_tables_no_columns": "SQLite has no tables without columns",
-    "regexp_match": "REGEXP is a user function, which dqlite cannot run",
-    "regexp_replace": "regexp_replace is a user function, which dqlite cannot run",
     "schemas": "dqlite has one schema: files cannot be attached",
     "server_side_cursors": "the suite recognises the server-side cursors of known drivers only",
     "table_value_constructor": "SQLite cannot name the columns of VALUES",
@@ -47,6 +45,7 @@ OPEN = """
     nullsordering nvarchar_types order_by_collation order_by_label_with_expression
     percent_schema_names precision_numerics_enotation_small
     precision_numerics_retains_significant_digits reflect_table_options reflects_pk_names
+    regexp_match regexp_replace
     repeated_column_foreign_keys repeated_remote_col_foreign_keys server_defaults
     skip_autocommit_rollback supports_bitwise_and supports_bitwise_not
     supports_bitwise_or supports_bitwise_shift supports_bitwise_xor table_ddl_if_exists

@@ -175,9 +175,20 @@ def test_pool_replaces_closed_connection(engine: sa.Engine) -> None:
         assert c.execute(sa.text("select 1")).scalar_one() == 1
 
 
-def test_regexp_raises_compile_error(engine: sa.Engine) -> None:
+def test_regexp_runs_on_the_node_unless_it_lacks_the_function(engine: sa.Engine) -> None:
+    name = sa.literal("Ada")
+    query = sa.select(
+        name.regexp_match("^a"),
+        name.regexp_match("^a", flags="i"),
+        ~name.regexp_match("^a"),
+        name.regexp_replace("a", "o", flags="gi"),
+    )
+    with engine.connect() as c:
+        assert c.execute(query).one() == (False, True, True, "odo")
+    upstream: Any = type(engine.dialect)()
+    upstream.has_built_in_functions = False
     with pytest.raises(exc.CompileError, match="user function"):
-        sa.select(people.c.name.regexp_match("a.*")).compile(engine)
+        query.compile(dialect=upstream)
 
 
 @pytest.mark.parametrize(

@@ -32,6 +32,8 @@ impl Database {
         let connection =
             Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
         connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
+        // Indexes, constraints and generated columns may use them.
+        dqlite_store::add_functions(&connection, || false)?;
         Ok(Self(connection))
     }
 

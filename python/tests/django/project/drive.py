@@ -199,13 +199,16 @@ def rebuilt_tables() -> None:
 
 
 def refusals() -> None:
-    """Check the messages for unsupported features."""
+    """Check the functions that nodes have, and the messages for a server that lacks them."""
     book = Shelf.book
     for ask, word in (
         (lambda: list(book.objects.filter(title__regex="b.*")), "regex"),
         (lambda: book.objects.aggregate(models.StdDev("price")), "STDDEV"),
         (lambda: list(book.objects.annotate(h=functions.MD5("title"))), "MD5"),
     ):
+        connection.features.__dict__.pop("has_built_in_functions", None)
+        assert refusal(ask) == "", word
+        connection.features.__dict__["has_built_in_functions"] = False
         assert word in refusal(ask), word
 
 

@@ -1,0 +1,101 @@
+//! The results of the built-in functions, and their limits.
+
+use rusqlite::Connection;
+
+use super::add_functions;
+
+/// The value of an expression as an SQL literal, or its error.
+fn evaluated(expression: &str, must_end: bool) -> String {
+    let sqlite = Connection::open_in_memory().unwrap();
+    add_functions(&sqlite, move || must_end).unwrap();
+    let sql = format!("SELECT quote(({expression}))");
+    let value = sqlite.query_row(&sql, [], |row| row.get(0));
+    value.unwrap_or_else(|error| error.to_string())
+}
+
+fn check(cases: &[(&str, &str)]) {
+    for (expression, expected) in cases {
+        assert_eq!(evaluated(expression, false), *expected, "{expression}");
+    }
+}
+
+#[test]
+fn regular_expressions_match_and_replace() {
+    check(&[
+        ("'Ärger' REGEXP '(?i)^ä\\w+$'", "1"),
+        ("12 REGEXP '^1.$'", "1"),
+        ("x'ff61' REGEXP 'a'", "1"),
+        ("NULL REGEXP 'a'", "NULL"),
+        ("printf('%.5000c!', 'a') REGEXP '^(a+)+$'", "0"),
+        ("regexp_substr('a12b', '\\d+')", "'12'"),
+        ("regexp_substr('ab', '\\d+')", "NULL"),
+        ("regexp_replace('abab', 'a', 'x')", "'xbab'"),
+        ("regexp_replace('äb', '', '-', 'g')", "'-ä-b-'"),
+        (
+            r"regexp_replace('ab', '(a)(b)', '\2\1\&\3\\\ä')",
+            r"'baab\\ä'",
+        ),
+        (
+            "SELECT group_concat(regexp_like('A', 'a', column1)) FROM (VALUES ('i'), (''))",
+            "'1,0'",
+        ),
+    ]);
+}
+
+#[test]
+fn scalar_functions_give_known_results() {
+    check(&[
+        ("md5('abc')", "'900150983cd24fb0d6963f7d28e17f72'"),
+        ("substr(sha1(x'616263'), 1, 8)", "'a9993e36'"),
+        ("substr(sha224('abc'), 1, 8)", "'23097d22'"),
+        ("substr(sha256('abc'), 1, 8)", "'ba7816bf'"),
+        ("substr(sha384('abc'), 1, 8)", "'cb00753f'"),
+        ("substr(sha512('abc'), 1, 8)", "'ddaf35a1'"),
+        ("lpad('ä', 4, 'öx') || rpad('abc', 2, '-')", "'öxöäab'"),
+        ("rpad('a', 9223372036854775807, '')", "'a'"),
+        ("repeat('ab', 2.0) || repeat('c', -1)", "'abab'"),
+        ("reverse('äb')", "'bä'"),
+        ("bitxor(6, '3')", "5"),
+        ("round(cot(1), 3)", "0.642"),
+        ("rand() BETWEEN 0 AND 1", "1"),
+        ("uuid() LIKE '________-____-4___-____-____________'", "1"),
+        ("substr(uuid7(), 15, 1) || substr(uuidv4(), 13, 1)", "'74'"),
+        ("uuidv7() < uuidv7()", "1"),
+    ]);
+}
+
+#[test]
+fn aggregates_skip_null_and_stay_accurate_far_from_zero() {
+    let of =
+        |call: &str, rows: &str| evaluated(&format!("SELECT {call} FROM (VALUES {rows})"), false);
+    let far = "(NULL), (1e12 + 1), (1e12 + 3), (1e12 + 5)";
+    assert_eq!(of("var_samp(column1)", far), "4.0");
+    assert_eq!(of("stddev(column1)", far), "2.0");
+    assert_eq!(of("stddev_pop(column1)", "(1), (7)"), "3.0");
+    assert_eq!(of("var_samp(column1)", "(1)"), "NULL");
+    assert_eq!(of("var_pop(column1)", "(NULL)"), "NULL");
+    let bits = "bit_and(column1) || bit_or(column1) || bit_xor(column1) || any_value(column1)";
+    assert_eq!(of(bits, "(NULL), (6), (3)"), "'2756'");
+}
+
+#[test]
+fn bad_and_excessive_arguments_are_errors() {
+    for (expression, expected) in [
+        ("'a' REGEXP '(?=a)'", "look-around"),
+        ("'a' REGEXP '(a{1000}){1000}'", "too large"),
+        ("'a' REGEXP repeat('(a)', 101)", "too large"),
+        ("zeroblob(2000000) REGEXP '[ab]{1000}'", "bytes at most"),
+        ("regexp_like('a', 'a', 'q')", "unknown flag 'q'"),
+        ("repeat('ab', 9223372036854775807)", "too big"),
+        ("lpad('a', 1 << 40, 'b')", "too big"),
+        (
+            "bitxor(1.5, 1)",
+            "argument 1 of a function is not an integer",
+        ),
+    ] {
+        let error = evaluated(expression, false);
+        assert!(error.contains(expected), "{expression}: {error}");
+    }
+    let interrupted = evaluated("regexp_replace('a', 'a', 'b', 'g')", true);
+    assert_eq!(interrupted, "interrupted");
+}
