@@ -46,6 +46,7 @@ __all__ = [
     "needs_fence",
     "parameters",
     "parse_cluster_yaml",
+    "pragma_substitute",
     "quote_identifier",
     "split",
     "split_lines",
@@ -176,6 +177,7 @@ def needs_fence(sql: str) -> bool:
     """Whether a linearizable statement needs `FENCE_WRITE` first, on a server without barriers."""
 
 def is_complete(text: str) -> bool: ...
+def pragma_substitute(sql: str) -> str | None: ...
 def parameters(sql: str) -> list[str | None]:
     """The names of a statement's parameters in order, None for those without one."""
 

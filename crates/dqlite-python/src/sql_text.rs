@@ -17,6 +17,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(is_complete, module)?)?;
     module.add_function(wrap_pyfunction!(needs_fence, module)?)?;
     module.add_function(wrap_pyfunction!(parameters, module)?)?;
+    module.add_function(wrap_pyfunction!(pragma_substitute, module)?)?;
     module.add_function(wrap_pyfunction!(quote_identifier, module)?)?;
     module.add_function(wrap_pyfunction!(split, module)?)?;
     module.add_function(wrap_pyfunction!(split_lines, module)?)?;
@@ -92,6 +93,12 @@ fn strip_comments(sql: &Bound<'_, PyString>) -> String {
 #[pyfunction]
 fn quote_identifier(name: &Bound<'_, PyString>) -> PyResult<String> {
     statement::text(name).map(sql::quote_identifier)
+}
+
+/// Returns the statement to run in place of a refused PRAGMA, if there is one.
+#[pyfunction]
+fn pragma_substitute(sql: &str) -> Option<&'static str> {
+    sql::pragma_substitute(sql)
 }
 
 /// Returns true if the text ends with a complete statement.

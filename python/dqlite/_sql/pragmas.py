@@ -1,8 +1,7 @@
 """PRAGMAs that applications send to SQLite and that a dqlite server refuses.
 
-A refused PRAGMA is accepted if its setting is in force already, or has no meaning for a replicated
-database. The client then runs an equivalent statement instead, so this works with every server and
-costs nothing for other statements. All other refusals name the PRAGMA and the reason.
+Nodes accept the everyday ones. For upstream servers and older nodes, the client runs the same
+substitutes. `busy_timeout` sets an option of the client. All other refusals get a reason.
 """
 
 from __future__ import annotations
@@ -10,29 +9,13 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+from dqlite import _native
 from dqlite._sql.text import pragma
 
-_NO_RESULT: Final = "PRAGMA fullfsync = 0"
-"""A statement without result and effect."""
-_OFF: Final[set[str | None]] = {"0", "off", "no", "false"}
 _PROCESS: Final = "it would change all databases of the node"
 
-_ACCEPTED: Final[dict[str, tuple[set[str | None] | None, str]]] = {
-    "case_sensitive_like": (_OFF, _NO_RESULT),
-    "ignore_check_constraints": (_OFF, _NO_RESULT),
-    "journal_mode": ({None, "wal"}, "SELECT 'wal' AS journal_mode"),
-    "locking_mode": ({None, "normal"}, "SELECT 'normal' AS locking_mode"),
-    "page_size": ({"4096"}, _NO_RESULT),
-    "read_uncommitted": (None, _NO_RESULT),
-    "synchronous": (None, _NO_RESULT),
-    "wal_autocheckpoint": (None, "PRAGMA wal_autocheckpoint"),
-    "wal_checkpoint": (None, "SELECT 0 AS busy, -1 AS log, -1 AS checkpointed"),
-    "writable_schema": (_OFF, _NO_RESULT),
-}
-"""The accepted values of each PRAGMA (None: all), and the statement to run instead."""
-
 _REASONS: Final = {
-    "case_sensitive_like": _PROCESS,
+    "case_sensitive_like": "rows could break constraints and indexes that use LIKE",
     "data_store_directory": _PROCESS,
     "delete_database": "it would delete the database on one node only",
     "hard_heap_limit": _PROCESS,
@@ -65,8 +48,8 @@ def replace(sql: str, busy_timeout: float) -> Replacement | None:
     name, value = _parse(sql)
     if name == "busy_timeout":
         return _busy_timeout(value, busy_timeout)
-    values, statement = _ACCEPTED.get(name, (set[str | None](), ""))
-    return Replacement(statement) if values is None or value in values else None
+    substitute = _native.pragma_substitute(sql)
+    return None if substitute is None else Replacement(substitute)
 
 
 def _parse(sql: str) -> tuple[str, str | None]:

@@ -55,6 +55,11 @@ def test_script_prints_what_sqlite3_prints(shell, tmp_path):
     assert (ours.returncode, ours.stdout) == (0, theirs.stdout), ours.stderr
 
 
+def test_nodes_accept_everyday_pragmas(shell):
+    done = shell(stdin="PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA wal_checkpoint;")
+    assert (done.returncode, done.stdout) == (0, "wal\n0\t-1\t-1\n"), done.stderr
+
+
 def test_dump_takes_several_tables_and_ends_once(shell, tmp_path):
     tables = "CREATE TABLE a (x); CREATE TABLE b (x); CREATE TABLE c (x);"
     done = shell(stdin=f"{tables}\n.once dump.sql\n.dump a b\nSELECT 1;")

@@ -88,12 +88,19 @@ impl<'a> Executor<'a> {
             Ok(Some(statement)) if self.is_read_only && !statement.readonly() => {
                 Err(failures::read_only())
             }
-            // SQLite names the answer of the store's file system after its value.
-            Ok(Some(statement)) if is_journal_mode(sql, &statement) => {
-                return self.prepare("SELECT 'wal' AS journal_mode");
-            }
             prepared => prepared,
         };
+        let needs_substitute = match &prepared {
+            // SQLite names the answer of the store's file system after its value.
+            Ok(statement) => statement
+                .as_ref()
+                .is_some_and(|it| is_journal_mode(sql, it)),
+            Err(failure) => failure.code == Code::AUTH,
+        };
+        if needs_substitute && let Some(substitute) = sql::pragma_substitute(sql) {
+            drop(prepared);
+            return self.prepare(substitute);
+        }
         if prepared.is_err()
             && let Some(history) = &mut *self.history.borrow_mut()
         {
@@ -104,7 +111,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Runs a statement. If this returns an error other than a lost leadership, the statement has
-    /// committed nothing.
+    /// committed nothing, except for the rows that `OR FAIL` keeps.
     pub(super) fn run(
         &self,
         (statement, sql): (&mut Statement<'_>, &str),
@@ -114,7 +121,7 @@ impl<'a> Executor<'a> {
         let (mut buffer, is_query) = (self.buffer.borrow_mut(), matches!(output, Output::Client));
         let may_write = !statement.readonly();
         let mut step = |statement: &mut _| {
-            let step = || self.step(statement, &mut output, &mut buffer);
+            let step = || self.step((statement, sql), &mut output, &mut buffer);
             match self.functions.watch(may_write, step) {
                 // An upgrade cannot repeat it: a function may have effects.
                 (Ok(Learnt::Rows { .. }), true) => Ok(Learnt::Other),
@@ -162,13 +169,13 @@ impl<'a> Executor<'a> {
 
     fn step(
         &self,
-        statement: &mut Statement<'_>,
+        (statement, sql): (&mut Statement<'_>, &str),
         output: &mut Output<'_>,
         buffer: &mut Vec<u8>,
     ) -> Result<Learnt, Failure> {
         buffer.clear();
         match output {
-            Output::None => self.step_without_rows(statement)?,
+            Output::None => self.step_without_rows(statement, sql)?,
             Output::Message(message, max_bytes) => {
                 let format = RowFormat {
                     max_bytes: *max_bytes,
@@ -181,11 +188,12 @@ impl<'a> Executor<'a> {
         Ok(Learnt::without_digest(statement.column_count()))
     }
 
-    fn step_without_rows(&self, statement: &mut Statement<'_>) -> Result<(), Failure> {
+    fn step_without_rows(&self, statement: &mut Statement<'_>, sql: &str) -> Result<(), Failure> {
         let may_write = !statement.readonly();
         let mut rows = statement.raw_query();
         while rows.next().map_err(failures::of_sqlite)?.is_some() {
-            if !may_write && !self.will_commit() {
+            // Programs run `PRAGMA journal_mode = WAL` without asking for its row.
+            if !may_write && !self.will_commit() && sql::pragma_substitute(sql).is_none() {
                 return Err(failure(
                     Code::ERROR,
                     "rows yielded when none expected for EXEC request",
@@ -283,7 +291,10 @@ impl<'a> Executor<'a> {
 
     /// Ends a statement in the store, and explains its failure.
     fn finish<T>(&self, result: Result<T, Failure>, may_write: bool) -> Result<T, Failure> {
-        let finished = self.connection.finish_statement(result.is_ok());
+        // After a violated constraint, SQLite commits only what `OR FAIL` keeps.
+        let is_constraint = |it: &Failure| it.code.primary() == Code::CONSTRAINT;
+        let keeps_changes = result.as_ref().err().is_none_or(is_constraint);
+        let finished = self.connection.finish_statement(keeps_changes);
         finished.map_err(|error| failures::of_store(error, self.replica))?;
         let failure = match result {
             Ok(value) => return Ok(value),

@@ -4,6 +4,7 @@
 //! finds writes that return rows. Whether a text is valid is decided by the server.
 
 mod parameters;
+mod pragmas;
 mod token;
 
 use std::str;
@@ -11,6 +12,7 @@ use std::str;
 use crate::outcome::Effect;
 
 pub use parameters::{MixedParameters, Parameters, PositionalValues, ordinal};
+pub use pragmas::pragma_substitute;
 pub use token::{Token, TokenKind, Tokens};
 
 /// Splits a text into its statements. Blanks, comments and extra semicolons are skipped.

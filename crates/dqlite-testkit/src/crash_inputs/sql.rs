@@ -93,7 +93,9 @@ fn or_fail(bed: &mut TestBed) {
         let answer = client.exec("INSERT INTO t(v) VALUES (64)");
         bed.fine("a write", &answer);
     }
-    for sql in ["BEGIN", "INSERT INTO u VALUES (1)"] {
+    // As in SQLite, the rows before the conflict stay, and so does the row of a trigger that fails.
+    bed.holds("SELECT count(*) FROM u", 2);
+    for sql in ["BEGIN", "DELETE FROM u", "INSERT INTO u VALUES (1)"] {
         let answer = client.exec(sql);
         bed.fine(sql, &answer);
     }
@@ -105,7 +107,7 @@ fn or_fail(bed: &mut TestBed) {
     bed.holds("SELECT count(*) FROM u", 2);
     bed.holds(
         "SELECT (SELECT count(*) FROM w) + (SELECT count(*) FROM x)",
-        0,
+        8,
     );
 }
 
