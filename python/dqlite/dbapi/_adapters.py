@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable
-from typing import Any, Final, cast
+from collections import ChainMap
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple, cast
 
 from dqlite import _native, exceptions
 from dqlite._exception_bridge import reclassify
@@ -39,9 +40,9 @@ def unregister_adapter(type_: type, /) -> None:
 def register_converter(name: str, converter: Callable[[bytes], Any], /) -> None:
     """Replace values of a type by ``converter(bytes)`` when they are fetched.
 
-    `name` is the name in brackets after a column name (``PARSE_COLNAMES``), or BOOLEAN, DATE,
-    DATETIME or TIMESTAMP (``PARSE_DECLTYPES``). The protocol does not transmit other declared
-    types.
+    `name` is the name in brackets after a column name (``PARSE_COLNAMES``), or the first word of
+    the declared type (``PARSE_DECLTYPES``). With asyncio, and with upstream servers, the only
+    declared types are BOOLEAN, DATE, DATETIME and TIMESTAMP.
     """
     _converters[name.upper()] = converter
 
@@ -54,22 +55,18 @@ def _to_datetime(text: bytes) -> dt.datetime:
     return dt.datetime.fromisoformat(text.decode())
 
 
-_DEFAULTS: Final = {"DATE": _to_date, "TIMESTAMP": _to_datetime}
+class Converters(NamedTuple):
+    """The converters by their names in upper case."""
+
+    declared: Mapping[str, Callable[[bytes], Any]]
+    """For declared types."""
+    named: Mapping[str, Callable[[bytes], Any]]
+    """For names in brackets."""
 
 
-def named_converter(name: str) -> Callable[[bytes], Any] | None:
-    """Return the converter of a name in brackets; ``date`` and ``timestamp`` have defaults."""
-    return _converters.get(name.upper()) or _DEFAULTS.get(name.upper())
-
-
-def converter_of(name: str) -> Callable[[bytes], Any] | None:
-    """Return the converter of a type name, or None."""
-    return _converters.get(name.upper())
-
-
-def has_converters() -> bool:
-    """Return whether any converter is registered."""
-    return bool(_converters)
+CONVERTERS: Final = Converters(
+    _converters, ChainMap(_converters, {"DATE": _to_date, "TIMESTAMP": _to_datetime})
+)
 
 
 def adapt(value: Any, proto: type = PrepareProtocol, alt: Any = ..., /) -> Any:

@@ -13,6 +13,8 @@ from dqlite._core.consistency import Consistency
 from dqlite._core.pep249 import ErrorAttributes, sqlite3_options
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
 from dqlite._sql.parameters import Params
+from dqlite.dbapi._blob import Blob, Place
+from dqlite.dbapi._limits import limit
 from dqlite.dbapi.cursor import Cursor, check_cursor
 
 
@@ -59,6 +61,24 @@ class Connection(ErrorAttributes, connection.Connection):
         """Run one statement on a new cursor, and return the cursor."""
         return self.cursor().execute(sql, params, timeout=timeout)
 
+    def blobopen(  # pyright: ignore[reportIncompatibleMethodOverride] - the base refuses it
+        self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main"
+    ) -> Blob:
+        """Open the BLOB or TEXT in the row with this row id, to read and write parts of it.
+
+        Each read is a SELECT. Each write is an UPDATE of the whole value, which fires triggers and
+        begins no transaction. Use a transaction if others may change the value meanwhile.
+        """
+        place, mode = Place(name, table, column, row), "readonly" if readonly else "writable"
+        return Blob(self.value_of, lambda: self.closed, place, mode)
+
+    def getlimit(self, category: int, /) -> int:  # pyright: ignore[reportIncompatibleMethodOverride] - the base refuses it
+        """Return a limit of the server, such as ``sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER``."""
+        options = self.value_of(
+            "SELECT group_concat(compile_options, ' ') FROM pragma_compile_options"
+        )
+        return limit(category, options.split())
+
     def commit(self) -> None:
         """Commit the open transaction; nothing happens without one, or in autocommit mode."""
         self._check_open()
@@ -87,6 +107,10 @@ class Connection(ErrorAttributes, connection.Connection):
             self.rollback()
         except exceptions.Error as error:
             error.__context__ = exc
+
+    def value_of(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
+        """Return the first cell of a statement that begins no transaction. For cursors."""
+        return self.perform(self._core.projections.cell(0), sql, args, timeout, begins=False)
 
     def _like(self, checked: Options) -> Connection:
         other = Connection(checked, copy(self._control))

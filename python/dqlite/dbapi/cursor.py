@@ -3,26 +3,27 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final
 
-from dqlite import _native, cursor
+from dqlite import _native, cursor, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core.cursor import BatchResult, Description
 from dqlite._sql.parameters import Params, one_set
-from dqlite.dbapi._adapters import (
-    PARSE_COLNAMES,
-    PARSE_DECLTYPES,
-    adapted,
-    converter_of,
-    has_converters,
-    named_converter,
-)
+from dqlite.dbapi._adapters import CONVERTERS, PARSE_COLNAMES, PARSE_DECLTYPES, Converters, adapted
 from dqlite.rows import Shape, tuple_row, usable
+
+_DECLARED_TYPES: Final = "SELECT declared_types(?), (SELECT 1 FROM sqlite_master)"
+"""The second column makes the node notice a changed schema."""
 
 
 class Cursor(cursor.Cursor):
     """`dqlite.Cursor` that applies adapters to parameters."""
+
+    _converters: Converters = CONVERTERS
+    _declared: Sequence[str] = ()
+    """The declared types of the result's columns, if they are needed and known."""
 
     def execute(  # pyright: ignore[reportIncompatibleMethodOverride] - as in sqlite3
         self, sql: str, params: Params = (), /, *, timeout: Timeout = ...
@@ -31,12 +32,14 @@ class Cursor(cursor.Cursor):
 
         Parameters are one sequence or mapping.
         """
-        super().execute(sql, *one_set(adapted(params)), timeout=timeout)
+        self._ask_declared_types(sql, timeout)
+        super().execute(sql, *one_set(self._adapted(sql, params)), timeout=timeout)
         return self
 
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
         """Run a statement once for each set of parameters; all take effect or none."""
-        super().executemany(sql, map(adapted, sets), timeout=timeout)
+        self._ask_declared_types(sql, timeout)
+        super().executemany(sql, map(partial(self._adapted, sql), sets), timeout=timeout)
         return self
 
     def __enter__(self) -> Cursor:
@@ -57,8 +60,27 @@ class Cursor(cursor.Cursor):
     def _text(self) -> Callable[[bytes], Any]:
         return getattr(self.connection, "text_factory", str)
 
+    def _adapted(self, sql: str, params: Params) -> Any:  # noqa: ARG002 - for subclasses
+        return adapted(params)
+
+    def _ask_declared_types(self, sql: Any, timeout: Timeout) -> None:
+        """Ask the node before a statement with rows runs, as its answer does not have them."""
+        self._declared = ()
+        if not (self._parses & PARSE_DECLTYPES and self._converters.declared and _has_rows(sql)):
+            return
+        self._reset()
+        text = _native.strip_comments(sql)
+        connection: Any = self.connection
+        try:
+            types = connection.value_of(_DECLARED_TYPES, text, timeout=timeout)
+        except exceptions.Error as error:
+            if "no such function" not in str(error):  # as on an upstream server
+                raise
+        else:
+            self._declared = () if types is None else types.upper().split(" ")
+
     def _shape(self) -> Shape | None:
-        converts = self._parses & PARSE_COLNAMES or (self._parses and has_converters())
+        converts = self._parses & PARSE_COLNAMES or (self._parses and self._converters.declared)
         plain = self._text is str and not converts
         return super()._shape() if plain else None
 
@@ -67,14 +89,17 @@ class Cursor(cursor.Cursor):
         if result is None or (text is str and not self._parses):
             return super()._made(rows)
         factory = usable(self.row_factory) or tuple_row
-        return (factory(self, row) for row in converted_rows(result, rows, self._parses, text))
+        to = _converters(result, self._parses, self._converters, self._declared)
+        return (factory(self, row) for row in _all_converted(rows, to, text))
 
 
 def plain_names(described: Description | None) -> Description | None:
     """Return the columns without the converter names in brackets."""
     if described is None:
         return None
-    return tuple((column[0].partition(" [")[0], *column[1:]) for column in described)
+    return tuple(
+        (column[0].partition("[")[0].removesuffix(" "), *column[1:]) for column in described
+    )
 
 
 def converted_rows(
@@ -84,9 +109,7 @@ def converted_rows(
     text: Callable[[bytes], Any],
 ) -> Iterator[tuple[Any, ...]]:
     """Yield rows with the converters of `detect_types` and the `text_factory` applied."""
-    to = _converters(result, parses)
-    texts = [text] * len(to)
-    return (tuple(map(_converted, row, to, texts)) for row in rows)
+    return _all_converted(rows, _converters(result, parses, CONVERTERS, ()), text)
 
 
 def check_cursor(made: Any) -> Cursor:
@@ -104,21 +127,43 @@ _TYPE_NAMES = {
 }
 
 
+def _has_rows(sql: Any) -> bool:
+    """Return True for queries, and for what may have a RETURNING clause."""
+    return isinstance(sql, str) and (
+        _native.statement_verb(sql) == "select" or "returning" in sql.lower()
+    )
+
+
 def _converters(
-    result: _native.Result | BatchResult, parses: int
+    result: _native.Result | BatchResult, parses: int, known: Converters, declared: Sequence[str]
 ) -> list[Callable[[bytes], Any] | None]:
+    """Return the converter of each column. Without declared types, the first row hints at them."""
     columns = result.columns or []
-    tags = result.tags[0] if result.tags else [5] * len(columns)
-    return [_converter(name, tag, parses) for name, tag in zip(columns, tags, strict=True)]
+    if len(declared) == len(columns):
+        types = [(name,) for name in declared]
+    else:
+        tags = result.tags[0] if result.tags else [5] * len(columns)
+        types = [_TYPE_NAMES.get(tag, ()) for tag in tags]
+    return [_converter(*column, parses, known) for column in zip(columns, types, strict=True)]
 
 
-def _converter(name: str, tag: int, parses: int) -> Callable[[bytes], Any] | None:
-    if parses & PARSE_COLNAMES and name.endswith("]") and " [" in name:
-        return named_converter(name[name.rindex(" [") + 2 : -1].partition(" ")[0])
+def _converter(
+    name: str, types: Sequence[str], parses: int, known: Converters
+) -> Callable[[bytes], Any] | None:
+    if parses & PARSE_COLNAMES and name.endswith("]") and "[" in name:
+        in_brackets = name[name.rindex("[") + 1 : -1].partition(" ")[0]
+        if converter := known.named.get(in_brackets.upper()):
+            return converter
     if parses & PARSE_DECLTYPES:
-        found = (converter_of(declared) for declared in _TYPE_NAMES.get(tag, ()))
-        return next((converter for converter in found if converter is not None), None)
+        return next(filter(None, map(known.declared.get, types)), None)
     return None
+
+
+def _all_converted(
+    rows: Iterable[Any], to: list[Callable[[bytes], Any] | None], text: Callable[[bytes], Any]
+) -> Iterator[tuple[Any, ...]]:
+    texts = [text] * len(to)
+    return (tuple(map(_converted, row, to, texts)) for row in rows)
 
 
 def _converted(
@@ -129,7 +174,7 @@ def _converted(
     if converter is None or value is None:
         return value
     if isinstance(value, bytes):
-        return converter(value)
+        return converter(value) if value else None  # as in sqlite3
     if isinstance(value, bool):
         value = int(value)
     elif isinstance(value, dt.datetime):

@@ -5,6 +5,7 @@
 
 #![expect(unsafe_code, reason = "SQLite calls a file system through C")]
 
+mod declared_types;
 mod file;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -35,7 +36,9 @@ pub(crate) fn open(name: &str) -> rusqlite::Result<Connection> {
         | OpenFlags::SQLITE_OPEN_CREATE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
-    Connection::open_with_flags_and_vfs(format!("{PREFIX}{name}"), flags, NAME)
+    let connection = Connection::open_with_flags_and_vfs(format!("{PREFIX}{name}"), flags, NAME)?;
+    declared_types::add(&connection)?;
+    Ok(connection)
 }
 
 /// Makes a view the main file of a connection from [`open`].

@@ -1,7 +1,7 @@
 """Carries the settings of a connection over to its next session.
 
-A connection replaces a lost session outside transactions. SQLAlchemy does not notice that, so its
-``connect`` event does not run again, and a PRAGMA such as ``foreign_keys`` would be lost silently.
+A connection replaces a lost session outside transactions. A library such as SQLAlchemy does not
+notice that, so its set-up does not run again, and a PRAGMA such as ``foreign_keys`` would be lost.
 """
 
 from __future__ import annotations

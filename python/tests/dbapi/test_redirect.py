@@ -1,0 +1,113 @@
+"""``redirect_sqlite3``: code that calls ``sqlite3.connect`` with a path reaches a cluster."""
+
+from __future__ import annotations
+
+import datetime as dt
+import fractions
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+import dqlite
+import dqlite.dbapi
+from dqlite.redirect import redirect_sqlite3
+
+
+@pytest.fixture
+def redirected(url, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with redirect_sqlite3({"app.db": url}), closing(sqlite3.connect("app.db")) as connection:
+        yield connection
+
+
+def test_only_the_chosen_path_is_redirected_until_undo(url, conn, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    before = sqlite3.connect
+    with redirect_sqlite3({"app.db": url}):
+        for table, path in enumerate(["app.db", tmp_path / "app.db", b"./app.db", "other.db"]):
+            with closing(sqlite3.dbapi2.connect(path)) as connection:
+                connection.execute(f"CREATE TABLE t{table} (a)")
+        with (
+            closing(sqlite3.connect("file:app.db?mode=ro", uri=True)) as reader,
+            pytest.raises(sqlite3.OperationalError, match="readonly"),
+        ):
+            reader.execute("DROP TABLE t0")
+    assert sqlite3.connect is sqlite3.dbapi2.connect is before
+    assert [row[0] for row in conn.fetch("SELECT name FROM sqlite_master")] == ["t0", "t1", "t2"]
+    assert [path.name for path in tmp_path.iterdir()] == ["other.db"]
+
+
+def test_what_cannot_be_redirected_is_refused(redirected, url):
+    with pytest.raises(dqlite.ProgrammingError, match="paths of files"):
+        redirect_sqlite3({":memory:": url})
+    with pytest.raises(sqlite3.NotSupportedError, match="would open a file"):
+        sqlite3.connect("app.db", factory=type("Own", (sqlite3.Connection,), {}))
+
+
+def test_defaults_adapters_and_converters_are_those_of_sqlite3(redirected, monkeypatch):
+    monkeypatch.setitem(sqlite3.adapters, (fractions.Fraction, sqlite3.PrepareProtocol), str)
+    monkeypatch.setitem(sqlite3.converters, "RATIO", lambda b: fractions.Fraction(b.decode()))
+    monkeypatch.setitem(sqlite3.converters, "DATE", lambda b: dt.date.fromisoformat(b.decode()))
+    third, query = fractions.Fraction(1, 3), "/* all */ SELECT *, 1 FROM t"
+    with redirected:
+        redirected.execute("CREATE TABLE t (a ratio(2), b DATE)")
+        redirected.execute("INSERT INTO t VALUES (:a, '2020-01-02')", {"a": third})
+    assert redirected.execute("PRAGMA foreign_keys").fetchone() == (0,)
+    assert redirected.execute(query).fetchall() == [("1/3", "2020-01-02", 1)]
+    with closing(sqlite3.connect("app.db", detect_types=sqlite3.PARSE_DECLTYPES)) as typed:
+        assert typed.execute(query).fetchall() == [(third, dt.date(2020, 1, 2), 1)]
+        redirected.executescript("ALTER TABLE t DROP a; ALTER TABLE t ADD c ratio DEFAULT '1/3'")
+        assert typed.execute(query).fetchall() == [(dt.date(2020, 1, 2), third, 1)]
+
+
+def test_declared_types_prepares_only_one_query(conn):
+    for sql in ("PRAGMA foreign_keys = 0", "SELECT 1; PRAGMA foreign_keys = 0", "SELECT ("):
+        assert not conn.fetchval("SELECT declared_types(?)", sql)
+    assert conn.fetchval("PRAGMA foreign_keys") == 1
+
+
+def test_like_can_be_case_sensitive_unless_the_schema_depends_on_it(redirected):
+    for value, expected in [("true", (0, 1)), ("false", (1, 1))]:
+        redirected.execute(f"PRAGMA case_sensitive_like = {value};")
+        query = "SELECT 'a' LIKE 'A', '%' LIKE '!%' ESCAPE '!'"
+        assert redirected.execute(query).fetchone() == expected
+    redirected.execute("CREATE TABLE t (a CHECK (a NOT LIKE 'A%'))")
+    with closing(sqlite3.connect("app.db")) as other, pytest.raises(sqlite3.Error, match="break"):
+        other.execute("PRAGMA case_sensitive_like = true")
+
+
+def test_pragmas_outlast_the_session(relay, tmp_path):
+    with (
+        redirect_sqlite3({tmp_path / "app.db": relay}),
+        closing(sqlite3.connect(tmp_path / "app.db")) as connection,
+    ):
+        connection.execute("PRAGMA foreign_keys = ON")
+        session = connection.session_number
+        relay.cut()
+        assert connection.execute("SELECT * FROM pragma_foreign_keys").fetchone() == (1,)
+        assert connection.session_number != session
+
+
+@pytest.mark.parametrize("value", ["Grüße".encode() + b"\0\xff", "Grüße"])
+def test_blob_changes_a_part_and_keeps_the_type(url, value):
+    with closing(dqlite.dbapi.connect(url, isolation_level=None)) as connection:
+        connection.execute('CREATE TABLE "a {}" ("b?")')
+        connection.execute('INSERT INTO "a {}" VALUES (?), (1)', [value])
+        with connection.blobopen("a {}", "b?", 1) as blob:
+            blob.write(b"gR")
+            assert (blob.read(2), blob[1::-1]) == ("ü".encode(), b"Rg")
+        stored = connection.execute('SELECT * FROM "a {}"').fetchone()[0]
+        assert stored == (b"gR" if isinstance(value, bytes) else "gR") + value[2:]
+        with pytest.raises(sqlite3.OperationalError, match="of type integer"):
+            connection.blobopen("a {}", "b?", 2)
+
+
+def test_getlimit_reports_what_the_node_enforces(redirected):
+    length, columns = redirected.getlimit(0), redirected.getlimit(2)
+    assert redirected.execute("SELECT length(zeroblob(?))", [length]).fetchone() == (length,)
+    with pytest.raises(sqlite3.Error, match="too big"):
+        redirected.execute("SELECT length(zeroblob(?))", [length + 1])
+    with pytest.raises(sqlite3.Error, match="too many columns"):
+        redirected.execute("SELECT 1" + ",1" * columns)
+    assert all(redirected.getlimit(category) >= 0 for category in range(12))
