@@ -62,7 +62,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
 	$(MAKE) verify test-valgrind test-wheel test-install chaos simulate simulate-cluster bench-counts
-	$(MAKE) test-sqlalchemy ALL=1
+	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 
 .PHONY: ci
@@ -123,6 +123,15 @@ DJANGO ?= 6.1
 test-django: build $(SUITES)/django-$(DJANGO) ## Django's own tests on the backend dqlite.django; DJANGO=5.2 or 6.0 for older versions
 	PYTHONPATH=$(CURDIR)/python $(STAGE) "Django $(DJANGO)" tools/loopback-only \
 	  $(SUITES)/django-$(DJANGO)/bin/python python/suites/django/run.py $(SUITES)/django-$(DJANGO)/source
+
+.PHONY: test-sqlite3
+test-sqlite3: build $(SUITES)/sqlite3 ## CPython's own tests of sqlite3, on connections to a node
+	$(STAGE) "CPython's sqlite3" tools/loopback-only $(BIN)/python python/suites/sqlite3/run.py $(SUITES)/sqlite3
+
+.PHONY: test-applications
+test-applications: build $(SUITES)/applications/.installed ## peewee, Tortoise, diskcache, huey, LangGraph and MLflow through a failover
+	PYTHONPATH=$(CURDIR)/python $(STAGE) applications tools/loopback-only \
+	  $(SUITES)/applications/bin/pytest -p no:cacheprovider python/suites/applications
 
 .PHONY: wheel
 WHEEL_PROFILE ?= release
@@ -312,6 +321,14 @@ $(BIN)/.docs-tools: $(BIN)/.test-tools
 
 $(SUITES)/sqlalchemy-%: | $(BIN)/.test-tools
 	$(STAGE) "download of SQLAlchemy $*" $(BIN)/pip install --target $@ "sqlalchemy[asyncio]~=$*.0"
+
+$(SUITES)/sqlite3:
+	$(STAGE) "download of CPython's tests" python/suites/sqlite3/install $@
+
+$(SUITES)/applications/.installed: python/suites/applications/requirements.txt
+	$(PYTHON) -m venv $(@D)
+	$(STAGE) "download of the applications" $(@D)/bin/pip install --requirement $<
+	touch $@
 
 $(SUITES)/django-%:
 	$(STAGE) "download of Django $*" python/suites/django/install "$(NEW_PYTHON)" $* $@
