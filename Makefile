@@ -61,7 +61,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 .PHONY: test-all
 test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
-	$(MAKE) verify test-valgrind test-wheel test-install chaos simulate simulate-cluster bench-counts
+	$(MAKE) verify test-valgrind test-s3 test-wheel test-install chaos simulate simulate-cluster bench-counts
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 
@@ -90,6 +90,15 @@ test-valgrind: ## the tests of the raft crates under valgrind: no errors, no lea
 	command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) valgrind; }
 	$(STAGE) valgrind cargo test --locked -p dqlite-raft --tests \
 	  --config 'target."cfg(unix)".runner = "$(VALGRIND)"' -- --test-threads 4
+
+.PHONY: test-s3
+WEED ?= $(SUITES)/seaweedfs/bin/weed
+test-s3: build test-tools $(WEED) ## continuous backup to a real S3 server, with outages and slow answers
+	WEED=$(abspath $(WEED)) $(STAGE) "S3 tests" tools/loopback-only $(BIN)/pytest tests/s3
+
+$(SUITES)/seaweedfs/bin/weed:
+	command -v micromamba >/dev/null || { echo "install micromamba, or name SeaweedFS with WEED=FILE" >&2; exit 1; }
+	$(STAGE) "download of SeaweedFS" micromamba create -y -p $(SUITES)/seaweedfs -c conda-forge seaweedfs
 
 .PHONY: test-mixed
 test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots and directories in both directions

@@ -19,6 +19,7 @@ use crate::secret::Secret;
 use crate::serve::Serve;
 use crate::shell::ShellArgs;
 use crate::tls::Tls;
+use crate::transfer::archive::ArchiveCommand;
 use crate::transfer::dump::DumpFile;
 use crate::transfer::{BackupCommand, ExportCommand, Import, Restore};
 
@@ -59,6 +60,7 @@ pub(crate) enum Command {
     Backup(BackupCommand),
     /// Fill an empty database with a backup.
     Restore(Restore),
+    Archive(ArchiveCommand),
     /// Print the versions of the linked libraries.
     #[command(subcommand)]
     Engine(Engine),

@@ -87,6 +87,7 @@ fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
         Command::Backup(backup) => backup.run(),
         Command::Export(export) => export.run(),
         Command::Restore(restore) => restore.run(),
+        Command::Archive(archive) => archive.run(),
         Command::DumpFile(dump) => dump.run(),
         Command::Completions(completions) => completions.run(Args::command()),
         Command::Man(man) => man.run(Args::command()),

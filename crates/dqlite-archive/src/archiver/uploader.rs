@@ -9,8 +9,9 @@ use super::queue::Item;
 use super::{Archiver, Session};
 use crate::capture::PAGE_BYTES;
 use crate::error::{Error, Result};
-use crate::layout::{RECENT, recent_name, recent_numbers};
+use crate::layout::{RECENT, pages_name, recent_name, recent_numbers};
 use crate::pages::PageWriter;
+use crate::place::Place;
 use crate::record::{Contents, Record};
 
 /// After a longer pause, another archiver may have used the next name, and compaction may have
@@ -71,7 +72,7 @@ fn append(
             return Err(Error::Conflict);
         }
     }
-    if last_upload.is_none() && place.create(&name, file) == Ok(true) {
+    if last_upload.is_none() && overwrites(&**place) == Ok(true) {
         let archive = &archiver.archive;
         archiver.warn(format!(
             "{archive} ignores If-None-Match, so a second archiver would damage the archive"
@@ -85,6 +86,14 @@ fn append(
     }
     archiver.note_archived(last.time);
     Ok(())
+}
+
+/// Finds out whether the place creates the same file twice.
+fn overwrites(place: &dyn Place) -> Result<bool> {
+    let (name, file) = (pages_name(0, fastrand::u64(..)), Bytes::from("test"));
+    place.create(&name, file.clone())?;
+    let is_overwritten = place.create(&name, file)?;
+    place.delete(&name).map(|()| is_overwritten)
 }
 
 fn upload(archiver: &Archiver, name: &str, file: &Bytes) -> Result<()> {

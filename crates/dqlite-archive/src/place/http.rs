@@ -83,7 +83,10 @@ impl Client {
         while let Some(frame) = within(SILENCE_TIMEOUT, incoming.frame()).await? {
             body.extend_from_slice(&frame?.into_data().unwrap_or_default());
         }
-        self.idle.lock().push((connection, Instant::now()));
+        // A server that refuses an upload may not have read it.
+        if bytes == 0 || head.status.is_success() {
+            self.idle.lock().push((connection, Instant::now()));
+        }
         Ok(Response::from_parts(head, body.into()))
     }
 

@@ -1,5 +1,6 @@
 //! Data in and out: `dqlite import`, `restore`, `backup` and `export`.
 
+pub(crate) mod archive;
 mod backup;
 mod backup_set;
 mod batch;

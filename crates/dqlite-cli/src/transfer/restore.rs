@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use dqlite_client::Config;
 use serde_json::json;
 
+use super::archive::PointOptions;
 use super::backup_set::BackupSet;
 use super::copy::{CopyOptions, Existing, Present};
 use super::failure::{Failure, Result};
@@ -22,6 +23,8 @@ Examples:
   dqlite restore app.db localhost:9001 app --force    replace the content, which is saved first
   dqlite restore backups localhost:9001 --all --force
                                                       the newest result of backup --all
+  dqlite restore archive localhost:9001 old --from app --at 10m
+                                                      app as it was ten minutes ago
   dqlite restore app.db app --into data/n1 --address localhost:9001
                                                       the first node of a new cluster";
 
@@ -29,12 +32,12 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Restore {
-    /// A backup, or any SQLite database. With --all, a directory.
+    /// A backup, any SQLite database, or the place of an archive. With --all, a directory.
     file: PathBuf,
     #[command(flatten)]
     common: Common,
     /// Restore all databases of a directory that `dqlite backup --all` has written.
-    #[arg(long, conflicts_with = "into")]
+    #[arg(long, conflicts_with_all = ["into", "at", "from", "output", "key_file"])]
     all: bool,
     /// Replace what the database contains. It is saved to a file first.
     #[arg(long)]
@@ -53,6 +56,8 @@ pub(crate) struct Restore {
     /// The address of that node.
     #[arg(long, value_name = "HOST:PORT", requires = "into", value_parser = node_address)]
     address: Option<String>,
+    #[command(flatten)]
+    point: PointOptions,
 }
 
 impl Restore {
@@ -63,7 +68,17 @@ impl Restore {
             if self.all {
                 return self.restore_all(&config, progress);
             }
-            self.restore_file(&config, &self.file, progress)
+            if !self.point.apply_to(&self.file) {
+                return self.restore_file(&config, &self.file, progress);
+            }
+            if self.point.output.is_some() {
+                self.common.refuse_target("--output writes a file")?;
+            }
+            let source = (self.file.as_path(), config.database.as_str());
+            self.point
+                .restore(source, self.force, progress, |file, progress| {
+                    self.restore_file(&config, file, progress)
+                })
         })
     }
 

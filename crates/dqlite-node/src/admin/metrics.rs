@@ -29,6 +29,7 @@ dqlite_requests_total | counter | /totals/requests | Requests of clients.
 dqlite_group_commits_total | counter | /totals/groups | Commits for writes of several clients.
 dqlite_grouped_writes_total | counter | /totals/grouped_statements | Writes in these commits.
 dqlite_group_commit_writes_max | gauge | /totals/largest_group | Most writes in one commit.
+dqlite_archive_timestamp_seconds | gauge | /archived_s | Until when the archive is complete.
 dqlite_data_dir_bytes | gauge | /disk/data_dir_bytes | Size of the data directory.
 dqlite_data_dir_free_bytes | gauge | /disk/free_bytes | Free space on its disk.
 dqlite_raft_segments | gauge | /disk/segments | Files of the raft log.

@@ -1,0 +1,167 @@
+"""Continuous backups of real clusters to a folder, and restores to a point in time."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sqlite3
+import subprocess
+from contextlib import closing, contextmanager
+from datetime import datetime, timezone
+from pathlib import Path
+
+import pytest
+
+import dqlite
+from dqlite._node.diagnostics import executable
+from dqlite.testing import Cluster
+
+pytestmark = pytest.mark.cluster
+
+TABLE = "CREATE TABLE IF NOT EXISTS t (v PRIMARY KEY)"
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def run(*arguments, status=0):
+    done = subprocess.run([executable(), *arguments], capture_output=True, text=True, check=False)
+    assert status in {None, done.returncode}, done.stderr
+    return done
+
+
+@contextmanager
+def archiver(cluster, *options):
+    """Run `dqlite archive` from its first upload to an orderly stop."""
+    command = [executable(), "archive", ",".join(cluster.addresses), "-o", "archive", *options]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert any("up to date" in line for line in process.stderr)
+            yield process
+            process.terminate()
+            assert "has all commits until" in process.stderr.read()
+            assert process.wait() == 0
+        finally:
+            process.kill()
+
+
+def write(cluster, *statements, database="app"):
+    with dqlite.connect(cluster.url(database)) as conn:
+        for sql in statements:
+            conn.run_transaction(lambda conn, sql=sql: conn.execute(sql))
+
+
+def restored(*options, database="app"):
+    """Return the time of the point and the values of `t`; `None` if the restore fails."""
+    output = ["-o", "out.db", "--force", "--json"]
+    done = run("restore", "archive", database, *output, *options, status=None)
+    if done.returncode != 0:
+        return None, None
+    with closing(sqlite3.connect("out.db")) as file:
+        has_table = file.execute("SELECT 1 FROM sqlite_master").fetchone()
+        values = [row[0] for row in file.execute("SELECT v FROM t")] if has_table else None
+    return json.loads(done.stdout)["time"], values
+
+
+def time_of(until, values, *options):
+    """Wait until the newest point has these values, and return its time."""
+
+    def found():
+        time, newest = restored(*options)
+        return newest == values and time
+
+    return until(found)
+
+
+def test_deleted_rows_come_back_after_a_change_of_leader(own_trio, until):
+    write(own_trio, TABLE, "INSERT OR IGNORE INTO t VALUES (1)")
+    with archiver(own_trio):
+        own_trio.flip_leader()
+        write(own_trio, "INSERT OR IGNORE INTO t VALUES (2)")
+        before = time_of(until, [1, 2])
+        write(own_trio, "DELETE FROM t")
+        time_of(until, [])
+    done = run("restore", "archive", own_trio.url("old"), "--from", "app", "--at", before)
+    assert f"app at {before}" in done.stdout
+    with dqlite.connect(own_trio.url("old")) as conn:
+        assert [row[0] for row in conn.fetch("SELECT v FROM t")] == [1, 2]
+    run("restore", "archive", own_trio.url("app"), "--at", before, status=5)
+    early = run("restore", "archive", "app", "-o", "x.db", "--at", "2001-01-01T00:00:00Z", status=1)
+    assert "begins later" in early.stderr
+    report = json.loads(run("archive", "verify", "archive", "--json").stdout)
+    assert [database["name"] for database in report["databases"]] == ["app"]
+    assert (report["damage"], report["restored_databases"]) == ([], 1)
+
+
+def test_nodes_archive_with_a_key_until_they_stop(tmp_path, until):
+    run("secret", "new", "key")
+    key = ["--key-file", "key"]
+    with Cluster(tmp_path / "cluster", archive="archive", archive_key_file="key") as cluster:
+        write(cluster, TABLE, "REPLACE INTO t VALUES ('confidential')")
+        before = time_of(until, ["confidential"], *key)
+        cluster.flip_leader()
+        write(cluster, "UPDATE t SET v = 'later'")
+        time_of(until, ["later"], *key)
+        until(lambda: cluster.wait_for_leader().status()["archived_s"])
+    assert restored("--at", before, *key) == (before, ["confidential"])
+    files = [path for path in Path("archive").rglob("*") if path.is_file()]
+    assert files
+    assert not any(b"confidential" in path.read_bytes() for path in files)
+    assert "is encrypted" in run("archive", "list", "archive", status=64).stderr
+    run("archive", "verify", "archive", *key)
+
+
+def test_a_stop_stores_the_last_commit_and_damage_is_reported(tmp_path):
+    with Cluster(tmp_path / "one", size=1) as one, Cluster(tmp_path / "other", size=1) as other:
+        with archiver(one):
+            write(one, "CREATE TABLE t (v)", "INSERT INTO t VALUES (1)")
+        assert restored()[1] == [1]
+        refused = run("archive", other.addresses[0], "-o", "archive", status=64)
+        assert "choose another place" in refused.stderr
+    newest = max(Path("archive/recent").iterdir())
+    newest.write_bytes(newest.read_bytes()[:-1])
+    assert f"{newest.name} is corrupt" in run("archive", "verify", "archive", status=2).stderr
+    run("restore", "archive", "app", "-o", "new.db", status=2)
+    assert not Path("new.db").exists()
+
+
+@pytest.mark.slow
+def test_time_without_an_archiver_is_a_gap(tmp_path, until):
+    with Cluster(tmp_path / "cluster", size=1) as cluster:
+        write(cluster, "CREATE TABLE t (v)")
+        with archiver(cluster) as process:
+            process.send_signal(signal.SIGSTOP)
+            write(cluster, "INSERT INTO t VALUES (1)")
+            stopped = datetime.now(timezone.utc)
+            until(lambda: (datetime.now(timezone.utc) - stopped).seconds >= 1)
+            within = datetime.now(timezone.utc).isoformat()
+            until(lambda: (datetime.now(timezone.utc) - stopped).seconds >= 3)
+            process.send_signal(signal.SIGCONT)
+    assert json.loads(run("archive", "list", "archive", "--json").stdout)["gaps"]
+    assert "gap" in run("restore", "archive", "app", "-o", "x.db", "--at", within, status=1).stderr
+
+
+def test_a_dropped_database_comes_back(tmp_path, until):
+    with Cluster(tmp_path / "cluster", size=1) as cluster, archiver(cluster):
+        write(cluster, "CREATE TABLE t (v)", "INSERT INTO t VALUES (1)")
+        before = time_of(until, [1])
+        run("drop", cluster.url("app"), "--force")
+    assert "no database app" in run("restore", "archive", "app", "-o", "x.db", status=1).stderr
+    assert restored("--at", before) == (before, [1])
+
+
+def test_an_archiver_needs_administration_rights(addresses):
+    (address,) = addresses(1)
+    run("tls", "init", "tls", "--node", address, "--name", "node.ops")
+    files = {
+        "tls_ca": "tls/ca.pem",
+        "tls_cert": "tls/127.0.0.1.pem",
+        "tls_key": "tls/127.0.0.1.key",
+    }
+    with dqlite.Node(address, "data", tls_admin=["*.ops"], **files):
+        client = ["--ca", "tls/ca.pem", "--cert", "tls/client.pem", "--key", "tls/client.key"]
+        refused = run("archive", address, "-o", "archive", *client, status=64)
+    assert "administration rights" in refused.stderr
+    assert not Path("archive").exists()
