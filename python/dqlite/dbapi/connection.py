@@ -72,7 +72,9 @@ class Connection(ErrorAttributes, connection.Connection):
         place, mode = Place(name, table, column, row), "readonly" if readonly else "writable"
         return Blob(self.value_of, lambda: self.closed, place, mode)
 
-    def getlimit(self, category: int, /) -> int:  # pyright: ignore[reportIncompatibleMethodOverride] - the base refuses it
+    def getlimit(  # pyright: ignore[reportIncompatibleMethodOverride] - the base refuses it
+        self, category: int, /
+    ) -> int:
         """Return a limit of the server, such as ``sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER``."""
         options = self.value_of(
             "SELECT group_concat(compile_options, ' ') FROM pragma_compile_options"

@@ -48,7 +48,7 @@ fn scalar_functions_give_known_results() {
         ("md5('abc')", "'900150983cd24fb0d6963f7d28e17f72'"),
         ("substr(sha1(x'616263'), 1, 8)", "'a9993e36'"),
         ("substr(sha224('abc'), 1, 8)", "'23097d22'"),
-        ("substr(sha256('abc'), 1, 8)", "'ba7816bf'"),
+        ("substr(sha256(''), 1, 8)", "'e3b0c442'"),
         ("substr(sha384('abc'), 1, 8)", "'cb00753f'"),
         ("substr(sha512('abc'), 1, 8)", "'ddaf35a1'"),
         ("lpad('ä', 4, 'öx') || rpad('abc', 2, '-')", "'öxöäab'"),
