@@ -11,9 +11,11 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use self::feed::Feed;
+use crate::config::runtime::RuntimeOptions;
 use crate::config::{Complaint, ExtraConfig};
 use crate::error::HostError;
-use crate::node_context::NodeContext;
+use crate::node_state::NodeState;
+use crate::replica::Replica;
 
 /// An operator may mend the place while the node runs.
 const WRONG_PLACE_PAUSE: Duration = Duration::from_secs(30);
@@ -41,10 +43,14 @@ pub(crate) fn open(extra: &ExtraConfig) -> Result<Option<Archive>, HostError> {
 
 impl Archiving {
     /// Returns `None` without the option, and after a warning.
-    pub(crate) fn start(node: &NodeContext) -> Option<Self> {
-        let state = Arc::clone(&node.state);
+    pub(crate) fn start(
+        options: &RuntimeOptions,
+        replica: &Arc<Replica>,
+        state: &Arc<NodeState>,
+    ) -> Option<Self> {
+        let state = Arc::clone(state);
         let warn = move |text: String| state.warn("archive", format!("archive: {text}"));
-        let (archive, keep) = node.live.get(|_, extra| (open(extra), extra.archive_keep));
+        let (archive, keep) = options.get(|_, extra| (open(extra), extra.archive_keep));
         let archive = archive.map_err(|error| warn(error.to_string())).ok()??;
         let (place, report) = (archive.to_string(), warn.clone());
         let on_event = move |event| match event {
@@ -57,7 +63,7 @@ impl Archiving {
             Duration::from_secs_f64(keep),
             on_event,
         ));
-        let mut feed = Feed::new(Arc::clone(&node.replica), &Handle::current());
+        let mut feed = Feed::new(Arc::clone(replica), &Handle::current());
         let ((end, ended), own, report) = (oneshot::channel(), Arc::clone(&archiver), warn.clone());
         let run = move || loop {
             match own.run(&mut feed) {

@@ -83,7 +83,7 @@ impl<'a> RunningNode<'a> {
             admin.observe(Arc::clone(&node));
         }
         Self {
-            archiving: Archiving::start(&node),
+            archiving: Archiving::start(&node.live, &node.replica, &node.state),
             node,
             handler,
             server,
