@@ -37,7 +37,7 @@ unexport MAKEFLAGS MFLAGS
 
 .PHONY: help
 help: ## list the verbs
-	grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
+	grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 17
 
 .PHONY: build
 build: $(INSTALLED) ## the executable and the Python package, in .venv; PROFILE=release optimizes them
