@@ -85,7 +85,7 @@ impl CopyDatabase {
         let config = config_of_named_database(&self.cluster, words)?;
         let name = &config.database;
         let copied = Admin::new(&config).copy_database(name, copy, if_exists(self.force));
-        copied.map_err(|error| explain_copy(error, copy))?;
+        copied.map_err(|error| explain_copy(error, name, copy))?;
         report(&format!("{name} is copied to {copy}"))
     }
 }
@@ -112,14 +112,15 @@ pub(crate) const fn if_exists(is_forced: bool) -> IfExists {
     }
 }
 
-/// Names the option that overrides the refusal of a copy.
-pub(crate) fn explain_copy(error: dqlite_client::Error, copy: &str) -> anyhow::Error {
-    if error.code() != Some(Code::CONSTRAINT) {
-        return error.into();
+/// Says which of the two databases stops a copy.
+pub(crate) fn explain_copy(error: dqlite_client::Error, source: &str, copy: &str) -> anyhow::Error {
+    match error.code() {
+        Some(Code::CANTOPEN) => no_such_database(source),
+        Some(Code::CONSTRAINT) => ExitStatus::Unsafe.error(format!(
+            "the database {copy} is not empty. Nothing was changed; --force replaces it"
+        )),
+        _ => error.into(),
     }
-    ExitStatus::Unsafe.error(format!(
-        "the database {copy} is not empty. Nothing was changed; --force replaces it"
-    ))
 }
 
 pub(crate) fn no_such_database(name: &str) -> anyhow::Error {

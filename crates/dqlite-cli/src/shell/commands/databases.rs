@@ -47,7 +47,7 @@ pub(super) fn copy(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     copied.map_err(|error| {
         error
             .downcast()
-            .map_or_else(|error| error, |error| explain_copy(error, to))
+            .map_or_else(|error| error, |error| explain_copy(error, from, to))
     })?;
     Ok(Flow::Continue)
 }
