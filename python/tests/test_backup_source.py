@@ -104,5 +104,8 @@ def test_metric_has_the_time_of_the_last_complete_backup(tmp_path, until):
         before = int(time.time())
         transfer.backup(f"{address}/app", tmp_path / "c.db")
         found = until(times)
+    with dqlite.Node(address, tmp_path / "node", admin_address=admin) as restarted:
+        restarted.wait_ready()
+        assert until(times) == found
     assert list(found) == ["app"]
     assert before <= float(found["app"]) <= time.time()

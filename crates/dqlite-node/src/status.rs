@@ -119,8 +119,8 @@ fn raft(replica: &Replica) -> Value {
 pub(crate) fn databases(replica: &Replica) -> Value {
     let describe = |(name, bytes): (String, u64)| {
         let mut database = json!({ "name": name, "size_bytes": bytes });
-        if let Some(time) = replica.backups.lock().get(&name) {
-            database["last_backup_s"] = (*time).into();
+        if let Some(time) = replica.backups.time_of(&name) {
+            database["last_backup_s"] = time.into();
         }
         database
     };

@@ -10,13 +10,13 @@ mod dialer;
 mod download_progress;
 mod environment;
 pub(crate) mod freshness;
+mod last_backups;
 mod log_limit;
 pub(crate) mod machine;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod thread_activity;
 pub(crate) mod traffic;
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
@@ -91,8 +91,7 @@ pub(crate) struct Replica {
     pub(crate) first_stream: FirstStream,
     /// The last member that this node has removed, if that member was running.
     pub(crate) retired: Mutex<Option<u64>>,
-    /// When a backup of each database was last reported, in seconds since 1970.
-    pub(crate) backups: Mutex<HashMap<String, u64>>,
+    pub(crate) backups: last_backups::LastBackups,
     /// Until when an archiver has reported to have all commits, in milliseconds since 1970.
     pub(crate) archived_ms: AtomicU64,
     /// The option `voters`.
@@ -145,7 +144,7 @@ impl Replica {
             affiliation: Arc::new(Affiliation::new(cluster)),
             first_stream: FirstStream::new(false),
             retired: Mutex::default(),
-            backups: Mutex::default(),
+            backups: last_backups::LastBackups::read(&raft_config.directory),
             archived_ms: AtomicU64::new(0),
             wanted_voters: config.voters,
         };

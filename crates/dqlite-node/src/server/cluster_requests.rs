@@ -189,7 +189,7 @@ impl Client<'_> {
             AnyRequest::BackedUp { name } => {
                 if replica.store.state(name).is_some() {
                     let now = crate::time::unix_ms() / 1000;
-                    replica.backups.lock().insert(name.to_owned(), now);
+                    replica.backups.record(name, now);
                 }
                 return Response::Empty;
             }

@@ -102,7 +102,7 @@ struct Leader<'a> {
 impl Leader<'_> {
     fn drop_database(&self, name: &str) -> Result<Response, Stop> {
         self.target(name)?.drop_database()?;
-        self.replica.backups.lock().remove(name);
+        self.replica.backups.forget(name);
         tracing::info!("the database {name:?} was dropped");
         Ok(Response::Empty)
     }

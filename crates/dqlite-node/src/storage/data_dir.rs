@@ -4,6 +4,7 @@
 //! info.yaml     identity of the node, in the format of go-dqlite; written last on a first start
 //! cluster.yaml  last known members, in the format of go-dqlite
 //! cluster-id    the id of the cluster, once the node knows it
+//! last-backups  when each database was last backed up, for the metrics
 //! join          exists until the cluster has added the node
 //! forming       exists while the first start of raft is unfinished
 //! left          exists after this node has left or was removed
