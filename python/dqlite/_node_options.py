@@ -173,6 +173,9 @@ class NodeOptions(TypedDict, total=False):
         How far back a restore from `archive` must be able to go.
     archive_key_file: path
         A file from `dqlite secret new`, with which `archive` is encrypted.
+    extensions: list of paths
+        SQLite extensions, as shared libraries, that every connection loads. They run with the
+        rights of the node. All nodes need the same ones.
     engine: path
         Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
@@ -247,6 +250,7 @@ class NodeOptions(TypedDict, total=False):
     archive: Path | None
     archive_keep: float | None
     archive_key_file: Path | None
+    extensions: Sequence[Path] | None
     engine: Path | None
     executable: Path | None
     start_timeout: float | None

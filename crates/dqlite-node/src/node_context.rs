@@ -86,6 +86,7 @@ impl NodeContext {
             report: Report {
                 cluster: self.replica.affiliation.cluster(),
                 members: self.replica.members(),
+                extensions: dqlite_store::extension_names(),
                 ..Report::default()
             },
             log: Log {

@@ -48,6 +48,7 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 3] = [
             "since_s",
             "refusal",
             "role",
+            "extensions",
         ],
     ),
     ("disk", &["state", "ready", "free_bytes"]),
@@ -68,6 +69,7 @@ pub(crate) fn document(
     all["node"]["cluster_id"] = cluster.map(|id| id.to_string()).into();
     let standing = replica.map(|replica| replica.affiliation.standing());
     all["node"]["refusal"] = standing.as_ref().and_then(Standing::refusal).into();
+    all["node"]["extensions"] = dqlite_store::extension_names().into();
     all.insert("tls".to_owned(), security.described());
     all.insert("exposed".to_owned(), security.is_exposed().into());
     all.insert("process".to_owned(), process(replica));

@@ -50,6 +50,10 @@ impl Connection {
         // These pragmas load the schema. They run while the file is still empty.
         let mut sqlite = vfs::open(name)?;
         sqlite.execute_batch(SETTINGS)?;
+        if vfs::extensions::are_loaded() {
+            // SQLite's default, which they expect: sqlite-vec walks a blob of 1.5 MiB per insert.
+            sqlite.execute_batch("PRAGMA cache_size = -2000")?;
+        }
         sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
         sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         sqlite.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_LENGTH_BYTES)?;

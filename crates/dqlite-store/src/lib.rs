@@ -58,6 +58,7 @@ pub use crate::store::{Settings, Statistics, Store};
 pub use crate::temp_directory::set_fallback_temp_directory;
 pub use crate::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::upload::Upload;
+pub use crate::vfs::extensions::{extension_names, load_extensions};
 pub use crate::view::Ending;
 
 /// The version of the linked SQLite, such as `3.53.4`.

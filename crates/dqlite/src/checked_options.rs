@@ -46,7 +46,7 @@ impl CheckedOptions {
         let mut complaints = check(&options, &[NodeConfig::OPTIONS, SupervisorOptions::OPTIONS]);
         let is_path = |value_type| matches!(value_type, ValueType::Path | ValueType::PathOrBool);
         for option in all().filter(|option| is_path(option.value_type)) {
-            make_absolute(&mut options, option.name);
+            options.entry(option.name).and_modify(make_absolute);
         }
         if let Some(data_dir) = options.get("data_dir")
             && data_dir
@@ -229,9 +229,11 @@ fn percent_encode(value: &str) -> String {
 }
 
 /// Makes a path absolute, so that it stays valid when the application changes its directory.
-fn make_absolute(options: &mut Options, name: &str) {
-    let Some(Value::String(path)) = options.get_mut(name) else {
-        return;
+fn make_absolute(value: &mut Value) {
+    let path = match value {
+        Value::String(path) => path,
+        Value::Array(paths) => return paths.iter_mut().for_each(make_absolute),
+        _ => return,
     };
     // `archive` may be a URL.
     if !path.contains("://")

@@ -44,7 +44,7 @@ impl FromArgMatches for OptionFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
         let given = flags().filter_map(|option| {
             let text: &String = matches.get_one(option.name)?;
-            Some((option.name.to_owned(), value(option.value_type, text)))
+            Some((option.name.to_owned(), value(option, text)))
         });
         Ok(Self(given.collect()))
     }
@@ -56,12 +56,12 @@ impl FromArgMatches for OptionFlags {
 }
 
 /// Reads a value. One that has another type stays text, and the check of the options explains it.
-fn value(kind: ValueType, text: &str) -> Value {
+fn value(option: &OptionSpec, text: &str) -> Value {
     let parse = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| text.into());
-    match kind {
-        ValueType::AddressList | ValueType::NamePatterns => {
-            text.split(',').map(str::trim).collect()
-        }
+    let list = || text.split(',').map(str::trim).collect();
+    match option.value_type {
+        ValueType::AddressList | ValueType::NamePatterns => list(),
+        ValueType::Path if option.is_path_list() => list(),
         ValueType::Keepalive | ValueType::RestartLimit => parse(&format!("[{text}]")),
         ValueType::PathOrBool if !matches!(text, "true" | "false") => text.into(),
         ValueType::Address

@@ -26,7 +26,7 @@ pub fn markdown_row(option: &OptionSpec) -> String {
     format!(
         "| `{}` | {} | {} | {} | {} |",
         option.name,
-        option.value_type,
+        type_text(option),
         default_cell(option),
         if option.changes_at_runtime { "yes" } else { "" },
         option.description,
@@ -69,13 +69,21 @@ fn help_of(options: impl Iterator<Item = &'static OptionSpec>, indent: &str) -> 
         let _ = writeln!(
             help,
             "{indent}{}: {}{default}",
-            option.name, option.value_type
+            option.name,
+            type_text(option)
         );
         for line in wrap(option.description, HELP_COLUMNS - indent.len() - 4) {
             let _ = writeln!(help, "{indent}    {line}");
         }
     }
     help
+}
+
+fn type_text(option: &OptionSpec) -> String {
+    if option.is_path_list() {
+        return "list of paths".to_owned();
+    }
+    option.value_type.to_string()
 }
 
 fn default_cell(option: &OptionSpec) -> String {
@@ -111,6 +119,7 @@ fn python_type(option: &OptionSpec) -> String {
             "str"
         }
         ValueType::AddressList | ValueType::NamePatterns => "Sequence[str]",
+        ValueType::Path if option.is_path_list() => "Sequence[Path]",
         ValueType::Path => "Path",
         ValueType::PathOrBool => "Path | bool",
         ValueType::UnsignedId { .. }

@@ -60,9 +60,20 @@ impl OptionSpec {
         self.default() == ""
     }
 
+    /// Returns true if the value is a list of paths. Programs match [`ValueType`] exhaustively, so
+    /// it has no variant for that.
+    pub fn is_path_list(&self) -> bool {
+        self.value_type == ValueType::Path && self.default().is_array()
+    }
+
     /// Checks a value, and says what is wrong with it.
     pub fn check(&self, value: &Value) -> Result<(), String> {
-        self.value_type.check(value)?;
+        if self.is_path_list() {
+            let paths = value.as_array().ok_or("must be a list of paths")?;
+            paths.iter().try_for_each(|it| self.value_type.check(it))?;
+        } else {
+            self.value_type.check(value)?;
+        }
         (self.parse)(value)
     }
 }

@@ -256,6 +256,9 @@ options! {
         archive_keep: f64 = 604_800.0, Seconds(60.0, 1e9);
         /// A file from `dqlite secret new`, with which `archive` is encrypted.
         archive_key_file: Option<PathBuf> = None, Path;
+        /// SQLite extensions, as shared libraries, that every connection loads. They run with the
+        /// rights of the node. All nodes need the same ones.
+        extensions: Vec<PathBuf> = Vec::new(), Path;
     }
 }
 

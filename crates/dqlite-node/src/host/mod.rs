@@ -16,9 +16,11 @@ mod recovery;
 mod running_node;
 pub(crate) mod stop;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlite_control::options::Complaint;
 use dqlite_control::{FromNode, State};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -62,6 +64,7 @@ pub async fn run(
 ) -> Result<Bye, HostError> {
     let security = Security::load(&config)?;
     crate::archive::open(&extra)?;
+    load_extensions(&extra.extensions)?;
     let state = Arc::new(NodeState::new(events, &config.address, process.started));
     let handler = CommandHandler::new(&state, &security, &config, &extra);
     let (dir, plan) = open(&config).await?;
@@ -100,6 +103,14 @@ pub async fn run(
         commands,
     )
     .await
+}
+
+fn load_extensions(paths: &[PathBuf]) -> Result<(), HostError> {
+    dqlite_store::load_extensions(paths).map_err(|(index, error)| {
+        let path = paths[index].to_string_lossy().into();
+        let reason = format!("cannot be loaded: {error}");
+        HostError::Config(vec![Complaint::new("extensions", &path, reason)])
+    })
 }
 
 /// Runs the replica until the node stops. If its data turns out to be lost, runs one with a new id.

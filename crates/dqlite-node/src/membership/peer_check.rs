@@ -116,6 +116,7 @@ impl PeerCheck<'_> {
     /// Warns of each finding once.
     fn warn(&mut self, own: &Own, comparison: &Comparison, stuck: Option<&str>) {
         let mut warnings: BTreeSet<_> = self.misdirected(own).collect();
+        warnings.extend(self.other_extensions(own));
         warnings.extend(stuck.map(|why| ("old_copy", why.to_owned())));
         match &comparison.standing {
             Standing::OldCopy(why) => warnings.extend([("old_copy", why.clone())]),
@@ -129,6 +130,27 @@ impl PeerCheck<'_> {
             self.node.state.warn(code, text.clone());
         }
         self.warned = warnings;
+    }
+
+    /// The members on which a statement that needs an extension would have another result.
+    fn other_extensions(&self, own: &Own) -> impl Iterator<Item = (&'static str, String)> {
+        let ours = &own.report.extensions;
+        let differs = move |(address, report): &(&String, &Report)| {
+            own.report.member_at(address).is_some() && report.extensions != *ours
+        };
+        self.reports
+            .iter()
+            .filter(differs)
+            .map(move |(address, report)| {
+                let text = format!(
+                    "the member {address} has the extensions [{}], and this node has [{}]; a \
+                 statement fails on a node that lacks one that it needs: give all nodes the same \
+                 option `extensions`",
+                    report.extensions.join(", "),
+                    ours.join(", ")
+                );
+                ("other_extensions", text)
+            })
     }
 
     /// The members at whose address another node answers.

@@ -204,6 +204,7 @@ mod tests {
             role: Role::Voter,
         };
         Report {
+            extensions: Vec::new(),
             node: Some(node(id)),
             cluster: ClusterId::from_number(cluster),
             leader: voters.first().copied().map(node),

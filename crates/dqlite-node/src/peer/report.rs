@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dqlite_proto::NodeInfo;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::client::{PeerClient, PeerError};
@@ -18,6 +19,8 @@ pub(crate) struct Report {
     pub(crate) leader: Option<(u64, String)>,
     pub(crate) members: Vec<NodeInfo>,
     pub(crate) log: Option<Log>,
+    /// The names of its SQLite extensions, sorted. Nodes that do not tell have none.
+    pub(crate) extensions: Vec<String>,
 }
 
 /// The progress of a node's raft.
@@ -40,6 +43,7 @@ impl Report {
             leader: peer.leader().await?,
             members: peer.members().await?,
             log: Log::of(&status["raft"]),
+            extensions: Vec::deserialize(&status["node"]["extensions"]).unwrap_or_default(),
         })
     }
 

@@ -6,6 +6,7 @@
 #![expect(unsafe_code, reason = "SQLite calls a file system through C")]
 
 mod declared_types;
+pub(crate) mod extensions;
 mod file;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -38,6 +39,7 @@ pub(crate) fn open(name: &str) -> rusqlite::Result<Connection> {
         | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
     let connection = Connection::open_with_flags_and_vfs(format!("{PREFIX}{name}"), flags, NAME)?;
     declared_types::add(&connection)?;
+    extensions::add_to(&connection)?;
     Ok(connection)
 }
 

@@ -118,6 +118,12 @@ impl NodeBuilder {
         self.tls_cert(cert).tls_key(key).tls_ca(ca)
     }
 
+    #[doc = describe_node_option!(extensions)]
+    pub fn extensions(self, paths: impl IntoIterator<Item: AsRef<Path>>) -> Self {
+        let paths = paths.into_iter().map(super::path_value);
+        self.option("extensions", paths.collect::<Value>())
+    }
+
     #[doc = describe_node_option!(tls_admin)]
     pub fn tls_admin<T: Into<String>>(self, names: impl IntoIterator<Item = T>) -> Self {
         self.list("tls_admin", names)
@@ -225,6 +231,7 @@ mod tests {
             .local_reads(true)
             .keepalive(SECOND, SECOND, 1)
             .user_timeout(SECOND)
+            .extensions(["/vec0"])
             .engine("/e")
             .executable("/x")
             .env("A", "1")

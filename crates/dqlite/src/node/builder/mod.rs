@@ -95,11 +95,15 @@ impl NodeBuilder {
         Ok(node)
     }
 
-    /// Sets a path. The messages to the node are UTF-8, so `build` must reject any other path: it
-    /// is stored as a list of bytes, which is not valid.
     fn path(self, name: &str, path: impl AsRef<Path>) -> Self {
-        let path = path.as_ref();
-        let bytes = || path.as_os_str().as_bytes().into();
-        self.option(name, path.to_str().map_or_else(bytes, Value::from))
+        self.option(name, path_value(path))
     }
+}
+
+/// The messages to the node are UTF-8, so `build` must reject any other path: it is stored as a
+/// list of bytes, which is not valid.
+fn path_value(path: impl AsRef<Path>) -> Value {
+    let path = path.as_ref();
+    let bytes = || path.as_os_str().as_bytes().into();
+    path.to_str().map_or_else(bytes, Value::from)
 }
