@@ -12,6 +12,7 @@ import pytest
 import dqlite
 import dqlite.aio
 import dqlite.dbapi
+import dqlite.transfer
 
 COUNT = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c {}) "
 ENDLESS = COUNT.format("") + "SELECT sum(same(n)) FROM c"
@@ -235,6 +236,24 @@ def test_other_servers_refuse_functions_and_nul(relay, database):
             with pytest.raises(dqlite.DataError, match="NUL"):
                 conn.executemany(sql, [("a",)] * 300 + [("a\0b",), ("c",)])
         assert conn.fetchval("SELECT count(*) FROM t") == 0
+
+
+def test_backup_and_restore_keep_indexes_that_need_functions(url, tmp_path):
+    def connect(to):
+        conn = dqlite.connect(to)
+        conn.create_function("same", 1, same, deterministic=True)
+        conn.create_collation("backwards", backwards)
+        return conn
+
+    with connect(url) as conn:
+        conn.execute("CREATE TABLE t (a CHECK (same(a) > ''))")
+        conn.execute("CREATE INDEX own ON t (a COLLATE backwards, same(a))")
+        conn.execute("INSERT INTO t VALUES ('a'), ('c'), ('b')")
+    dqlite.transfer.backup(url, tmp_path / "copy.db")
+    dqlite.transfer.restore(tmp_path / "copy.db", url + "_restored")
+    with connect(url + "_restored") as conn:
+        assert conn.fetchval("SELECT group_concat(a) FROM t INDEXED BY own") == "c,b,a"
+        assert conn.fetchval("PRAGMA integrity_check") == "ok"
 
 
 def test_pools_and_other_levels_have_the_functions(url):

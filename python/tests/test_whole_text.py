@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import sqlite3
 
 import pytest
 
@@ -42,6 +43,18 @@ def test_other_clients_get_text_up_to_nul(server, database):
 def test_export_of_a_query_keeps_nul(url, tmp_path):
     dqlite.transfer.export(url, tmp_path / "out.csv", query="SELECT 'a' || char(0) || 'b' AS v")
     assert b"a\0b" in (tmp_path / "out.csv").read_bytes()
+
+
+def test_column_name_that_is_not_utf8_fails_only_its_statement(conn, url, tmp_path):
+    with contextlib.closing(sqlite3.connect(tmp_path / "old.db")) as old:
+        old.executescript("CREATE TABLE t (id, cafX); INSERT INTO t VALUES (1, 2)")
+    file = (tmp_path / "old.db").read_bytes().replace(b"cafX", b"caf\xe9")
+    (tmp_path / "old.db").write_bytes(file)
+    dqlite.transfer.restore(tmp_path / "old.db", url)
+    with pytest.raises(dqlite.OperationalError, match="column 2 is not UTF-8"):
+        conn.fetch("SELECT * FROM t")
+    assert conn.fetchval("WITH v (a, b) AS (SELECT * FROM t) SELECT +b FROM v") == 2
+    assert conn.session_number == 1
 
 
 async def test_text_factory_gets_text_that_is_not_utf8(url):

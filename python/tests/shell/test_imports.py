@@ -109,12 +109,13 @@ def test_file_stays_locked_while_it_is_copied(url, sql, tmp_path):
     assert (len(refusals), sql("SELECT * FROM t")) == (1, [(1,)])
 
 
-def test_restore_checks_the_schema_before_it_replaces_anything(run, url, sql, tmp_path):
+def test_import_checks_the_schema_before_it_changes_anything(run, url, sql, tmp_path):
     sql("CREATE TABLE orders (id)")
     with closing(sqlite3.connect(tmp_path / "other.db")) as other:
         other.create_function("own", 1, abs, deterministic=True)
         other.executescript("CREATE TABLE t (v); CREATE INDEX by_own ON t (own(v))")
-    done = run("restore", "other.db", url, "--force")
+    # Rows cannot be copied without the function; the pages of a whole database can.
+    done = run("import", "other.db", url)
     assert "cannot create by_own: no such function: own" in done.stderr
     assert sql("SELECT name FROM sqlite_master") == [("orders",)]
 

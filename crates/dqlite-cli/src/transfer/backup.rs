@@ -18,7 +18,7 @@ use super::failure::{Failure, Result};
 use super::fresh::Mark;
 use super::partial::{self, PartialDirectory};
 use super::progress::{Progress, Unit, size};
-use super::source::check_integrity;
+use super::source::check_as_far_as_possible;
 use crate::cli::exit_status::ExitStatus;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -263,7 +263,7 @@ fn leader(config: &Config) -> dqlite_client::Result<Address> {
 /// Runs SQLite's own check. A copy that fails it is kept beside `path`.
 fn check(copy: &LocalCopy, path: Option<&Path>, progress: &mut Progress) -> Result<()> {
     progress.begin("checking", Unit::Bytes, 0, 0);
-    let finding = match check_integrity(&Database::open(copy.path())?, "integrity_check") {
+    let finding = match check_as_far_as_possible(&Database::open(copy.path())?, progress) {
         Err(failure) if failure.status == ExitStatus::Damaged => failure.message,
         checked => return checked,
     };

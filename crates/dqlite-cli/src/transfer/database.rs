@@ -57,6 +57,29 @@ impl Database {
         written.map(drop)
     }
 
+    /// Runs `work` with a stand-in for each unknown collation of an index. Its order is wrong.
+    pub(super) fn with_any_collation<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
+        let mut list = self.prepare(
+            "SELECT DISTINCT coll FROM sqlite_schema AS t, pragma_index_list(t.name) AS i, \
+             pragma_index_xinfo(i.name) WHERE t.type = 'table' AND coll IS NOT NULL",
+        )?;
+        let names = list.query_map([], |row| row.get::<_, String>(0))?;
+        let mut unknown = names.collect::<Result<Vec<_>>>()?;
+        unknown.retain(|name| {
+            let name = super::schema::quoted(name);
+            let comparison = format!("SELECT '' < '' COLLATE {name}");
+            self.prepare(&comparison).is_err()
+        });
+        for name in &unknown {
+            self.0.create_collation(name.as_str(), str::cmp)?;
+        }
+        let result = work();
+        for name in &unknown {
+            self.0.remove_collation(name.as_str())?;
+        }
+        Ok(result)
+    }
+
     /// Returns true if no transaction is open.
     pub(super) fn is_autocommit(&self) -> bool {
         self.0.is_autocommit()

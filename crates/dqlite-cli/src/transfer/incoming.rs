@@ -88,7 +88,12 @@ pub(super) fn copy_file(
     let begun = Instant::now();
     let input = Input::open(file, progress)?;
     let (source, loaded) = open(config, &input, text, progress)?;
-    let checked = rehearse(&source.database).and_then(|()| match options.existing {
+    let rehearsed = match rehearse(&source.database) {
+        // A copy of pages needs no function, collation or module.
+        Err(error) if super::source::lacks_definition(&error) => Ok(()),
+        rehearsed => rehearsed,
+    };
+    let checked = rehearsed.and_then(|()| match options.existing {
         Existing::Replace => source.require_integrity(),
         Existing::Keep | Existing::Refuse => Ok(()),
     });
@@ -178,6 +183,7 @@ impl Incoming<'_> {
     }
 
     fn copy_rows(&self, progress: &mut Progress) -> Result<Copied> {
+        rehearse(&self.source.database).map_err(|error| unchanged(error, self.input))?;
         let schema = Schema::read(&mut &self.source.database, None)?;
         let complete = schema.require_all_rows();
         complete.map_err(|error| unchanged(error.into(), self.input))?;

@@ -203,7 +203,9 @@ pub(super) fn table(source: &mut impl Reader, name: &str, sql: String) -> Result
             documents(source, &index)?
         }
         Some("rtree" | "rtree_i32") => (" ORDER BY 1".to_owned(), Content::Rows),
-        Some(_) => (String::new(), Content::None),
+        Some("dbstat" | "fts3tokenize" | "fts4aux" | "fts5vocab") => (String::new(), Content::None),
+        // The table of an extension may store rows.
+        Some(_) => (String::new(), Content::Rows),
     };
     Ok(Table {
         name: name.to_owned(),

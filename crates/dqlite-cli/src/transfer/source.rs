@@ -62,6 +62,39 @@ pub(super) fn check_integrity(mut database: &Database, pragma: &str) -> Result<(
     Err(Failure::bad_data(findings.join("; ")).of_check())
 }
 
+/// Runs the full check. If the schema needs a function or a collation of the application, only the
+/// structure can be checked, and a note says so.
+pub(super) fn check_as_far_as_possible(database: &Database, progress: &mut Progress) -> Result<()> {
+    let lack = match check_integrity(database, "integrity_check") {
+        Err(failure) if lacks_definition(&failure) => failure.message,
+        checked => return checked,
+    };
+    database.execute("PRAGMA ignore_check_constraints = ON")?;
+    let checked = check_structure(database);
+    database.execute("PRAGMA ignore_check_constraints = OFF")?;
+    checked?;
+    progress.note(&format!(
+        "only the structure is checked, not indexes and constraints: {lack}"
+    ));
+    Ok(())
+}
+
+/// Returns true if SQLite lacks what only a client or an extension of the nodes defines.
+pub(super) fn lacks_definition(failure: &Failure) -> bool {
+    let texts = [
+        "no such collation",
+        "unknown function",
+        "no such function",
+        "no such module",
+    ];
+    failure.status != ExitStatus::Damaged && texts.iter().any(|it| failure.message.contains(it))
+}
+
+/// The quick check compares no keys, but it opens each index with its collations.
+fn check_structure(database: &Database) -> Result<()> {
+    database.with_any_collation(|| check_integrity(database, "quick_check"))?
+}
+
 impl Source {
     /// Opens and checks a database file, or a compressed one.
     pub(super) fn open(input: &Input, progress: &mut Progress) -> Result<Self> {
@@ -107,7 +140,8 @@ impl Source {
         let (checked, sha256) = thread::scope(|scope| {
             let hash =
                 scope.spawn(|| digest::of(&mut file, &mut Progress::new(ProgressMode::None)));
-            let checked = snapshot.and_then(|database| Ok((state_of(&database)?, database)));
+            let checked =
+                snapshot.and_then(|database| Ok((state_of(&database, progress)?, database)));
             (checked, hash.join())
         });
         let mut id = sha256.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
@@ -165,8 +199,8 @@ fn snapshot(path: &Path) -> Result<Database> {
     Ok(database)
 }
 
-fn state_of(database: &Database) -> Result<State> {
-    let Err(finding) = check_integrity(database, "integrity_check") else {
+fn state_of(database: &Database, progress: &mut Progress) -> Result<State> {
+    let Err(finding) = check_as_far_as_possible(database, progress) else {
         return Ok(State::Sound);
     };
     // This check leaves out only the comparison of indexes with their tables.
