@@ -47,8 +47,8 @@ def test_export_of_a_query_keeps_nul(url, tmp_path):
 
 def test_column_name_that_is_not_utf8_fails_only_its_statement(conn, url, tmp_path):
     with contextlib.closing(sqlite3.connect(tmp_path / "old.db")) as old:
-        old.executescript("CREATE TABLE t (id, cafX); INSERT INTO t VALUES (1, 2)")
-    file = (tmp_path / "old.db").read_bytes().replace(b"cafX", b"caf\xe9")
+        old.executescript("CREATE TABLE t (id, nameX); INSERT INTO t VALUES (1, 2)")
+    file = (tmp_path / "old.db").read_bytes().replace(b"nameX", b"name\xe9")
     (tmp_path / "old.db").write_bytes(file)
     dqlite.transfer.restore(tmp_path / "old.db", url)
     with pytest.raises(dqlite.OperationalError, match="column 2 is not UTF-8"):
