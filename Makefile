@@ -81,7 +81,7 @@ ci-lints:
 	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=lint
 
 ci-suites:
-	$(MAKE) chaos test-django test-sqlalchemy test-valgrind simulate-cluster
+	$(MAKE) chaos test-django test-sqlalchemy test-sqlite3 test-valgrind simulate-cluster
 
 .PHONY: test-valgrind
 VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use dqlite_proto::outcome::{self, Call, Effect, Outcome, Retry};
+use dqlite_proto::outcome::{self, Call, Effect, Outcome};
 use dqlite_proto::{
     AnyRequest, Code, Failure, Params, RequestKind, Response, ValueRef, databases_reply,
 };
@@ -109,8 +109,7 @@ impl<'a> Upload<'a> {
         if self.is_read() || error.outcome() != Outcome::Unknown {
             return error;
         }
-        let unfinished = "; the file was not sent completely, so the database is unchanged";
-        (error.with_outcome(Outcome::NotSent, Retry::Elsewhere)).with_suffix(unfinished)
+        error.without_effect("; the file was not sent completely, so the database is unchanged")
     }
 
     fn is_read(&self) -> bool {

@@ -189,6 +189,12 @@ impl Error {
         self
     }
 
+    /// Corrects an unknown outcome, if the caller knows that the write cannot have happened.
+    pub(crate) fn without_effect(mut self, why: &str) -> Self {
+        self.0.text = self.0.text.replace(WRITE_IN_DOUBT, why);
+        self.with_outcome(Outcome::NotSent, Retry::Elsewhere)
+    }
+
     pub(crate) fn poison() -> Self {
         let text = "servers crashed while they ran this statement; it is blocked for 10 s";
         Self::new(ErrorKind::Poison, text)
@@ -354,10 +360,12 @@ impl Loss {
     }
 }
 
+const WRITE_IN_DOUBT: &str = "; the write may have taken effect: read before repeating it";
+
 const fn unknown_outcome_hint(call: Call) -> &'static str {
     match call.effect {
         Effect::Commit => "; the commit may have taken effect: read before repeating it",
-        _ => "; the write may have taken effect: read before repeating it",
+        _ => WRITE_IN_DOUBT,
     }
 }
 

@@ -118,20 +118,22 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
         "WEIGHT" => AnyRequest::Weight {
             weight: number("weight"),
         },
-        name => {
-            let mut forms = AnyRequest::forms().into_iter();
-            let form = forms.find(|form| form.kind.name() == Some(name));
-            let form = form.expect("a row of the table");
-            let fields = form.fields.iter();
-            let values = fields.map(|(field, ..)| match json[field].as_str() {
-                Some(text) => FieldValue::Text(text),
-                None => FieldValue::Number(number(field)),
-            });
-            form.build(values)
-                .expect("an extension with numbers and texts")
-        }
+        name => extension(name, &json),
     };
     Some(then(&request))
+}
+
+/// Builds a request from its row of the table.
+fn extension<'a>(name: &str, json: &'a Json) -> AnyRequest<'a> {
+    let mut forms = AnyRequest::forms().into_iter();
+    let form = forms.find(|form| form.kind.name() == Some(name));
+    let form = form.expect("a row of the table");
+    let value = |field: &str| match json[field].as_str() {
+        Some(text) => FieldValue::Text(text),
+        None => FieldValue::Number(json[field].as_u64().expect("a number")),
+    };
+    let values = form.fields.iter().map(|(field, ..)| value(field));
+    form.build(values).expect("only numbers and texts")
 }
 
 #[test]
