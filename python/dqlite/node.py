@@ -140,6 +140,7 @@ class Node(NodeProperties):
         NodeStartError with `.stage` and the message of the node. After an error no process is
         left.
         """
+        self._check_owner()
         if self._closed:
             text = f"node {self._address} is closed"
             raise exceptions.NodeNotRunningError(text, node_address=self._address)

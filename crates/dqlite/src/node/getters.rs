@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
 use dqlite_client::{NodeInfo, Role};
@@ -112,7 +112,11 @@ impl Node {
     /// Returns the events from now on, across stops and starts. A receiver that has 1024 unread
     /// events misses further ones.
     pub fn events(&self) -> Receiver<Event> {
-        self.shared.subscribe()
+        match self.check_owner() {
+            Ok(()) => self.shared.subscribe(),
+            // A forked process gets no events. The lock may be held by a thread that it lacks.
+            Err(_) => mpsc::channel().1,
+        }
     }
 
     /// Calls `callback` with every event from now on. It runs in a separate thread that ends with
