@@ -469,7 +469,7 @@ def arrow_stream(
     The reader may be in any thread. `close()` is called once, when nobody reads on.
     """
 
-FunctionKind: TypeAlias = Literal[
+_FunctionKind: TypeAlias = Literal[
     "scalar", "deterministic", "aggregate", "window", "collation", "authorizer"
 ]
 
@@ -477,7 +477,7 @@ FunctionKind: TypeAlias = Literal[
 class Definitions:
     """The signatures of the functions of a connection. Sessions send them before a statement."""
 
-    def set(self, kind: FunctionKind, name: str, arguments: int, is_defined: bool) -> int:
+    def set(self, kind: _FunctionKind, name: str, arguments: int, is_defined: bool) -> int:
         """Define or remove a function, and return its id. ProgrammingError if it is invalid."""
 
 @final

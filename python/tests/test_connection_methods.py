@@ -43,7 +43,8 @@ async def test_cursor_optional_attributes(conn, aconn):
 @pytest.mark.parametrize("method", ["load_extension", "blobopen", "tpc_commit", "xid"])
 async def test_unsupported_method_names_itself(conn, aconn, url, method):
     with contextlib.closing(dqlite.dbapi.connect(url)) as third:
-        for connection in (conn, aconn, third):
+        # The last one has blobs, as sqlite3 does.
+        for connection in (conn, aconn) if method == "blobopen" else (conn, aconn, third):
             with pytest.raises(dqlite.NotSupportedError, match=method):
                 getattr(connection, method)()
 

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import operator
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from dqlite import _native, exceptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dqlite._native import FunctionKind
+FunctionKind: TypeAlias = Literal[
+    "scalar", "deterministic", "aggregate", "window", "collation", "authorizer"
+]
 
 _METHODS: Final = ("__call__", "step", "inverse", "value", "finalize")
 """The names of the methods that a node asks for, by their numbers."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from dqlite._connect_options import Options, Types
     from dqlite._core.consistency import Consistency
-    from dqlite._native import FunctionKind
+    from dqlite._core.functions import FunctionKind
     from dqlite.rows import Shape
 
 

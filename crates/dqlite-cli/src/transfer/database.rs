@@ -66,7 +66,7 @@ impl Database {
         let names = list.query_map([], |row| row.get::<_, String>(0))?;
         let mut unknown = names.collect::<Result<Vec<_>>>()?;
         unknown.retain(|name| {
-            let name = super::schema::quoted(name);
+            let name = dqlite_proto::sql::quote_identifier(name);
             let comparison = format!("SELECT '' < '' COLLATE {name}");
             self.prepare(&comparison).is_err()
         });

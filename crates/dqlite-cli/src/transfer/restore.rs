@@ -23,10 +23,10 @@ Examples:
   dqlite restore app.db localhost:9001 app --force    replace the content, which is saved first
   dqlite restore backups localhost:9001 --all --force
                                                       the newest result of backup --all
-  dqlite restore archive localhost:9001 old --from app --at 10m
-                                                      app as it was ten minutes ago
   dqlite restore app.db app --into data/n1 --address localhost:9001
-                                                      the first node of a new cluster";
+                                                      the first node of a new cluster
+
+`dqlite archive --help` shows a restore to a point in time.";
 
 /// Options of `dqlite restore`.
 #[derive(Debug, clap::Args)]
