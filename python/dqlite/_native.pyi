@@ -23,6 +23,7 @@ __all__ = [
     "Batch",
     "Config",
     "Connection",
+    "Definitions",
     "Dial",
     "Encoded",
     "Lane",
