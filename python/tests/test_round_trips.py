@@ -137,6 +137,17 @@ def test_exports_are_imported_into_an_equal_table(server, tmp_path, examples):
     check(examples, round_trip, tables(), st.sampled_from(["", ", computed AS (1 + 1)"]))
 
 
+def test_tsv_keeps_a_number_with_three_decimals_among_texts(server, tmp_path):
+    place = Place(tmp_path, server.address)
+    app = place.target("app")
+    script = "CREATE TABLE a (v); CREATE TABLE b (v); INSERT INTO a VALUES (1.125), ('word')"
+    place.run("shell", app, "-e", script)
+    place.run("export", app, "--table", "a", "-o", "b.tsv")
+    place.run("import", "b.tsv", app)
+    with place.copy("app") as new:
+        assert new.execute("SELECT * FROM b").fetchall() == [(1.125,), ("word",)]
+
+
 INDEXES = [
     "fts5(body)",
     "fts4(body)",

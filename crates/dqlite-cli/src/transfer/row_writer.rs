@@ -218,7 +218,7 @@ impl RowWriter {
 }
 
 /// Between tabs, `1.125` is also how some spreadsheets write 1125. `1.1250` is not.
-fn unambiguous(number: f64) -> String {
+pub(super) fn unambiguous(number: f64) -> String {
     let mut text = format::real(number);
     let has_three = text
         .rsplit_once('.')

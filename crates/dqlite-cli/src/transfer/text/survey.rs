@@ -8,6 +8,7 @@ use super::rows::Cell;
 use super::target::Affinity;
 use crate::format::real;
 use crate::transfer::failure::{Failure, Result};
+use crate::transfer::row_writer::unambiguous;
 
 /// The values of a text column that are examined to find out whether it was meant to be one.
 const EXAMINED_TEXTS: usize = 1000;
@@ -323,7 +324,7 @@ impl Column {
             // A declared type makes a number of it again.
             (_, Cell::Quoted(_)) if self.quotes_mark_text && is_plain_number(text) => None,
             (Rule::Numbers(decimal), _) => read(decimal),
-            (Rule::Mixed, _) => read(Decimal::Point).filter(|number| printed(*number) == text),
+            (Rule::Mixed, _) => read(Decimal::Point).filter(|number| is_printed_as(*number, text)),
         };
         match number {
             Some(Number::Integer(number)) => Value::Integer(number),
@@ -337,10 +338,11 @@ fn is_plain_number(text: &str) -> bool {
     text.parse::<f64>().is_ok()
 }
 
-fn printed(number: Number) -> String {
+/// Returns true if an export writes the number in this way.
+fn is_printed_as(number: Number, text: &str) -> bool {
     match number {
-        Number::Integer(number) => number.to_string(),
-        Number::Real(number) => real(number),
+        Number::Integer(number) => text == number.to_string(),
+        Number::Real(number) => text == real(number) || text == unambiguous(number),
     }
 }
 
