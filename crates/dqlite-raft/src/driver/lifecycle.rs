@@ -30,6 +30,8 @@ pub(super) struct Library {
     pub(super) fsm: Guarded<sys::raft_fsm>,
     /// The table as libdqlite or the simulation has filled it.
     original: OnceCell<sys::raft_io>,
+    /// Frees raft when its I/O has ended.
+    free_raft: Cell<Option<sys::raft_io_close_cb>>,
 }
 
 impl Library {
@@ -171,7 +173,10 @@ impl Driver {
         self.shared.close();
         self.publish_status();
         // SAFETY: an initialized raft, which is closed once, outside of its callbacks.
-        unsafe { sys::raft_close(self.raft(), closed) };
+        unsafe {
+            (*self.library.io.as_ptr()).close = close_io;
+            sys::raft_close(self.raft(), closed);
+        }
         self.events.iter().for_each(EventLoop::close_handles);
     }
 
@@ -195,5 +200,24 @@ impl Driver {
                 Error::Other(message)
             }
         })
+    }
+}
+
+/// `raft_io.close`. *Engine*: it reports its end twice if the last segment is finalized before its
+/// writer is closed, and raft would free its memory twice.
+unsafe extern "C" fn close_io(io: *mut sys::raft_io, free_raft: sys::raft_io_close_cb) {
+    unsafe extern "C" fn closed(io: *mut sys::raft_io) {
+        // SAFETY: the driver's table. Raft's function frees nothing on the way to the driver.
+        unsafe {
+            if let Some(free_raft) = Driver::of_io(io).library.free_raft.take() {
+                free_raft(io);
+            }
+        }
+    }
+    // SAFETY: raft passes its table, once.
+    unsafe {
+        let library = &Driver::of_io(io).library;
+        library.free_raft.set(Some(free_raft));
+        (library.original().close)(io, closed);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use dqlite_raft::{Change, Config, Error, Raft, Role, State};
@@ -24,6 +25,24 @@ fn a_node_that_has_not_started_refuses_requests() {
     node.raft.wake();
     node.raft.stop();
     assert_eq!(node.raft.status().state, State::Unavailable);
+}
+
+/// The pauses make it likely that the last segment is finalized before its writer is closed.
+#[test]
+fn a_slow_thread_closes_raft_only_once() {
+    const PAUSE: Duration = Duration::from_millis(100);
+    let mut cluster = Cluster::new(1, KEEP_ALL);
+    let node = cluster.node(1);
+    node.write(0..3);
+    node.raft.barrier(Box::new(|_| thread::sleep(PAUSE * 4)));
+    thread::scope(|scope| {
+        thread::sleep(PAUSE);
+        scope.spawn(|| cluster.stop(1));
+        thread::sleep(PAUSE);
+        // Raft's thread finds this behind the stop, and refuses it before it polls again.
+        node.raft.barrier(Box::new(|_| thread::sleep(PAUSE)));
+    });
+    cluster.start(1).await_numbers(0..3);
 }
 
 #[test]
