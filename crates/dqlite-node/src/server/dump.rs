@@ -3,12 +3,14 @@
 use dqlite_proto::encoding::{WORD, put_text, put_u64};
 use dqlite_proto::guard::DUMP_TOO_LARGE;
 use dqlite_proto::{Code, Failure, Header, ResponseKind};
+use dqlite_raft::State;
 
 use crate::channel::{Channel, Closed};
 use crate::counters::RefusalReason;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 use crate::session::failures::failure;
+use crate::session::wait_until_leading;
 
 pub(super) fn send(
     channel: &Channel,
@@ -16,6 +18,13 @@ pub(super) fn send(
     name: &str,
     max_bytes: usize,
 ) -> Result<(), Closed> {
+    // A new leader names itself before it has applied the last writes of its predecessor.
+    if replica.raft.status().state == State::Elected
+        && let Err(why) = wait_until_leading(replica)
+    {
+        channel.refuse(RefusalReason::Dump, why);
+        return Ok(());
+    }
     let state = replica.store.state(name);
     let Some(state) = state.filter(|_| name != INTERNAL_DATABASE) else {
         channel.refuse(RefusalReason::Dump, not_found());

@@ -146,7 +146,7 @@ impl Needs {
 }
 
 /// Waits while this node has won an election and is not ready for clients.
-pub(super) fn wait_until_leading(replica: &Replica) -> Result<(), Failure> {
+pub(crate) fn wait_until_leading(replica: &Replica) -> Result<(), Failure> {
     let deadline = Instant::now() + NEW_LEADER_TIMEOUT;
     let status = replica
         .raft

@@ -37,7 +37,7 @@ use crate::counters::{RefusalReason, add};
 use crate::in_flight::InFlight;
 use crate::replica::Replica;
 
-pub(crate) use self::consistency::position;
+pub(crate) use self::consistency::{position, wait_until_leading};
 
 const MAX_SQL_BYTES: usize = 4 << 20;
 /// A query at level `local` may take this long, unless `statement_timeout` says something else.
@@ -82,8 +82,7 @@ impl SessionSettings {
     ) -> Result<Connection, Failure> {
         let local_timeout = matches!(access, Access::ReadOnly).then_some(LOCAL_QUERY_TIMEOUT);
         if local_timeout.is_none() {
-            consistency::wait_until_leading(replica)
-                .map_err(|it| failures::blame_disk(it, replica))?;
+            wait_until_leading(replica).map_err(|it| failures::blame_disk(it, replica))?;
         }
         channel.set_statement_timeout(self.statement_timeout.or(local_timeout));
         let interrupt = Arc::clone(channel);
