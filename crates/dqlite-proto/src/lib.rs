@@ -127,6 +127,7 @@ pub mod sql;
 pub mod status_reply;
 pub mod value;
 mod violation;
+pub mod wait;
 
 pub use bytes::{Bytes, BytesMut};
 

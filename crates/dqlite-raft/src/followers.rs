@@ -33,6 +33,8 @@ pub(crate) mod features {
     pub(crate) const WANTS_ENTRY: u64 = 1 << 34;
     /// Its writes fail. Raft would repeat the entries at once after each failure.
     pub(crate) const UNWRITABLE: u64 = 1 << 35;
+    /// Its clients wait for commits.
+    pub(crate) const WANTS_COMMITS: u64 = 1 << 36;
 }
 
 /// How many of the missing entries, given by term and size, form the next message. `None` if they
@@ -74,6 +76,9 @@ pub(crate) struct Follower {
     confirmed: Option<Instant>,
     /// When it last got a stamp.
     stamped: Option<Instant>,
+    /// The last entry that it has reported as stored, and the last commit notice that it got.
+    pub(crate) stored: u64,
+    noticed: u64,
     queued_messages: u32,
     queued_bytes: u64,
     queued_large_messages: u32,
@@ -95,6 +100,7 @@ impl Follower {
     pub(crate) const fn begin_term(&mut self) {
         (self.asked, self.confirmed, self.last_large) = (None, None, None);
         (self.catch_up, self.features, self.stamped) = (None, None, None);
+        (self.stored, self.noticed) = (0, 0);
     }
 
     /// It has installed a snapshot up to this index. The leader may have taken newer ones
@@ -134,6 +140,17 @@ impl Follower {
             self.stamped = Some(now);
         }
         returns_stamps && is_due
+    }
+
+    /// Returns true if it should be told of this commit now, and then counts it as told. It can
+    /// apply only what it has stored.
+    pub(crate) fn take_commit_notice(&mut self, committed: u64) -> bool {
+        let is_wanted = (self.features).is_some_and(|it| it & features::WANTS_COMMITS != 0);
+        let is_due = is_wanted && self.stored == committed && self.noticed < committed;
+        if is_due {
+            self.noticed = committed;
+        }
+        is_due
     }
 
     /// It has answered a message that was sent at this time, or later.

@@ -1,6 +1,7 @@
 //! The handle through which other threads use raft.
 
 use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
@@ -141,6 +142,11 @@ impl Raft {
     /// Lets raft ask the state machine for entries.
     pub fn wake(&self) {
         self.shared.wake();
+    }
+
+    /// Asks the leader to tell this node of each commit at once, for the next seconds.
+    pub fn want_commits(&self) {
+        self.shared.wants_commits.store(true, Ordering::Relaxed);
     }
 
     /// Confirms that this node has led after this call, and has applied all that was committed

@@ -1,12 +1,14 @@
 //! A SQLite connection to a database of the store.
 
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
 use std::time::Duration;
 
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 
 use crate::authorizer::{ClientAuthorizer, Rules};
+use crate::database::Watch;
 use crate::error::Error;
 use crate::functions::{MAX_LENGTH_BYTES, add_functions};
 use crate::host::Interrupt;
@@ -127,6 +129,12 @@ impl Connection {
         repeat_queries: Option<impl FnOnce() -> bool>,
     ) -> Result<(), Error> {
         upgrade::run(&self.sqlite, &self.view, control, repeat_queries)
+    }
+
+    /// Wakes `waker` when a commit changes a page that the last statement may have read, or when
+    /// leadership ends. Returns `None` if there was such a commit already. No transaction is open.
+    pub fn watch(&self, waker: Waker) -> Option<Watch> {
+        lock(&self.view).watch(waker)
     }
 
     /// Makes `PRAGMA data_version` change only with the commits of others. Otherwise each deferred

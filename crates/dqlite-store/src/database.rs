@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crate::commit::{Commit, Outcome};
@@ -18,10 +19,12 @@ use crate::format::FormatError;
 use crate::format::entry::{Entry, Frames};
 use crate::header;
 use crate::host::Host;
+use crate::read_set::ReadSet;
 use crate::readers::Readers;
 use crate::state::{PAGE_BYTES, State};
 use crate::sync::lock;
 use crate::transaction::Changes;
+use crate::watchers::Watchers;
 use crate::write_lock::WriteLock;
 
 /// Transactions share an entry only up to this size.
@@ -106,6 +109,8 @@ struct History {
     queued: VecDeque<Batch>,
     /// That of the present leadership, once a connection has asked for it.
     write_lock: Option<Arc<WriteLock>>,
+    /// `None` until a connection waits for a commit.
+    watchers: Option<Watchers>,
 }
 
 impl History {
@@ -159,8 +164,12 @@ impl History {
     /// Ends the writers and their batches. The caller frees the result after the lock.
     #[must_use]
     fn abandon(&mut self) -> impl Sized + use<> {
+        let mut woken = Wakers::default();
         if let Some(write_lock) = self.write_lock.take() {
             write_lock.close();
+            woken
+                .0
+                .extend(self.watchers.iter_mut().flat_map(Watchers::take_all));
         }
         let (proposed, queued) = (self.proposed.take(), mem::take(&mut self.queued));
         if let Some(batch) = &proposed {
@@ -169,7 +178,7 @@ impl History {
         for batch in &queued {
             batch.commit.end(Outcome::Refused);
         }
-        (proposed, queued)
+        (proposed, queued, woken)
     }
 }
 
@@ -183,6 +192,7 @@ impl Database {
             proposed: None,
             queued: VecDeque::new(),
             write_lock: None,
+            watchers: None,
         };
         Self {
             name: name.to_owned(),
@@ -213,6 +223,21 @@ impl Database {
     pub(crate) fn tip(&self) -> Version {
         let history = lock(&self.history);
         history.version(history.batches().next_back())
+    }
+
+    /// Watches pages that were read in the state with this number, or else in the present one.
+    pub(crate) fn watch(
+        self: &Arc<Self>,
+        (pages, number): (ReadSet, Option<u64>),
+        waker: Waker,
+    ) -> Option<Watch> {
+        let mut history = lock(&self.history);
+        let committed = history.committed_number;
+        let watchers = (history.watchers).get_or_insert_with(|| Watchers::new(committed));
+        Some(Watch {
+            id: watchers.add(pages, number.unwrap_or(committed), waker)?,
+            database: Arc::clone(self),
+        })
     }
 
     /// Returns the write lock of the present leadership, and makes the database so present.
@@ -416,8 +441,11 @@ impl Database {
         };
         history.committed_number = number;
         let after = state.unwrap_or_else(|| self.blank.clone());
+        let before = mem::replace(&mut history.committed, after.clone());
+        let woken = (history.watchers.as_mut()).map(|it| it.commit(&before, &after, number));
         Change {
-            before: mem::replace(&mut history.committed, after.clone()),
+            _woken: Wakers(woken.unwrap_or_default()),
+            before,
             after,
             is_deleted,
         }
@@ -442,7 +470,40 @@ pub(crate) fn replacing(new: &State, before: &State) -> State {
 
 /// A step of the committed state. The old one is freed with it, after the lock.
 struct Change {
+    _woken: Wakers,
     before: State,
     after: State,
     is_deleted: bool,
+}
+
+/// They are woken when this is dropped, after the lock.
+#[derive(Default)]
+struct Wakers(Vec<Waker>);
+
+impl Drop for Wakers {
+    fn drop(&mut self) {
+        self.0.drain(..).for_each(Waker::wake);
+    }
+}
+
+/// A wait for a commit; see [`Connection::watch`](crate::Connection::watch).
+pub struct Watch {
+    database: Arc<Database>,
+    id: u64,
+}
+
+impl Watch {
+    /// Returns true once its waker is woken, or about to be.
+    pub fn has_ended(&self) -> bool {
+        let history = lock(&self.database.history);
+        !history.watchers.iter().any(|it| it.contains(self.id))
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if let Some(watchers) = &mut lock(&self.database.history).watchers {
+            watchers.remove(self.id);
+        }
+    }
 }

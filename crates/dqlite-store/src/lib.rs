@@ -39,12 +39,14 @@ mod upgrade;
 mod upload;
 mod vfs;
 mod view;
+mod watchers;
 mod write_lock;
 
 pub use rusqlite;
 
 pub use crate::authorizer::{Action, ClientAuthorizer};
 pub use crate::connection::Connection;
+pub use crate::database::Watch;
 pub use crate::error::Error;
 pub use crate::exclusive::{IfExists, Target, Transfer};
 pub use crate::format::FormatError;

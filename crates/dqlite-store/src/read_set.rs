@@ -7,7 +7,7 @@ use crate::state::State;
 const BITS: usize = 32 << 10;
 
 /// It may contain more pages than were inserted, but never fewer.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ReadSet(Vec<u64>);
 
 impl ReadSet {
@@ -19,8 +19,41 @@ impl ReadSet {
         self.0[word] |= bit;
     }
 
+    /// Removes all pages of the slot of this one. Returns true if there was any.
+    pub(crate) fn remove(&mut self, number: u32) -> bool {
+        let was_contained = self.contains(number);
+        if was_contained {
+            let (word, bit) = position(number);
+            self.0[word] &= !bit;
+        }
+        was_contained
+    }
+
+    pub(crate) fn extend(&mut self, other: &Self) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        for (word, other) in self.0.iter_mut().zip(&other.0) {
+            *word |= other;
+        }
+    }
+
     pub(crate) fn clear(&mut self) {
         self.0.clear();
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.intersects(self)
+    }
+
+    pub(crate) fn intersects(&self, other: &Self) -> bool {
+        self.0.iter().zip(&other.0).any(|(a, b)| a & b != 0)
+    }
+
+    pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {
+        let words = self.0.iter().enumerate().filter(|(_, word)| **word != 0);
+        words.flat_map(|(index, word)| {
+            let bits = (0..64).filter(move |bit| word >> bit & 1 != 0);
+            bits.map(move |bit| index * 64 + bit)
+        })
     }
 
     /// Returns true if all these pages have the same contents in both states.
@@ -40,9 +73,13 @@ impl ReadSet {
     }
 }
 
+/// The number of the bit of a page.
+pub(crate) const fn slot(number: u32) -> usize {
+    number as usize % BITS
+}
+
 const fn position(number: u32) -> (usize, u64) {
-    let index = number as usize % BITS;
-    (index / 64, 1 << (index % 64))
+    (slot(number) / 64, 1 << (slot(number) % 64))
 }
 
 #[cfg(test)]

@@ -11,10 +11,11 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crate::commit::Commit;
-use crate::database::Database;
+use crate::database::{Database, Watch};
 use crate::error::Error;
 use crate::header;
 use crate::host::Interrupt;
@@ -150,6 +151,11 @@ impl View {
 
     pub(crate) fn is_writing(&self) -> bool {
         self.ticket.is_some()
+    }
+
+    pub(crate) fn watch(&self, waker: Waker) -> Option<Watch> {
+        let read = (self.cache.pages.clone(), self.cache.number);
+        self.database.watch(read, waker)
     }
 
     /// Does the part of the end of a statement that does not wait.

@@ -6,6 +6,7 @@
 mod busy_poll;
 mod call;
 mod input;
+mod sleep;
 mod socket;
 
 use std::io;
@@ -23,6 +24,7 @@ use crate::counters::{Counters, RefusalReason, add};
 
 pub(crate) use self::call::NoResult;
 pub(crate) use self::input::Request;
+pub(crate) use self::sleep::Wakeup;
 pub(crate) use self::socket::{Socket, Wait};
 
 /// Replies are sent when so many bytes wait, or when they have waited for this long.

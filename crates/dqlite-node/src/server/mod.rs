@@ -46,7 +46,7 @@ use crate::tls::Security;
 
 /// Descriptors that are reserved for everything except clients.
 const FDS_KEPT: u64 = 128;
-/// A client's socket, and temporary files of its statements.
+/// A client's socket, and temporary files of its statements or the wakeup of its wait.
 const FDS_EACH: u64 = 3;
 /// The connections beyond `max_connections`, depending on the descriptors.
 const MIN_RESERVE: u64 = 16;

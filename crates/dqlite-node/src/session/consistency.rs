@@ -111,13 +111,17 @@ impl Needs {
     /// Waits until they are met, but no longer than the client wants.
     fn meet(self, replica: &Replica, runtime: &Handle) -> Result<(), Failure> {
         let stale = |message: String| Err(failure(Code::BUSY_STALE, message));
-        if replica.raft.status().applied == 0 {
+        let status = replica.raft.status();
+        if status.applied == 0 {
             return stale(
                 "the node has no data: it is a spare, or still joins; ask another node".into(),
             );
         }
         let deadline = Instant::now() + self.timeout;
         let is_applied = |status: &Status| status.has_applied(self.index);
+        if !is_applied(&status) {
+            replica.raft.want_commits();
+        }
         if replica.raft.wait_for(deadline, is_applied).is_none() {
             return stale(self.not_applied(&replica.raft.status()));
         }

@@ -16,6 +16,7 @@ mod rows;
 mod statement_log;
 mod statements;
 mod upgrade;
+mod wait;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,6 +143,7 @@ impl<'a> Session<'a> {
                 | Kind::POSITION
                 | Kind::BARRIER
                 | Kind::DEFINE
+                | Kind::WAIT
         )
     }
 
@@ -181,6 +183,7 @@ impl<'a> Session<'a> {
         }
         match kind {
             RequestKind::BARRIER => self.barrier(),
+            RequestKind::WAIT => self.wait(&mut body),
             RequestKind::DEFINE => {
                 self.executor.functions.define(self.params(schema, body)?)?;
                 self.reply(&Response::Empty)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
+use std::task::Waker;
 use std::time::Duration;
 
 use dqlite_proto::Role;
@@ -38,7 +39,8 @@ enum Operation {
 /// The sessions of one process.
 #[derive(Default)]
 pub(super) struct Sessions {
-    idle: Vec<((usize, Access), Connection)>,
+    /// With the last row that each has read, if that was its last statement.
+    idle: Vec<((usize, Access), Connection, Option<i64>)>,
     waiting: Vec<(Request, Connection, Wait)>,
 }
 
@@ -98,6 +100,9 @@ impl World {
     /// Begins a request. It is dropped where a real session would wait or refuse.
     pub(super) fn serve(&mut self, server: usize, request: Request) {
         let status = self.servers[server].status();
+        if let Operation::LocalRead(_) = request.operation {
+            self.check_watches(server, request);
+        }
         let may_begin = match request.operation {
             Operation::LocalRead(position) => status.has_applied(position),
             Operation::LinearizableRead => true,
@@ -128,7 +133,7 @@ impl World {
                 Wait::Commit(ending, number) if ending.is_decided() => {
                     let result = connection.wait(ending).map(|()| number);
                     self.record_write(server, request, &result);
-                    self.release(server, request, connection);
+                    self.release(server, request, connection, None);
                 }
                 Wait::Barrier(ref result) if let Ok(confirmed) = result.try_recv() => {
                     if confirmed.is_ok() && !connection.is_over() {
@@ -169,9 +174,7 @@ impl World {
     }
 
     fn read(&mut self, server: usize, request: Request, connection: Connection) {
-        let row = query(&connection, |sqlite| {
-            sqlite.query_row(LAST_ROW, [], as_row).optional()
-        });
+        let row = last_row(&connection);
         let number = row.map_or(0, |(number, _)| number);
         assert!(
             number >= request.least_row,
@@ -182,7 +185,23 @@ impl World {
         }
         self.history.counts.reads += 1;
         self.record_position(server);
-        self.release(server, request, connection);
+        self.release(server, request, connection, Some(number));
+    }
+
+    /// Checks that no idle session would wait for a commit although its result has changed.
+    fn check_watches(&self, server: usize, request: Request) {
+        let Some(process) = &self.servers[server].process else {
+            return;
+        };
+        process.raft.want_commits();
+        let idle = self.sessions[server].idle.iter();
+        for (_, connection, number) in idle.filter(|(key, ..)| *key == request.key()) {
+            if number.is_some() && connection.watch(Waker::noop().clone()).is_some() {
+                let other = open(&process.machine.store, request.key()).expect("it only reads");
+                let newest = last_row(&other).map_or(0, |(number, _)| number);
+                assert_eq!(*number, Some(newest), "a watch on {server} misses a commit");
+            }
+        }
     }
 
     fn record_position(&mut self, server: usize) {
@@ -192,15 +211,23 @@ impl World {
 
     fn connect(&mut self, server: usize, request: Request) -> Option<Connection> {
         let (idle, key) = (&mut self.sessions[server].idle, request.key());
-        idle.retain(|(_, connection)| !connection.is_over());
-        match idle.iter().position(|(it, _)| *it == key) {
+        idle.retain(|(_, connection, _)| !connection.is_over());
+        match idle.iter().position(|(it, ..)| *it == key) {
             Some(found) => Some(idle.swap_remove(found).1),
             None => open(&self.servers[server].running().machine.store, key),
         }
     }
 
-    fn release(&mut self, server: usize, request: Request, connection: Connection) {
-        self.sessions[server].idle.push((request.key(), connection));
+    fn release(
+        &mut self,
+        server: usize,
+        request: Request,
+        connection: Connection,
+        row: Option<i64>,
+    ) {
+        self.sessions[server]
+            .idle
+            .push((request.key(), connection, row));
     }
 
     /// Checks the rows of each replica.
@@ -261,6 +288,12 @@ fn query<T>(
     assert!(ending.is_decided(), "a read has seen uncommitted pages");
     connection.wait(ending).expect("a read has no commit");
     result
+}
+
+fn last_row(connection: &Connection) -> Option<Row> {
+    query(connection, |sqlite| {
+        sqlite.query_row(LAST_ROW, [], as_row).optional()
+    })
 }
 
 fn as_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Row> {

@@ -230,6 +230,15 @@ requests! {
             /// At most 256 page numbers, separated by commas.
             numbers: &'a str,
         }
+        /// Waits for a commit; see [`wait`](crate::wait). Any later request ends a wait for pages.
+        /// The reply has the position of the node as its id, and one row if the commit has come.
+        33 WAIT Wait [Database] -> RESULT, Read {
+            /// The position that the node must have applied. With 0, it waits for a change of the
+            /// pages that the last statement has read.
+            index: u64 = 0,
+            /// How long to wait.
+            timeout_ms: u64 = 0,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.

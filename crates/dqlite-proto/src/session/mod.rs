@@ -413,6 +413,11 @@ impl Session {
         self.queue.len()
     }
 
+    /// Returns true if a reply is outstanding that the server does not delay on purpose.
+    pub fn expects_reply_soon(&self) -> bool {
+        (self.queue.back()).is_some_and(|last| last.kind != RequestKind::WAIT)
+    }
+
     /// The oldest outstanding request that was not abandoned.
     pub fn first_wanted(&self) -> Option<Ticket> {
         let wanted = |pending: &&Pending| pending.purpose == Purpose::Wanted;

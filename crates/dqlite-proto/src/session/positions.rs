@@ -189,8 +189,10 @@ impl Session {
             local.needs.max_age_ms
         };
         let needed = (self.positions.last_seen().max(index), needed_age_ms);
-        let reads = matches!(request, AnyRequest::Prepare { .. })
-            || request.kind().effect() == Some(RequestEffect::Statement);
+        let reads = matches!(
+            request,
+            AnyRequest::Prepare { .. } | AnyRequest::Wait { .. }
+        ) || request.kind().effect() == Some(RequestEffect::Statement);
         if reads && (index, max_age_ms) != needed {
             let request = self.local_needs(needed.0, needed.1);
             // If the server cannot fulfil this, the statement fails, too.

@@ -15,6 +15,7 @@ use crate::outcome::FailureKind;
 use crate::reply_matching;
 use crate::result_code::Code;
 use crate::server_class::ServerClass;
+use crate::wait::Waited;
 
 impl Session {
     pub(super) fn next_event(&mut self) -> Result<Option<Event>, ProtocolError> {
@@ -222,6 +223,11 @@ impl Session {
                 {
                     self.record_position(position.index);
                 }
+            }
+            _ if head.kind == RequestKind::WAIT
+                && let Some(waited) = Waited::of(response) =>
+            {
+                self.record_position(waited.position.index());
             }
             Response::Failure(ref failure) => self.follow_failure(head, failure),
             _ => {}

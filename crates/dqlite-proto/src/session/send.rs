@@ -55,6 +55,7 @@ impl Session {
             AnyRequest::ExecSql { .. }
             | AnyRequest::QuerySql { .. }
             | AnyRequest::Batch { .. }
+            | AnyRequest::Wait { .. }
             | AnyRequest::Barrier => self.check_open(),
             AnyRequest::Return { .. } => Err(Violation::Harmful("RETURN without a call")),
             AnyRequest::Heartbeat { .. } => Err(Violation::Harmful("HEARTBEAT")),

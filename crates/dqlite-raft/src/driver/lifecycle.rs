@@ -61,6 +61,7 @@ impl Driver {
             lease: Lease::new(host.instant()),
             started: host.now(),
             leader_heard: Cell::new(Duration::ZERO),
+            wants_commits_until: Cell::new(None),
             followers: RefCell::default(),
             incoming: RefCell::default(),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),

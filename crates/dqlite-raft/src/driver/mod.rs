@@ -4,6 +4,7 @@
 //! take `&self`, and hold no borrow of a cell while they call raft. They only record what has
 //! happened. [`Driver::settle`] acts on it, each time before the event loop sleeps.
 
+mod commit_notices;
 mod disk;
 mod elections;
 mod event_loop;
@@ -73,6 +74,8 @@ struct Driver {
     candidate_since: Cell<Option<Instant>>,
     /// True once both files for the term and the vote exist.
     has_both_metadata: Cell<bool>,
+    /// Until then this node asks for commit notices.
+    wants_commits_until: Cell<Option<Instant>>,
     followers: RefCell<HashMap<u64, Follower>>,
     incoming: RefCell<Incoming>,
     snapshots: Snapshots,
@@ -163,6 +166,7 @@ impl Driver {
             self.deliver_snapshot();
             self.schedule_snapshot();
             self.lead();
+            self.send_commit_notices();
             self.limit_promotion();
             self.expire_offers();
             self.watch_disks();

@@ -79,6 +79,7 @@ impl Driver {
             | flag(self.is_receiving_snapshot(), features::RECEIVING_SNAPSHOT)
             | flag(self.waits_for_entry(), features::WANTS_ENTRY)
             | flag(self.is_unwritable(), features::UNWRITABLE)
+            | flag(self.wants_commit_notices(), features::WANTS_COMMITS)
     }
 
     pub(super) fn is_receiving_snapshot(&self) -> bool {
@@ -147,6 +148,9 @@ impl Driver {
         self.renew_lease(id, answer.features);
         self.notice_lost_log(id, answer);
         let is_back = self.with_follower(id, |it| it.features.replace(answer.features).is_none());
+        if answer.rejected == 0 {
+            self.with_follower(id, |it| it.stored = answer.last_log_index);
+        }
         self.continue_promotion(id);
         self.update_offer(id, answer, is_back);
         if answer.features & features::WANTS_ENTRY != 0 {

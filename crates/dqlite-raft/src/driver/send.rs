@@ -66,7 +66,7 @@ pub(super) unsafe extern "C" fn send(
 impl Driver {
     /// # Safety
     /// The message has entries, which stay valid until `done` is called.
-    unsafe fn send_entries(&self, mut message: sys::raft_message, done: Deferred) {
+    pub(super) unsafe fn send_entries(&self, mut message: sys::raft_message, done: Deferred) {
         let (id, now) = (message.server_id, self.host.instant());
         // SAFETY: the caller's promise.
         let (mut body, entries) = unsafe {

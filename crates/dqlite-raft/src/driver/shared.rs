@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use dqlite_raft_sys as sys;
@@ -48,6 +49,8 @@ pub(crate) struct Shared {
     status_changed: Condvar,
     view: Mutex<View>,
     pub(crate) disk_writes: Mutex<DiskWrites>,
+    /// A client has waited for a commit since the last answer to the leader.
+    pub(crate) wants_commits: AtomicBool,
     /// The snapshots that members may fetch, by their ids.
     pub(super) offers: Mutex<HashMap<u64, Offer>>,
 }
