@@ -94,6 +94,7 @@ if TYPE_CHECKING:
     from dqlite.pool import ConnectionPool as ConnectionPool
     from dqlite.statement import PreparedStatement
     from dqlite.transaction import Transaction
+    from dqlite.watch import Watch
 
     Row = Record
 
@@ -168,6 +169,7 @@ __all__ = [
     "TimestampFromTicks",
     "Transaction",
     "Warning",
+    "Watch",
     "__version__",
     "aio",
     "apilevel",
@@ -202,6 +204,7 @@ _NAMES = {
     "pool": "ConnectionPool",
     "statement": "PreparedStatement",
     "transaction": "Transaction",
+    "watch": "Watch",
 }
 """The public names of each module, which are imported at their first use; the rest are errors."""
 

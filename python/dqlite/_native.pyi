@@ -4,7 +4,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from os import PathLike
 from types import EllipsisType
-from typing import Any, Literal, SupportsIndex, TypeAlias, final, overload
+from typing import Any, ClassVar, Literal, SupportsIndex, TypeAlias, final, overload
 
 from dqlite.aio import _event_loop as _loop
 
@@ -37,6 +37,7 @@ __all__ = [
     "Result",
     "Retries",
     "Stream",
+    "Wait",
     "__version__",
     "arrow_stream",
     "begins_transaction",
@@ -155,6 +156,27 @@ class Batch:
     ) -> list[tuple[list[Record], int, int | None]]:
         """Convert the answer: rows, changed rows and the last row id of each statement."""
 
+@final
+class Wait:
+    """A wait for a commit or a position; the only argument of a call.
+
+    The answer is whether it has happened, and the position of the node. It is None if the server
+    cannot wait. Without a timeout it only asks for the position.
+    """
+
+    IN_TRANSACTION: ClassVar[str]
+    NO_POSITIONS: ClassVar[str]
+
+    def __new__(cls, timeout: float | None = None, position: str | None = None) -> Wait: ...
+    @property
+    def reply_timeout(self) -> float:
+        """The seconds within which the answer must arrive."""
+    @property
+    def poll_interval(self) -> float:
+        """The seconds to sleep instead, if the server cannot wait."""
+    def not_reached(self, address: str) -> str:
+        """Explain a wait for a position that has ended in vain."""
+
 def statement_kind(sql: str) -> _Kind:
     """What one statement is; two statements are a ProgrammingError."""
 
@@ -268,6 +290,8 @@ class Config:
         leader_fallback: bool = False,
     ) -> Config:
         """Return the same with another consistency level. Both share the log position."""
+    def for_watch(self) -> Config:
+        """Return the same for a live query, which must not stay with a node that is cut off."""
     @property
     def consistency(self) -> Literal["leader", "linearizable", "local"]: ...
     @property

@@ -207,6 +207,11 @@ class ConnectionPool(PoolCalls):
             stacklevel=1,
         )
 
+    def _unpooled(self) -> Connection:
+        connection = Connection(self._lender.options, TransactionControl(*self._control))
+        connection.row_factory, connection.on_connect = self._row_factory, self._hooks[0]
+        return connection
+
     def _like(self, checked: Options, limits: PoolLimits) -> ConnectionPool:
         other = object.__new__(type(self))
         vars(other).update(vars(self))

@@ -94,12 +94,15 @@ pub use config::Config;
 #[cfg(feature = "stream")]
 pub use connection::tokio::RowStream;
 #[cfg(feature = "tokio")]
-pub use connection::tokio::{Connection, GenericClient, Rows, Transaction, connect, connect_with};
+pub use connection::tokio::{
+    Connection, GenericClient, Rows, Transaction, Watch, connect, connect_with,
+};
 pub use consistency::Consistency;
 pub use discovery::node_store;
 #[cfg(feature = "derive")]
 pub use dqlite_derive::{FromRow, FromValue, ToParam};
 pub use dqlite_proto as proto;
+pub use dqlite_proto::wait::Position;
 pub use dqlite_proto::{Code, Failure, FailureKind, NodeInfo, Outcome, Retry, Role};
 pub use error::{Attempt, AttemptKind, Error, ErrorKind, Result};
 #[cfg(feature = "deadpool")]

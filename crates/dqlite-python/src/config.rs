@@ -131,6 +131,13 @@ impl Config {
         })
     }
 
+    fn for_watch(&self) -> Self {
+        Self {
+            client: self.client.clone().for_watch(),
+            ..self.clone()
+        }
+    }
+
     #[getter]
     fn consistency(&self) -> &'static str {
         self.client.consistency().name()

@@ -34,6 +34,7 @@ mod blocking;
 mod capture;
 mod circuit_breaker;
 mod cluster_yaml;
+mod commit_wait;
 mod config;
 mod connect;
 mod connection;
@@ -82,6 +83,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<admin::Admin>()?;
     module.add_class::<config::Config>()?;
     module.add_class::<connection::Connection>()?;
+    module.add_class::<commit_wait::CommitWait>()?;
     module.add_class::<connect::Dial>()?;
     module.add_class::<functions::Definitions>()?;
     module.add_class::<statement_batch::StatementBatch>()?;

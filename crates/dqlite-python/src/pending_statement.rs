@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use dqlite_proto::outcome::{self, FailureKind, Retry, Verdict};
 use dqlite_proto::sql::StatementKind;
+use dqlite_proto::wait::Waited;
 use dqlite_proto::{
     AnyRequest, DecodeError, Failure, Params, ParamsRef, Progress, Request, Response, RowsFrame,
     Session, Ticket, ValueRef,
 };
+use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
@@ -17,7 +19,7 @@ use crate::errors::{self, Loss};
 use crate::record::CachedHeader;
 use crate::result::Result;
 use crate::result_shape::{ResultShape, Take, Types};
-use crate::statement::Statement;
+use crate::statement::{Form, Statement};
 
 /// A statement that was sent, and its reply so far.
 pub(crate) struct PendingStatement {
@@ -55,12 +57,13 @@ impl PendingStatement {
         barrier: bool,
     ) -> std::result::Result<Ticket, dqlite_proto::Violation> {
         let (sql, params) = (statement.sql(), params.as_ref());
-        let request = match (statement.returns_rows(), id) {
-            _ if statement.is_batch() => AnyRequest::Batch { statements: params },
-            (true, None) => AnyRequest::QuerySql { sql, params },
-            (false, None) => AnyRequest::ExecSql { sql, params },
-            (true, Some(statement)) => AnyRequest::Query { statement, params },
-            (false, Some(statement)) => AnyRequest::Exec { statement, params },
+        let request = match (statement.form(), statement.returns_rows(), id) {
+            (Form::Batch, ..) => AnyRequest::Batch { statements: params },
+            (Form::Wait(wait), ..) => wait.request(),
+            (Form::Sql, true, None) => AnyRequest::QuerySql { sql, params },
+            (Form::Sql, false, None) => AnyRequest::ExecSql { sql, params },
+            (Form::Sql, true, Some(statement)) => AnyRequest::Query { statement, params },
+            (Form::Sql, false, Some(statement)) => AnyRequest::Exec { statement, params },
         };
         if barrier {
             session.queue_linearizable(&request)
@@ -167,6 +170,9 @@ impl PendingStatement {
 
     /// Returns the result of a statement without rows.
     pub(crate) fn finish(self, py: Python<'_>, response: &Response) -> PyResult<Py<PyAny>> {
+        if let (Form::Wait(_), Some(waited)) = (self.statement.form(), Waited::of(response)) {
+            return (waited.has_happened, waited.position.to_string()).into_py_any(py);
+        }
         match *response {
             Response::Result {
                 last_insert_id,

@@ -8,6 +8,7 @@ use dqlite_proto::outcome::Effect;
 use dqlite_proto::sql::{
     self, MixedParameters, Parameters, PositionalValues, StatementKind, TokenKind, Tokens,
 };
+use dqlite_proto::wait::Wait;
 use pyo3::exceptions::PyUnicodeEncodeError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
@@ -23,6 +24,15 @@ const MAX_CACHED_SQL_BYTES: usize = 4096;
 
 static CACHE: Mutex<Option<HashMap<String, Arc<Statement>>>> = Mutex::new(None);
 
+/// The request that carries a statement.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Form {
+    Sql,
+    /// Several statements that are sent as one request.
+    Batch,
+    Wait(Wait),
+}
+
 /// A parsed statement.
 #[expect(
     clippy::struct_excessive_bools,
@@ -37,7 +47,7 @@ pub(crate) struct Statement {
     or_rollback: bool,
     may_write: bool,
     repeatable: bool,
-    is_batch: bool,
+    form: Form,
     effect: Effect,
     /// The effect if a transaction stays open behind it.
     nested_effect: Effect,
@@ -93,7 +103,7 @@ impl Statement {
             or_rollback: first.or_rollback,
             may_write: first.may_write(),
             repeatable: first.is_preparable() && sql.len() <= MAX_CACHED_SQL_BYTES,
-            is_batch: false,
+            form: Form::Sql,
             effect: first.effect(false),
             nested_effect: first.effect(true),
             names: names(py, &first.parameters)?,
@@ -111,9 +121,17 @@ impl Statement {
             returns_rows: true,
             returning: true,
             may_write: true,
-            is_batch: true,
+            form: Form::Batch,
             effect: Effect::Write,
             nested_effect: Effect::Write,
+            ..Self::empty()
+        }
+    }
+
+    /// A wait, which takes the path of a statement that reads.
+    pub(crate) fn wait(wait: Wait) -> Self {
+        Self {
+            form: Form::Wait(wait),
             ..Self::empty()
         }
     }
@@ -128,7 +146,7 @@ impl Statement {
             or_rollback: false,
             may_write: false,
             repeatable: false,
-            is_batch: false,
+            form: Form::Sql,
             effect: Effect::Read,
             nested_effect: Effect::Read,
             names: Vec::new(),
@@ -138,9 +156,9 @@ impl Statement {
         }
     }
 
-    /// Returns true if these are several statements that are sent as one request.
-    pub(crate) const fn is_batch(&self) -> bool {
-        self.is_batch
+    /// The request that carries it.
+    pub(crate) const fn form(&self) -> Form {
+        self.form
     }
 
     /// The text that is sent.
@@ -150,7 +168,7 @@ impl Statement {
 
     /// Returns true if the text has only blanks and comments.
     pub(crate) const fn is_empty(&self) -> bool {
-        self.kind.is_none()
+        self.kind.is_none() && matches!(self.form, Form::Sql)
     }
 
     /// Returns true if it must be sent with QUERY.

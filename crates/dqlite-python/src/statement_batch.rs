@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use dqlite_proto::batch::{self, StatementReply};
 use dqlite_proto::sql::StatementKind;
-use dqlite_proto::{Params, RowsFrame};
+use dqlite_proto::{Params, RequestKind, RowsFrame};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 
+use crate::commit_wait::CommitWait;
 use crate::connection::Connection;
 use crate::decode::{Collector, Rowcount};
 use crate::encode;
 use crate::errors;
 use crate::result_shape::ResultShape;
-use crate::statement::{self, Statement};
+use crate::statement::{self, Form, Statement};
 
 /// The rows of a statement, its number of changed rows, and the id of the last inserted row.
 type StatementResult = (Py<PyAny>, i64, Option<i64>);
@@ -28,35 +29,33 @@ pub(crate) struct StatementBatch {
     params: Params,
 }
 
-impl StatementBatch {
-    /// The batch in the arguments of a call.
-    fn of<'py>(args: &Bound<'py, PyTuple>) -> Option<Bound<'py, Self>> {
-        let only = (args.len() == 1).then(|| args.get_item(0).ok()).flatten()?;
-        only.cast_into().ok()
-    }
-}
-
 /// Returns the statement to send for the arguments of a call, and its parameters.
 pub(crate) fn statement_and_params(
     statement: Arc<Statement>,
     args: &Bound<'_, PyTuple>,
     strict: bool,
 ) -> PyResult<(Arc<Statement>, Params)> {
-    if let Some(batch) = StatementBatch::of(args) {
-        let batch = batch.get();
-        return Ok((Arc::clone(&batch.whole), batch.params.clone()));
+    if args.len() == 1 {
+        let only = args.get_item(0)?;
+        if let Ok(batch) = only.cast::<StatementBatch>().map(Bound::get) {
+            return Ok((Arc::clone(&batch.whole), batch.params.clone()));
+        }
+        if let Ok(CommitWait(wait)) = only.cast().map(Bound::get) {
+            return Ok((Arc::new(Statement::wait(*wait)), Params::new()));
+        }
     }
     let params = encode::parameters(&statement, args, strict)?;
     Ok((statement, params))
 }
 
-/// Returns true if the statement is a batch and this server does not know batches.
+/// Returns true if the statement needs a request that this server does not know.
 pub(crate) fn is_unsupported(connection: &Connection, statement: &Statement) -> bool {
-    statement.is_batch()
-        && connection
-            .state()
-            .link()
-            .is_some_and(|link| !link.session().capabilities().runs_batches())
+    let kind = match statement.form() {
+        Form::Sql => return false,
+        Form::Batch => RequestKind::BATCH,
+        Form::Wait(_) => RequestKind::WAIT,
+    };
+    (connection.state().link()).is_some_and(|link| !link.session().capabilities().supports(kind))
 }
 
 #[pymethods]

@@ -9,14 +9,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dqlite._blocking.connection_base import ConnectionBase
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Options, Timeout
-from dqlite._core import batch
+from dqlite._core import batch, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.executor import RUN
 from dqlite._core.transaction import Mode, begin
 from dqlite._statement_batch import Statement, StatementResult
+from dqlite.rows import record_row
 from dqlite.statement import PreparedStatement
 from dqlite.transaction import Transaction
+from dqlite.watch import Watch
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
@@ -56,6 +58,34 @@ class ConnectionCalls(ConnectionBase):
     def prepare(self, sql: str) -> PreparedStatement:
         """Return a statement that can be run many times; ProgrammingError if it is invalid."""
         return PreparedStatement(self, sql)
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Return a live query: its result at once, and again whenever that has changed::
+
+            for rows in conn.watch("SELECT name FROM users WHERE age > ?", 30):
+                print(rows)
+
+        It opens a connection of its own at the same consistency level, and outlives this one.
+        """
+        factory = record_row
+        return Watch(self._core, sql, args, factory)
+
+    def position(self) -> str:
+        """Return a position that includes all that this connection has written or read.
+
+        Another process can give it to `wait_for_position`. NotSupportedError on upstream servers
+        and older nodes.
+        """
+        return finish(watch.position(self._core))
+
+    def wait_for_position(self, position: str, *, timeout: Timeout = ...) -> None:
+        """Wait until the node has reached `position`, for at most 5 seconds.
+
+        Later reads see the commits up to there, also those of connections from
+        `with_consistency`. StatementTimeoutError if the node lags, ProgrammingError if the text is
+        no position.
+        """
+        finish(watch.wait_for_position(self._core, position, timeout))
 
     def with_consistency(
         self,

@@ -18,6 +18,7 @@ from dqlite._core.transaction import Mode
 from dqlite._core.transaction_retry import UNSET
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.connection import Connection
+from dqlite.watch import Watch
 
 if TYPE_CHECKING:
     from dqlite.pool import ConnectionPool
@@ -40,6 +41,25 @@ class PoolCalls:
         timeout: Timeout = ...,
     ) -> AbstractContextManager[Connection, None]:
         """Borrow a connection."""
+        raise NotImplementedError
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Call `Connection.watch`. Its connection gets `init`, but is not one of the pool."""
+        self._lender.check_open()
+        return self._unpooled().watch(sql, *args)
+
+    def position(self) -> str:
+        """Call `Connection.position`, for all connections of the pool."""
+        with self.acquire() as connection:
+            return connection.position()
+
+    def wait_for_position(self, position: str, *, timeout: Timeout = ...) -> None:
+        """Call `Connection.wait_for_position`, for all connections of the pool."""
+        with self.acquire() as connection:
+            connection.wait_for_position(position, timeout=timeout)
+
+    def _unpooled(self) -> Connection:
+        """Return a connection without a session that is like those of the pool."""
         raise NotImplementedError
 
     def with_consistency(

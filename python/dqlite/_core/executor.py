@@ -25,6 +25,9 @@ RUN: Final = _native.Projection("result")
 UNSENT: Final = object()
 """The result of `Executor._send` if the session could not take the statement."""
 
+_WAITED: Final = _native.Projection("value")
+_SESSION_LOST: Final = (True, "")
+
 _SET_UP_TRIES: Final = 3
 """A session that is lost while it is set up is replaced, because the next leader can serve."""
 
@@ -112,6 +115,35 @@ class Executor(SessionState, ABC):
             raise
         finally:
             self.give_turn(turn)
+
+    async def wait(self, wait: _native.Wait, *, may_reconnect: bool) -> tuple[bool, str] | None:
+        """Send a WAIT. Return whether it has happened, and a position; None if it is not known.
+
+        Without `may_reconnect`, the loss of the session counts as happened.
+        """
+        seconds = self.seconds(...)
+        turn = await self.take_turn(seconds)
+        try:
+            self.start_statement()
+            self.check()
+            if self.in_transaction:
+                raise exceptions.InterfaceError(wait.IN_TRANSACTION)
+            if may_reconnect:
+                limit = None if seconds is None else max(seconds, wait.reply_timeout)
+                return await self._attempt(_WAITED, "", (wait,), deadline_after(limit))
+            return await self._wait_on_session(wait)
+        finally:
+            self.give_turn(turn)
+
+    def another(self, options: Options) -> Executor:
+        """Return an executor without a session that has the same functions and `on_connect`."""
+        other = type(self)(options._replace(reconnect=True))
+        other.on_connect, other.callee.table = self.on_connect, self.callee.table
+        return other
+
+    def discard(self) -> None:
+        """Close from any thread, as the garbage collector does."""
+        self.close()
 
     async def imply_begin(self, sql: str, control: TransactionControl | None) -> bool:
         """Send the BEGIN that must precede `sql`; return whether there is one."""
@@ -256,6 +288,22 @@ class Executor(SessionState, ABC):
             if await fence is UNSENT:
                 return UNSENT
         return await self._send(session, projection, sql, args, deadline)
+
+    async def _wait_on_session(self, wait: _native.Wait) -> tuple[bool, str] | None:
+        session, deadline = self.session, monotonic() + wait.reply_timeout
+        if session is None or session.closed:
+            return _SESSION_LOST
+        try:
+            await self._drain(session, deadline)
+            answer = await self._send(session, _WAITED, "", (wait,), deadline)
+        except exceptions.Error as error:
+            if monotonic() >= deadline:
+                self.terminate()  # the node is frozen, or cut off
+            self.note(error, "")
+            if not session.closed:
+                raise
+            return _SESSION_LOST
+        return _SESSION_LOST if answer is UNSENT else answer
 
     async def _run_implied(self, sql: str, deadline: float | None) -> None:
         if self.trace is not None:

@@ -10,6 +10,7 @@ from dqlite.aio.pool import Pool, create_pool
 from dqlite.aio.statement import PreparedStatement
 from dqlite.aio.stores import MemoryNodeStore, NodeStore, YamlNodeStore
 from dqlite.aio.transaction import Transaction
+from dqlite.aio.watch import Watch
 
 ClusterClient = Client
 
@@ -24,6 +25,7 @@ __all__ = [
     "Pool",
     "PreparedStatement",
     "Transaction",
+    "Watch",
     "YamlNodeStore",
     "connect",
     "create_pool",

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dqlite._connect_options import Options, Timeout
-from dqlite._core import batch
+from dqlite._core import batch, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.executor import RUN
@@ -15,6 +15,8 @@ from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._connection_base import ConnectionBase
 from dqlite.aio.statement import PreparedStatement
 from dqlite.aio.transaction import Transaction
+from dqlite.aio.watch import Watch
+from dqlite.rows import RowFactory  # sync: from dqlite.rows import record_row
 
 if TYPE_CHECKING:
     from dqlite.aio.connection import Connection
@@ -25,6 +27,7 @@ T = TypeVar("T")
 class ConnectionCalls(ConnectionBase):
     """Transactions, batches and consistency levels of `Connection`."""
 
+    _factory: RowFactory | None  # async only
     _others: dict[ReadLevel, Connection]
     """The connections that `with_consistency` has made."""
 
@@ -53,6 +56,34 @@ class ConnectionCalls(ConnectionBase):
     def prepare(self, sql: str) -> PreparedStatement:
         """Return a statement that can be run many times; ProgrammingError if it is invalid."""
         return PreparedStatement(self, sql)
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Return a live query: its result at once, and again whenever that has changed::
+
+            async for rows in conn.watch("SELECT name FROM users WHERE age > ?", 30):
+                print(rows)
+
+        It opens a connection of its own at the same consistency level, and outlives this one.
+        """
+        factory = self._factory  # sync: factory = record_row
+        return Watch(self._core, sql, args, factory)
+
+    async def position(self) -> str:
+        """Return a position that includes all that this connection has written or read.
+
+        Another process can give it to `wait_for_position`. NotSupportedError on upstream servers
+        and older nodes.
+        """
+        return await watch.position(self._core)
+
+    async def wait_for_position(self, position: str, *, timeout: Timeout = ...) -> None:
+        """Wait until the node has reached `position`, for at most 5 seconds.
+
+        Later reads see the commits up to there, also those of connections from
+        `with_consistency`. StatementTimeoutError if the node lags, ProgrammingError if the text is
+        no position.
+        """
+        await watch.wait_for_position(self._core, position, timeout)
 
     def with_consistency(
         self,

@@ -214,7 +214,7 @@ class Executor(executor.Executor):
         """Close from any thread, as the garbage collector does; the event loop does the work."""
         self.closed = True
         loop = self._loop
-        if loop is None or loop.is_closed():
+        if loop is None or loop.is_closed() or (self.session is not None and self.session.foreign):
             self.terminate()
             return
         inside = _event_loop.is_inside(loop)

@@ -16,6 +16,7 @@ from dqlite._core.transaction_retry import UNSET
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._executor_pool import ExecutorPool
 from dqlite.aio.connection import Connection
+from dqlite.aio.watch import Watch
 
 if TYPE_CHECKING:
     from dqlite.aio.pool import Pool
@@ -39,6 +40,25 @@ class PoolCalls:
         timeout: Timeout = ...,
     ) -> AbstractAsyncContextManager[Connection, None]:
         """Borrow a connection."""
+        raise NotImplementedError
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Call `Connection.watch`. Its connection gets `init`, but is not one of the pool."""
+        self._lender.check_open()
+        return self._unpooled().watch(sql, *args)
+
+    async def position(self) -> str:
+        """Call `Connection.position`, for all connections of the pool."""
+        async with self.acquire() as connection:
+            return await connection.position()
+
+    async def wait_for_position(self, position: str, *, timeout: Timeout = ...) -> None:
+        """Call `Connection.wait_for_position`, for all connections of the pool."""
+        async with self.acquire() as connection:
+            await connection.wait_for_position(position, timeout=timeout)
+
+    def _unpooled(self) -> Connection:
+        """Return a connection without a session that is like those of the pool."""
         raise NotImplementedError
 
     def with_consistency(

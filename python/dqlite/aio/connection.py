@@ -301,11 +301,8 @@ class Connection(ConnectionCalls):
         core = getattr(self, "_lent", None)
         if core is None or core.closed:
             return
-        if core.session is not None and core.session.foreign:  # a copy made by fork
-            core.close()
-            return
         core.discard(self._on_lost)
-        if core.session is not None:
+        if core.session is not None and not core.session.foreign:  # else a copy made by fork
             warnings.warn(
                 f"{core.options.name!r} was garbage-collected open; use close() or 'async with'",
                 ResourceWarning,

@@ -16,6 +16,7 @@ from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types
 from dqlite._core.consistency import Consistency
 from dqlite._core.pool_state import PoolLimits
 from dqlite._sql.parameters import Params
+from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
 from dqlite.aio._pool_calls import PoolCalls
 from dqlite.aio._pool_hooks import Hook, PoolHooks
@@ -137,6 +138,11 @@ class Pool(PoolCalls):
         pool = await dqlite.create_pool(url, check=dqlite.Pool.check_ping)
         """
         await connection.fetchval("SELECT 1", timeout=CHECK_TIMEOUT_S)
+
+    def _unpooled(self) -> Connection:
+        core, hooks = Executor(self._lender.options), self._lender.hooks
+        core.on_connect = None if hooks is None else hooks.started
+        return Connection(core, row_factory=self._row_factory)
 
     def _like(self, checked: Options, limits: PoolLimits) -> Pool:
         lender = ExecutorPool(checked, limits, self._lender.hooks)

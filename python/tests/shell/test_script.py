@@ -130,6 +130,18 @@ def test_ctrl_c_ends_the_statement(environment, url, busy, until):
         assert process.wait(30) == 130
 
 
+def test_watch_prints_each_new_result_until_ctrl_c(environment, url, conn):
+    conn.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (0)")
+    shell = [sys.executable, "-m", "dqlite", "shell", url, "-e", ".watch SELECT a FROM t"]
+    with subprocess.Popen(shell, stdout=subprocess.PIPE, env=environment) as process:
+        for number in range(3):
+            assert process.stdout.readline() == b"%d\n" % number
+            conn.execute("UPDATE t SET a = min(a + 1, 2)")
+        process.send_signal(signal.SIGINT)
+        assert process.stdout.read() == b""
+        assert process.wait(30) == 0
+
+
 def test_parameters_are_bound(shell):
     done = shell("-p", "n=20", "-p", "s='7'", "-e", "SELECT :n + 1, typeof(@s), typeof($n)")
     assert done.stdout == "21\ttext\tinteger\n"

@@ -238,6 +238,34 @@ impl Session {
         }
     }
 
+    /// Runs a live query until Ctrl-C or an error.
+    pub(crate) fn watch(
+        &mut self,
+        sql: &str,
+        parameters: &Parameters,
+        mut on_result: impl FnMut(&[Row]) -> Result<()>,
+    ) -> Result<()> {
+        self.open()?;
+        let (Some(statement), Some(connection)) =
+            (sql::statements(sql).next(), &mut self.connection)
+        else {
+            return Ok(());
+        };
+        let (values, running) = (parameters.bind(&statement)?, self.interrupt.start());
+        let show = async {
+            let mut watch = connection.watch(sql, values).await?;
+            loop {
+                on_result(&watch.recv().await?)?;
+            }
+        };
+        self.runtime.block_on(async {
+            tokio::select! {
+                failed = show => failed,
+                () = running.pressed() => Ok(()),
+            }
+        })
+    }
+
     /// Applies `PRAGMA busy_timeout`, which servers refuse. Returns a query with its result.
     fn take_busy_timeout(&mut self, sql: &str) -> Option<String> {
         let pragma = sql::statements(sql).next()?.pragma;

@@ -45,5 +45,6 @@ mod transfer;
 mod trio;
 mod values;
 mod versions;
+mod watch;
 mod watchdog;
 mod whole_databases;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::Session;
 use dqlite_proto::session::LocalNeeds;
+use dqlite_proto::wait::WATCH_MAX_STALENESS;
 
 use crate::address::Address;
 use crate::clock;
@@ -55,6 +56,16 @@ impl Config {
     #[must_use]
     pub const fn with_leader_fallback(mut self, allowed: bool) -> Self {
         self.reads.leader_fallback = allowed;
+        self
+    }
+
+    /// The configuration of a live query, which must not stay with a node that is cut off.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_watch(mut self) -> Self {
+        if self.is_local() {
+            self.reads.max_staleness.get_or_insert(WATCH_MAX_STALENESS);
+        }
         self
     }
 

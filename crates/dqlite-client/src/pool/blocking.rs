@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 use std::thread::{self, JoinHandle, park_timeout};
 use std::time::{Duration, Instant};
 
-use crate::connection::blocking::{Connection, Transaction, connect_hook, generic_client};
+use crate::connection::blocking::{Connection, Transaction, Watch, connect_hook, generic_client};
 use crate::discovery::cache::single_flight::Unpark;
 use crate::error::{Error, Result};
 use crate::mode::blocking::{self as mode, complete, output};

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout_at};
 
-use crate::connection::tokio::{Connection, Transaction, connect_hook, generic_client};
+use crate::connection::tokio::{Connection, Transaction, Watch, connect_hook, generic_client};
 use crate::error::{Error, Result};
 use crate::mode::tokio::{self as mode, TransactionFuture, complete, output};
 use crate::statement::batch::BatchResult;

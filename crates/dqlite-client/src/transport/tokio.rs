@@ -312,7 +312,7 @@ impl TokioLink {
     }
 
     fn report_silence(&self, deadline: Instant) {
-        if self.session.pending() > 0 {
+        if self.session.expects_reply_soon() {
             let socket = || self.stream.socket().map(Arc::new);
             self.silence.report(&self.address, socket, deadline);
         }

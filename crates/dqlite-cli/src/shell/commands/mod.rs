@@ -9,6 +9,7 @@ mod schema;
 mod script;
 mod settings;
 mod transfer;
+mod watch;
 
 use anyhow::Result;
 
@@ -80,7 +81,7 @@ commands! {
     "backup" "FILE [OPTIONS]" Reads transfer::backup, "Run dqlite backup";
     "restore" "FILE [OPTIONS]" Writes transfer::restore, "Run dqlite restore";
     "read" "FILE" Reads settings::read, "Run the statements of a file";
-    "watch" "SECONDS STATEMENT" Reads settings::watch, "Repeat a statement until Ctrl-C";
+    "watch" "[SECONDS] QUERY" Reads watch::watch, "Show each new result, or repeat, until Ctrl-C";
     "mode" "[MODE [TABLE]]" Reads settings::mode, "Set the output format";
     "headers" "on|off" Reads settings::headers, "Print the names of the columns";
     "null" "[TEXT]" Reads settings::null, "Set the text for NULL";

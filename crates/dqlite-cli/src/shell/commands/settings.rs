@@ -2,7 +2,6 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
@@ -15,9 +14,6 @@ use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::{ClusterArgs, Words};
 use crate::format::{Delimiters, Mode, text};
-
-/// Waits are this long, so that Ctrl-C ends them at once.
-const WAIT_STEP: Duration = Duration::from_millis(50);
 
 pub(super) fn mode(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let Some((name, options)) = call.words.split_first() else {
@@ -170,33 +166,6 @@ pub(super) fn read(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let flow = shell.run_source(&mut source);
     shell.nested_files -= 1;
     flow
-}
-
-pub(super) fn watch(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    let (seconds, statement) = call
-        .rest
-        .split_once(char::is_whitespace)
-        .ok_or_else(|| call.usage())?;
-    let pause = seconds.parse().ok().map(Duration::try_from_secs_f64);
-    let Some(Ok(pause)) = pause else {
-        return Err(call.usage());
-    };
-    loop {
-        match shell.run_sql(statement) {
-            Err(error) if ExitStatus::of(&error) == ExitStatus::Interrupted => break,
-            result => result?,
-        }
-        let interrupt = shell.session.interrupt().clone();
-        let _running = interrupt.start();
-        let until = Instant::now() + pause;
-        while Instant::now() < until && !interrupt.was_pressed() {
-            std::thread::sleep(WAIT_STEP.min(pause));
-        }
-        if interrupt.was_pressed() {
-            break;
-        }
-    }
-    Ok(Flow::Continue)
 }
 
 pub(super) fn show(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {

@@ -3,6 +3,7 @@
 mod functions;
 mod rows;
 mod transaction;
+mod watch;
 
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::types::row::Row;
 
 pub use rows::Rows;
 pub use transaction::Transaction;
+pub use watch::Watch;
 
 /// A connection to one database on the leader.
 ///

@@ -31,22 +31,43 @@ impl<D: Driver> ConnectionCore<D> {
             let text = "a linearizable read needs its own transaction, but one is open";
             return Err(Error::usage(text));
         }
-        let plan = self.internal_plan(sql, params)?;
+        self.plan_repeatable(sql, params, "a linearizable read")
+    }
+
+    /// Plans a statement that is `what`, and may be repeated because it does not write.
+    pub(crate) fn plan_repeatable(
+        &self,
+        sql: &str,
+        params: impl Params,
+        what: &str,
+    ) -> Result<Plan<'static>> {
+        let class = self.driver.session().class();
+        let plan = Plan::new(sql, params, TransactionState::None, class)?;
         if plan.effect() != Effect::Read {
-            return Err(Error::usage("a linearizable read cannot write"));
+            return Err(Error::usage(format!("{what} cannot write")));
         }
         Ok(plan.into_owned())
     }
 
     /// Returns rows that were current at some time during the call, even if the leader changed.
     pub(crate) async fn query_linearizable(&mut self, read: &Plan<'static>) -> Result<Vec<Row>> {
+        self.query_with_retries(read, Consistency::Linearizable)
+            .await
+    }
+
+    /// Runs a read, if necessary on a new session. `level` is that of the session, or higher.
+    pub(crate) async fn query_with_retries(
+        &mut self,
+        read: &Plan<'static>,
+        level: Consistency,
+    ) -> Result<Vec<Row>> {
         let timeout = self.within.take().unwrap_or(self.config.timeout);
         let policy = Policy::default().with_timeout(timeout);
         let mut retries = RetryState::new(&policy, clock::now(), fastrand::u64(..));
         self.limit = Some(retries.deadline());
         let core = DeadlineGuard(self);
         loop {
-            let error = match core.0.read_after_confirmation(read).await {
+            let error = match core.0.try_query(read, level).await {
                 Ok(rows) => return Ok(rows),
                 Err(error) => error,
             };
@@ -57,14 +78,16 @@ impl<D: Driver> ConnectionCore<D> {
         }
     }
 
-    async fn read_after_confirmation(&mut self, read: &Plan<'static>) -> Result<Vec<Row>> {
+    async fn try_query(&mut self, read: &Plan<'static>, level: Consistency) -> Result<Vec<Row>> {
         if self.is_lost() {
             self.reconnect().await?;
         }
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
         let mut read = read.clone();
-        self.confirm(&mut read, deadline).await?;
+        if level == Consistency::Linearizable {
+            self.confirm(&mut read, deadline).await?;
+        }
         Ok(self.run_traced(read, deadline).await?.rows)
     }
 

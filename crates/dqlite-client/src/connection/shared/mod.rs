@@ -10,6 +10,7 @@ mod retry;
 mod run_batch;
 mod staleness;
 mod transaction;
+mod wait;
 
 use std::mem;
 use std::sync::Arc;

@@ -9,8 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use dqlite_proto::wait::Position;
+
 use super::mode::{self, Link, calls, complete, example, output};
-use super::{Connection, Maintenance, Transaction, clean_up, wait};
+use super::{Connection, Maintenance, Transaction, Watch, clean_up, wait};
 use crate::clock;
 use crate::config::Config;
 use crate::connection::shared::ConnectionHandle;
@@ -105,6 +107,16 @@ impl Pool {
             Transaction::begin(self.handle().await?, behavior).await
         }
 
+        /// Like [`Connection::position`], for all connections of the pool.
+        pub async fn position(&self) -> Result<Position> {
+            self.acquire().await?.core.position().await
+        }
+
+        /// Like [`Connection::wait_for_position`], for all connections of the pool.
+        pub async fn wait_for_position(&self, position: Position) -> Result<()> {
+            self.acquire().await?.core.wait_for_position(position).await
+        }
+
         /// Closes the pool: waiting callers get an error, and the call waits until all connections
         /// are returned. After `timeout` it returns an error of kind Pool. Connections in use
         /// continue to work and are closed when they are returned.
@@ -126,6 +138,17 @@ impl Pool {
             let core = &mut self.acquire().await?.core;
             let plan = core.plan_read(sql, params)?;
             core.query_linearizable(&plan).await
+        })
+    }
+
+    /// Like [`Connection::watch`]. Its connection does not count as one of the pool.
+    pub fn watch(&self, sql: &str, params: impl Params) -> output!(Watch) {
+        let plan = self.plan(sql, params);
+        complete(async move {
+            let (sql, params) = plan?;
+            let core = &mut self.acquire().await?.core;
+            let query = core.plan_repeatable(sql, params, "a live query")?;
+            Watch::start(core, query).await
         })
     }
 

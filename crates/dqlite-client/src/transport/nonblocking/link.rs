@@ -168,7 +168,7 @@ impl Link {
     ///
     /// [`SILENCE_TIMEOUT`]: crate::fd::SILENCE_TIMEOUT
     pub fn report_silence(&self, deadline: Instant) {
-        if self.session.pending() > 0 {
+        if self.session.expects_reply_soon() {
             let socket = || Some(Arc::clone(&self.socket));
             self.silence.report(&self.address, socket, deadline);
         }

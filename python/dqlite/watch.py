@@ -1,0 +1,47 @@
+# Generated from dqlite/aio/watch.py by tools/generate-python. Do not edit.
+"""Live queries."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dqlite import exceptions
+from dqlite._blocking.executor import finish
+from dqlite._core.watch import LiveQuery
+
+
+class Watch(LiveQuery):
+    """The results of a query: the present one, and then each that differs from the last.
+
+    Results are committed states, and never go back in time. The query runs only while a call
+    waits, so a slow reader gets the newest result. It has a connection of its own, and reconnects
+    by itself. After an error or a cancelled call, the next call continues.
+    """
+
+    def next(self, timeout: float | None = None) -> list[Any] | None:
+        """Return the next result; None if nothing changes within `timeout` seconds."""
+        return finish(self._next(timeout))
+
+    def __iter__(self) -> Watch:
+        """Return itself."""
+        return self
+
+    def __next__(self) -> list[Any]:
+        """Return the next result, until it is closed."""
+        try:
+            rows = finish(self._next(None))
+        except exceptions.Error:
+            if not self.closed:
+                raise
+            rows = None
+        if rows is None:
+            raise StopIteration
+        return rows
+
+    def __enter__(self) -> Watch:
+        """Return itself."""
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        """Close it."""
+        self.close()
