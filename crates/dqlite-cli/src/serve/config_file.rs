@@ -47,6 +47,11 @@ impl ConfigFile {
         Ok(file)
     }
 
+    /// Call this for an option whose value comes from elsewhere.
+    pub(super) fn forget_line(&mut self, option: &str) {
+        self.lines.remove(option);
+    }
+
     /// Describes wrong options, with their lines if they are in the file.
     pub(super) fn explain(&self, complaints: &[Complaint]) -> String {
         let explain = |complaint: &Complaint| match self.lines.get(&complaint.option) {

@@ -7,6 +7,7 @@ mod log;
 mod option_flags;
 mod signals;
 mod unit;
+mod variables;
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -25,6 +26,7 @@ use self::config_file::ConfigFile;
 use self::option_flags::OptionFlags;
 use self::signals::{Asked, Signals};
 use self::unit::Unit;
+use self::variables::Variables;
 use crate::cli::exit_status::ExitStatus;
 
 /// Stand in for missing options while the others are checked: one of these may be misspelt.
@@ -38,6 +40,9 @@ const START_EXTENSION_MICROS: u32 = 30_000_000;
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Run a node as a service, without an application.
+///
+/// Options come from flags, from variables such as `DQLITE_NODE_DATA_DIR`, and from the file, in
+/// this order.
 ///
 /// SIGTERM stops the node after it has transferred leadership. SIGHUP reloads the configuration
 /// file and the certificates.
@@ -81,6 +86,9 @@ pub(crate) fn run(serve: &Serve) -> Result<ExitStatus> {
         return Ok(ExitStatus::Success);
     }
     log::to_stderr(serve.log_format == LogFormat::Json);
+    for name in serve.variables().unknown {
+        tracing::warn!("{name} is ignored: it names no option; see `dqlite serve --help`");
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -95,14 +103,27 @@ pub(crate) fn run(serve: &Serve) -> Result<ExitStatus> {
 }
 
 impl Serve {
-    /// Reads and checks the options. Those of the command line come before those of the file.
+    /// A unit does not get the environment of the command that prints it.
+    fn variables(&self) -> Variables {
+        Variables::read(std::env::vars_os().filter(|_| !self.print_unit))
+    }
+
+    /// Reads and checks the options.
     fn configure(&self) -> Result<(Node, Options)> {
-        let file = match &self.file {
+        let mut file = match &self.file {
             Some(path) => ConfigFile::read(path)?,
             None => ConfigFile::default(),
         };
         let mut options = file.options.clone();
-        options.extend(self.flags.0.clone());
+        for (name, value) in self
+            .variables()
+            .options
+            .into_iter()
+            .chain(self.flags.0.clone())
+        {
+            file.forget_line(&name);
+            options.insert(name, value);
+        }
         let text = |name: &str| options.get(name).and_then(|value| value.as_str());
         let (address, directory) = (text("address"), text("data_dir"));
         let builder = Node::builder(address.unwrap_or(ADDRESS), directory.unwrap_or(DIRECTORY))
@@ -119,9 +140,11 @@ impl Serve {
         };
         let mut required = ["address", "data_dir"].into_iter();
         if let Some(name) = required.find(|name| !is_given(&options, name)) {
-            let flag = name.replace('_', "-");
-            let text =
-                format!("{name} is required: name it in a configuration file, or use --{flag}");
+            let (flag, variable) = (name.replace('_', "-"), variables::name(name));
+            let text = format!(
+                "{name} is required: name it in a configuration file, set {variable}, or use \
+                 --{flag}"
+            );
             return Err(ExitStatus::Usage.error(text));
         }
         Ok((node, options))

@@ -56,7 +56,7 @@ impl FromArgMatches for OptionFlags {
 }
 
 /// Reads a value. One that has another type stays text, and the check of the options explains it.
-fn value(option: &OptionSpec, text: &str) -> Value {
+pub(super) fn value(option: &OptionSpec, text: &str) -> Value {
     let parse = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| text.into());
     let list = || text.split(',').map(str::trim).collect();
     match option.value_type {
@@ -69,6 +69,7 @@ fn value(option: &OptionSpec, text: &str) -> Value {
         | ValueType::Path
         | ValueType::Keyword(_)
         | ValueType::DnsName
+        | ValueType::Secret
         | ValueType::UnsignedId { .. } => text.into(),
         _ => parse(text),
     }
