@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlite_control::State;
 use dqlite_proto::{Failure, FailureKind, NodeInfo, Request, Role};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -69,8 +70,11 @@ async fn give(
         });
     }
     let members = leader.members().await.ok_or("the leader is unreachable")?;
-    let (mut plan, followers) = tokio::join!(plan(node, &members), followers(node, &members));
-    caught_up_first(&mut plan.leadership, &followers);
+    let (mut plan, others) = tokio::join!(plan(node, &members), ask_others(node, &members));
+    caught_up_first(&mut plan.leadership, &others.followers);
+    if let Some((_, candidates)) = &mut plan.role {
+        candidates.retain(|id| !others.stopping.contains(id));
+    }
     let taken = match plan.role.filter(|_| with_role) {
         Some((role, candidates)) => give_role(&mut leader, role, &candidates, deadline).await,
         None => false,
@@ -101,26 +105,42 @@ async fn plan(node: &NodeContext, members: &[NodeInfo]) -> roles::HandoverPlan {
     roles::handover(roles::Targets::from(&node.config), node.id, &view)
 }
 
-/// The members that follow this node, that is, report it as their leader, and whose disk has no
-/// problem.
-async fn followers(node: &NodeContext, members: &[NodeInfo]) -> Vec<u64> {
+/// What the other members say of themselves.
+#[derive(Debug, Default)]
+struct Others {
+    /// They report this node as their leader, their disk has no problem, and they do not stop.
+    followers: Vec<u64>,
+    /// They stop, too, and would take a vote with them.
+    stopping: Vec<u64>,
+}
+
+async fn ask_others(node: &NodeContext, members: &[NodeInfo]) -> Others {
     let mut asked = JoinSet::new();
     for NodeInfo { id, address, .. } in members.iter().cloned() {
         if id == node.id {
             continue;
         }
-        let (own, security) = (node.id, node.security.clone());
+        let security = node.security.clone();
         asked.spawn(async move {
             let mut peer = PeerClient::connect(&security, &address, PROBE_TIMEOUT)
                 .await
                 .ok()?;
-            let leader = peer.leader().await.ok()??;
-            let status = peer.status(Duration::ZERO).await.ok()?;
-            let is_sound = status.is_none_or(|status| status["disk"]["state"] == "ok");
-            (leader.0 == own && is_sound).then_some(id)
+            let leader = peer.leader().await.ok()?.map(|(leader, _)| leader);
+            Some((id, leader, peer.status(Duration::ZERO).await.ok()?))
         });
     }
-    asked.join_all().await.into_iter().flatten().collect()
+    let mut others = Others::default();
+    for (id, leader, status) in asked.join_all().await.into_iter().flatten() {
+        match status {
+            Some(status) if status["node"]["state"] == State::Draining.name() => {
+                others.stopping.push(id);
+            }
+            Some(status) if status["disk"]["state"] != "ok" => {}
+            _ if leader == Some(node.id) => others.followers.push(id),
+            _ => {}
+        }
+    }
+    others
 }
 
 /// Sorts the followers to the front. If the leader's stream does not reach a voter, such as one
