@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_control::State;
+use dqlite_proto::{NodeInfo, Role};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue};
@@ -13,6 +14,7 @@ use serde_json::Value;
 use super::observations::Observations;
 use super::{console, metrics};
 use crate::config::runtime::RuntimeOptions;
+use crate::membership::roles;
 use crate::node_state::NodeState;
 use crate::status;
 use crate::tls::Security;
@@ -53,7 +55,7 @@ impl Pages {
         match path {
             "/" => with_type(console::HTML, "text/html; charset=utf-8", console::policy()),
             "/livez" => self.live(),
-            "/readyz" => self.ready(has("noleader")),
+            "/readyz" => self.ready(has("noleader"), has("replicating")),
             "/leader" => self.leader(),
             "/status" => json(&self.document()),
             "/metrics" => {
@@ -88,8 +90,8 @@ impl Pages {
         }
     }
 
-    /// Fails if the node cannot serve clients.
-    fn ready(&self, without_leader: bool) -> Page {
+    /// Fails if the node cannot serve clients, or with `must_replicate` if others cannot count on it.
+    fn ready(&self, without_leader: bool, must_replicate: bool) -> Page {
         let state = self.state.current();
         let document = self.document();
         let refusal = document["node"]["refusal"].as_str();
@@ -117,13 +119,30 @@ impl Pages {
         if let Some(why) = refusal {
             body.extend([mark(false), why, "\n"]);
         }
+        let lack = must_replicate.then(|| self.replication_lack()).flatten();
+        if let Some(why) = lack {
+            body.extend([mark(false), why, "\n"]);
+        }
         if let Some(advice) = document["diagnosis"]["advice"].as_str()
             && !advice.is_empty()
         {
             body.push_str(advice);
             body.push('\n');
         }
-        text(status_of(is_ready && is_disk_ready), body)
+        text(status_of(is_ready && is_disk_ready && lack.is_none()), body)
+    }
+
+    /// Why the cluster cannot count on this node while another one stops.
+    ///
+    /// A node finds the leader by itself. The leader may still dial its former IP address.
+    fn replication_lack(&self) -> Option<&'static str> {
+        let Some(replica) = self.observations.replica() else {
+            return Some("it has no log yet");
+        };
+        let follows = replica.raft.view().leader.is_some() && replica.raft.status().is_restored;
+        let members = self.state.members();
+        let wanted_voters = replica.wanted_voters as usize;
+        replication_lack((self.state.id(), follows), &members, wanted_voters)
     }
 
     /// Succeeds on the leader only, so that a load balancer finds it.
@@ -151,6 +170,24 @@ impl Pages {
         }
         all.insert("settings".to_owned(), self.live.to_json());
         Value::Object(all)
+    }
+}
+
+/// Decides for the node `id`, whose raft `follows` a leader or leads. PURE.
+fn replication_lack(
+    (id, follows): (u64, bool),
+    members: &[NodeInfo],
+    wanted_voters: usize,
+) -> Option<&'static str> {
+    let voters = members.iter().filter(|it| it.role == Role::Voter).count();
+    match members.iter().find(|it| it.id == id).map(|it| it.role) {
+        None => Some("it is not a member"),
+        Some(Role::Voter) if follows => None,
+        Some(role) if role != Role::Spare && !follows => Some("the leader has not reached it"),
+        Some(_) if voters < roles::voters_for(members.len(), wanted_voters) => {
+            Some("the cluster lacks a voter, and this node is none yet")
+        }
+        Some(_) => None,
     }
 }
 
@@ -186,4 +223,35 @@ fn with_type(body: impl Into<Bytes>, kind: &'static str, policy: Option<&HeaderV
     let nothing = HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'");
     headers.insert(CONTENT_SECURITY_POLICY, policy.cloned().unwrap_or(nothing));
     page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_replicates_once_the_cluster_can_count_on_it() {
+        use Role::{Spare, StandBy, Voter};
+        // The first of the members decides.
+        let cases: [(&[Role], bool, bool); 8] = [
+            (&[Voter, Voter, Voter], true, true),
+            (&[Voter, Voter, Voter], false, false),
+            (&[Spare, Voter, Voter], false, false),
+            (&[StandBy, Voter, Voter], true, false),
+            (&[StandBy, Voter], true, true),
+            (&[StandBy, Voter, Voter, Voter], false, false),
+            (&[Spare, Voter, Voter, Voter], false, true),
+            (&[], true, false),
+        ];
+        for (roles, follows, replicates) in cases {
+            let member = |(&role, id)| NodeInfo {
+                id,
+                address: format!("n{id}:1"),
+                role,
+            };
+            let members: Vec<NodeInfo> = roles.iter().zip(1..).map(member).collect();
+            let lack = replication_lack((1, follows), &members, 3);
+            assert_eq!(lack.is_none(), replicates, "{roles:?}, {follows}: {lack:?}");
+        }
+    }
 }

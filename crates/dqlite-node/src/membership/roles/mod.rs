@@ -121,6 +121,12 @@ pub struct HandoverPlan {
     pub resigns: bool,
 }
 
+/// How many of so many members should vote. An even number has one voter less: a fourth voter of
+/// four adds no fault tolerance.
+pub(crate) fn voters_for(members: usize, target: usize) -> usize {
+    target.min(members - (members + 1) % 2)
+}
+
 /// The role that the member `me` should take itself, without waiting for the leader.
 ///
 /// `None` if it should keep its role, or if it is not a member.

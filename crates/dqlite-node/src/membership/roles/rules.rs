@@ -95,11 +95,8 @@ impl<'a> MemberView<'a> {
             .len()
     }
 
-    /// A cluster with an even number of members has one voter less: a fourth voter of four adds no
-    /// fault tolerance.
     pub(super) fn voters_wanted(&self) -> usize {
-        let odd = self.members.len() - (self.members.len() + 1) % 2;
-        self.targets.voters.min(odd)
+        super::voters_for(self.members.len(), self.targets.voters)
     }
 
     /// Sorts the best candidates first: no other member of the domain has the role, low weight, has
