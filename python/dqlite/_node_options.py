@@ -176,6 +176,13 @@ class NodeOptions(TypedDict, total=False):
     extensions: list of paths
         SQLite extensions, as shared libraries, that every connection loads. They run with the
         rights of the node. All nodes need the same ones.
+    elastic: true or false; default false
+        For nodes that an orchestrator adds and deletes. A node that is not in its own `cluster`
+        list leaves the cluster when it stops. A node that has left or was removed joins again
+        at its next start, with a new id.
+    discovery_address: HOST:PORT
+        A name that resolves to all nodes, also those beyond `cluster`, such as a headless
+        service. The first node bootstraps only if none of them has a cluster.
     engine: path
         Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
@@ -251,6 +258,8 @@ class NodeOptions(TypedDict, total=False):
     archive_keep: float | None
     archive_key_file: Path | None
     extensions: Sequence[Path] | None
+    elastic: bool | None
+    discovery_address: str | None
     engine: Path | None
     executable: Path | None
     start_timeout: float | None

@@ -137,26 +137,35 @@ fn contradictions(options: &Options) -> Vec<Complaint> {
     }
     let own = address::canonical(&config.address);
     let cluster = config.canonical_cluster();
+    let is_alone = cluster.iter().all(|other| *other == own);
     match config.initial_state {
         InitialState::New if cluster.first().is_some_and(|first| *first != own) => {
             let reason = "this node is not the first of cluster";
             complain("initial_state", reason.into());
         }
-        InitialState::Existing if cluster.iter().all(|other| *other == own) => {
+        InitialState::Existing if is_alone => {
             let reason = "needs the addresses of the cluster to join";
             complain("initial_state", reason.into());
         }
         _ => {}
+    }
+    let extra = ExtraConfig::read_checked(options);
+    let of_clusters = [
+        ("elastic", extra.elastic),
+        ("discovery_address", extra.discovery_address.is_some()),
+    ];
+    for (option, _) in of_clusters.iter().filter(|(_, is_set)| *is_set && is_alone) {
+        complain(
+            option,
+            "needs the addresses of other nodes in cluster".into(),
+        );
     }
     if let Some(other) = options_beside_secret(options) {
         let reason = format!("and {other} exclude each other");
         found.push(Complaint::missing("secret", &reason));
     }
     found.extend(missing_tls_files(options));
-    found.extend(wrong_admin_token(
-        &config,
-        &ExtraConfig::read_checked(options),
-    ));
+    found.extend(wrong_admin_token(&config, &extra));
     found
 }
 

@@ -259,6 +259,13 @@ options! {
         /// SQLite extensions, as shared libraries, that every connection loads. They run with the
         /// rights of the node. All nodes need the same ones.
         extensions: Vec<PathBuf> = Vec::new(), Path;
+        /// For nodes that an orchestrator adds and deletes. A node that is not in its own `cluster`
+        /// list leaves the cluster when it stops. A node that has left or was removed joins again
+        /// at its next start, with a new id.
+        elastic: bool = false, Bool;
+        /// A name that resolves to all nodes, also those beyond `cluster`, such as a headless
+        /// service. The first node bootstraps only if none of them has a cluster.
+        discovery_address: Option<String> = None, Address;
     }
 }
 

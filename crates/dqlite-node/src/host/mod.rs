@@ -39,7 +39,7 @@ use crate::node_state::NodeState;
 use crate::server::{Backend, Server};
 use crate::session::SessionSettings;
 use crate::storage::data_dir::{self, ConfiguredIdentity, DataDir, StartPlan};
-use crate::storage::interrupted_copy;
+use crate::storage::{former_data, interrupted_copy};
 use crate::tls::{CertificateReloader, Security};
 
 /// Resources of the process that the node uses.
@@ -67,7 +67,7 @@ pub async fn run(
     load_extensions(&extra.extensions)?;
     let state = Arc::new(NodeState::new(events, &config.address, process.started));
     let handler = CommandHandler::new(&state, &security, &config, &extra);
-    let (dir, plan) = open(&config).await?;
+    let (dir, plan) = open((&config, &extra), &state).await?;
     dqlite_store::set_fallback_temp_directory(dir.path());
     let every = Duration::from_secs_f64(config.tls_reload_interval);
     let _renewal = CertificateReloader::begin(every, &security, &state);
@@ -86,7 +86,12 @@ pub async fn run(
             false,
         ),
         first => {
-            let identified = start_anew(&config, (&dir, first), (&state, &security), &mut server);
+            let identified = start_anew(
+                (&config, &extra),
+                (&dir, first),
+                (&state, &security),
+                &mut server,
+            );
             let identity = tokio::select! {
                 identity = identified => identity?,
                 _ = StopPlan::asked(&mut commands, &handler) => return Ok(StopPlan::early(&state)),
@@ -178,7 +183,7 @@ async fn with_beats<T>(state: &NodeState, work: impl Future<Output = T>) -> T {
 
 /// Finds or bootstraps a cluster and writes the new identity to the directory.
 async fn start_anew(
-    config: &NodeConfig,
+    (config, extra): (&NodeConfig, &ExtraConfig),
     (dir, plan): (&DataDir, StartPlan),
     (state, security): (&NodeState, &Security),
     server: &mut Server,
@@ -191,13 +196,20 @@ async fn start_anew(
     if !discovery::others(config).is_empty() {
         server.open(config);
     }
-    let identity = discovery::identify(config, state, (&server.backend, security)).await?;
+    let (all, reach) = (
+        extra.discovery_address.as_deref(),
+        (&server.backend, security),
+    );
+    let identity = discovery::identify((config, all), state, reach).await?;
     identity.store(dir, &config.address)?;
     Ok(identity)
 }
 
 /// Locks the directory and decides how to start.
-async fn open(config: &NodeConfig) -> Result<(DataDir, StartPlan), HostError> {
+async fn open(
+    (config, extra): (&NodeConfig, &ExtraConfig),
+    state: &NodeState,
+) -> Result<(DataDir, StartPlan), HostError> {
     let (path, address) = (config.data_dir.clone(), config.address.clone());
     let opened = spawn_blocking(move || {
         let dir = DataDir::open(&path, &address)?;
@@ -207,6 +219,9 @@ async fn open(config: &NodeConfig) -> Result<(DataDir, StartPlan), HostError> {
     });
     let opened = opened.await;
     let dir = opened.map_err(|panic| HostError::Bug(panic.to_string()))??;
+    if extra.elastic {
+        return_if_left(&dir, &config.address, state)?;
+    }
     let wanted = ConfiguredIdentity {
         address: &config.address,
         id: config.node_id.map(|Id(id)| id),
@@ -218,4 +233,19 @@ async fn open(config: &NodeConfig) -> Result<(DataDir, StartPlan), HostError> {
         dir,
         plan.map_err(|refusal| HostError::Refused { path, refusal })?,
     ))
+}
+
+/// Gives a former member a new identity, with which it can only join, and never bootstrap.
+fn return_if_left(dir: &DataDir, address: &str, state: &NodeState) -> Result<(), HostError> {
+    let contents = dir.read()?;
+    if contents.left.is_none() {
+        return Ok(());
+    }
+    former_data::move_aside(dir.path())
+        .map_err(|reason| HostError::data_dir(dir.path(), &reason))?;
+    NodeIdentity::drawn(contents.cluster.unwrap_or_default())?.store(dir, address)?;
+    dir.returned()?;
+    let text = "this node had left its cluster, or was removed: joining with a new id";
+    state.warn("returned", text.to_owned());
+    Ok(())
 }

@@ -133,7 +133,8 @@ async fn identify_again(
     config.cluster.extend(others);
     config.initial_state = InitialState::Existing;
     config.node_id = None;
-    let found = timeout(REJOIN_TIMEOUT, discovery::identify(&config, state, reach)).await;
+    let identified = discovery::identify((&config, None), state, reach);
+    let found = timeout(REJOIN_TIMEOUT, identified).await;
     let late = |_| HostError::Identity("the other members no longer respond".to_owned());
     let identity = found.map_err(late)??;
     Ok((identity, config))

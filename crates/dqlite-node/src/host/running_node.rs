@@ -211,20 +211,10 @@ impl<'a> RunningNode<'a> {
         state.enter(State::Draining, "a stop was asked for", Vec::new());
         self.node.dir.draining();
         self.membership.abort();
-        let limit = Duration::from_secs_f64(self.node.config.handover_timeout);
         let given = match stop.handover {
-            Some(most) if self.node.config.handover_on_stop && state.members().len() > 1 => {
-                handover::run(&self.node, true, most.min(limit)).await
-            }
-            _ => Ok(HandoverResult::default()),
+            Some(most) if state.members().len() > 1 => self.step_back(most).await,
+            _ => HandoverResult::default(),
         };
-        let given = given.unwrap_or_else(|reason| {
-            state.warn(
-                "not_handed_over",
-                format!("leadership stays here: {reason}"),
-            );
-            HandoverResult::default()
-        });
         tracing::debug!("handed over after {:?}", begun.elapsed());
         if given.leadership {
             let heartbeat = self.node.replica.times.heartbeat;
@@ -247,6 +237,30 @@ impl<'a> RunningNode<'a> {
             took: begun.elapsed(),
             left: false,
         }
+    }
+
+    /// Leaves the cluster if that is due, and otherwise hands over. Takes at most `most`.
+    async fn step_back(&self, most: Duration) -> HandoverResult {
+        let (node, begun) = (&*self.node, Instant::now());
+        if leave::is_due_at_stop(node) {
+            let Err(reason) = leave::run(node, most * 3 / 4).await else {
+                return HandoverResult::default();
+            };
+            let text = format!("this node may still be a member: {reason}");
+            node.state.warn("not_left", text);
+        }
+        if !node.config.handover_on_stop {
+            return HandoverResult::default();
+        }
+        let limit = Duration::from_secs_f64(node.config.handover_timeout);
+        let limit = limit.min(most.saturating_sub(begun.elapsed()));
+        handover::run(node, true, limit)
+            .await
+            .unwrap_or_else(|reason| {
+                let text = format!("leadership stays here: {reason}");
+                node.state.warn("not_handed_over", text);
+                HandoverResult::default()
+            })
     }
 
     /// Ends the loops, and then raft.

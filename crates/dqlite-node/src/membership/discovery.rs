@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use dqlite_control::{Missing, State};
 use dqlite_proto::{NodeInfo, Role};
+use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::config::address;
 use crate::config::{Id, NodeConfig};
@@ -72,7 +74,7 @@ impl NodeIdentity {
 
 /// Decides the identity of a node with an empty directory. Runs until it is decided.
 pub(crate) async fn identify(
-    config: &NodeConfig,
+    (config, discovery_address): (&NodeConfig, Option<&str>),
     state: &NodeState,
     (backend, security): (&watch::Sender<Backend>, &Security),
 ) -> Result<NodeIdentity, HostError> {
@@ -104,7 +106,10 @@ pub(crate) async fn identify(
     };
     let mut pause = RetryDelay::default();
     loop {
-        let round = probe(security, &others).await;
+        let mut round = probe(security, &others).await;
+        if let Some(name) = discovery_address.filter(|_| decision.may_bootstrap()) {
+            round.extend(probe_behind(security, name, &own).await);
+        }
         let seen: Vec<(String, ProbeResult)> = round
             .iter()
             .map(|(text, probed)| (address::canonical(text), probed.seen.clone()))
@@ -217,6 +222,42 @@ struct ProbedNode {
     members: Vec<NodeInfo>,
 }
 
+impl ProbedNode {
+    const fn without_members(seen: ProbeResult) -> Self {
+        Self {
+            seen,
+            leader: None,
+            members: Vec::new(),
+        }
+    }
+}
+
+/// Probes every address to which `name` resolves. One of them may be the node at `own` itself.
+async fn probe_behind(security: &Security, name: &str, own: &str) -> Vec<(String, ProbedNode)> {
+    let resolved = timeout(PROBE_TIMEOUT, lookup_host(name)).await;
+    let addresses: Vec<String> = match resolved.unwrap_or_else(|late| Err(late.into())) {
+        Ok(found) => found.map(|address| address.to_string()).collect(),
+        Err(reason) => {
+            let down = ProbedNode::without_members(ProbeResult::Down(reason.to_string()));
+            return vec![(name.to_owned(), down)];
+        }
+    };
+    let mut round = probe(security, &addresses).await;
+    for (_, probed) in &mut round {
+        // A claim has the address of its node, which is not the one that was dialled.
+        if let ([claim], None) = (probed.members.as_slice(), &probed.leader) {
+            let is_own = address::canonical(&claim.address) == own;
+            let seen = if is_own {
+                ProbeResult::Fresh
+            } else {
+                ProbeResult::Claim
+            };
+            *probed = ProbedNode::without_members(seen);
+        }
+    }
+    round
+}
+
 /// Probes all addresses at the same time. The results have the order of the list.
 async fn probe(security: &Security, others: &[String]) -> Vec<(String, ProbedNode)> {
     let mut tasks = JoinSet::new();
@@ -261,11 +302,7 @@ async fn probe_one(security: &Security, address: &str) -> ProbedNode {
                 }
                 _ => ProbeResult::Down(reason.to_string()),
             };
-            ProbedNode {
-                seen,
-                leader: None,
-                members: Vec::new(),
-            }
+            ProbedNode::without_members(seen)
         }
     }
 }

@@ -103,10 +103,7 @@ pub(crate) async fn answer(
     done: mpsc::Sender<()>,
 ) {
     let answer = match run(&node, limit).await {
-        Ok(()) => {
-            mark(&node, "left");
-            Ok(json!({}))
-        }
+        Ok(()) => Ok(json!({})),
         Err(reason) => Err(("not_left", reason)),
     };
     let is_gone = answer.is_ok();
@@ -117,15 +114,26 @@ pub(crate) async fn answer(
     }
 }
 
-/// Leaves within `limit`. The error is the reason why this node is still a member, as far as known.
-async fn run(node: &NodeContext, limit: Duration) -> Result<(), String> {
+/// Returns true if this node is a member only while it runs. It cannot tell whether a stop is
+/// final, and after a final one nobody else could tell.
+pub(crate) fn is_due_at_stop(node: &NodeContext) -> bool {
+    let is_listed = node.config.cluster.iter().any(|entry| node.is_own(entry));
+    !is_listed && node.live.get(|_, extra| extra.elastic)
+}
+
+/// Leaves within `limit`, and marks the directory. The error is the reason why this node is still a
+/// member, as far as known.
+pub(crate) async fn run(node: &NodeContext, limit: Duration) -> Result<(), String> {
     let deadline = Instant::now() + limit;
     let mut last = "no leader found".to_owned();
     let mut tried = false;
     while Instant::now() < deadline {
         let left = deadline.saturating_duration_since(Instant::now());
         match tokio::time::timeout(left, advance(node, &mut tried, left)).await {
-            Ok(Ok(true)) => return Ok(()),
+            Ok(Ok(true)) => {
+                mark(node, "left");
+                return Ok(());
+            }
             Ok(Ok(false)) => {}
             Ok(Err(LeaveError::Temporary(reason))) => {
                 last = reason;

@@ -27,17 +27,7 @@ const IDENTITY: [&str; 4] = ["join", "forming", "cluster.yaml", "info.yaml"];
 /// as certificates.
 pub(crate) fn move_aside(directory: &Path) -> io::Result<PathBuf> {
     let unfinished = directory.join(UNFINISHED);
-    let mut builder = DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(&unfinished)?;
-    sync(directory)?;
-    let names = names(directory)?;
-    let data = names.iter().map(String::as_str);
-    let data = data.filter(|name| is_of_raft(name) || name.starts_with(ASIDE));
-    for name in data.chain(IDENTITY.into_iter().filter(|name| names.contains(*name))) {
-        fs::rename(directory.join(name), unfinished.join(name))?;
-    }
-    sync(&unfinished)?;
-    sync(directory)?;
+    collect(directory, &unfinished, &IDENTITY)?;
     let name = format!("{PREFIX}{}", unix_ms());
     let mut beside = directory.components().as_path().as_os_str().to_owned();
     beside.push(format!(".{name}"));
@@ -45,6 +35,21 @@ pub(crate) fn move_aside(directory: &Path) -> io::Result<PathBuf> {
     let aside = rename(beside.into()).or_else(|_| rename(directory.join(name)))?;
     sync(directory)?;
     Ok(aside)
+}
+
+/// Moves raft's files into `folder`, and then those of `last` that exist. It can be repeated.
+pub(super) fn collect(directory: &Path, folder: &Path, last: &[&str]) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    builder.recursive(true).mode(0o700).create(folder)?;
+    sync(directory)?;
+    let names = names(directory)?;
+    let data = names.iter().map(String::as_str);
+    let data = data.filter(|name| is_of_raft(name) || name.starts_with(ASIDE));
+    for name in data.chain(last.iter().copied().filter(|name| names.contains(*name))) {
+        fs::rename(directory.join(name), folder.join(name))?;
+    }
+    sync(folder)?;
+    sync(directory)
 }
 
 /// Finds a move that was interrupted.
@@ -61,7 +66,7 @@ pub(super) fn kept_inside(directory: &Path) -> io::Result<Vec<String>> {
     Ok(names.filter(|name| name.starts_with(PREFIX)).collect())
 }
 
-fn sync(directory: &Path) -> io::Result<()> {
+pub(super) fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 

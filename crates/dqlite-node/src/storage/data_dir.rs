@@ -8,6 +8,7 @@
 //! join          exists until the cluster has added the node
 //! forming       exists while the first start of raft is unfinished
 //! left          exists after this node has left or was removed
+//! former-*      the data that the node had before that, if it has joined again
 //! node.lock     locked while the node process runs
 //! copy.part     an incomplete copy of another member's data
 //! copy          a complete one that replaces raft's files
@@ -308,6 +309,12 @@ impl DataDir {
     /// Marks the directory so that it does not start again.
     pub fn left(&self, mark: &serde_json::Value) -> io::Result<()> {
         self.write("left", mark.to_string().as_bytes())
+    }
+
+    /// Call this when a node that had left has a new identity.
+    pub(crate) fn returned(&self) -> Result<(), HostError> {
+        self.remove("left")
+            .map_err(|reason| HostError::data_dir(&self.path, &reason))
     }
 
     fn text(&self, name: &str) -> Result<Option<String>, HostError> {

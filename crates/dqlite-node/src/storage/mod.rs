@@ -2,6 +2,7 @@
 
 pub(crate) mod damaged_data;
 pub mod data_dir;
+pub(crate) mod former_data;
 pub mod info_yaml;
 pub mod inspection;
 pub mod integrity;

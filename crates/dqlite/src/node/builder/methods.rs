@@ -29,6 +29,8 @@ impl NodeBuilder {
     setters! { describe_node_option:
         fn initial_state(state: InitialState) => option(initial_state);
         fn bind_address(address: &str) => option(bind_address);
+        fn discovery_address(address: &str) => option(discovery_address);
+        fn elastic(elastic: bool) => option(elastic);
         fn node_id(id: u64) => option(node_id);
         fn failure_domain(domain: u64) => option(failure_domain);
         fn weight(weight: u32) => option(weight);
@@ -260,6 +262,7 @@ mod tests {
         // These take the place of other options.
         let builder = with_all_options().secret("s").secret_file("/s");
         let builder = builder.admin_token_file("/t");
+        let builder = builder.elastic(true).discovery_address("all:1");
         let set: BTreeSet<&str> = builder.options.keys().map(String::as_str).collect();
         let known: BTreeSet<&str> = NodeBuilder::option_names().collect();
         assert_eq!(set, known);
