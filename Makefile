@@ -61,7 +61,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 .PHONY: test-all
 test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
-	$(MAKE) verify test-valgrind test-s3 test-wheel test-install chaos simulate simulate-cluster bench-counts
+	$(MAKE) verify test-valgrind test-s3 test-containers test-wheel test-install chaos simulate simulate-cluster bench-counts
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 
@@ -99,6 +99,17 @@ test-s3: build test-tools $(WEED) ## continuous backup to a real S3 server, with
 $(SUITES)/seaweedfs/bin/weed:
 	command -v micromamba >/dev/null || { echo "install micromamba, or name SeaweedFS with WEED=FILE" >&2; exit 1; }
 	$(STAGE) "download of SeaweedFS" micromamba create -y -p $(SUITES)/seaweedfs -c conda-forge seaweedfs
+
+.PHONY: test-containers
+CONTAINER_TOOLS ?= $(SUITES)/container-tools/bin
+test-containers: build test-tools $(CONTAINER_TOOLS) ## the image, Compose and the life of a StatefulSet, in namespaces (as root)
+	$(STAGE) "schemas of Kubernetes" $(BIN)/pip install --group containers
+	$(STAGE) "container tests" $(AS_ROOT) env CONTAINER_TOOLS=$(abspath $(CONTAINER_TOOLS)) \
+	  unshare --net --pid --kill-child --mount-proc $(BIN)/python -B -m pytest -p no:cacheprovider --timeout 600 tests/containers
+
+$(SUITES)/container-tools/bin:
+	command -v micromamba >/dev/null || { echo "install micromamba, or name a folder with actionlint and docker-compose in CONTAINER_TOOLS=" >&2; exit 1; }
+	$(STAGE) "download of actionlint and Compose" micromamba create -y -p $(@D) -c conda-forge actionlint docker-compose
 
 .PHONY: test-mixed
 test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots and directories in both directions
@@ -155,6 +166,12 @@ wheel: $(BIN)/.tools ## the wheel for every Linux with glibc 2.17 or newer, in d
 crates: ## the packaged crates with Debian's libraries inside, in target/package
 	$(STAGE) "Debian's libraries" cargo run --locked -p dqlite-build --bin pack-libraries
 	$(STAGE) crates cargo package --locked --allow-dirty --workspace --exclude dqlite-testkit --exclude dqlite-python
+
+.PHONY: image
+image: build-release ## the container image for this machine: dist/dqlite-image.tar
+	mkdir -p dist
+	strip -o target/release/dqlite-stripped target/release/dqlite
+	tools/build-image target/release/dqlite-stripped dist/dqlite-image.tar
 
 .PHONY: test-wheel
 test-wheel: build wheel ## installs the wheel in new environments

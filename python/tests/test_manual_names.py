@@ -53,6 +53,7 @@ def sources(*patterns):
 @cache
 def words_of_the_code():
     code = sources("crates/*/*/**/*.rs", "python/**/*.py", "examples/python/*.py", "Makefile")
+    code += sources("deploy/*.yaml", "tools/build-image", ".github/workflows/*.yml")
     return set(re.findall(r"\w+", code))
 
 

@@ -1,0 +1,137 @@
+# A tag `vVERSION` builds the release with `make dist`, and attaches its files to the tag.
+# Each other place gets them only if its variable is set; CONTRIBUTING.md lists these.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  build:
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Compare the tag with the version
+        run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Build
+        run: |
+          git config --global --add safe.directory "$PWD"
+          apt-get update
+          rustup target add {x86_64,aarch64}-unknown-linux-{gnu,musl}
+          make dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: dist/release
+          if-no-files-found: error
+
+  # The executables of both processors run before anything is published.
+  try:
+    needs: build
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+      - run: |
+          sha256sum --check SHA256SUMS
+          docker load --input dqlite-*-image-"$(uname -m)".tar
+          docker compose up --wait
+          python3 -m venv venv
+          venv/bin/pip install --no-index --only-binary :all: --find-links . dqlite
+          venv/bin/dqlite shell 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003/app -e 'CREATE TABLE t (a)'
+
+  files:
+    needs: try
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." ./*
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+
+  wheels:
+    needs: try
+    if: vars.PUBLISH_WHEELS == 'true'
+    runs-on: ubuntu-24.04
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+      - run: mkdir dist && mv ./*.whl "dqlite-${GITHUB_REF_NAME#v}.tar.gz" dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
+
+  crates:
+    needs: try
+    if: vars.PUBLISH_CRATES == 'true'
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: apt-get update && make crates
+      # Cargo packs them again. It counts Debian's libraries, which git ignores, as changes.
+      - run: cargo publish --locked --workspace --allow-dirty --no-verify
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
+
+  image:
+    needs: try
+    if: vars.IMAGE != ''
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+      - env:
+          IMAGE: ${{ vars.IMAGE }}
+          REGISTRY_USER: ${{ vars.REGISTRY_USER }}
+          REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
+        run: |
+          docker login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_PASSWORD"
+          version=${GITHUB_REF_NAME#v}
+          for processor in x86_64 aarch64; do
+            skopeo copy "oci-archive:dqlite-$version-image-$processor.tar" "docker://$IMAGE:$version-$processor"
+          done
+          docker buildx imagetools create --tag "$IMAGE:$version" "$IMAGE:$version"-{x86_64,aarch64}
+
+  manual:
+    needs: try
+    if: vars.PUBLISH_MANUAL == 'true'
+    runs-on: ubuntu-24.04
+    environment: github-pages
+    permissions:
+      id-token: write
+      pages: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+      - run: mkdir site && tar --extract --file dqlite-*-manual.tar.gz --directory site --strip-components 1
+      - uses: actions/upload-pages-artifact@v3
+        with:
+          path: site
+      - uses: actions/deploy-pages@v4
