@@ -3,7 +3,10 @@
 use std::future::Ready;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::thread::{self, JoinHandle, park_timeout};
+use std::time::Duration;
 
+use crate::error::{Error, Result};
 pub(crate) use crate::transport::nonblocking::Link;
 
 /// The result of a function that the caller has passed.
@@ -15,6 +18,41 @@ pub(crate) fn complete<T>(future: impl Future<Output = T>) -> T {
         Poll::Ready(result) => result,
         Poll::Pending => unreachable!("the future of a blocking driver was pending"),
     }
+}
+
+/// A thread that works for a value. Dropping this wakes it, so that it can end with that value.
+#[derive(Debug)]
+pub(crate) struct Background(JoinHandle<()>);
+
+impl Background {
+    pub(crate) fn start(
+        name: &str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Self> {
+        let thread = thread::Builder::new().name(name.to_owned());
+        let spawned = thread.spawn(move || complete(work)).map(Self);
+        spawned.map_err(|error| Error::usage(format!("cannot start the thread {name}: {error}")))
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.0.is_finished()
+    }
+
+    #[expect(clippy::unused_async, reason = "the `api` modules await it")]
+    pub(crate) async fn pause(time: Duration) {
+        park_timeout(time);
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.0.thread().unpark();
+    }
+}
+
+/// Runs `work` in this thread.
+pub(crate) fn clean_up(work: impl Future<Output = ()>) {
+    complete(work);
 }
 
 /// Defines a blocking method for each asynchronous one.

@@ -17,6 +17,7 @@
 //! | `calls!(pub async fn ..)` | leaves the methods as they are | removes `async` |
 //! | `output!(T)` | `impl Future<Output = Result<T>> + Send` | `Result<T>` |
 //! | `complete(future)` | returns the future | returns its result |
+//! | `Background`, `clean_up` | run work in a task | run it in a thread, or at once |
 //! | `example!` | the first example | the second example |
 //!
 //! Public methods do not call each other, because only one mode could await the result. They call

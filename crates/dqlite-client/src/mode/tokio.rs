@@ -1,6 +1,10 @@
 //! The asynchronous mode.
 
 use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 
 use crate::error::{Error, Result};
 pub(crate) use crate::transport::tokio::TokioLink as Link;
@@ -15,6 +19,42 @@ pub(crate) type Callback<'t, T, E> = TransactionFuture<'t, T, E>;
 /// Returns the future, for the caller to await.
 pub(crate) const fn complete<F: Future>(future: F) -> F {
     future
+}
+
+/// A task that works for a value. Dropping this ends it.
+#[derive(Debug)]
+pub(crate) struct Background(JoinHandle<()>);
+
+impl Background {
+    pub(crate) fn start(
+        name: &str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Self> {
+        let runtime = Handle::try_current()
+            .map_err(|error| Error::usage(format!("cannot start the task {name}: {error}")))?;
+        Ok(Self(runtime.spawn(work)))
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.0.is_finished()
+    }
+
+    pub(crate) async fn pause(time: Duration) {
+        tokio::time::sleep(time).await;
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Runs `work` in a task. Without a runtime it is dropped.
+pub(crate) fn clean_up(work: impl Future<Output = ()> + Send + 'static) {
+    if let Ok(runtime) = Handle::try_current() {
+        runtime.spawn(work);
+    }
 }
 
 /// Defines public methods.

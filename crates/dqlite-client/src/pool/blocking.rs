@@ -1,12 +1,11 @@
 //! Blocking pools: what differs from the asynchronous [mode](crate::mode).
-#![expect(clippy::unused_async, reason = "`api` awaits these functions")]
 
 #[path = "api/mod.rs"]
 mod api;
 
 use std::task::{Poll, Waker};
-use std::thread::{self, JoinHandle, park_timeout};
-use std::time::{Duration, Instant};
+use std::thread::park_timeout;
+use std::time::Instant;
 
 use crate::connection::blocking::{Connection, Transaction, Watch, connect_hook, generic_client};
 use crate::discovery::cache::single_flight::Unpark;
@@ -78,36 +77,6 @@ impl Pool {
 }
 
 generic_client!(Guard, Connection);
-
-/// The thread that maintains a pool. Dropping this value wakes it, so that it ends with the pool.
-struct Maintenance(JoinHandle<()>);
-
-impl Maintenance {
-    fn start(work: impl Future<Output = ()> + Send + 'static) -> Result<Self> {
-        let thread = thread::Builder::new().name("dqlite-pool".to_owned());
-        let spawned = thread.spawn(move || complete(work)).map(Self);
-        spawned.map_err(|error| Error::usage(format!("the pool cannot start its thread: {error}")))
-    }
-
-    fn has_ended(&self) -> bool {
-        self.0.is_finished()
-    }
-
-    async fn pause(time: Duration) {
-        park_timeout(time);
-    }
-}
-
-impl Drop for Maintenance {
-    fn drop(&mut self) {
-        self.0.thread().unpark();
-    }
-}
-
-/// Runs `work` in this thread.
-fn clean_up(work: impl Future<Output = ()>) {
-    complete(work);
-}
 
 /// Polls each time this thread is woken. Returns `None` after the deadline.
 async fn wait<T>(deadline: Instant, mut poll: impl FnMut(&Waker) -> Poll<T>) -> Option<T> {

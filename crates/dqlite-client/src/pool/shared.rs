@@ -39,7 +39,7 @@ pub(crate) trait PooledConnection: Send + 'static {
 
 /// A pool without I/O.
 pub(super) struct PoolCore<C: PooledConnection> {
-    config: Config,
+    pub(super) config: Config,
     pub(super) options: Options,
     connect_hook: OnceLock<Arc<dyn ConnectHook<C::Driver>>>,
     state: Mutex<PoolState<C>>,

@@ -6,11 +6,9 @@ mod api;
 
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::connection::tokio::{Connection, Transaction, Watch, connect_hook, generic_client};
 use crate::error::{Error, Result};
@@ -90,38 +88,6 @@ impl Pool {
 }
 
 generic_client!(Guard, Connection);
-
-/// The task that maintains a pool. Dropping this value ends it.
-struct Maintenance(JoinHandle<()>);
-
-impl Maintenance {
-    fn start(work: impl Future<Output = ()> + Send + 'static) -> Result<Self> {
-        let runtime = Handle::try_current()
-            .map_err(|error| Error::usage(format!("the pool cannot start its task: {error}")))?;
-        Ok(Self(runtime.spawn(work)))
-    }
-
-    fn has_ended(&self) -> bool {
-        self.0.is_finished()
-    }
-
-    async fn pause(time: Duration) {
-        sleep(time).await;
-    }
-}
-
-impl Drop for Maintenance {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-/// Runs `work` in a task. Without a runtime it is dropped.
-fn clean_up(work: impl Future<Output = ()> + Send + 'static) {
-    if let Ok(runtime) = Handle::try_current() {
-        runtime.spawn(work);
-    }
-}
 
 /// Polls each time this task is woken. Returns `None` after the deadline.
 async fn wait<T>(deadline: Instant, mut poll: impl FnMut(&Waker) -> Poll<T>) -> Option<T> {

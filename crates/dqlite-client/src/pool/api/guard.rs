@@ -3,8 +3,8 @@
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 
-use super::mode::Link;
-use super::{Connection, clean_up};
+use super::Connection;
+use super::mode::{Link, clean_up};
 use crate::address::Address;
 use crate::clock;
 use crate::connection::shared::{ConnectionCore, OwnedConnection};

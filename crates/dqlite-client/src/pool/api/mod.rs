@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::wait::Position;
 
-use super::mode::{self, Link, calls, complete, example, output};
-use super::{Connection, Maintenance, Transaction, Watch, clean_up, wait};
+use super::mode::{self, Background, Link, calls, complete, example, output};
+use super::{Connection, Transaction, Watch, wait};
 use crate::clock;
 use crate::config::Config;
 use crate::connection::shared::ConnectionHandle;
@@ -55,7 +55,7 @@ pub struct Pool(pub(super) Arc<Inner>);
 
 pub(super) struct Inner {
     pub(super) core: Arc<PoolCore<Connection>>,
-    maintenance: Mutex<Option<Maintenance>>,
+    maintenance: Mutex<Option<Background>>,
 }
 
 impl Pool {
@@ -168,6 +168,10 @@ impl Pool {
         Ok(ConnectionHandle::Owned(Box::new(self.acquire().await?)))
     }
 
+    pub(crate) fn config(&self) -> &Config {
+        &self.0.core.config
+    }
+
     fn acquire_timeout(&self) -> Duration {
         self.0.core.options.acquire_timeout
     }
@@ -216,9 +220,9 @@ impl Pool {
     fn start_maintenance(&self) -> Result<()> {
         let maintenance = self.0.maintenance.lock();
         let mut maintenance = maintenance.unwrap_or_else(PoisonError::into_inner);
-        if maintenance.as_ref().is_none_or(Maintenance::has_ended) {
+        if maintenance.as_ref().is_none_or(Background::has_ended) {
             let core = Arc::downgrade(&self.0.core);
-            *maintenance = Some(Maintenance::start(run_maintenance(core))?);
+            *maintenance = Some(Background::start("dqlite-pool", run_maintenance(core))?);
         }
         Ok(())
     }
@@ -276,6 +280,6 @@ async fn run_maintenance(core: Weak<PoolCore<Connection>>) {
             }
         }
         drop(pool);
-        Maintenance::pause(MAINTENANCE_INTERVAL).await;
+        Background::pause(MAINTENANCE_INTERVAL).await;
     }
 }
