@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from dqlite import wire as wire
     from dqlite._connect_options import TLS
     from dqlite._core.transaction_retry import new_token
+    from dqlite._job_record import JobRecord
     from dqlite._native import Record, __version__
     from dqlite._node.diagnostics import diagnostics as diagnostics
     from dqlite._node.diagnostics import engine_info as engine_info
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
         InterfaceError,
         InternalError,
         LeadershipLostError,
+        LeaseLostError,
         NodeAlreadyRunningError,
         NodeConfigError,
         NodeError,
@@ -90,8 +92,10 @@ if TYPE_CHECKING:
         StatementTimeoutError,
         Warning,  # noqa: A004 - PEP 249 demands the name
     )
+    from dqlite.leases import Lease
     from dqlite.node import Node
     from dqlite.pool import ConnectionPool as ConnectionPool
+    from dqlite.queues import Job, Queue
     from dqlite.statement import PreparedStatement
     from dqlite.transaction import Transaction
     from dqlite.watch import Watch
@@ -133,8 +137,12 @@ __all__ = [
     "IntegrityError",
     "InterfaceError",
     "InternalError",
+    "Job",
+    "JobRecord",
     "LeaderAddress",
     "LeadershipLostError",
+    "Lease",
+    "LeaseLostError",
     "NoLeaderError",
     "Node",
     "NodeAlreadyRunningError",
@@ -157,6 +165,7 @@ __all__ = [
     "PreparedStatement",
     "ProgrammingError",
     "ProtocolError",
+    "Queue",
     "ReadOnlyError",
     "Record",
     "Role",
@@ -189,6 +198,7 @@ __all__ = [
 _NAMES = {
     "_connect_options": "TLS",
     "_node.diagnostics": "diagnostics engine_info",
+    "_job_record": "JobRecord",
     "_native": "Record Row __version__",
     "_statement_batch": "StatementResult",
     "_core.transaction_retry": "new_token",
@@ -200,8 +210,10 @@ _NAMES = {
         "BINARY DATETIME NUMBER ROWID STRING Binary Date DateFromTicks Time TimeFromTicks "
         "Timestamp TimestampFromTicks sqlite_version sqlite_version_info"
     ),
+    "leases": "Lease",
     "node": "Node",
     "pool": "ConnectionPool",
+    "queues": "Job Queue",
     "statement": "PreparedStatement",
     "transaction": "Transaction",
     "watch": "Watch",

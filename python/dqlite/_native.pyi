@@ -12,6 +12,10 @@ __all__ = [
     "FENCE_CREATE",
     "FENCE_WRITE",
     "HANDSHAKE",
+    "JOB_SQL",
+    "LEASE_SQL",
+    "MAX_REPEAT_PAUSE",
+    "REPEAT_TIMEOUT",
     "TOKEN_CREATE",
     "TOKEN_FORGET",
     "TOKEN_INSERT",
@@ -27,27 +31,34 @@ __all__ = [
     "Dial",
     "Encoded",
     "Lane",
+    "LeaseObservation",
     "Loader",
     "LogLines",
     "Node",
     "NodeEvents",
     "Places",
     "Projection",
+    "QueueOptions",
     "Record",
     "Result",
     "Retries",
     "Stream",
+    "Ttl",
     "Wait",
     "__version__",
     "arrow_stream",
     "begins_transaction",
+    "check_name",
+    "check_payload",
     "code_name",
     "code_names",
     "dial",
     "is_complete",
+    "millis",
     "needs_fence",
     "parameters",
     "parse_cluster_yaml",
+    "period_millis",
     "pragma_substitute",
     "quote_identifier",
     "split",
@@ -59,6 +70,7 @@ __all__ = [
     "token_finding",
     "token_pruning",
     "tokens",
+    "wait_after",
     "wire_decode",
     "wire_encode",
     "wire_trace",
@@ -215,6 +227,54 @@ FENCE_CREATE: str
 TOKEN_CREATE: str
 TOKEN_INSERT: str
 TOKEN_FORGET: str
+
+LEASE_SQL: dict[str, str]
+JOB_SQL: dict[str, str]
+REPEAT_TIMEOUT: float
+MAX_REPEAT_PAUSE: float
+
+@final
+class Ttl:
+    """A time to live, and the times that follow from it; ProgrammingError outside the limits."""
+
+    def __new__(cls, seconds: float) -> Ttl: ...
+    @property
+    def seconds(self) -> float: ...
+    @property
+    def millis(self) -> int: ...
+    @property
+    def renewal_interval(self) -> float: ...
+    @property
+    def renewal_timeout(self) -> float: ...
+
+@final
+class LeaseObservation:
+    """What the waiter for a lease has observed in one session."""
+
+    def __new__(cls, holder: int) -> LeaseObservation: ...
+    def step(
+        self, row: tuple[int, int | None, int, int]
+    ) -> tuple[Literal["renew", "take", "pass_lock", "wait"], float]:
+        """The next step after a read of the row, and the seconds of a wait."""
+
+@final
+class QueueOptions:
+    """How a worker treats its jobs; an invalid argument is a ProgrammingError."""
+
+    def __new__(
+        cls, attempts: int, backoff: float, history: int, max_dead: int
+    ) -> QueueOptions: ...
+    @property
+    def history(self) -> int: ...
+    def failure(self, attempt: int | None, error: str) -> tuple[str, int, str]:
+        """The statement that ends a failed attempt, or the last one, and parameters 3 and 4."""
+
+def check_name(what: str, name: str) -> None: ...
+def check_payload(size: int) -> None: ...
+def millis(seconds: float) -> int: ...
+def period_millis(seconds: float) -> int: ...
+def wait_after(due_in_ms: int | None) -> float | None:
+    """The seconds that a worker waits for a commit; None if a job is due."""
 
 def token_finding(code: int | None, message: str) -> Literal["applied", "no_table", "other"]:
     """Why a statement on the table of idempotency tokens has failed."""

@@ -216,7 +216,8 @@ class Connection(ConnectionCalls):
         self.close_others()
 
     def close_others(self) -> None:
-        """Close the connections that `with_consistency` has made."""
+        """Close the connections of `with_consistency`, of leases and of queues."""
+        self._close_companions()
         while self._others:
             self._others.popitem()[1].close()
 

@@ -25,6 +25,7 @@
             │   ├── NotLeaderError              the node is not the leader
             │   └── ClusterPolicyError          a redirect that the caller's rule forbids
             ├── BusyError                       the database is locked, or a read was stale
+            ├── LeaseLostError                  a lease or a job has another holder
             ├── PoisonStatementError            sessions died under this statement; not sent
             ├── OutcomeUnknownError             sent, and no answer that can be trusted
             │   ├── ConnectionLostError         also a ConnectionFailedError
@@ -96,6 +97,7 @@ __all__ = [
     "InterfaceError",
     "InternalError",
     "LeadershipLostError",
+    "LeaseLostError",
     "MissingColumnError",
     "NoLeaderError",
     "NodeAlreadyRunningError",
@@ -377,6 +379,12 @@ class BusyError(OperationalError):
 
     outcome = Outcome.REFUSED
     retry: Retry = "here"
+
+
+class LeaseLostError(OperationalError):
+    """A lease, or the claim of a job, has another holder; nothing was committed."""
+
+    outcome = Outcome.REFUSED
 
 
 class PoisonStatementError(OperationalError):

@@ -164,6 +164,8 @@ class Relay:
         """After so many bytes from the node, its client is disconnected."""
         self.swallows = False
         """The next answer is dropped and its client disconnected."""
+        self.swallows_after: bytes | None = None
+        """The first request with these bytes is forwarded, and sets `swallows`."""
         self.hides_capabilities = False
         """The node greets new clients as an unmodified server does."""
         self._connections: list[socket.socket] = []
@@ -229,6 +231,8 @@ class Relay:
     def _said(self, data: bytes) -> tuple[bytes, bool]:
         self.flows.wait(60)
         self.heard += data
+        if self.swallows_after is not None and self.swallows_after in data:
+            self.swallows_after, self.swallows = None, True
         if self.poison_once is not None and self.poison_once in data:
             self.poison_once = None
             return b"", False

@@ -74,6 +74,8 @@ mod clock;
 pub mod config;
 mod connection;
 mod consistency;
+#[doc(hidden)]
+pub mod coordination;
 mod discovery;
 mod environment;
 pub mod error;
@@ -98,6 +100,10 @@ pub use connection::tokio::{
     Connection, GenericClient, Rows, Transaction, Watch, connect, connect_with,
 };
 pub use consistency::Consistency;
+pub use coordination::queue::{PutOptions, QueueOptions};
+pub use coordination::record::{JobRecord, JobState};
+#[cfg(feature = "tokio")]
+pub use coordination::tokio::{Job, JobTransaction, Lease, Queue};
 pub use discovery::node_store;
 #[cfg(feature = "derive")]
 pub use dqlite_derive::{FromRow, FromValue, ToParam};

@@ -16,6 +16,7 @@
 //! | `statement`, `transaction_state` | kind and effect of a statement, the open transaction |
 //! | `sql_text` | the lexer for Python: tokens, scripts, kinds of statements, quoting |
 //! | `retry` | back-off, attempts of a transaction, idempotency tokens |
+//! | `coordination` | statements and decisions of leases and job queues |
 //! | `pool` | the decisions of pools |
 //! | `result_shape`, `result` | the requested and the complete result |
 //! | `encode`, `decode`, `datetime`, `record` | values and rows |
@@ -39,6 +40,7 @@ mod config;
 mod connect;
 mod connection;
 mod connection_class;
+mod coordination;
 mod datetime;
 mod decode;
 mod detach;
@@ -70,6 +72,7 @@ use pyo3::types::PyBytes;
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    coordination::register(module)?;
     detach::register(module)?;
     retry::register(module)?;
     sql_text::register(module)?;

@@ -11,7 +11,9 @@ pages! {
     connections = "connections.md";
     errors = "errors.md";
     functions = "functions.md";
+    leases = "leases.md";
     monitoring = "monitoring.md";
     nodes = "nodes.md";
+    queues = "queues.md";
     transactions = "transactions.md";
 }

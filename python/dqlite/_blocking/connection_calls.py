@@ -4,15 +4,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dqlite._blocking.connection_base import ConnectionBase
+from dqlite._blocking.coordination import Coordination
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Options, Timeout
 from dqlite._core import batch, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.consistency import Consistency, ReadLevel
-from dqlite._core.executor import RUN
+from dqlite._core.executor import RUN, Executor
 from dqlite._core.transaction import Mode, begin
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.rows import record_row
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class ConnectionCalls(ConnectionBase):
+class ConnectionCalls(Coordination, ConnectionBase):
     """Transactions, batches and consistency levels of `Connection`."""
 
     _others: dict[ReadLevel, Connection]
@@ -185,6 +187,17 @@ class ConnectionCalls(ConnectionBase):
     def ping(self, timeout: Timeout = ...) -> bool:
         """Return whether the node of this connection is the live leader; False after `close`."""
         return not self.closed and finish(self._ping(timeout))
+
+    def _open_options(self) -> Options:
+        if self._core.closed:
+            self._core.check()
+        return self._core.options
+
+    def _own_executor(self) -> Executor | None:
+        return self._core
+
+    def _any_connection(self) -> AbstractContextManager[Connection]:
+        return nullcontext(cast("Connection", self))
 
     def _like(self, checked: Options) -> Connection:
         """Return a connection without a session that differs only in its options."""

@@ -9,10 +9,12 @@ from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dqlite._blocking.coordination import Coordination
 from dqlite._blocking.executor import finish
 from dqlite._blocking.session_pool import SessionPool
 from dqlite._connect_options import Options, Timeout
 from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.executor import Executor
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_retry import UNSET
@@ -26,12 +28,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class PoolCalls:
+class PoolCalls(Coordination):
     """Transactions, batches, consistency levels and statistics of `ConnectionPool`."""
 
     def __init__(self, lender: SessionPool, acquire_timeout: float | None) -> None:
         """Lend the connections of `lender`."""
         self._lender = lender
+        self._made_companions = None
         self._acquire_timeout = acquire_timeout
         self._others: dict[ReadLevel, ConnectionPool] = {}
         """The pools that `with_consistency` has made."""
@@ -163,12 +166,14 @@ class PoolCalls:
         for other in list(self._others.values()):
             other.close(timeout)
         finish(self._lender.close(timeout))
+        self._close_companions()
 
     def terminate(self) -> None:
         """Close everything at once, including borrowed connections."""
         for other in list(self._others.values()):
             other.terminate()
         self._lender.terminate()
+        self._close_companions()
 
     def __reduce__(self) -> Any:
         """Raise TypeError: sockets cannot be pickled."""
@@ -183,6 +188,16 @@ class PoolCalls:
     ) -> None:
         """Close the pool."""
         self.close()
+
+    def _open_options(self) -> Options:
+        self._lender.check_open()
+        return self._lender.options
+
+    def _own_executor(self) -> Executor | None:
+        return None
+
+    def _any_connection(self) -> AbstractContextManager[Connection]:
+        return self.acquire()
 
     def _like(self, checked: Options, limits: PoolLimits) -> ConnectionPool:
         """Return an empty pool that differs only in these options."""

@@ -182,6 +182,20 @@ class Block:
             self._core.leave_block(block)
 
 
+async def is_in_own_transaction(core: Executor) -> bool:
+    """Return whether the caller has a transaction open, and not another task or thread."""
+    if not core.in_transaction:
+        return False
+    try:
+        block = await core.enter_block(0)
+    except exceptions.StatementTimeoutError:
+        return False
+    is_open = core.in_transaction
+    if block is not None:
+        core.leave_block(block)
+    return is_open
+
+
 def ran_alone(error: BaseException, failed: exceptions.Error) -> bool:
     """Return whether statements ran outside the transaction, because the server had ended it."""
     gone = ("no transaction is active", "no such savepoint")

@@ -5,8 +5,10 @@ from __future__ import annotations
 from dqlite.aio.client import Client
 from dqlite.aio.connection import Connection, connect
 from dqlite.aio.cursor import Cursor
+from dqlite.aio.leases import Lease
 from dqlite.aio.node import Node
 from dqlite.aio.pool import Pool, create_pool
+from dqlite.aio.queues import Job, Queue
 from dqlite.aio.statement import PreparedStatement
 from dqlite.aio.stores import MemoryNodeStore, NodeStore, YamlNodeStore
 from dqlite.aio.transaction import Transaction
@@ -19,11 +21,14 @@ __all__ = [
     "ClusterClient",
     "Connection",
     "Cursor",
+    "Job",
+    "Lease",
     "MemoryNodeStore",
     "Node",
     "NodeStore",
     "Pool",
     "PreparedStatement",
+    "Queue",
     "Transaction",
     "Watch",
     "YamlNodeStore",

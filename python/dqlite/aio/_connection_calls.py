@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dqlite._connect_options import Options, Timeout
 from dqlite._core import batch, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.consistency import Consistency, ReadLevel
-from dqlite._core.executor import RUN
+from dqlite._core.executor import RUN, Executor
 from dqlite._core.transaction import Mode, begin
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._connection_base import ConnectionBase
+from dqlite.aio._coordination import Coordination
 from dqlite.aio.statement import PreparedStatement
 from dqlite.aio.transaction import Transaction
 from dqlite.aio.watch import Watch
@@ -24,7 +26,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class ConnectionCalls(ConnectionBase):
+class ConnectionCalls(Coordination, ConnectionBase):
     """Transactions, batches and consistency levels of `Connection`."""
 
     _factory: RowFactory | None  # async only
@@ -183,6 +185,17 @@ class ConnectionCalls(ConnectionBase):
     async def ping(self, timeout: Timeout = ...) -> bool:
         """Return whether the node of this connection is the live leader; False after `close`."""
         return not self.closed and await self._ping(timeout)
+
+    def _open_options(self) -> Options:
+        if self._core.closed:
+            self._core.check()
+        return self._core.options
+
+    def _own_executor(self) -> Executor | None:
+        return self._core
+
+    def _any_connection(self) -> AbstractAsyncContextManager[Connection]:
+        return nullcontext(cast("Connection", self))
 
     def _like(self, checked: Options) -> Connection:
         """Return a connection without a session that differs only in its options."""

@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from dqlite._connect_options import Options, Timeout
 from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.executor import Executor
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_retry import UNSET
 from dqlite._statement_batch import Statement, StatementResult
+from dqlite.aio._coordination import Coordination
 from dqlite.aio._executor_pool import ExecutorPool
 from dqlite.aio.connection import Connection
 from dqlite.aio.watch import Watch
@@ -24,12 +26,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class PoolCalls:
+class PoolCalls(Coordination):
     """Transactions, batches, consistency levels and statistics of `Pool`."""
 
     def __init__(self, lender: ExecutorPool, acquire_timeout: float | None) -> None:
         """Lend the connections of `lender`."""
         self._lender = lender
+        self._made_companions = None
         self._acquire_timeout = acquire_timeout
         self._others: dict[ReadLevel, Pool] = {}
         """The pools that `with_consistency` has made."""
@@ -161,12 +164,14 @@ class PoolCalls:
         for other in list(self._others.values()):
             await other.close(timeout)
         await self._lender.close(timeout)
+        self._close_companions()
 
     def terminate(self) -> None:
         """Close everything at once, including borrowed connections."""
         for other in list(self._others.values()):
             other.terminate()
         self._lender.terminate()
+        self._close_companions()
 
     def __reduce__(self) -> Any:
         """Raise TypeError: sockets cannot be pickled."""
@@ -181,6 +186,16 @@ class PoolCalls:
     ) -> None:
         """Close the pool."""
         await self.close()
+
+    def _open_options(self) -> Options:
+        self._lender.check_open()
+        return self._lender.options
+
+    def _own_executor(self) -> Executor | None:
+        return None
+
+    def _any_connection(self) -> AbstractAsyncContextManager[Connection]:
+        return self.acquire()
 
     def _like(self, checked: Options, limits: PoolLimits) -> Pool:
         """Return an empty pool that differs only in these options."""

@@ -228,6 +228,7 @@ class Connection(ConnectionCalls):
         return Connection(other, row_factory=self._factory)
 
     def _close_others(self) -> None:
+        self._close_companions()
         while self._others:
             self._others.popitem()[1].terminate()
 

@@ -35,6 +35,8 @@ pub enum ErrorKind {
     Poison,
     /// The pool has no free connection. Nothing was sent.
     Pool,
+    /// A lease, or the claim of a job, has another holder. Nothing was committed.
+    LeaseLost,
 }
 
 impl ErrorKind {
@@ -55,6 +57,7 @@ impl ErrorKind {
             Self::AlreadyApplied => "already applied",
             Self::Poison => "statement blocked",
             Self::Pool => "pool exhausted",
+            Self::LeaseLost => "lease lost",
         }
     }
 }

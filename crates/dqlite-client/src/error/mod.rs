@@ -205,6 +205,11 @@ impl Error {
         Self::new(ErrorKind::AlreadyApplied, text).with_outcome(Outcome::Refused, Retry::No)
     }
 
+    pub(crate) fn lease_lost(text: String) -> Self {
+        let error = Self::new(ErrorKind::LeaseLost, text).with_suffix("; nothing was committed");
+        error.with_outcome(Outcome::Refused, Retry::No)
+    }
+
     /// The COMMIT got no reply, and no server could tell in time whether it took effect.
     pub(crate) fn commit_in_doubt() -> Self {
         let text = "the commit may have taken effect: no server confirmed it in time";

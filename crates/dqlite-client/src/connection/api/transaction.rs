@@ -159,7 +159,7 @@ impl<'c> Transaction<'c> {
         Ok(())
     }
 
-    const fn new(connection: ConnectionHandle<'c, Link>, number: u32) -> Self {
+    pub(crate) const fn new(connection: ConnectionHandle<'c, Link>, number: u32) -> Self {
         Self {
             connection,
             number,
@@ -169,7 +169,7 @@ impl<'c> Transaction<'c> {
     }
 
     /// The connection, with the timeout of the next call.
-    fn core(&mut self) -> &mut ConnectionCore<Link> {
+    pub(crate) fn core(&mut self) -> &mut ConnectionCore<Link> {
         if let Some(timeout) = self.timeout.take() {
             self.connection.within(timeout);
         }

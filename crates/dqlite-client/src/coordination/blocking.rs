@@ -1,0 +1,12 @@
+//! Leases and queues in the blocking [mode](crate::mode).
+
+#[path = "api/mod.rs"]
+mod api;
+
+use std::future::ready as awaitable;
+
+use crate::connection::blocking::{Connection, GenericClient, Transaction};
+use crate::mode::blocking as mode;
+use crate::pool::blocking::Pool;
+
+pub use api::{Job, JobTransaction, Lease, Queue};

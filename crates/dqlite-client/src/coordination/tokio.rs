@@ -1,0 +1,13 @@
+//! Leases and queues in the asynchronous [mode](crate::mode).
+
+#[expect(clippy::duplicate_mod, reason = "each mode compiles it")]
+#[path = "api/mod.rs"]
+mod api;
+
+use std::convert::identity as awaitable;
+
+use crate::connection::tokio::{Connection, GenericClient, Transaction};
+use crate::mode::tokio as mode;
+use crate::pool::Pool;
+
+pub use api::{Job, JobTransaction, Lease, Queue};

@@ -1,0 +1,195 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
+"""`Queue` and `Job`: work that is stored in the database, and done once."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from dqlite._core.job import JobCore
+from dqlite._core.queue import Caller, QueueCore
+from dqlite._job_record import JobRecord
+
+if TYPE_CHECKING:
+    from dqlite.aio._coordination import Coordination
+    from dqlite.aio.connection import Connection
+
+__all__ = ["Job", "Queue"]
+
+
+class Queue:
+    """A job queue; see `Connection.queue`. Several workers may share this object.
+
+    All calls but `get` take part in the open transaction of the connection that has made it.
+    """
+
+    def __init__(self, owner: Coordination, core: QueueCore) -> None:
+        """Made by `Connection.queue`."""
+        self._owner = owner
+        self._core = core
+
+    @property
+    def name(self) -> str:
+        """The name of the queue."""
+        return self._core.name
+
+    async def put(
+        self, payload: Any, *, delay: float = 0.0, priority: int = 0, key: str | None = None
+    ) -> int | None:
+        """Add a job and return its id. `payload` is bytes, or a value that JSON can hold.
+
+        The job may start after `delay` seconds; those with a higher `priority` start first. While
+        another job with the same `key` is waiting or running, nothing is added and None returned.
+        """
+        async with self._caller() as caller:
+            return await self._core.put(caller, payload, delay=delay, priority=priority, key=key)
+
+    async def get(self, timeout: float | None = None) -> Job | None:
+        """Wait for the next job and claim it; return None after `timeout` seconds.
+
+        The wait uses a separate connection, and continues during failovers.
+        """
+        core = await self._core.get(self._owner._own_executor(), timeout)
+        return None if core is None else Job(self._owner, core)
+
+    async def schedule(
+        self, name: str, payload: Any = None, *, every: float, offset: float = 0.0
+    ) -> None:
+        """Add or change a schedule, which gives one job each time, whoever else makes this call.
+
+        It fires when the seconds since 1970 in UTC are `offset` after a multiple of `every`.
+        """
+        async with self._caller() as caller:
+            await self._core.schedule(caller, name, payload, every=every, offset=offset)
+
+    async def unschedule(self, name: str) -> bool:
+        """Remove a schedule; return False if there is none with this name."""
+        async with self._caller() as caller:
+            return await self._core.change(caller, "UNSCHEDULE", name)
+
+    async def find(self, job_id: int) -> JobRecord | None:
+        """Return a job, unless it was deleted or has left the history."""
+        async with self._caller() as caller:
+            return next(iter(await self._core.records(caller, "FIND", job_id)), None)
+
+    async def dead_letters(self, limit: int = 100) -> list[JobRecord]:
+        """Return up to `limit` jobs whose last attempt has failed, the newest first."""
+        async with self._caller() as caller:
+            return await self._core.records(caller, "DEAD_LETTERS", limit)
+
+    async def retry(self, job_id: int) -> bool:
+        """Give a dead letter new attempts; return False if it is none, or if its key is in use."""
+        async with self._caller() as caller:
+            return await self._core.change(caller, "RETRY", job_id)
+
+    async def delete(self, job_id: int) -> bool:
+        """Remove a job, which its worker then cannot complete; return False if there is none."""
+        async with self._caller() as caller:
+            return await self._core.change(caller, "DELETE", job_id)
+
+    def __repr__(self) -> str:
+        """Return the name."""
+        return f"<dqlite.Queue {self.name!r}>"
+
+    @asynccontextmanager
+    async def _caller(self) -> AsyncGenerator[Caller]:
+        async with self._owner._any_connection() as connection:
+            yield connection._core, connection._implicit()
+
+
+class Job:
+    """A job that this worker has claimed. The claim is renewed until the attempt ends.
+
+    As a block, it completes the job at the end, and fails the attempt after an exception::
+
+        async with job:
+            await send_mail(job.payload)
+    """
+
+    def __init__(self, owner: Coordination, core: JobCore) -> None:
+        """Made by `Queue.get`."""
+        self._owner = owner
+        self._core = core
+
+    @property
+    def id(self) -> int:
+        """The id of the job, which is the same in each attempt."""
+        return self._core.id
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, from 1."""
+        return self._core.attempt
+
+    @property
+    def payload(self) -> Any:
+        """The data that was put."""
+        return self._core.payload
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncGenerator[Connection]:
+        """Return a transaction block that also completes the job: its writes happen exactly once.
+
+        It provides the connection that has made the queue, or one of its pool. An exception rolls
+        back and fails the attempt. Raises LeaseLostError if the claim has expired.
+        """
+        await self._core.enter_block(self._owner._own_executor())
+        try:
+            async with (
+                self._owner._any_connection() as connection,
+                connection.transaction("deferred"),
+            ):
+                await self._core.guard(connection._core)
+                yield connection
+        except BaseException as error:
+            if not await self._core.leave_block(error):
+                raise
+        else:
+            await self._core.leave_block(None)
+
+    async def complete(self, result: Any = None, *, connection: Connection | None = None) -> None:
+        """Complete the job with one statement, and store `result` in its history.
+
+        This takes part in the open transaction of `connection`, or of the connection that has made
+        the queue. Raises LeaseLostError if the claim has expired.
+        """
+        if connection is not None:
+            await self._core.complete(connection._core, result)
+            return
+        async with self._owner._any_connection() as own:
+            await self._core.complete(own._core, result)
+
+    async def fail(self, error: BaseException | str) -> None:
+        """Fail this attempt: the job runs again after a pause, or becomes a dead letter."""
+        await self._core.fail(self._owner._own_executor(), error, is_final=False)
+
+    async def reject(self, error: BaseException | str) -> None:
+        """Make the job a dead letter at once, because further attempts are useless."""
+        await self._core.fail(self._owner._own_executor(), error, is_final=True)
+
+    async def release(self) -> None:
+        """Put the job back at once, without counting this attempt."""
+        await self._core.release(self._owner._own_executor())
+
+    async def __aenter__(self) -> Job:
+        """Return the job itself."""
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Complete the job, or fail the attempt after an exception, unless it has ended."""
+        if exc is not None:
+            await self._core.leave_block(exc)
+        elif self._core.state == "held":
+            await self.complete()
+
+    def __repr__(self) -> str:
+        """Return the id and the attempt."""
+        return f"<dqlite.Job {self.id} attempt {self.attempt}>"

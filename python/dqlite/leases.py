@@ -1,0 +1,85 @@
+# Generated from dqlite/aio/leases.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
+"""`Lease`: one holder at a time in the whole cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from types import TracebackType
+from typing import TYPE_CHECKING
+
+from dqlite import exceptions
+from dqlite._blocking.executor import finish
+from dqlite._core.lease import LeaseCore
+
+if TYPE_CHECKING:
+    from dqlite._blocking.coordination import Coordination
+    from dqlite.connection import Connection
+
+__all__ = ["Lease"]
+
+
+class Lease:
+    """A lease, which is held inside its block; see `Connection.lease`."""
+
+    def __init__(self, owner: Coordination, core: LeaseCore, timeout: float | None) -> None:
+        """Made by `Connection.lease`; nothing is sent."""
+        self._owner = owner
+        self._core = core
+        self._timeout = timeout
+
+    @property
+    def name(self) -> str:
+        """The name of the lease."""
+        return self._core.name
+
+    @property
+    def token(self) -> int:
+        """A number that rises with each holder. Other systems can use it to refuse a former one."""
+        return self._core.token
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the last renewal is more recent than the ttl.
+
+        The process may be paused right after reading this; only `transaction` is safe against that.
+        """
+        return self._core.is_held
+
+    @contextmanager
+    def transaction(self) -> Generator[Connection]:
+        """Return a transaction block that commits only while the lease is held.
+
+        It provides the connection that has made the lease, or one of its pool. Raises
+        LeaseLostError if the lease has another holder.
+        """
+        with self._owner._any_connection() as connection:
+            try:
+                with connection.transaction("deferred"):
+                    finish(self._core.guard(connection._core))
+                    yield connection
+                    # A session that was lost during a pause would make COMMIT ambiguous.
+                    finish(self._core.guard(connection._core))
+            except exceptions.OperationalError as error:
+                finish(self._core.explain(error, connection._core))
+                raise
+
+    def __enter__(self) -> Lease:
+        """Wait until this is the only holder."""
+        finish(self._core.acquire(self._owner._own_executor(), self._timeout))
+        return self
+
+    def __exit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Release the lease, which wakes the next waiter."""
+        finish(self._core.release())
+
+    def __repr__(self) -> str:
+        """Return the name and the token."""
+        return f"<dqlite.Lease {self.name!r} token {self.token}>"

@@ -1,0 +1,197 @@
+# Generated from dqlite/aio/queues.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
+"""`Queue` and `Job`: work that is stored in the database, and done once."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from dqlite._blocking.executor import finish
+from dqlite._core.job import JobCore
+from dqlite._core.queue import Caller, QueueCore
+from dqlite._job_record import JobRecord
+
+if TYPE_CHECKING:
+    from dqlite._blocking.coordination import Coordination
+    from dqlite.connection import Connection
+
+__all__ = ["Job", "Queue"]
+
+
+class Queue:
+    """A job queue; see `Connection.queue`. Several workers may share this object.
+
+    All calls but `get` take part in the open transaction of the connection that has made it.
+    """
+
+    def __init__(self, owner: Coordination, core: QueueCore) -> None:
+        """Made by `Connection.queue`."""
+        self._owner = owner
+        self._core = core
+
+    @property
+    def name(self) -> str:
+        """The name of the queue."""
+        return self._core.name
+
+    def put(
+        self, payload: Any, *, delay: float = 0.0, priority: int = 0, key: str | None = None
+    ) -> int | None:
+        """Add a job and return its id. `payload` is bytes, or a value that JSON can hold.
+
+        The job may start after `delay` seconds; those with a higher `priority` start first. While
+        another job with the same `key` is waiting or running, nothing is added and None returned.
+        """
+        with self._caller() as caller:
+            return finish(self._core.put(caller, payload, delay=delay, priority=priority, key=key))
+
+    def get(self, timeout: float | None = None) -> Job | None:
+        """Wait for the next job and claim it; return None after `timeout` seconds.
+
+        The wait uses a separate connection, and continues during failovers.
+        """
+        core = finish(self._core.get(self._owner._own_executor(), timeout))
+        return None if core is None else Job(self._owner, core)
+
+    def schedule(
+        self, name: str, payload: Any = None, *, every: float, offset: float = 0.0
+    ) -> None:
+        """Add or change a schedule, which gives one job each time, whoever else makes this call.
+
+        It fires when the seconds since 1970 in UTC are `offset` after a multiple of `every`.
+        """
+        with self._caller() as caller:
+            finish(self._core.schedule(caller, name, payload, every=every, offset=offset))
+
+    def unschedule(self, name: str) -> bool:
+        """Remove a schedule; return False if there is none with this name."""
+        with self._caller() as caller:
+            return finish(self._core.change(caller, "UNSCHEDULE", name))
+
+    def find(self, job_id: int) -> JobRecord | None:
+        """Return a job, unless it was deleted or has left the history."""
+        with self._caller() as caller:
+            return next(iter(finish(self._core.records(caller, "FIND", job_id))), None)
+
+    def dead_letters(self, limit: int = 100) -> list[JobRecord]:
+        """Return up to `limit` jobs whose last attempt has failed, the newest first."""
+        with self._caller() as caller:
+            return finish(self._core.records(caller, "DEAD_LETTERS", limit))
+
+    def retry(self, job_id: int) -> bool:
+        """Give a dead letter new attempts; return False if it is none, or if its key is in use."""
+        with self._caller() as caller:
+            return finish(self._core.change(caller, "RETRY", job_id))
+
+    def delete(self, job_id: int) -> bool:
+        """Remove a job, which its worker then cannot complete; return False if there is none."""
+        with self._caller() as caller:
+            return finish(self._core.change(caller, "DELETE", job_id))
+
+    def __repr__(self) -> str:
+        """Return the name."""
+        return f"<dqlite.Queue {self.name!r}>"
+
+    @contextmanager
+    def _caller(self) -> Generator[Caller]:
+        with self._owner._any_connection() as connection:
+            yield connection._core, connection._implicit()
+
+
+class Job:
+    """A job that this worker has claimed. The claim is renewed until the attempt ends.
+
+    As a block, it completes the job at the end, and fails the attempt after an exception::
+
+        with job:
+            send_mail(job.payload)
+    """
+
+    def __init__(self, owner: Coordination, core: JobCore) -> None:
+        """Made by `Queue.get`."""
+        self._owner = owner
+        self._core = core
+
+    @property
+    def id(self) -> int:
+        """The id of the job, which is the same in each attempt."""
+        return self._core.id
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, from 1."""
+        return self._core.attempt
+
+    @property
+    def payload(self) -> Any:
+        """The data that was put."""
+        return self._core.payload
+
+    @contextmanager
+    def transaction(self) -> Generator[Connection]:
+        """Return a transaction block that also completes the job: its writes happen exactly once.
+
+        It provides the connection that has made the queue, or one of its pool. An exception rolls
+        back and fails the attempt. Raises LeaseLostError if the claim has expired.
+        """
+        finish(self._core.enter_block(self._owner._own_executor()))
+        try:
+            with (
+                self._owner._any_connection() as connection,
+                connection.transaction("deferred"),
+            ):
+                finish(self._core.guard(connection._core))
+                yield connection
+        except BaseException as error:
+            if not finish(self._core.leave_block(error)):
+                raise
+        else:
+            finish(self._core.leave_block(None))
+
+    def complete(self, result: Any = None, *, connection: Connection | None = None) -> None:
+        """Complete the job with one statement, and store `result` in its history.
+
+        This takes part in the open transaction of `connection`, or of the connection that has made
+        the queue. Raises LeaseLostError if the claim has expired.
+        """
+        if connection is not None:
+            finish(self._core.complete(connection._core, result))
+            return
+        with self._owner._any_connection() as own:
+            finish(self._core.complete(own._core, result))
+
+    def fail(self, error: BaseException | str) -> None:
+        """Fail this attempt: the job runs again after a pause, or becomes a dead letter."""
+        finish(self._core.fail(self._owner._own_executor(), error, is_final=False))
+
+    def reject(self, error: BaseException | str) -> None:
+        """Make the job a dead letter at once, because further attempts are useless."""
+        finish(self._core.fail(self._owner._own_executor(), error, is_final=True))
+
+    def release(self) -> None:
+        """Put the job back at once, without counting this attempt."""
+        finish(self._core.release(self._owner._own_executor()))
+
+    def __enter__(self) -> Job:
+        """Return the job itself."""
+        return self
+
+    def __exit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Complete the job, or fail the attempt after an exception, unless it has ended."""
+        if exc is not None:
+            finish(self._core.leave_block(exc))
+        elif self._core.state == "held":
+            self.complete()
+
+    def __repr__(self) -> str:
+        """Return the id and the attempt."""
+        return f"<dqlite.Job {self.id} attempt {self.attempt}>"
