@@ -1,7 +1,7 @@
 """Run Django's own tests, from its source distribution, with one node.
 
 Usage: run.py SOURCE [arguments of runtests.py]. SOURCE is the unpacked source distribution. The
-default test labels are those of `LABELS`.
+default test labels are those of `LABELS`; with them, the tests of the backend for tasks run too.
 """
 
 from __future__ import annotations
@@ -50,9 +50,13 @@ def main() -> int:
             "PYTHONPATH": os.pathsep.join((str(HERE), os.environ.get("PYTHONPATH", ""))),
         }
         tests = Path(source) / "tests"
-        return subprocess.run(
-            [*command, *arguments, *labels], cwd=tests, env=environment, check=False
-        ).returncode
+        commands = [[*command, *arguments, *labels]]
+        if labels and (Path(source) / "django" / "tasks").exists():
+            commands.append([sys.executable, str(HERE / "test_tasks.py")])
+        return max(
+            abs(subprocess.run(one, cwd=tests, env=environment, check=False).returncode)
+            for one in commands
+        )
 
 
 if __name__ == "__main__":

@@ -1,0 +1,1 @@
+"""What Django finds if ``dqlite.django`` is an installed app."""

@@ -1,0 +1,203 @@
+# pyright: basic, reportMissingImports=false
+"""A backend for the tasks framework of Django 6, on the job queues of a dqlite database.
+
+::
+
+    INSTALLED_APPS = [..., "dqlite.django"]  # for ``manage.py dqlite_worker``
+    TASKS = {"default": {"BACKEND": "dqlite.django.tasks.TaskBackend"}}
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import nullcontext
+from dataclasses import replace
+from datetime import datetime
+from traceback import format_exception
+from typing import Any, Final
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued, task_finished, task_started
+from django.utils import timezone
+from django.utils.json import normalize_json
+from django.utils.module_loading import import_string
+
+from dqlite import exceptions
+from dqlite._job_record import JobRecord
+from dqlite.django.base import DatabaseWrapper
+from dqlite.queues import Job, Queue
+
+_QUEUE_OPTIONS: Final = frozenset({"ttl", "attempts", "backoff", "history", "max_dead"})
+_KNOWN_OPTIONS: Final = _QUEUE_OPTIONS | {"database", "atomic", "retry_on_error"}
+
+_STATUSES: Final = {
+    "waiting": TaskResultStatus.READY,
+    "running": TaskResultStatus.RUNNING,
+    "done": TaskResultStatus.SUCCESSFUL,
+    "dead": TaskResultStatus.FAILED,
+}
+_MAX_TRACEBACK_CHARS: Final = 8000
+
+
+class TaskBackend(BaseTaskBackend):
+    """Stores tasks in a database of the project. `enqueue` takes part in the open transaction."""
+
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        """Check the options; ImproperlyConfigured names unknown ones."""
+        super().__init__(alias, params)
+        if unknown := sorted(self.options.keys() - _KNOWN_OPTIONS):
+            text = (
+                f"settings.TASKS[{alias!r}]['OPTIONS'] has unknown names: {', '.join(unknown)}; "
+                f"known are {', '.join(sorted(_KNOWN_OPTIONS))}"
+            )
+            raise ImproperlyConfigured(text)
+        self.database: str = self.options.get("database", DEFAULT_DB_ALIAS)
+
+    def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
+        """Add a task to its queue."""
+        self.validate_task(task)
+        run_after = None if task.run_after is None else task.run_after.timestamp()
+        payload = {"task": task.module_path, "run_after": run_after}
+        payload |= {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
+        delay = 0.0 if run_after is None else run_after - time.time()
+        database = connections[self.database]
+        database.validate_no_broken_transaction()
+        with database.wrap_database_errors:
+            queue = self.queue(task.queue_name, database)
+            job_id = queue.put(payload, delay=delay, priority=int(task.priority))
+        result = TaskResult(
+            task=task,
+            id=f"{job_id}:{task.queue_name}",
+            status=TaskResultStatus.READY,
+            enqueued_at=timezone.now(),
+            started_at=None,
+            last_attempted_at=None,
+            finished_at=None,
+            args=args,
+            kwargs=kwargs,
+            backend=self.alias,
+            errors=[],
+            worker_ids=[],
+        )
+        task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """Return the state of a task; TaskResultDoesNotExist also after it has left the history."""
+        number, _, queue_name = str(result_id).partition(":")
+        record, database = None, connections[self.database]
+        if number.isdecimal() and int(number).bit_length() < 64 and queue_name:  # noqa: PLR2004
+            with database.wrap_database_errors:
+                record = self.queue(queue_name, database).find(int(number))
+        if record is None:
+            raise TaskResultDoesNotExist(result_id)
+        return self._result_of(record, queue_name)
+
+    def queue(self, name: str, database: Any) -> Queue:
+        """Return the job queue behind a queue of tasks, on a connection of Django."""
+        options = {key: value for key, value in self.options.items() if key in _QUEUE_OPTIONS}
+        return self._driver(database).queue(f"django:{self.alias}:{name}", **options)
+
+    def run(self, job: Job, queue_name: str) -> None:
+        """Run the task of a job, and end the attempt. For workers."""
+        result = None
+        try:
+            result = self.get_result(f"{job.id}:{queue_name}")
+            task_started.send(type(self), task_result=result)
+            value = self._call(job, result)
+        except (Exception, SystemExit) as error:
+            failure = _error_text(error)
+            retries = self.options.get("retry_on_error", False) or _is_of_cluster(error)
+            (job.fail if retries else job.reject)(failure)
+            if result is None:
+                raise
+            errors = [_error_of(failure)]
+            self._finished(result, TaskResultStatus.FAILED, errors=errors)
+        else:
+            self._finished(result, TaskResultStatus.SUCCESSFUL, value=value)
+
+    def _call(self, job: Job, result: TaskResult) -> Any:
+        task, is_atomic = result.task, self.options.get("atomic", False)
+        context = [TaskContext(task_result=result)] if task.takes_context else []
+        with transaction.atomic(self.database) if is_atomic else nullcontext():
+            value = normalize_json(task.call(*context, *result.args, **result.kwargs))
+            job.complete(value, connection=self._driver(connections[self.database]))
+        return value
+
+    def _finished(self, result: TaskResult, status: Any, value: Any = None, **more: Any) -> None:
+        result = replace(result, status=status, finished_at=timezone.now(), **more)
+        object.__setattr__(result, "_return_value", value)
+        task_finished.send(type(self), task_result=result)
+
+    def _driver(self, database: Any) -> Any:
+        if not isinstance(database, DatabaseWrapper):
+            text = f"settings.TASKS[{self.alias!r}] needs a database with the ENGINE dqlite.django"
+            raise ImproperlyConfigured(text)
+        database.ensure_connection()
+        return database.connection
+
+    def _result_of(self, record: JobRecord, queue_name: str) -> TaskResult:
+        payload = record.payload
+        task = import_string(payload["task"])
+        if not isinstance(task, Task):
+            text = f"{payload['task']} is not a task"
+            raise TypeError(text)
+        run_after = (
+            payload["run_after"] and datetime.fromtimestamp(payload["run_after"]).astimezone()
+        )
+        result = TaskResult(
+            task=task.using(
+                priority=record.priority,
+                queue_name=queue_name,
+                run_after=_local(run_after),
+                backend=self.alias,
+            ),
+            id=f"{record.id}:{queue_name}",
+            status=_STATUSES[record.state],
+            enqueued_at=_local(record.created_at),
+            started_at=_local(record.started_at),
+            last_attempted_at=_local(record.started_at),
+            finished_at=_local(record.ended_at),
+            args=payload["args"],
+            kwargs=payload["kwargs"],
+            backend=self.alias,
+            errors=[] if record.error is None else [_error_of(record.error)],
+            worker_ids=[f"attempt {number + 1}" for number in range(record.attempt)],
+        )
+        object.__setattr__(result, "_return_value", record.result)
+        return result
+
+
+def _local(moment: datetime | None) -> datetime | None:
+    return moment if moment is None or settings.USE_TZ else timezone.make_naive(moment)
+
+
+def _is_of_cluster(error: BaseException) -> bool:
+    """Return whether a failover or a lock has ended the task, and not a fault of its own."""
+    cause = error if isinstance(error, exceptions.Error) else error.__cause__
+    return isinstance(cause, exceptions.Error) and (
+        cause.retryable or cause.outcome is exceptions.Outcome.UNKNOWN
+    )
+
+
+def _error_text(error: BaseException) -> str:
+    """Return the class in the first line, and the end of the traceback below it."""
+    traceback = "".join(format_exception(error))[-_MAX_TRACEBACK_CHARS:]
+    return f"{type(error).__module__}.{type(error).__qualname__}\n{traceback}"
+
+
+def _error_of(text: str) -> TaskError:
+    path, has_class, traceback = text.partition("\n")
+    if not has_class:  # the claim has expired
+        path, traceback = "dqlite.exceptions.LeaseLostError", text
+    return TaskError(exception_class_path=path, traceback=traceback)

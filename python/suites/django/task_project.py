@@ -1,0 +1,47 @@
+# ruff: noqa: D103
+"""The tasks of `test_tasks.py`, and their settings."""
+
+import os
+import signal
+
+import django
+from django.conf import settings
+
+BACKEND = "dqlite.django.tasks.TaskBackend"
+settings.configure(
+    DATABASES={
+        "default": {
+            "ENGINE": "dqlite.django",
+            "NAME": "tasks",
+            "HOST": os.environ["DQLITE_SUITE_HOST"],
+        }
+    },
+    INSTALLED_APPS=["dqlite.django"],
+    TASKS={
+        "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]},
+        "atomic": {"BACKEND": BACKEND, "OPTIONS": {"atomic": True, "ttl": 2, "backoff": 0}},
+    },
+)
+django.setup()
+
+from django.db import connection  # noqa: E402 - these need the settings
+from django.tasks import task  # noqa: E402
+
+
+@task
+def add(first, second):
+    return first + second
+
+
+@task(queue_name="mail")
+async def greet(name):
+    return {"hello": name}
+
+
+@task(takes_context=True, backend="atomic")
+def write(context, fate):
+    connection.cursor().execute("INSERT INTO log VALUES (%s, %s)", [fate, context.attempt])
+    if fate == "raises":
+        raise KeyError(fate)
+    if fate == "killed" and context.attempt == 1:
+        os.kill(os.getpid(), signal.SIGKILL)

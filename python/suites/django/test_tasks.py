@@ -1,0 +1,59 @@
+# ruff: noqa: D101, D102, PT009, PT027 - this environment has no pytest
+"""The backend for Django's tasks framework, and its worker. `run.py` runs this with Django 6."""
+
+import signal
+import subprocess
+import sys
+import time
+import unittest
+from datetime import timedelta
+
+from task_project import add, greet, write
+
+# isort: split
+from django.db import connection, transaction
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.utils import timezone
+
+MANAGE = "import task_project, django.core.management as it; it.execute_from_command_line()"
+WORKER = [sys.executable, "-c", MANAGE, "dqlite_worker", "--verbosity=0"]
+WAIT_TIMEOUT_S = 60
+
+
+class Tasks(unittest.TestCase):
+    def test_results_errors_and_delays(self):
+        with transaction.atomic():
+            rolled_back = add.enqueue(0, 0)
+            transaction.set_rollback(True)
+        self.assertRaises(TaskResultDoesNotExist, rolled_back.refresh)
+        self.assertRaises(TaskResultDoesNotExist, add.get_result, "nonsense")
+        later = add.using(run_after=timezone.now() + timedelta(hours=1)).enqueue(1, 1)
+        low, high = add.enqueue(1, second=2), add.using(priority=5).enqueue(1, "a")
+        greeted = greet.enqueue("Ada")
+        subprocess.run([*WORKER, "--burst"], check=True, capture_output=True)
+        for result in (later, low, high, greeted):
+            result.refresh()
+        self.assertEqual((later.status, later.attempts), ("READY", 0))
+        self.assertEqual((low.return_value, greeted.return_value), (3, {"hello": "Ada"}))
+        self.assertEqual((high.status, high.errors[0].exception_class), ("FAILED", TypeError))
+        self.assertLessEqual(high.finished_at, low.started_at)
+
+    def test_atomic_task_writes_once(self):
+        connection.cursor().execute("CREATE TABLE log (fate, attempt)")
+        results = [write.enqueue("raises"), write.enqueue("killed")]
+        command = [*WORKER, "--backend=atomic"]
+        killed = subprocess.run(command, check=False, capture_output=True, timeout=WAIT_TIMEOUT_S)
+        self.assertEqual(killed.returncode, -signal.SIGKILL)
+        with subprocess.Popen([*command, "--threads=2"]) as worker:
+            deadline = time.monotonic() + WAIT_TIMEOUT_S
+            while not results[1].is_finished and time.monotonic() < deadline:
+                time.sleep(0.05)
+                results[1].refresh()
+            worker.terminate()
+        self.assertEqual(worker.returncode, 0)
+        rows = connection.cursor().execute("SELECT * FROM log").fetchall()
+        self.assertEqual(rows, [("killed", 2)])
+
+
+if __name__ == "__main__":
+    unittest.main()
