@@ -2,9 +2,10 @@
 
 use std::error::Error;
 use std::path::Path;
+use std::time::Duration;
 
 use clap::ValueEnum;
-use dqlite::blocking::Connection;
+use dqlite::blocking::{Connection, Queue};
 use dqlite::{Batch, Config, Row, params};
 use dqlite_proto::{Code, ValueRef};
 
@@ -30,6 +31,10 @@ pub(crate) enum Work {
     Transaction,
     /// Inserts two related rows with one batch.
     Batch,
+    /// Takes a job of the queue `bench`, and completes it.
+    Job,
+    /// Takes a job, and inserts one row in its transaction.
+    JobTransaction,
     /// Reads one row by its key.
     Point,
     /// Reads 100,000 rows.
@@ -55,6 +60,11 @@ impl Work {
             Self::Insert => remote(insert),
             Self::Transaction => remote(transaction),
             Self::Batch => remote(batch),
+            Self::Job | Self::JobTransaction => {
+                let mut connection = Connection::open(&Config::parse(target)?)?;
+                let (mut queue, writes) = (connection.queue("bench"), !matches!(self, Self::Job));
+                Ok(Box::new(move |_| job(&mut connection, &mut queue, writes)))
+            }
             Self::Point => remote(point),
             Self::Rows => remote(rows),
             Self::SqliteRows => {
@@ -94,6 +104,17 @@ fn batch(connection: &mut Connection, key: i64) -> Result<()> {
     let batch = Batch::new().statement(ORDER, (key,))?;
     connection.run_batch(&batch.statement(line, ("tea",))?)?;
     Ok(())
+}
+
+fn job(connection: &mut Connection, queue: &mut Queue, writes: bool) -> Result<()> {
+    let job = queue.get(Duration::ZERO)?.ok_or("the queue is empty")?;
+    if !writes {
+        return Ok(job.complete(connection)?);
+    }
+    let key: i64 = job.payload()?;
+    let mut transaction = job.transaction(connection)?;
+    transaction.execute("INSERT INTO t (v) VALUES (?)", (key,))?;
+    Ok(transaction.commit()?)
 }
 
 fn point(connection: &mut Connection, key: i64) -> Result<()> {
