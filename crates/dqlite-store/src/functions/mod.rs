@@ -5,6 +5,7 @@
 
 mod aggregates;
 mod arguments;
+mod django;
 mod regexp;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub fn add_functions(
     regexp::add(sqlite, must_end)?;
     text::add(sqlite)?;
     aggregates::add(sqlite)?;
+    django::add(sqlite)?;
 
     add_pure(sqlite, "md5", 1, hash::<md5::Md5>)?;
     add_pure(sqlite, "sha1", 1, hash::<sha1::Sha1>)?;

@@ -75,7 +75,23 @@ fn aggregates_skip_null_and_stay_accurate_far_from_zero() {
     assert_eq!(of("var_samp(column1)", "(1)"), "NULL");
     assert_eq!(of("var_pop(column1)", "(NULL)"), "NULL");
     let bits = "bit_and(column1) || bit_or(column1) || bit_xor(column1) || any_value(column1)";
-    assert_eq!(of(bits, "(NULL), (6), (3)"), "'2756'");
+    assert_eq!(of(bits, "(6), (3), (NULL)"), "'2753'");
+}
+
+#[test]
+fn aggregates_forget_rows_that_have_left_a_window() {
+    let of = |function: &str, rows: &str| {
+        let call = format!("{function}(column1) OVER (ROWS 1 PRECEDING)");
+        let values = format!("SELECT quote({call}) AS v FROM (VALUES {rows})");
+        evaluated(&format!("SELECT group_concat(v) FROM ({values})"), false)
+    };
+    let outlier = of("var_pop", "(1e100 / 3), (1), (4), (4), (NULL), (NULL)");
+    assert!(outlier.ends_with(",2.25,0.0,0.0,NULL'"), "{outlier}");
+    let rows = "(6), (3), (-1), (NULL), (NULL)";
+    assert_eq!(of("bit_and", rows), "'6,2,3,-1,NULL'");
+    assert_eq!(of("bit_or", rows), "'6,7,-1,-1,NULL'");
+    assert_eq!(of("bit_xor", rows), "'6,5,-4,-1,NULL'");
+    assert_eq!(of("any_value", rows), "'6,3,-1,-1,NULL'");
 }
 
 #[test]
@@ -88,6 +104,7 @@ fn bad_and_excessive_arguments_are_errors() {
         ("regexp_like('a', 'a', 'q')", "unknown flag 'q'"),
         ("repeat('ab', 9223372036854775807)", "too big"),
         ("lpad('a', 1 << 40, 'b')", "too big"),
+        ("SELECT variance(1e999)", "at most 1e130"),
         (
             "bitxor(1.5, 1)",
             "argument 1 of a function is not an integer",

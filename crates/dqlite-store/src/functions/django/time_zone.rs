@@ -1,0 +1,81 @@
+//! Time zones, from the system's database.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::{env, fs};
+
+use rusqlite::Result;
+use tz::TimeZone;
+
+use super::super::arguments::invalid;
+use super::calendar::number;
+
+const DEFAULT_DIRECTORY: &str = "/usr/share/zoneinfo";
+const MAX_NAME_BYTES: usize = 64;
+/// No zone is further from UTC.
+const MAX_OFFSET_SECONDS: i64 = 24 * 3600;
+
+/// The seconds to add to a local time of the zone `stored`, for that of `wanted`.
+///
+/// An offset after the name `wanted` is added first. An empty name `stored` is UTC.
+pub(super) fn shift(local: i64, stored: &str, wanted: &str) -> Result<i64> {
+    let (wanted, added) = split_offset(wanted).unwrap_or((wanted, 0));
+    let from = load(stored)?;
+    let to = load(if wanted.is_empty() { stored } else { wanted })?;
+    let to_utc = added - offset_of_local(&from, local + added)?;
+    Ok(to_utc + offset(&to, local + to_utc)?)
+}
+
+/// Splits `+HH`, `+HHMM` or `+HH:MM`, or the same with a minus, from a name. As in Django, this
+/// includes the end of `Etc/GMT+10`.
+fn split_offset(name: &str) -> Option<(&str, i64)> {
+    let (name, offset) = name.split_at(name.rfind(['+', '-'])?);
+    let (sign, digits) = offset.split_at(1);
+    let (hours, minutes) = digits.split_once(':').or(digits.split_at_checked(2))?;
+    let minutes = if minutes.is_empty() { "0" } else { minutes };
+    let minutes = i64::from(number::<u8>(hours)?) * 60 + i64::from(number::<u8>(minutes)?);
+    Some((name, minutes * if sign == "-" { -60 } else { 60 }))
+}
+
+fn offset(zone: &TimeZone, utc: i64) -> Result<i64> {
+    let found = zone.find_local_time_type(utc).map_err(invalid)?;
+    Ok(found.ut_offset().into())
+}
+
+/// As in Python, a time that is repeated or skipped has the offset before the change.
+fn offset_of_local(zone: &TimeZone, local: i64) -> Result<i64> {
+    let before = offset(zone, local - MAX_OFFSET_SECONDS)?;
+    let after = offset(zone, local + MAX_OFFSET_SECONDS)?;
+    offset(zone, local - before.max(after))
+}
+
+/// A zone is read once, so that results do not change while the process runs.
+fn load(name: &str) -> Result<Arc<TimeZone>> {
+    static LOADED: RwLock<BTreeMap<String, Arc<TimeZone>>> = RwLock::new(BTreeMap::new());
+    if let Some(zone) = (LOADED.read().unwrap_or_else(PoisonError::into_inner)).get(name) {
+        return Ok(Arc::clone(zone));
+    }
+    let zone = read(name).ok_or_else(|| {
+        invalid(format_args!(
+            "no such time zone: {name:.MAX_NAME_BYTES$}; check the name, and that the node's \
+             system has the package tzdata"
+        ))
+    })?;
+    let mut loaded = LOADED.write().unwrap_or_else(PoisonError::into_inner);
+    let zone = loaded.entry(name.to_owned()).or_insert(zone.into());
+    Ok(Arc::clone(zone))
+}
+
+fn read(name: &str) -> Option<TimeZone> {
+    if matches!(name, "" | "UTC") {
+        return Some(TimeZone::utc());
+    }
+    // This keeps a client inside the directory, and from `localtime`, which differs between nodes.
+    let is_part = |part: &str| part.starts_with(|first: char| first.is_ascii_uppercase());
+    if name.len() > MAX_NAME_BYTES || !name.split('/').all(is_part) {
+        return None;
+    }
+    let directory = env::var_os("TZDIR").map_or_else(|| DEFAULT_DIRECTORY.into(), PathBuf::from);
+    TimeZone::from_tz_data(&fs::read(directory.join(name)).ok()?).ok()
+}
