@@ -3,11 +3,22 @@
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
 
+from django.db import OperationalError
 from django.db.models.sql import compiler
 
 from dqlite.django.expressions import compiled
+
+_LACKING: Final = re.compile(
+    r"no such function: (django_\w+|[lr]pad|repeat|reverse|bitxor|bit_(and|or|xor))\b"
+    r"|no such time zone",
+    re.IGNORECASE,
+)
+"""The errors of a node that needs plain SQL in place of a built-in function."""
 
 
 class SQLCompiler(compiler.SQLCompiler):
@@ -17,7 +28,7 @@ class SQLCompiler(compiler.SQLCompiler):
         """Run the statement; select_for_update() takes the write lock first."""
         if self.query.select_for_update:
             self.connection.take_write_lock()
-        return super().execute_sql(*args, **kwargs)
+        return _with_fallback(self.connection, partial(super().execute_sql, *args, **kwargs))
 
     def compile(self, node: Any) -> Any:
         """Return the SQL of an expression and its parameters."""
@@ -27,6 +38,10 @@ class SQLCompiler(compiler.SQLCompiler):
 
 class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):
     """INSERT."""
+
+    def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
+        """Run the statement."""
+        return _with_fallback(self.connection, partial(super().execute_sql, *args, **kwargs))
 
 
 class SQLDeleteCompiler(compiler.SQLDeleteCompiler, SQLCompiler):
@@ -39,3 +54,17 @@ class SQLUpdateCompiler(compiler.SQLUpdateCompiler, SQLCompiler):
 
 class SQLAggregateCompiler(compiler.SQLAggregateCompiler, SQLCompiler):
     """Aggregates over a subquery."""
+
+
+def _with_fallback(connection: Any, execute: Callable[[], Any]) -> Any:
+    """Compile and run a statement; again in plain SQL if the node lacks a built-in function.
+
+    After a failover, the leader may be an older node. The failed statement has changed nothing.
+    """
+    try:
+        return execute()
+    except OperationalError as error:
+        if not (_LACKING.search(str(error)) and connection.features.prefers_built_in_functions):
+            raise
+    connection.features.prefers_built_in_functions = False
+    return execute()

@@ -2,7 +2,7 @@
 """Plain SQL for functions that Django's SQLite backend implements in Python.
 
 A value that is used several times is named in a subquery: it is computed once, and its parameters
-are passed once.
+are passed once. Nodes have built-in functions for these, which are preferred.
 """
 
 from __future__ import annotations
@@ -59,7 +59,6 @@ _FUNCTIONS: Final[dict[type, tuple[str, str]]] = {
             f"ELSE {_REPEATED.format(count='b', text='a')} END"
         ),
     ),
-    math.Cot: ("a", "1.0 / tan(a)"),
 }
 _REVERSE: Final = (
     "(WITH RECURSIVE r(i, a, s) AS (SELECT length({a}), {a}, '' UNION ALL "
@@ -77,8 +76,7 @@ _BUILT_IN: Final[dict[type, str]] = {
     lookups.Regex: "the lookup regex",
     lookups.IRegex: "the lookup iregex",
 }
-"""What has no equivalent in plain SQL. All else is plain SQL, which every node of a mixed cluster
-and every program that opens a backup can run."""
+"""What has no equivalent in plain SQL."""
 
 
 def compiled(node: Any, compiler: Any, connection: Any) -> Compiled | None:
@@ -92,7 +90,11 @@ def compiled(node: Any, compiler: Any, connection: Any) -> Compiled | None:
         message = f"{_BUILT_IN[kind]} needs a function that this server lacks; upgrade it"
         raise NotSupportedError(message)
     compile_node = _COMPILERS.get(kind) or _COMPILERS_BY_NAME.get(_function_name(node))
-    return None if compile_node is None else compile_node(node, compiler, connection)
+    if compile_node is None:
+        return None
+    if compile_node in _SUBSTITUTES and connection.features.prefers_built_in_functions:
+        return None
+    return compile_node(node, compiler, connection)
 
 
 def named(names: str, body: str, *values: str) -> str:
@@ -122,7 +124,13 @@ def _function(node: Any, compiler: Any, _connection: Any) -> Compiled:
     names, body = _FUNCTIONS[type(node)]
     sources = [compiler.compile(source) for source in node.get_source_expressions()]
     params = tuple(value for _sql, values in sources for value in values)
-    sql = named(names, body, *(sql for sql, _values in sources))
+    return named(names, body, *(sql for sql, _values in sources)), params
+
+
+def _cot(node: Any, compiler: Any, _connection: Any) -> Compiled:
+    (source,) = node.get_source_expressions()
+    angle, params = compiler.compile(source)
+    sql = f"(1.0 / tan({angle}))"
     # Decimals are bound as text. SQLite compares text with a number only if the number has
     # numeric affinity, hence the cast.
     decimal = isinstance(node.output_field, DecimalField)
@@ -185,6 +193,7 @@ _COMPILERS: Final[dict[type, _Compiler]] = {
     comparison.Cast: _cast,
     **dict.fromkeys(_FUNCTIONS, _function),
     text.Reverse: _reverse,
+    math.Cot: _cot,
     math.Random: _random,
 }
 _COMPILERS_BY_NAME: Final[dict[str, _Compiler]] = {
@@ -193,3 +202,6 @@ _COMPILERS_BY_NAME: Final[dict[str, _Compiler]] = {
     **dict.fromkeys(_UUIDS, _uuid),
 }
 """By the name of the SQL function, as not every supported version of Django has their classes."""
+_SUBSTITUTES: Final = frozenset({_function, _reverse, _bit_aggregate})
+"""Only for servers without built-in functions. The SQL of the others is simple, and every node of a
+mixed cluster and every program that opens a backup can run it."""

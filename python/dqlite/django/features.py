@@ -44,6 +44,15 @@ class DatabaseFeatures(sqlite.DatabaseFeatures):
             return bool(cursor.cursor.execute(HAS_BUILT_IN_FUNCTIONS).fetchone()[0])
 
     @cached_property
+    def prefers_built_in_functions(self) -> bool:
+        """Return whether the node's functions replace plain SQL that needs a subquery.
+
+        Schemas cannot have subqueries, and a query uses an index only if it has the same SQL. The
+        compiler sets this to False when a node lacks one of the functions.
+        """
+        return self.has_built_in_functions
+
+    @cached_property
     def django_test_skips(self) -> dict[str, set[str]]:  # type: ignore[override]
         """Return the skipped tests by reason."""
         inherited: Any = super().django_test_skips

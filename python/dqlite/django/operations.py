@@ -13,7 +13,7 @@ from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
 
 from dqlite._sql.text import unquoted, words
-from dqlite.django import temporal
+from dqlite.django import temporal, time_zones
 from dqlite.django.expressions import Compiled, named
 
 _ARGUMENTS: Final = ("\0a", "\0b")
@@ -21,7 +21,7 @@ _ARGUMENTS: Final = ("\0a", "\0b")
 
 
 class DatabaseOperations(sqlite.DatabaseOperations):
-    """SQLite's operations, in plain SQL."""
+    """SQLite's operations, in plain SQL; a built-in function is preferred to a subquery."""
 
     compiler_module = "dqlite.django.compiler"
 
@@ -47,7 +47,8 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def datetime_cast_time_sql(self, sql: str, params: Any, tzname: str | None) -> Any:
         """Return the time of day with its fraction."""
-        return _filled(self._in_zone(temporal.time_of, _ARGUMENTS[0], tzname), (sql, params))
+        stored = _ARGUMENTS[0]
+        return _filled(temporal.time_of(self._local(stored, tzname), stored), (sql, params))
 
     def datetime_extract_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None
@@ -67,7 +68,7 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def combine_expression(self, connector: str, sub_expressions: list[str]) -> str:
         """Return the SQL of an arithmetic or bit operation."""
-        if connector == "#":
+        if connector == "#" and not self._prefers_built_ins:
             return named("a b", "(a | b) - (a & b)", *sub_expressions)
         return super().combine_expression(connector, sub_expressions)
 
@@ -80,9 +81,13 @@ class DatabaseOperations(sqlite.DatabaseOperations):
             text = "Too many params for timedelta operations."
             raise ValueError(text)
         left, right = sub_expressions
-        if connector in {"+", "-"}:
+        if connector in {"*", "/"}:
+            return f"({left} {connector} CAST({right} AS REAL))"
+        if not self._prefers_built_ins:
             return temporal.moved(connector, left, right)
-        return f"({left} {connector} CAST({right} AS REAL))"
+        # With "-", a date minus an hour would be the same date. In plain SQL it is the day before.
+        addend = right if connector == "+" else f"-({right})"
+        return f"django_format_dtdelta('+', {left}, {addend})"
 
     def subtract_temporals(self, internal_type: str, lhs: Any, rhs: Any) -> Any:
         """Return the microseconds between two dates or times."""
@@ -110,13 +115,19 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         return tuple(map(_quoted, params))
 
     def _local(self, sql: str, tzname: str | None) -> str:
-        return self._in_zone(temporal.shifted, sql, tzname)
+        """Return a stored date and time in a time zone, without the fraction."""
+        stored = self.connection.timezone_name
+        if not settings.USE_TZ or tzname is None or tzname == stored:
+            return temporal.whole_seconds(sql)
+        if all(map(time_zones.is_fixed, (tzname, stored))) or not self._prefers_built_ins:
+            return temporal.shifted(sql, tzname, stored)
+        # An index would not match parameters.
+        return f"django_datetime_trunc('second', {sql}, {_quoted(tzname)}, {_quoted(stored)})"
 
-    def _in_zone(
-        self, form: Callable[[str, str | None, str], str], sql: str, tzname: str | None
-    ) -> str:
-        stored = self.connection.timezone_name if settings.USE_TZ else "UTC"
-        return form(sql, tzname if settings.USE_TZ else None, stored)
+    @property
+    def _prefers_built_ins(self) -> bool:
+        features: Any = self.connection.features
+        return features.prefers_built_in_functions
 
 
 def _part(form: Callable[[str, str], str], lookup: str, sql: str, params: Any) -> Compiled:
@@ -135,7 +146,7 @@ def _filled(form: str, *arguments: Compiled) -> Compiled:
 
 
 def _quoted(value: Any) -> str:
-    """Return a value as an SQL literal, for logs only."""
+    """Return a value as an SQL literal, for logs and for the names of time zones."""
     if value is None:
         return "NULL"
     if isinstance(value, bool):

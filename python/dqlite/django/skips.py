@@ -9,14 +9,14 @@ import django
 
 _VERSION: Final = tuple(map(int, django.VERSION[:2]))
 
-_LIMITS: Final = "The test uses getlimit() or setlimit(); limits are set on the node."
+_LIMITS: Final = "The test uses setlimit(); limits are set on the node."
 _FILES: Final = "The test checks file names."
 _SQLITE: Final = "backends.sqlite"
 _EXTRACT: Final = "db_functions.datetime.test_extract_trunc"
 _YEARS: Final = ("exact", "greaterthan", "lessthan")
 
 SKIPS: Final[dict[str, set[str]]] = {
-    "The test looks for the word extract in SQL; here it is strftime.": {
+    "The test looks for the word extract in SQL; here it is strftime, as in existing indexes.": {
         f"{_EXTRACT}.{case}.test_extract_year_{lookup}_lookup"
         for case in ("DateFunctionTests", "DateFunctionWithTimeZoneTests")
         for lookup in _YEARS

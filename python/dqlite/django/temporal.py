@@ -61,12 +61,14 @@ class UnsupportedZoneError(Exception):
     """Never raised, as all time zones are supported; exists for code that catches it."""
 
 
-def shifted(sql: str, zone: str | None, stored: str) -> str:
+def whole_seconds(sql: str) -> str:
+    """Return a date and time without the fraction."""
+    return f"substr({sql}, 1, 19)"
+
+
+def shifted(sql: str, zone: str, stored: str) -> str:
     """Return a stored date and time in the time zone `zone`, without the fraction."""
-    value = f"substr({sql}, 1, 19)"
-    if zone is None or zone == stored:
-        return value
-    return time_zones.from_utc(time_zones.to_utc(value, stored), zone)
+    return time_zones.from_utc(time_zones.to_utc(whole_seconds(sql), stored), zone)
 
 
 def extract(lookup: str, sql: str) -> str:
@@ -91,9 +93,9 @@ def truncate(lookup: str, sql: str) -> str:
     return f"(date({sql}) || ' ' || {truncate_time(lookup, sql)})"
 
 
-def time_of(sql: str, zone: str | None, stored: str) -> str:
-    """Return the time of a stored date and time, with its fraction."""
-    return f"(strftime('%%H:%%M:%%S', {shifted(sql, zone, stored)}) || substr({sql}, 20))"
+def time_of(local: str, stored: str) -> str:
+    """Return the time of a local date and time, with the fraction of the stored one."""
+    return f"(strftime('%%H:%%M:%%S', {local}) || substr({stored}, 20))"
 
 
 def difference(left: str, right: str, *, of_day: bool) -> str:

@@ -42,6 +42,11 @@ class _Zone(NamedTuple):
     """An offset that Django has appended to the name, in seconds."""
 
 
+def is_fixed(name: str) -> bool:
+    """Return True if a zone always has the same offset. Its SQL has no subquery then."""
+    return not _load(name).changes
+
+
 def from_utc(value: str, name: str) -> str:
     """Return the SQL of a date and time in UTC as local time."""
     zone = _load(name)

@@ -25,7 +25,13 @@ connection.ensure_connection()
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize(
-    ("script", "says"), [("drive", "driven"), ("bad_input", "refused"), ("functions", "computed")]
+    ("script", "says"),
+    [
+        ("drive", "driven"),
+        ("bad_input", "refused"),
+        ("functions", "computed"),
+        ("zones", "converted"),
+    ],
 )
 def test_project_runs_end_to_end(
     server: dqlite.Node, database: str, script: str, says: str
@@ -35,6 +41,18 @@ def test_project_runs_end_to_end(
     done = subprocess.run(command, capture_output=True, text=True, timeout=170, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout == f"{says}\n"
+
+
+def test_node_without_time_zones_gets_plain_sql(
+    addresses: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TZDIR", str(tmp_path / "none"))
+    with dqlite.Node(addresses(1)[0], tmp_path / "node") as node:
+        monkeypatch.undo()
+        node.wait_ready(30)
+        command = [sys.executable, str(PROJECT / "zones.py"), node.address, "app", "plain"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
+    assert done.stdout == "converted\n", done.stderr
 
 
 @pytest.mark.parametrize(

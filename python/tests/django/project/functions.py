@@ -77,10 +77,12 @@ def main() -> None:
     began = time.time()
     Row.objects.bulk_create(Row(group=group, n=n) for group in GROUPS for n in GROUPS[group])
     uuids(began, time.time())
-    for function in OPERATORS:
-        bit_aggregate(function)
     any_value()
     dates_in_schema()
+    for is_built_in in (True, False):
+        connection.features.prefers_built_in_functions = is_built_in
+        for function in OPERATORS:
+            bit_aggregate(function)
     connection.close()
 
 
