@@ -45,16 +45,21 @@ def test_export_of_a_query_keeps_nul(url, tmp_path):
     assert b"a\0b" in (tmp_path / "out.csv").read_bytes()
 
 
-def test_column_name_that_is_not_utf8_fails_only_its_statement(conn, url, tmp_path):
+def test_column_name_that_is_not_utf8_fails_only_its_statement(addresses, tmp_path, caplog):
+    caplog.set_level("DEBUG", "dqlite.node")
     with contextlib.closing(sqlite3.connect(tmp_path / "old.db")) as old:
         old.executescript("CREATE TABLE t (id, nameX); INSERT INTO t VALUES (1, 2)")
     file = (tmp_path / "old.db").read_bytes().replace(b"nameX", b"name\xe9")
     (tmp_path / "old.db").write_bytes(file)
-    dqlite.transfer.restore(tmp_path / "old.db", url)
-    with pytest.raises(dqlite.OperationalError, match="column 2 is not UTF-8"):
-        conn.fetch("SELECT * FROM t")
-    assert conn.fetchval("WITH v (a, b) AS (SELECT * FROM t) SELECT +b FROM v") == 2
-    assert conn.session_number == 1
+    with dqlite.Node(addresses(1)[0], tmp_path / "node") as node:
+        node.wait_ready(30)
+        dqlite.transfer.restore(tmp_path / "old.db", f"dqlite://{node.address}/app")
+        with node.connect("app") as conn:
+            with pytest.raises(dqlite.OperationalError, match="column 2 is not UTF-8"):
+                conn.fetch("SELECT * FROM t")
+            assert conn.fetchval("WITH v (a, b) AS (SELECT * FROM t) SELECT +b FROM v") == 2
+            assert conn.session_number == 1
+    assert "panicked" not in caplog.text
 
 
 async def test_text_factory_gets_text_that_is_not_utf8(url):

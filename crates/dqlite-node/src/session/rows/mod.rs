@@ -1,7 +1,8 @@
 //! Encodes the rows of a statement as messages.
 
+mod expected_panic;
+
 use std::ffi::CStr;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use dqlite_proto::encoding::{WORD, put_blob, put_text, put_u64, text_size};
 use dqlite_proto::value::tag::{
@@ -124,14 +125,14 @@ impl<'a> RowsWriter<'a> {
         put_u64(self.out, statement.column_count() as u64);
         self.columns.clear();
         // Rusqlite has only this way to the names, and it panics if one is not UTF-8.
-        let put_columns = AssertUnwindSafe(|| {
+        let put = expected_panic::catch(|| {
             for column in statement.columns() {
                 put_text(self.out, column.name().as_bytes());
                 self.columns
                     .push(ColumnTags::of(column.decl_type().unwrap_or_default()));
             }
         });
-        catch_unwind(put_columns).map_err(|_| {
+        put.ok_or_else(|| {
             refused(format_args!(
                 "the name or the declared type of column {} is not UTF-8; rename it, as in \
                  `WITH v (a, b) AS (SELECT * FROM t) SELECT +a, +b FROM v`",
