@@ -49,6 +49,25 @@ def test_text_modes_equal_those_of_sqlite3(stored, mode):
         assert own.rstrip(" ") == other.rstrip(" ")
 
 
+@pytest.mark.parametrize(
+    ("mode", "text"),
+    [
+        (
+            "html",
+            (
+                "<TR><TH>&lt;b&gt;</TH>\n<TH>n</TH>\n</TR>\n"
+                "<TR><TD>&lt;&amp;&quot;&#39;\\ä\t</TD>\n<TD>&lt;</TD>\n</TR>\n"
+            ),
+        ),
+        ("tcl", '"<b>" "n"\n"<&\\"\'\\\\\\303\\244\\t" "<"\n'),
+        ("ascii", "<b>\x1fn\x1e<&\"'\\ä\t\x1f<\x1e"),
+    ],
+)
+def test_names_values_and_null_are_escaped_as_in_sqlite3(shell, mode, text):
+    query = """SELECT '<&"''\\ä' || char(9) AS "<b>", NULL AS n"""
+    assert shell(stdin=f".mode {mode}\n.headers on\n.null <\n{query};").stdout == text
+
+
 def test_columns_of_wide_characters_are_aligned(stored):
     text = stored(
         "--mode", "column", "-e", "SELECT '日本' AS a, 1 AS b UNION SELECT 'abcd', 2"

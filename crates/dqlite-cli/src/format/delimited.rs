@@ -49,6 +49,8 @@ impl Delimited {
         let (separator, end) = match self.mode {
             Mode::Csv => (",", "\r\n"),
             Mode::List => ("|", "\n"),
+            Mode::Tcl => (" ", "\n"),
+            Mode::Ascii => ("\x1f", "\x1e"),
             _ => ("\t", "\n"),
         };
         let separator = self.delimiters.column.as_deref().unwrap_or(separator);
@@ -60,6 +62,7 @@ impl Delimited {
                 self.line.extend_from_slice(separator.as_bytes());
             }
             match (&value, self.mode) {
+                (value, Mode::Tcl) => tcl(value.as_deref().unwrap_or(&self.null), &mut self.line),
                 (None, _) => self.line.extend_from_slice(&self.null),
                 (Some(value), Mode::Csv) if value.iter().any(is_separator) => {
                     csv_quoted(value, &mut self.line);
@@ -140,6 +143,19 @@ pub(crate) fn tsv(value: &[u8], line: &mut Vec<u8>) {
             _ => line.push(*byte),
         }
     }
+}
+
+/// Puts a value in quotes, as an element of a list. Bytes that are not printable ASCII are octal.
+fn tcl(value: &[u8], line: &mut Vec<u8>) {
+    line.push(b'"');
+    for byte in value {
+        match byte {
+            b'\t' | b'\n' | b'\r' | b'\\' | b'"' => line.extend(byte.escape_ascii()),
+            b' '..=b'~' => line.push(*byte),
+            _ => line.extend(format!("\\{byte:03o}").bytes()),
+        }
+    }
+    line.push(b'"');
 }
 
 #[cfg(test)]

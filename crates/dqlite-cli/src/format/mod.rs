@@ -6,6 +6,7 @@
 mod aligned;
 mod delimited;
 pub(crate) mod formulas;
+mod html;
 mod json;
 pub(crate) mod keywords;
 mod line;
@@ -54,6 +55,12 @@ pub(crate) enum Mode {
     Insert,
     /// SQL literals.
     Quote,
+    /// Rows of an HTML table.
+    Html,
+    /// Lists of Tcl.
+    Tcl,
+    /// Values and rows separated by ASCII's unit and record separators.
+    Ascii,
 }
 
 impl Mode {
@@ -102,7 +109,7 @@ impl Style {
     pub(crate) fn has_headers(&self) -> bool {
         self.headers.unwrap_or(!matches!(
             self.mode,
-            Mode::Tsv | Mode::List | Mode::Insert | Mode::Quote
+            Mode::Tsv | Mode::List | Mode::Insert | Mode::Quote | Mode::Tcl | Mode::Ascii
         ))
     }
 
@@ -113,9 +120,10 @@ impl Style {
                 Box::new(aligned::Aligned::new(self))
             }
             Mode::Line => Box::new(line::Line::new(self)),
-            Mode::Tsv | Mode::Tabular | Mode::List | Mode::Csv => {
+            Mode::Tsv | Mode::Tabular | Mode::List | Mode::Csv | Mode::Tcl | Mode::Ascii => {
                 Box::new(delimited::Delimited::new(self))
             }
+            Mode::Html => Box::new(html::Html::new(self)),
             Mode::Json => Box::new(json::Array::default()),
             Mode::Jsonl => Box::new(json::Lines),
             Mode::Insert => Box::new(sql::Insert::new(self)),

@@ -14,8 +14,13 @@ use super::super::Shell;
 use super::super::session::Transaction;
 use super::{Call, Flow, is_option};
 use crate::cli::exit_status::ExitStatus;
+use crate::format::Mode;
 
 pub(super) fn import(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
+    if shell.settings.mode == Mode::Ascii {
+        let text = "rows of the mode ascii cannot be imported; convert the file to CSV";
+        return Err(ExitStatus::Usage.error(text));
+    }
     let column = shell.settings.delimiters.column.as_deref();
     let args = import_arguments(&call.words, column).ok_or_else(|| call.usage())?;
     run(shell, call, args)
