@@ -67,6 +67,8 @@ def fields(block: Block) -> dict[str, Any]:
     told = {words.get(name, name): told[name] for name in told}
     if block.kind in {"EXEC", "QUERY", "EXEC_SQL", "QUERY_SQL"}:
         told["params"] = [value(pair) for pair in told["params"] or []]
+    for name in told.keys() & {"changes", "arguments", "value"}:
+        told[name] = [value(pair) for pair in told[name]]
     if block.kind == "FINALIZE":
         del told["params"]
     if block.kind == "DB":
@@ -160,6 +162,12 @@ def test_random_bytes_do_not_raise():
         for message in wire.decode(bytes(data), block.direction):
             assert message.error is None or message.error
         wire.trace(bytes(data), block.direction)
+
+
+def test_trace_shows_a_call():
+    capture = wire.encode("CALL", call=7, function=2, method=1, state=3, arguments=[21, "a"])
+    text = 'CALL call=7 function=2 method=Step state=3 arguments=[21, "a"]'
+    assert wire.trace(capture).strip() == f"0  {text}"
 
 
 def test_rows_before_a_malformed_row():

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::encoding::WORD;
 use crate::error::ProtocolError;
 use crate::framing::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY, Header, Limits};
+use crate::function::Call;
 use crate::log_position::LogPosition;
 use crate::message::{AnyRequest, DecodeContext, Request, RequestKind, Response, ResponseKind};
 use crate::rows::Columns;
@@ -119,6 +120,17 @@ impl CaptureReader {
                 .map(AnyItem::LogPosition),
         };
         Some((at, extension.unwrap_or(AnyItem::Standard(item))))
+    }
+
+    /// Returns the item that was just read from the offset `at`, if it is a CALL. Programs match
+    /// [`AnyItem`] exhaustively, so there a CALL counts as malformed.
+    pub fn call(&self, capture: &Bytes, at: usize) -> Option<Call> {
+        let (header, body) = capture.get(at..self.at)?.split_first_chunk()?;
+        let header = Header::decode(*header);
+        let is_call = self.direction == Direction::Replies
+            && (ResponseKind(header.kind), header.schema) == (ResponseKind::CALL, 0)
+            && u64::try_from(body.len()) == Ok(header.body_bytes());
+        Call::decode(&capture.slice_ref(is_call.then_some(body)?)).ok()
     }
 
     /// Returns the first item of `rest` and its length.

@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use crate::capture::{AnyItem, CaptureItem, CaptureReader};
 use crate::framing::{HANDSHAKE, Header};
+use crate::function::Call;
 use crate::log_position::LogPosition;
 use crate::membership::Role;
 use crate::message::{AnyRequest, FieldValue, Response, ResponseKind};
@@ -70,7 +71,10 @@ impl Iterator for Trace {
     fn next(&mut self) -> Option<Entry> {
         let (at, found) = self.walk.next_any(&self.capture)?;
         let text = match found {
-            AnyItem::Standard(item) => describe(&item, self.rows_shown),
+            AnyItem::Standard(item) => match self.walk.call(&self.capture, at) {
+                Some(call) => describe_call(&call),
+                None => describe(&item, self.rows_shown),
+            },
             AnyItem::Extension(header, request) => describe_request(&request, header),
             AnyItem::LogPosition(position) => describe_position(&position),
         };
@@ -116,7 +120,7 @@ fn describe_request(request: &AnyRequest<'_>, header: Header) -> String {
             FieldValue::Number(number) => push(&mut text, field.name, number),
             FieldValue::Statement(id) => push(&mut text, field.name, id),
             FieldValue::Text(value) => push_text(&mut text, field.name, value),
-            FieldValue::Params(params) => push_params(&mut text, params),
+            FieldValue::Params(params) => push_params(&mut text, field.name, params),
             FieldValue::Role(role) => push(&mut text, field.name, role),
         }
     }
@@ -202,6 +206,16 @@ fn describe_position(position: &LogPosition) -> String {
     text
 }
 
+fn describe_call(call: &Call) -> String {
+    let mut text = ResponseKind::CALL.to_string();
+    push(&mut text, "call", call.number);
+    push(&mut text, "function", call.function);
+    push(&mut text, "method", format_args!("{:?}", call.method));
+    push(&mut text, "state", call.state);
+    push_params(&mut text, "arguments", call.arguments());
+    text
+}
+
 fn describe_rows(frame: &RowsFrame, shown: usize) -> String {
     let mut text = ResponseKind::ROWS.to_string();
     let end = if frame.is_done() { "DONE" } else { "PART" };
@@ -253,8 +267,8 @@ fn push_text(text: &mut String, name: &str, value: &str) {
     let _ = write!(text, " {name}={value:?}");
 }
 
-fn push_params(text: &mut String, params: ParamsRef<'_>) {
-    text.push_str(" params=[");
+fn push_params(text: &mut String, name: &str, params: ParamsRef<'_>) {
+    push(text, name, '[');
     for (index, value) in params.values().enumerate() {
         text.push_str(if index == 0 { "" } else { ", " });
         push_value(text, value);

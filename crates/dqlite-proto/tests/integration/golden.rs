@@ -4,11 +4,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use crate::support::{Block, blocks, unhex};
+use dqlite_proto::function::Call;
 use dqlite_proto::message::Asked;
 use dqlite_proto::message::FieldValue;
 use dqlite_proto::{
-    AnyRequest, Bytes, Columns, File, Header, Limits, LogPosition, Params, ProtocolError,
-    RequestKind, Response, Role, RowsFrame, Value, ValueRef,
+    AnyRequest, Bytes, Columns, File, Header, Limits, LogPosition, Params, ParamsRef,
+    ProtocolError, RequestKind, Response, Role, RowsFrame, Value, ValueRef,
 };
 use serde_json::{Value as Json, json};
 
@@ -48,7 +49,7 @@ fn replies() -> impl Iterator<Item = Block> {
     blocks()
         .into_iter()
         .filter(|block| !block.is_request() && !block.is_malformed())
-        .filter(|block| block.key("message") != "LOG_POSITION")
+        .filter(|block| !matches!(block.key("message"), "LOG_POSITION" | "CALL"))
 }
 
 fn split(bytes: &[u8]) -> (Header, &[u8]) {
@@ -118,22 +119,23 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
         "WEIGHT" => AnyRequest::Weight {
             weight: number("weight"),
         },
-        name => extension(name, &json),
+        name => extension(name, &json, params),
     };
     Some(then(&request))
 }
 
 /// Builds a request from its row of the table.
-fn extension<'a>(name: &str, json: &'a Json) -> AnyRequest<'a> {
+fn extension<'a>(name: &str, json: &'a Json, params: ParamsRef<'a>) -> AnyRequest<'a> {
     let mut forms = AnyRequest::forms().into_iter();
     let form = forms.find(|form| form.kind.name() == Some(name));
     let form = form.expect("a row of the table");
-    let value = |field: &str| match json[field].as_str() {
-        Some(text) => FieldValue::Text(text),
-        None => FieldValue::Number(json[field].as_u64().expect("a number")),
+    let value = |field: &str| match &json[field] {
+        Json::String(text) => FieldValue::Text(text),
+        Json::Array(_) => FieldValue::Params(params),
+        number => FieldValue::Number(number.as_u64().expect("a number")),
     };
     let values = form.fields.iter().map(|(field, ..)| value(field));
-    form.build(values).expect("only numbers and texts")
+    form.build(values).expect("values of the right types")
 }
 
 #[test]
@@ -189,8 +191,8 @@ fn incomplete_requests_are_refused() {
             // parameters remain. Nothing else may be read from less than the whole.
             if let (Ok(read), Ok(whole)) = (read, whole) {
                 assert_eq!(read.kind(), whole.kind(), "{} cut at {cut}", block.name);
-                let with_tuple =
-                    matches!(header.kind, 5 | 6 | 8 | 9) || header.kind == RequestKind::ASSIGN.0;
+                let with_tuple = matches!(header.kind, 5 | 6 | 8 | 9 | 29 | 30)
+                    || header.kind == RequestKind::ASSIGN.0;
                 assert!(with_tuple, "{} cut at {cut}", block.name);
             }
         }
@@ -386,6 +388,23 @@ fn log_position_is_decoded_and_encoded() {
 }
 
 #[test]
+fn calls_are_decoded_and_encoded() {
+    let calls = blocks().into_iter().filter(|b| b.key("message") == "CALL");
+    let checked = calls.inspect(|block| {
+        let call = Call::decode(&Bytes::copy_from_slice(split(&block.bytes).1)).unwrap();
+        let json = block.json();
+        let numbers = ["call", "function", "method", "state"].map(|name| json[name].as_u64());
+        let decoded = [call.number, call.function, call.method as u64, call.state];
+        assert_eq!(decoded.map(Some), numbers);
+        assert_eq!(call.arguments(), params(&json).unwrap().as_ref());
+        let callee = (call.function, call.method, call.state);
+        let encoded = Call::message(call.number, callee, call.arguments());
+        assert_eq!(encoded.as_ref(), Some(&block.bytes));
+    });
+    assert_eq!(checked.count(), 2);
+}
+
+#[test]
 fn rows_can_be_built_from_values() {
     for block in replies().filter(|block| block.key("message") == "ROWS") {
         let Ok(Response::Rows(frame)) = decode(&block) else {
@@ -520,10 +539,11 @@ impl OwnedValue {
     }
 }
 
-/// The parameters of a request block. `None` if one of them cannot be sent by us.
+/// The tuple of a block. `None` if one of them cannot be sent by us.
 fn params(json: &Json) -> Option<Params> {
     let mut params = Params::new();
-    for json in json["params"].as_array().into_iter().flatten() {
+    let mut fields = json.as_object().into_iter().flat_map(|all| all.values());
+    for json in fields.find_map(Json::as_array).into_iter().flatten() {
         params.push(value(json).as_ref()).ok()?;
     }
     Some(params)

@@ -166,6 +166,7 @@ fn other_captured_requests_pass() {
     let refused = [
         "HEARTBEAT",
         "CONNECT",
+        "RETURN",
         "FINALIZE",
         "EXEC",
         "QUERY",

@@ -38,7 +38,13 @@ pub(crate) fn wire_decode<'py>(
     let mut walk = Walk::new(direction);
     let mut messages = Vec::new();
     while let Some((at, found)) = walk.next_any(&capture) {
-        messages.push(message(py, at, found)?);
+        messages.push(match walk.call(&capture, at) {
+            Some(call) => {
+                let fields = replies::show_call(py, &call)?;
+                (at, ResponseKind::CALL.to_string(), 0, fields, None)
+            }
+            None => message(py, at, found)?,
+        });
     }
     Ok(messages)
 }

@@ -1,8 +1,9 @@
 //! Replies as Python values, and back.
 
+use dqlite_proto::function::{Call, Method};
 use dqlite_proto::wire::WORD;
 use dqlite_proto::{
-    Code, Columns, DecodeError, Failure, File, LogPosition, Metadata, NodeInfo, Response,
+    Code, Columns, DecodeError, Failure, File, LogPosition, Metadata, NodeInfo, Params, Response,
     ResponseKind, Role, RowsFrame,
 };
 use pyo3::prelude::*;
@@ -69,6 +70,17 @@ pub(super) fn show(
     Ok(None)
 }
 
+pub(super) fn show_call<'py>(py: Python<'py>, call: &Call) -> PyResult<Bound<'py, PyDict>> {
+    let shown = PyDict::new(py);
+    shown.set_item("call", call.number)?;
+    shown.set_item("function", call.function)?;
+    shown.set_item("method", call.method as u64)?;
+    shown.set_item("state", call.state)?;
+    let arguments = call.arguments().values().map(|it| values::show(py, it));
+    shown.set_item("arguments", arguments.collect::<PyResult<Vec<_>>>()?)?;
+    Ok(shown)
+}
+
 fn show_rows(frame: &RowsFrame, shown: &Bound<'_, PyDict>) -> PyResult<Option<DecodeError>> {
     let py = shown.py();
     let rows = PyList::empty(py);
@@ -130,6 +142,7 @@ pub(super) fn encode(name: &str, fields: &mut Fields<'_, '_>) -> PyResult<Option
             weight: fields.take("weight", None)?,
         }),
         ResponseKind::LOG_POSITION => return Ok(Some(log_position(fields)?.to_message())),
+        ResponseKind::CALL => return call(fields).map(Some),
         _ => return Ok(None),
     };
     fields.finish()?;
@@ -147,6 +160,17 @@ fn log_position(fields: &mut Fields<'_, '_>) -> PyResult<LogPosition> {
     };
     fields.finish()?;
     Ok(position)
+}
+
+fn call(fields: &mut Fields<'_, '_>) -> PyResult<Vec<u8>> {
+    let (number, function) = (fields.take("call", None)?, fields.take("function", None)?);
+    let method = Method::from_wire(fields.take("method", Some(0))?);
+    let method = method.ok_or_else(|| fields.path("method").refuse("no method has this number"))?;
+    let callee = (function, method, fields.take("state", Some(0))?);
+    let arguments = fields.take("arguments", Some(Params::new()))?;
+    fields.finish()?;
+    let message = Call::message(number, callee, arguments.as_ref());
+    message.ok_or_else(|| fields.path("arguments").refuse("they are too large"))
 }
 
 /// Creates a failure from its code or name. If both are passed, they must agree.
