@@ -33,8 +33,7 @@ const OF_PSQL: [(&str, &str); 12] = [
 ];
 
 /// Abbreviations that fit several commands, but are common in scripts for `sqlite3`.
-const OF_SQLITE3: [(&str, &str); 6] = [
-    ("e", "quit"),
+const OF_SQLITE3: [(&str, &str); 5] = [
     ("h", "headers"),
     ("o", "output"),
     ("s", "schema"),
@@ -132,6 +131,7 @@ mod tests {
         assert!(reason("xyzzy").ends_with(".help lists the commands"));
         assert_eq!(reason("rec"), ".rec could be .reconfigure or .recover");
         assert_eq!(reason("tra"), ".tra could be .trace or .transfer");
+        assert!(reason("e").starts_with(".e could be .echo or"));
         assert!(reason("sy").contains("runs no programs"));
         assert!(after_backslash("du").is_err());
     }
