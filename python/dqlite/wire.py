@@ -51,6 +51,7 @@ Replies and their fields::
     FILES       files: a list of (name, content)
     METADATA    failure_domain, weight
     LOG_POSITION  index, age_ms, term, log_end
+    CALL        call, function, method=0, state=0, arguments=[]
 
 Roles are ``"voter"``, ``"stand-by"`` and ``"spare"``. Values are int, float, str, bytes and None,
 and `UnixTime`, `Iso8601` and `Boolean` for types that only the protocol has. Text that is not UTF-8
