@@ -122,7 +122,9 @@ mod tests {
                 for ((pages, begins), id) in reads.iter().zip(&mut ids) {
                     if *begins == index {
                         let mut set = ReadSet::default();
-                        pages.iter().for_each(|page| set.insert(*page));
+                        for page in pages {
+                            set.insert(*page);
+                        }
                         *id = watchers.add(set, 0, Waker::noop().clone());
                     }
                 }
