@@ -50,7 +50,7 @@ class DatabaseFeatures(sqlite.DatabaseFeatures):
         Schemas cannot have subqueries, and a query uses an index only if it has the same SQL. The
         compiler sets this to False when a node lacks one of the functions.
         """
-        return self.has_built_in_functions
+        return bool(self.has_built_in_functions)
 
     @cached_property
     def django_test_skips(self) -> dict[str, set[str]]:  # type: ignore[override]
