@@ -155,12 +155,20 @@ test-applications: build $(SUITES)/applications/.installed ## peewee, Tortoise, 
 
 .PHONY: wheel
 WHEEL_PROFILE ?= release
-wheel: $(BIN)/.tools ## the wheel for every Linux with glibc 2.17 or newer, in dist
+TARGET :=
+DIST := dist$(if $(TARGET),/$(TARGET))
+wheel: $(BIN)/.tools ## the wheel for every Linux with glibc 2.17 or newer, in dist; TARGET= for arm64 or musl: wheel and executable in dist/TARGET
 	$(STAGE) "wheel tools" $(BIN)/pip install --group wheel
-	rm -f dist/dqlite-*.whl
-	PATH=$(CURDIR)/$(BIN):$$PATH $(STAGE) "wheel" \
-	  $(BIN)/pip wheel --no-build-isolation --no-deps --wheel-dir dist \
-	  --config-settings portable=true --config-settings profile=$(WHEEL_PROFILE) .
+	rm -f $(DIST)/dqlite-*.whl
+	PATH=$(CURDIR)/$(BIN):$$PATH $(STAGE) "$(strip wheel $(TARGET))" $(if $(TARGET),tools/with-target $(TARGET)) \
+	  $(BIN)/pip wheel --no-build-isolation --no-deps --wheel-dir $(DIST) \
+	  --config-settings portable=true --config-settings profile=$(WHEEL_PROFILE) \
+	  $(if $(TARGET),--config-settings target=$(TARGET)) .
+ifneq ($(TARGET),)
+	$(BIN)/python -c 'import sys, zipfile; sys.stdout.buffer.write(zipfile.ZipFile(sys.argv[1]).read("dqlite/_bin/dqlite"))' \
+	  $(DIST)/dqlite-*.whl >$(DIST)/dqlite
+	chmod 755 $(DIST)/dqlite
+endif
 
 .PHONY: crates
 crates: ## the packaged crates with Debian's libraries inside, in target/package

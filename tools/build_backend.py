@@ -2,21 +2,24 @@
 
 ``pip install .`` builds for this machine. ``--config-settings portable=true`` builds a wheel for
 every Linux with glibc 2.17 or newer; zig, which links it, comes from PyPI. The crates are compiled
-in the same way for both. ``profile=NAME`` gives a portable wheel another of cargo's profiles.
+in the same way for both. ``profile=NAME`` gives a portable wheel another of cargo's profiles, and
+``target=TRIPLE`` another processor or C library.
 
-Where Debian's static libraries cannot be had, ``pip install .`` builds only the client. A source
-distribution contains them.
+On Linux the executable needs Debian's static libraries, which a source distribution contains.
+``client-only=true`` leaves the executable out. On other systems it has no commands for nodes.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import platform
+import re
 import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from urllib.parse import quote
@@ -24,21 +27,26 @@ from urllib.parse import quote
 import maturin
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Generator, Iterator, Mapping, Sequence
 
     Settings: TypeAlias = Mapping[str, Any] | None
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 BIN: Final = ROOT / "python/dqlite/_bin"
-TARGET: Final = "x86_64-unknown-linux-gnu"
+# The targets of nodes, each with zig's name for it and the tag of its portable wheel.
+TARGETS: Final = {
+    "x86_64-unknown-linux-gnu": ("x86_64-linux-gnu.2.17", "manylinux2014"),
+    "aarch64-unknown-linux-gnu": ("aarch64-linux-gnu.2.17", "manylinux2014"),
+    "x86_64-unknown-linux-musl": ("x86_64-linux-musl", "musllinux_1_2"),
+    "aarch64-unknown-linux-musl": ("aarch64-linux-musl", "musllinux_1_2"),
+}
 LINKER: Final = ROOT / "tools/link-portable"
-NO_LIBRARY: Final = "cannot get Debian's package"
 LICENCE_FILES: Final = ("LICENSE*", "LICENCE*", "COPYING*", "NOTICE*", "COPYRIGHT*")
 
 
 def get_requires_for_build_wheel(config_settings: Settings = None) -> list[str]:
     """Ask for zig where it links the wheel."""
-    return ["ziglang", "cargo-zigbuild"] if _is_portable(config_settings) else []
+    return ["ziglang", "cargo-zigbuild"] if _is_set(config_settings, "portable") else []
 
 
 def get_requires_for_build_editable(config_settings: Settings = None) -> list[str]:
@@ -64,20 +72,9 @@ def build_wheel(
     directory: str, config_settings: Settings = None, metadata_directory: str | None = None
 ) -> str:
     """Build the wheel with all that a node needs."""
-    if not _is_portable(config_settings):
-        _add_executable()
-        return maturin.build_wheel(directory, config_settings, metadata_directory)
-    os.environ["CARGO_ZIGBUILD_PYTHON_PATH"] = sys.executable
-    LINKER.chmod(0o755)  # source distributions keep no modes
-    # Optimizing the whole program takes minutes and makes the wheel smaller. These arguments apply
-    # to the last crate only, so the other crates of a release build are reused.
-    profile = (config_settings or {}).get("profile", "release")
-    link = ["-C", "lto=fat", "-C", "codegen-units=1"] if profile == "release" else []
-    link += ["-C", f"linker={LINKER}"]
-    _add_executable("-C", "strip=symbols", *link, profile=profile, required=True)
-    arguments = ["--compatibility", "manylinux2014", "--compression-level", "9"]
-    arguments += ["--profile", profile, "--", *link]
-    config_settings = {"build-args": shlex.join(arguments)}
+    if _is_set(config_settings, "portable"):
+        return _build_portable(directory, config_settings or {}, metadata_directory)
+    _add_native_executable(config_settings)
     return maturin.build_wheel(directory, config_settings, metadata_directory)
 
 
@@ -85,7 +82,7 @@ def build_editable(
     directory: str, config_settings: Settings = None, metadata_directory: str | None = None
 ) -> str:
     """Build in place; the executable goes into the source tree."""
-    _add_executable()
+    _add_native_executable(config_settings)
     return maturin.build_editable(directory, config_settings, metadata_directory)
 
 
@@ -98,8 +95,64 @@ def build_sdist(directory: str, config_settings: Settings = None) -> str:
     return maturin.build_sdist(directory, config_settings)
 
 
-def _is_portable(settings: Settings) -> bool:
-    return str((settings or {}).get("portable", "")).lower() in {"1", "true", "yes"}
+def _build_portable(directory: str, settings: Mapping[str, Any], metadata: str | None) -> str:
+    """Build a wheel that zig links, for this machine or for the setting `target`."""
+    host, profile = _host(), settings.get("profile", "release")
+    target = settings.get("target") or host
+    if target not in TARGETS:
+        sys.exit(f"dqlite: there is no portable wheel for {target}; choose {', '.join(TARGETS)}")
+    zig_target, tag = TARGETS[target]
+    os.environ.update(CARGO_ZIGBUILD_PYTHON_PATH=sys.executable, DQLITE_ZIG_TARGET=zig_target)
+    LINKER.chmod(0o755)  # source distributions keep no modes
+    cargo = ["--profile", profile]
+    if target != host or target.endswith("musl"):
+        os.environ.update(_cross_compiler(target))
+        cargo += ["--target", target]
+    # Optimizing the whole program takes minutes and makes the wheel smaller. These arguments apply
+    # to the last crate only, so the other crates of a release build are reused.
+    link = ["-C", "lto=fat", "-C", "codegen-units=1"] if profile == "release" else []
+    link += ["-C", f"linker={LINKER}"]
+    arguments = ["--compatibility", tag, "--compression-level", "9", *cargo, "--", *link]
+    with _own_executable_aside():
+        _add_executable(target, [*cargo, "--", "-C", "strip=symbols", *link])
+        return maturin.build_wheel(directory, {"build-args": shlex.join(arguments)}, metadata)
+
+
+def _cross_compiler(target: str) -> dict[str, str]:
+    """Return the variables that make cargo compile C and link for `target` with zig."""
+    name = target.replace("-", "_")
+    variables = {f"CC_{name}": str(LINKER), f"AR_{name}": "ar"}
+    variables[f"CARGO_TARGET_{name.upper()}_LINKER"] = str(LINKER)
+    if target.endswith("musl"):
+        # Python cannot load a static module, nor a static executable SQLite's extensions.
+        variables[f"CARGO_TARGET_{name.upper()}_RUSTFLAGS"] = "-C target-feature=-crt-static"
+    return variables
+
+
+@contextmanager
+def _own_executable_aside() -> Generator[None]:
+    """Give the source tree its executable back afterwards: the wheel's may not run here."""
+    BIN.mkdir(exist_ok=True)
+    executable = BIN / "dqlite"
+    with tempfile.TemporaryDirectory(dir=BIN) as folder:
+        kept = executable.replace(Path(folder, "dqlite")) if executable.exists() else None
+        try:
+            yield
+        finally:
+            executable.unlink(missing_ok=True)
+            if kept:
+                kept.replace(executable)
+
+
+def _is_set(settings: Settings, name: str) -> bool:
+    return str((settings or {}).get(name, "")).lower() in {"1", "true", "yes"}
+
+
+def _host() -> str:
+    """Return Rust's name for this machine."""
+    _check_cargo()
+    command = ["rustc", "--print", "host-tuple"]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
 
 
 def _say(text: str) -> None:
@@ -114,40 +167,35 @@ def _check_cargo() -> None:
         )
 
 
-def _add_executable(
-    *rustc_arguments: str, profile: str = "release", required: bool = False
-) -> None:
+def _add_native_executable(settings: Settings) -> None:
+    """Add the executable for this machine, unless it is unwanted or cannot be built."""
+    host = _host()
+    if _is_set(settings, "client-only"):
+        return
+    # Alpine's own Rust has another vendor in the name.
+    if "-linux-" in host and re.sub(r"-\w+-linux-", "-unknown-linux-", host) not in TARGETS:
+        _say("the executable needs x86-64 or arm64: only the client is built")
+        return
+    _add_executable(host, ["--profile", "release"])
+
+
+def _add_executable(target: str, arguments: Sequence[str]) -> None:
     """Put the executable and what belongs to it where maturin's `include` finds them."""
-    _check_cargo()
-    if sys.platform != "linux" or platform.libc_ver()[0] != "glibc":
-        _say("a node needs Linux with glibc: only the client is built")
-        return
-    build = [
-        "cargo",
-        "rustc",
-        "--locked",
-        f"--profile={profile}",
-        "-p",
-        "dqlite-cli",
-        "--bin=dqlite",
-    ]
-    report = ["--message-format", "json-render-diagnostics"]
-    command = [*build, *report, "--", *rustc_arguments]
-    built = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    sys.stderr.write(built.stderr)
+    command = ["cargo", "rustc", "--locked", "-p", "dqlite-cli", "--bin=dqlite"]
+    command += ["--message-format", "json-render-diagnostics", *arguments]
+    built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=False)
     if built.returncode:
-        cannot_link = platform.machine() != "x86_64" or NO_LIBRARY in built.stderr
-        if required or not cannot_link:
-            sys.exit("dqlite: cargo could not build the executable; its errors stand above")
-        _say("the executable cannot be built on this machine: only the client is built")
-        return
+        sys.exit(
+            "dqlite: cargo could not build the executable; its errors stand above. "
+            "`pip install --config-settings client-only=true` installs the client without it."
+        )
     messages = [json.loads(line) for line in built.stdout.splitlines()]
     executable = next(path for path in (one.get("executable") for one in messages) if path)
     BIN.mkdir(exist_ok=True)
     # A new file: the old one may be running.
     shutil.copy2(executable, BIN / "dqlite.new")
-    (BIN / "dqlite.new").replace(BIN / "dqlite")
-    (BIN / "THIRD-PARTY.txt").write_text(_third_party())
+    (BIN / "dqlite.new").replace(BIN / Path(executable).name)
+    (BIN / "THIRD-PARTY.txt").write_text(_third_party(target), encoding="utf-8")
     (BIN / "libraries.cdx.json").write_text(json.dumps(_bill_of_materials(messages), indent=2))
 
 
@@ -165,10 +213,10 @@ def _bill_of_materials(messages: list[dict[str, Any]]) -> dict[str, Any]:
     return {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1, "components": components}
 
 
-def _third_party() -> str:
+def _third_party(target: str) -> str:
     """Return the licence texts of the Rust crates in the wheel, each text once."""
     command = ["cargo", "metadata", "--locked", "--format-version", "1"]
-    command += ["--filter-platform", TARGET]
+    command += ["--filter-platform", target]
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True)
     graph = json.loads(done.stdout)
     packages = {package["id"]: package for package in graph["packages"]}
@@ -181,7 +229,7 @@ def _third_party() -> str:
         files = sorted({path for pattern in LICENCE_FILES for path in folder.glob(pattern)})
         for path in files:
             if path.is_file():
-                texts.setdefault(path.read_text(errors="replace").strip(), []).append(name)
+                texts.setdefault(path.read_text("utf-8", "replace").strip(), []).append(name)
         if not files:
             texts.setdefault("(The crate has no licence file.)", []).append(name)
     parts = (f"{chr(10).join(names)}\n\n{text}\n" for text, names in texts.items())
