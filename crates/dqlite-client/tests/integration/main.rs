@@ -2,6 +2,7 @@
 
 #[cfg(all(feature = "deadpool", feature = "refinery", feature = "stream"))]
 mod adapters;
+mod coordination;
 mod scripted;
 mod sim;
 mod stock_engine;

@@ -1,0 +1,114 @@
+//! Leases and job queues in both modes. They run on an upstream node, so their waits poll.
+
+use std::thread;
+use std::time::Duration;
+
+use dqlite_client::blocking::{Connection, Pool};
+use dqlite_client::{Config, ErrorKind, JobState, PutOptions, QueueOptions, connect, pool};
+use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
+
+const HOUR: Duration = Duration::from_hours(1);
+const TTL: Duration = Duration::from_millis(200);
+
+fn node() -> (StockNode, Config) {
+    let node = StockNode::start(&StockOptions::default()).expect("a node");
+    let config = Config::parse(&node.address).expect("an address");
+    (node, config.with_connect_timeout(Duration::from_mins(1)))
+}
+
+#[test]
+fn dropped_lease_goes_to_the_waiter() {
+    let (_node, config) = node();
+    let pool = Pool::new(&config, pool::Options::default()).unwrap();
+    let first = pool.lease("a", HOUR).unwrap();
+    assert!(first.is_held());
+    assert!(pool.try_lease("a", HOUR, TTL).unwrap().is_none());
+    let second = thread::scope(|scope| {
+        let waiter = scope.spawn(|| pool.lease("a", TTL).unwrap());
+        drop(first);
+        waiter.join().unwrap()
+    });
+    assert_eq!(second.token(), 2);
+    let renewals = "SELECT renewals FROM _dqlite_leases";
+    while pool.query_scalar::<i64>(renewals, ()).unwrap() < 2 {
+        thread::sleep(TTL / 4);
+    }
+    second.release().unwrap();
+    let error = pool.lease("a", Duration::ZERO).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Usage);
+}
+
+/// The blocking calls of the successor freeze the runtime, and so its renewals.
+#[tokio::test]
+async fn frozen_holder_and_frozen_worker_cannot_commit() {
+    let (_node, config) = node();
+    let mut frozen = connect(&config).await.unwrap();
+    let options = QueueOptions::default().with_ttl(TTL).with_backoff(TTL / 10);
+    let mut queue = frozen.queue("q").with_options(options);
+    queue.put(&mut frozen, "x").await.unwrap();
+    let job = queue.get(HOUR).await.unwrap().unwrap();
+    let lease = frozen.lease("a", TTL).await.unwrap();
+
+    let mut successor = Connection::open(&config).unwrap();
+    let next_lease = successor.lease("a", HOUR).unwrap();
+    let mut queue = successor.queue("q").with_options(options.with_ttl(HOUR));
+    let next_job = queue.get(HOUR).unwrap().unwrap();
+    assert_eq!((next_lease.token(), next_job.attempt()), (2, 2));
+
+    let error = lease.transaction(&mut frozen).await.unwrap_err();
+    assert_eq!(
+        (error.kind(), lease.is_held()),
+        (ErrorKind::LeaseLost, false)
+    );
+    let error = job.transaction(&mut frozen).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::LeaseLost);
+    frozen.query("SELECT 1", ()).await.unwrap(); // after the rollbacks
+    let transaction = next_lease.transaction(&mut successor).unwrap();
+    transaction.commit().unwrap();
+    next_job.complete(&mut successor).unwrap();
+}
+
+#[test]
+fn jobs_follow_their_transactions() {
+    let (_node, config) = node();
+    let db = &mut Connection::open(&config).unwrap();
+    db.execute("CREATE TABLE log (what)", ()).unwrap();
+    let options = QueueOptions::default().with_attempts(2);
+    let mut queue = db
+        .queue("q")
+        .with_options(options.with_backoff(Duration::ZERO));
+    let mut transaction = db.transaction().unwrap();
+    queue.put(&mut transaction, "rolled back").unwrap();
+    transaction.rollback().unwrap();
+    assert!(queue.get(Duration::ZERO).unwrap().is_none());
+
+    let low = queue.put(db, "low").unwrap();
+    let urgent = PutOptions::default().with_priority(1).with_key("k");
+    let high = queue.put_with(db, "high", urgent).unwrap().unwrap();
+    assert_eq!(queue.put_with(db, "again", urgent).unwrap(), None);
+    for commits in [false, false, true] {
+        let job = queue.get(HOUR).unwrap().unwrap();
+        let payload: String = job.payload().unwrap();
+        let mut transaction = job.transaction(db).unwrap();
+        let insert = "INSERT INTO log VALUES (?)";
+        transaction.execute(insert, (payload,)).unwrap();
+        if commits {
+            transaction.commit().unwrap();
+        }
+    }
+    let log: Vec<String> = db.query_as("SELECT * FROM log", ()).unwrap();
+    assert_eq!(log, ["low"]);
+    assert_eq!(queue.find(db, low).unwrap().unwrap().state, JobState::Done);
+    assert_eq!(queue.dead_letters(db, 10).unwrap()[0].id, high);
+    assert!(queue.retry(db, high).unwrap());
+    queue.get(HOUR).unwrap().unwrap().reject("useless").unwrap();
+    let dead = queue.find(db, high).unwrap().unwrap();
+    assert_eq!((dead.state, dead.attempt), (JobState::Dead, 1));
+
+    queue.schedule(db, "tick", 7, TTL, Duration::ZERO).unwrap();
+    let job = queue.get(HOUR).unwrap().unwrap();
+    assert_eq!(job.payload::<i64>().unwrap(), 7);
+    assert!(queue.unschedule(db, "tick").unwrap());
+    let error = queue.put(db, vec![0_u8; 2 << 20]).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Convert);
+}
