@@ -12,6 +12,7 @@
 mod cancellation;
 pub mod checks;
 pub mod clients;
+mod coordination;
 pub mod deferred;
 pub mod disks;
 pub mod faults;
@@ -33,6 +34,7 @@ use std::time::{Duration, Instant};
 use dqlite::{Config, LogLevel};
 
 use self::clients::ClientKind;
+use self::coordination::Role;
 use self::disks::Disks;
 use self::faults::{Fault, Schedule, Step};
 use self::injector::Injector;
@@ -154,6 +156,7 @@ fn run_clients(
     let config = || Config::parse(&addresses.join(",")).map(|new| new.with_database(DATABASE));
     workloads::prepare(&config()?)?;
     deferred::prepare(&config()?)?;
+    coordination::prepare(&config()?)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut python_clients = start_python_clients(settings, &addresses)?;
     python_clients
@@ -184,11 +187,13 @@ fn run_clients(
         let appending = [(); deferred::CLIENTS].map(|()| {
             scope.spawn(|| Ok(deferred::run(&config()?, shared, settings.makes_mistakes)?))
         });
+        let holding = Role::ALL.map(|role| scope.spawn(move || role.run(&config()?, shared)));
         if let Err(reason) = break_nodes(settings, injector, shared, stop, &mut past) {
             violations.push(reason.to_string());
         }
         thread::sleep(SETTLED);
         shared.end();
+        violations.extend(join_all(holding).err().map(|it| it.to_string()));
         (join_all(working), join_all(reading), join_all(appending))
     });
     violations.extend(injector.check_processes().err().map(|it| it.to_string()));
@@ -196,6 +201,7 @@ fn run_clients(
     let (journals, readers) = (journals?, readers?);
     violations.extend(workloads::check(&config()?, &journals)?);
     violations.extend(read_levels::check(&readers));
+    violations.extend(coordination::check(&config()?)?);
     let attempts: Vec<_> = attempts?.into_iter().flatten().collect();
     let (summary, violation) = deferred::check(&config()?, &attempts)?;
     violations.extend(violation);
