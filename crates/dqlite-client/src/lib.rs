@@ -68,6 +68,7 @@ pub mod admin;
 #[doc(hidden)]
 pub mod backoff;
 pub mod blocking;
+pub mod changes;
 #[doc(hidden)]
 pub mod circuit_breaker;
 mod clock;
@@ -97,7 +98,7 @@ pub use config::Config;
 pub use connection::tokio::RowStream;
 #[cfg(feature = "tokio")]
 pub use connection::tokio::{
-    Connection, GenericClient, Rows, Transaction, Watch, connect, connect_with,
+    ChangeFeed, Connection, GenericClient, Rows, Transaction, Watch, connect, connect_with,
 };
 pub use consistency::Consistency;
 pub use coordination::queue::{PutOptions, QueueOptions};

@@ -13,8 +13,10 @@ use crate::error::Error;
 use crate::functions::{MAX_LENGTH_BYTES, add_functions};
 use crate::host::Interrupt;
 use crate::readers::Access;
+use crate::schema_guard::SchemaGuard;
 use crate::store::Store;
 use crate::sync::lock;
+use crate::vfs::preupdate::{self, PreupdateHook};
 use crate::view::{Ending, View};
 use crate::write_lock::WriteLock;
 use crate::{upgrade, vfs};
@@ -147,6 +149,32 @@ impl Connection {
     pub fn set_authorizer(&self, authorizer: Option<ClientAuthorizer>) -> rusqlite::Result<()> {
         *lock(&self.client_authorizer) = authorizer;
         self.authorize()
+    }
+
+    /// Sets or removes the hook. SQLite prepares all statements again, so that none skips it.
+    pub fn set_preupdate_hook(&self, hook: Option<PreupdateHook>) -> rusqlite::Result<()> {
+        preupdate::set_hook(&self.sqlite, hook)?;
+        self.authorize()
+    }
+
+    /// From now on, a transaction can begin to write only under this schema version, or under one
+    /// that this connection commits. Otherwise its statement fails before it changes anything.
+    pub fn expect_schema(&self, version: Option<u32>) {
+        lock(&self.view).schema_guard = SchemaGuard::Knows(version);
+    }
+
+    /// Returns the version of the schema if that is why the statement has failed. The connection
+    /// then holds the write lock: read the schema, expect it, and run the statement again.
+    pub fn take_refused_schema(&self) -> Option<u32> {
+        let mut view = lock(&self.view);
+        let version = view.schema_guard.take_refused();
+        version.filter(|_| view.is_writing())
+    }
+
+    /// Returns true in a write transaction, and from its commit to [`Self::finish_statement`].
+    /// What the connection writes meanwhile is published with it.
+    pub fn has_unpublished_writes(&self) -> bool {
+        lock(&self.view).has_unpublished_writes()
     }
 
     /// Sets the result of `last_insert_rowid()`, which a rollback does not restore.

@@ -101,6 +101,10 @@ pub(crate) fn page_count(first: &Bytes) -> u32 {
     field(first, PAGE_COUNT)
 }
 
+pub(crate) fn schema_version(first: &Bytes) -> u32 {
+    field(first, SCHEMA_VERSION)
+}
+
 pub(crate) fn change_counter(first: &Bytes) -> u32 {
     field(first, CHANGE_COUNTER)
 }

@@ -30,6 +30,7 @@ mod host;
 mod page_cache;
 mod read_set;
 mod readers;
+mod schema_guard;
 mod state;
 mod store;
 mod sync;
@@ -60,7 +61,9 @@ pub use crate::store::{Settings, Statistics, Store};
 pub use crate::temp_directory::set_fallback_temp_directory;
 pub use crate::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::upload::Upload;
+pub use crate::vfs::change_counts::{ChangeCounts, Counts};
 pub use crate::vfs::extensions::{extension_names, load_extensions};
+pub use crate::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::view::Ending;
 
 /// The version of the linked SQLite, such as `3.53.4`.

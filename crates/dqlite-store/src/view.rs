@@ -21,6 +21,7 @@ use crate::header;
 use crate::host::Interrupt;
 use crate::page_cache::{PageCache, Purpose};
 use crate::readers::{Access, Reader};
+use crate::schema_guard::SchemaGuard;
 use crate::state::{PAGE_BYTES, Page, State};
 use crate::store::Shared;
 use crate::transaction::{Changes, Transaction};
@@ -29,7 +30,7 @@ use crate::write_lock::{Ticket, WriteLock};
 /// Why a call on the file fails.
 #[derive(Clone, Copy)]
 pub(crate) enum Refusal {
-    /// Another connection has the write lock.
+    /// Another connection has the write lock, or the schema is not the expected one.
     Busy,
     /// The view does not show the tip.
     Outdated,
@@ -74,6 +75,7 @@ pub(crate) struct View {
     seen: Option<Commit>,
     /// The reason for a refusal during the present statement.
     failure: Option<Error>,
+    pub(crate) schema_guard: SchemaGuard,
 }
 
 /// A statement that has ended, and whose result may depend on raft.
@@ -138,6 +140,7 @@ impl View {
             staged: None,
             seen: None,
             failure: None,
+            schema_guard: SchemaGuard::Off,
         })
     }
 
@@ -156,6 +159,10 @@ impl View {
     pub(crate) fn watch(&self, waker: Waker) -> Option<Watch> {
         let read = (self.cache.pages.clone(), self.cache.number);
         self.database.watch(read, waker)
+    }
+
+    pub(crate) const fn has_unpublished_writes(&self) -> bool {
+        self.staged.is_some() || matches!(self.activity, Activity::Writing(_))
     }
 
     /// Does the part of the end of a statement that does not wait.
@@ -247,7 +254,12 @@ impl View {
         self.take_lock()?;
         let transaction = match &self.staged {
             Some(staged) => Transaction::new(staged.state.clone(), staged.numbers.len()),
-            None => Transaction::new(self.check_shows_tip()?, 0),
+            None => {
+                let tip = self.check_shows_tip()?;
+                let version = header::schema_version(tip.first_page());
+                let is_known = self.schema_guard.admits(version);
+                Transaction::new(is_known.then_some(tip).ok_or(Refusal::Busy)?, 0)
+            }
         };
         self.activity = Activity::Writing(transaction);
         Ok(())
@@ -396,6 +408,7 @@ impl View {
         let is_open = matches!(self.activity, Activity::Writing(_));
         let ticket = self.ticket.take_if(|_| !is_open);
         let write_lock = self.write_lock.as_deref().ok_or(Error::NotLeader);
+        let schema_version = header::schema_version(changes.state.first_page());
         let group_commit = self.store.settings.group_commit;
         let published = write_lock.and_then(|lock| {
             let next_writers = if group_commit { lock.waiters() } else { 0 };
@@ -403,6 +416,7 @@ impl View {
         });
         let published = published.inspect_err(|_| self.cache.forget())?;
         self.cache.number = Some(published.number);
+        self.schema_guard.follow(schema_version);
         self.seen = None;
         let ticket = ticket.filter(|_| !group_commit || published.has_backlog);
         if published.became_ready {

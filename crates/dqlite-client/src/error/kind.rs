@@ -37,6 +37,10 @@ pub enum ErrorKind {
     Pool,
     /// A lease, or the claim of a job, has another holder. Nothing was committed.
     LeaseLost,
+    /// The change feed cannot continue at a cursor: it is too old, or from another history.
+    ChangeCursor,
+    /// The server lacks this feature: it is an upstream or older node.
+    Unsupported,
 }
 
 impl ErrorKind {
@@ -58,6 +62,8 @@ impl ErrorKind {
             Self::Poison => "statement blocked",
             Self::Pool => "pool exhausted",
             Self::LeaseLost => "lease lost",
+            Self::ChangeCursor => "unknown cursor",
+            Self::Unsupported => "not supported",
         }
     }
 }

@@ -7,7 +7,9 @@ use std::task::{Poll, Waker};
 use std::thread::park_timeout;
 use std::time::Instant;
 
-use crate::connection::blocking::{Connection, Transaction, Watch, connect_hook, generic_client};
+use crate::connection::blocking::{
+    ChangeFeed, Connection, Transaction, Watch, connect_hook, generic_client,
+};
 use crate::discovery::cache::single_flight::Unpark;
 use crate::error::{Error, Result};
 use crate::mode::blocking::{self as mode, complete, output};

@@ -10,7 +10,9 @@ use std::time::Instant;
 
 use tokio::time::timeout_at;
 
-use crate::connection::tokio::{Connection, Transaction, Watch, connect_hook, generic_client};
+use crate::connection::tokio::{
+    ChangeFeed, Connection, Transaction, Watch, connect_hook, generic_client,
+};
 use crate::error::{Error, Result};
 use crate::mode::tokio::{self as mode, TransactionFuture, complete, output};
 use crate::statement::batch::BatchResult;

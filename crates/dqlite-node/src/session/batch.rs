@@ -87,7 +87,7 @@ impl<'a> Batch<'a> {
             let sqlite = executor.connection.sqlite();
             Ok(StatementReply {
                 last_insert_id: sqlite.last_insert_rowid(),
-                rows_affected: sqlite.changes().cast_signed(),
+                rows_affected: executor.rows_affected().cast_signed(),
                 // The reply contains only the body of the message.
                 rows: (!message.is_empty()).then(|| message.split_off(WORD).into()),
             })

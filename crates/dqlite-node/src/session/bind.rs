@@ -35,3 +35,13 @@ pub(super) fn to_sqlite(value: ValueRef<'_>) -> Option<types::ValueRef<'_>> {
         ValueRef::UnixTime(_) => return None,
     })
 }
+
+pub(super) const fn from_sqlite(value: types::ValueRef<'_>) -> ValueRef<'_> {
+    match value {
+        types::ValueRef::Null => ValueRef::Null,
+        types::ValueRef::Integer(number) => ValueRef::Integer(number),
+        types::ValueRef::Real(number) => ValueRef::Float(number),
+        types::ValueRef::Text(bytes) => ValueRef::Text(bytes),
+        types::ValueRef::Blob(bytes) => ValueRef::Blob(bytes),
+    }
+}

@@ -9,6 +9,7 @@ use dqlite_store::{Access, Connection};
 
 use super::bind::bind;
 use super::failures::{self, failure};
+use super::feed::Feed;
 use super::functions::Functions;
 use super::history::{History, Learnt};
 use super::rows::{RowFormat, encode_rows};
@@ -33,6 +34,7 @@ pub(super) struct Executor<'a> {
     pub(super) channel: &'a Channel,
     pub(super) connection: &'a Connection,
     pub(super) functions: Functions<'a>,
+    feed: Feed<'a>,
     is_read_only: bool,
     format: RowFormat,
     buffer: RefCell<Vec<u8>>,
@@ -52,6 +54,7 @@ impl<'a> Executor<'a> {
             channel,
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
+            feed: Feed::new(connection),
             is_read_only,
             format: RowFormat {
                 max_bytes: max_reply_bytes,
@@ -68,11 +71,14 @@ impl<'a> Executor<'a> {
 
     /// The reply to a statement without rows.
     pub(super) fn result(&self) -> Response {
-        let sqlite = self.connection.sqlite();
         Response::Result {
-            last_insert_id: sqlite.last_insert_rowid(),
-            rows_affected: sqlite.changes(),
+            last_insert_id: self.connection.sqlite().last_insert_rowid(),
+            rows_affected: self.rows_affected(),
         }
+    }
+
+    pub(super) fn rows_affected(&self) -> u64 {
+        self.feed.counts().last
     }
 
     /// Prepares a text of one statement; `None` if it has none.
@@ -120,7 +126,7 @@ impl<'a> Executor<'a> {
     ) -> Result<(), Failure> {
         let (mut buffer, is_query) = (self.buffer.borrow_mut(), matches!(output, Output::Client));
         let may_write = !statement.readonly();
-        let mut step = |statement: &mut _| {
+        let mut step_once = |statement: &mut _| {
             let step = || self.step((statement, sql), &mut output, &mut buffer);
             match self.functions.watch(may_write, step) {
                 // An upgrade cannot repeat it: a function may have effects.
@@ -128,6 +134,8 @@ impl<'a> Executor<'a> {
                 (stepped, _) => stepped,
             }
         };
+        let mut step =
+            |statement: &mut _| self.feed.run(&self.functions, sql, || step_once(statement));
         let mut stepped = match self.channel.cancellation() {
             Some(why) => Err(failures::cancelled(why)),
             None if !may_write => Ok(()),

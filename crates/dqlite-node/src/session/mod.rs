@@ -10,6 +10,7 @@ mod bind;
 mod consistency;
 mod execute;
 pub(crate) mod failures;
+mod feed;
 mod functions;
 mod history;
 mod rows;
@@ -88,6 +89,7 @@ impl SessionSettings {
         channel.set_statement_timeout(self.statement_timeout.or(local_timeout));
         let interrupt = Arc::clone(channel);
         Connection::open(&replica.store, name, access, self.busy_timeout, interrupt)
+            .and_then(|connection| Ok(feed::prepare(&connection).map(|()| connection)?))
             .map_err(|error| failures::of_store(error, replica))
     }
 }

@@ -5,9 +5,11 @@
 
 #![expect(unsafe_code, reason = "SQLite calls a file system through C")]
 
+pub(crate) mod change_counts;
 mod declared_types;
 pub(crate) mod extensions;
 mod file;
+pub(crate) mod preupdate;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,5 +1,6 @@
 //! Connections, in both [modes](crate::mode).
 
+mod changes;
 mod functions;
 mod rows;
 mod transaction;
@@ -20,6 +21,7 @@ use crate::transaction::batch::{Batch, QueryResult};
 use crate::transaction_state::Behavior;
 use crate::types::row::Row;
 
+pub use changes::ChangeFeed;
 pub use rows::Rows;
 pub use transaction::Transaction;
 pub use watch::Watch;

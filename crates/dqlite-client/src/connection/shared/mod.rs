@@ -1,5 +1,6 @@
 //! The logic of connections, shared by the tokio and the blocking API.
 
+mod changes;
 mod connect_hook;
 pub(crate) mod driver;
 mod execute_many;

@@ -1,5 +1,6 @@
 //! Pools, in both [modes](crate::mode).
 
+mod changes;
 mod guard;
 mod retrying;
 
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 use dqlite_proto::wait::Position;
 
 use super::mode::{self, Background, Link, calls, complete, example, output};
-use super::{Connection, Transaction, Watch, wait};
+use super::{ChangeFeed, Connection, Transaction, Watch, wait};
 use crate::clock;
 use crate::config::Config;
 use crate::connection::shared::ConnectionHandle;

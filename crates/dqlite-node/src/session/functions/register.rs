@@ -12,7 +12,7 @@ use dqlite_store::rusqlite::{Error, Result, ffi};
 use dqlite_store::{Action, Connection};
 
 use super::caller::{Caller, Function, Returned};
-use crate::session::bind::to_sqlite;
+use crate::session::bind::{from_sqlite, to_sqlite};
 
 pub(super) fn add(
     connection: &Connection,
@@ -62,13 +62,7 @@ pub(super) fn remove(connection: &Connection, signature: &Signature) -> Result<(
 
 impl Function {
     fn call_with(&self, method: Method, state: u64, context: &Context<'_>) -> Result<Returned> {
-        let arguments = (0..context.len()).map(|index| match context.get_raw(index) {
-            types::ValueRef::Null => ValueRef::Null,
-            types::ValueRef::Integer(value) => ValueRef::Integer(value),
-            types::ValueRef::Real(value) => ValueRef::Float(value),
-            types::ValueRef::Text(text) => ValueRef::Text(text),
-            types::ValueRef::Blob(blob) => ValueRef::Blob(blob),
-        });
+        let arguments = (0..context.len()).map(|index| from_sqlite(context.get_raw(index)));
         self.call(method, state, arguments).map_err(sqlite_error)
     }
 

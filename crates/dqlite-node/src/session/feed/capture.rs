@@ -1,0 +1,210 @@
+//! Collects the rows that one statement changes in tracked tables.
+
+use std::collections::HashMap;
+use std::mem;
+use std::ops::Range;
+use std::sync::Arc;
+
+use dqlite_client::changes::{Operation, format};
+use dqlite_proto::sql::quote_identifier;
+use dqlite_proto::{Code, Failure, ValueRef};
+use dqlite_store::rusqlite::types::ValueRef as Stored;
+use dqlite_store::rusqlite::{self, Connection, params_from_iter};
+use dqlite_store::{Preupdate, RowImage};
+
+use super::tracking::{Key, Table, Tracking};
+use crate::session::bind::{from_sqlite, to_sqlite};
+use crate::session::failures::{failure, of_sqlite};
+
+/// The most that the old and new rows of one statement may take. They wait in memory.
+const MAX_STATEMENT_BYTES: usize = 128 << 20;
+
+pub(super) struct Capture {
+    tables: Vec<Arc<Table>>,
+    dropped: Dropped,
+    rows: Result<ChangedRows, Failure>,
+}
+
+/// With foreign keys, DROP TABLE first deletes all rows. A rebuild has copied them, so these
+/// deletions are left out. Those that cascade to other tables are real.
+enum Dropped {
+    Nothing,
+    /// The table of the first change.
+    Unknown,
+    Table(Vec<u8>),
+}
+
+#[derive(Default)]
+pub(super) struct ChangedRows {
+    runs: Vec<Run>,
+    /// The old and new rows of all runs.
+    images: Vec<Image>,
+    bytes: Vec<u8>,
+}
+
+/// Consecutive changes of one table.
+struct Run {
+    table: Arc<Table>,
+    operations: Vec<Operation>,
+    images: Range<usize>,
+    bytes: Range<usize>,
+}
+
+struct Image {
+    rowid: i64,
+    bytes: Range<usize>,
+    is_new: bool,
+}
+
+impl Capture {
+    /// `None` if no table is tracked.
+    pub(super) fn of(tracking: &Tracking) -> Option<Self> {
+        tracking.tables.first_key_value().map(|_| Self {
+            tables: tracking.tables.values().flatten().cloned().collect(),
+            dropped: Dropped::Nothing,
+            rows: Ok(ChangedRows::default()),
+        })
+    }
+
+    /// Call this before each statement.
+    pub(super) fn begin(&mut self, is_drop: bool) {
+        self.dropped = if is_drop {
+            Dropped::Unknown
+        } else {
+            Dropped::Nothing
+        };
+    }
+
+    pub(super) fn add(&mut self, change: &Preupdate<'_>) {
+        if matches!(self.dropped, Dropped::Unknown) {
+            self.dropped = Dropped::Table(change.table.to_owned());
+        }
+        let is_changed = |table: &&Arc<Table>| table.name.as_bytes() == change.table;
+        if !matches!(&self.dropped, Dropped::Table(name) if name == change.table)
+            && let Some(table) = self.tables.iter().find(is_changed)
+            && let Ok(rows) = &mut self.rows
+            && let Err(failure) = rows.add(table, change)
+        {
+            self.rows = Err(failure);
+        }
+    }
+
+    /// Returns the changes since the last call.
+    pub(super) fn take(&mut self) -> Result<ChangedRows, Failure> {
+        mem::replace(&mut self.rows, Ok(ChangedRows::default()))
+    }
+}
+
+impl ChangedRows {
+    pub(super) fn encode(self, data: &mut Vec<u8>) {
+        for run in self.runs {
+            let (table, rows) = (&run.table, &self.bytes[run.bytes]);
+            format::put_changes(data, (&table.name, &table.names), &run.operations, rows);
+        }
+    }
+
+    /// Returns true if a failed statement has left its changes in the transaction, as with
+    /// `OR FAIL`. SQLite keeps all or none, and does not say which. So this looks for one version
+    /// of a row that the statement has added or removed.
+    pub(super) fn are_kept(&self, sqlite: &Connection) -> Result<bool, Failure> {
+        let mut balances = HashMap::new();
+        for run in &self.runs {
+            for image in &self.images[run.images.clone()] {
+                let version = (
+                    &run.table.name,
+                    image.rowid,
+                    &self.bytes[image.bytes.clone()],
+                );
+                let (_, balance) = balances.entry(version).or_insert((&run.table, 0));
+                *balance += if image.is_new { 1 } else { -1 };
+            }
+        }
+        let witness = balances.into_iter().find(|(_, (_, balance))| *balance != 0);
+        let Some(((_, rowid, row), (table, balance))) = witness else {
+            return Ok(false);
+        };
+        Ok(exists(sqlite, table, rowid, row).map_err(of_sqlite)? == (balance > 0))
+    }
+
+    fn add(&mut self, table: &Arc<Table>, change: &Preupdate<'_>) -> Result<(), Failure> {
+        let (images, bytes) = (self.images.len(), self.bytes.len());
+        for (image, is_new) in [(&change.old, false), (&change.new, true)] {
+            if let Some(image) = image {
+                self.add_image(table, image, is_new)?;
+            }
+        }
+        let last = self.runs.pop_if(|run| Arc::ptr_eq(&run.table, table));
+        let mut run = last.unwrap_or_else(|| Run {
+            table: Arc::clone(table),
+            operations: Vec::new(),
+            images: images..images,
+            bytes: bytes..bytes,
+        });
+        run.operations.push(match (&change.old, &change.new) {
+            (None, _) => Operation::Insert,
+            (_, None) => Operation::Delete,
+            _ => Operation::Update,
+        });
+        (run.images.end, run.bytes.end) = (self.images.len(), self.bytes.len());
+        self.runs.push(run);
+        Ok(())
+    }
+
+    fn add_image(&mut self, table: &Table, image: &RowImage, is_new: bool) -> Result<(), Failure> {
+        let start = self.bytes.len();
+        let values = table.columns.iter().map(|column| {
+            Ok(match image.get(column.number)? {
+                #[expect(clippy::cast_precision_loss, reason = "as SQLite reads the column")]
+                Stored::Integer(number) if column.has_real_affinity => {
+                    ValueRef::Float(number as f64)
+                }
+                value => from_sqlite(value),
+            })
+        });
+        format::put_row(&mut self.bytes, values).map_err(of_sqlite)?;
+        self.images.push(Image {
+            rowid: image.rowid,
+            bytes: start..self.bytes.len(),
+            is_new,
+        });
+        if self.bytes.len() <= MAX_STATEMENT_BYTES {
+            return Ok(());
+        }
+        let message = format!(
+            "refused: the old and new rows of one statement may have {} MiB in tracked tables; \
+             the transaction was rolled back; change fewer rows at a time",
+            MAX_STATEMENT_BYTES >> 20
+        );
+        Err(failure(Code::FULL, message))
+    }
+}
+
+/// Returns true if the table has exactly this version of a row.
+fn exists(sqlite: &Connection, table: &Table, rowid: i64, row: &[u8]) -> rusqlite::Result<bool> {
+    let image = format::row(&table.names, row).ok_or(rusqlite::Error::InvalidQuery)?;
+    let key: Vec<_> = match &table.key {
+        Key::Rowid(alias) => vec![(*alias, Some(Stored::Integer(rowid)))],
+        Key::Columns(names) => (names.iter().map(String::as_str))
+            .map(|name| (name, image.get_ref(name).ok().and_then(to_sqlite)))
+            .collect(),
+    };
+    let columns = table.names.names().iter().map(|it| quote_identifier(it));
+    let conditions = key.iter().map(|(it, _)| quote_identifier(it) + " IS ?");
+    let mut query = sqlite.prepare(&format!(
+        "SELECT {} FROM main.{} WHERE {}",
+        columns.collect::<Vec<_>>().join(", "),
+        quote_identifier(&table.name),
+        conditions.collect::<Vec<_>>().join(" AND "),
+    ))?;
+    let key = key.iter().map(|(_, value)| value);
+    let mut candidates = query.query(params_from_iter(key))?;
+    while let Some(candidate) = candidates.next()? {
+        let values = (0..table.columns.len()).map(|at| candidate.get_ref(at).map(from_sqlite));
+        let mut encoded = Vec::new();
+        format::put_row(&mut encoded, values)?;
+        if encoded == row {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,229 @@
+//! Writes the change feed: the changes of tracked tables go into a table of the same database.
+//!
+//! ```text
+//! statement ─► preupdate hook ─► capture ─► has SQLite kept it? ─► log ─► finish_statement
+//! ```
+//!
+//! The log is written after each statement, so that it shares the fate of transactions and
+//! savepoints. Outside a transaction SQLite has committed by then, but the store publishes all
+//! commits of a statement as one.
+//!
+//! The schema says which tables are tracked. The store refuses the first write under a schema that
+//! the session has not read, so a database without tracking has no hook and runs no query.
+
+mod capture;
+mod log;
+mod tracking;
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+use dqlite_client::changes::{format, sql::SUPPORT_FUNCTION};
+use dqlite_proto::sql::{TokenKind, Tokens};
+use dqlite_proto::{Code, Failure};
+use dqlite_store::rusqlite::functions::FunctionFlags;
+use dqlite_store::{ChangeCounts, Connection, Counts, PreupdateHook, rusqlite};
+use parking_lot::Mutex;
+
+use self::capture::Capture;
+use self::log::Log;
+use self::tracking::Tracking;
+use super::failures::of_sqlite;
+use super::functions::Functions;
+
+pub(super) struct Feed<'a> {
+    connection: &'a Connection,
+    counts: ChangeCounts,
+    /// Present while a table is tracked. The hook fills it.
+    capture: RefCell<Option<Arc<Mutex<Capture>>>>,
+    tracking: RefCell<Tracking>,
+    log: RefCell<Log<'a>>,
+    transaction: Cell<Transaction>,
+}
+
+/// What the open transaction has done.
+#[derive(Clone, Copy, Default)]
+struct Transaction {
+    /// The tag of its rows in the log.
+    tag: Option<i64>,
+    has_changed_schema: bool,
+}
+
+/// What a statement may do to the schema.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    CreateOrAlter,
+    Drop,
+    Rollback,
+    Other,
+}
+
+/// Makes a new connection ready for a [`Feed`].
+pub(super) fn prepare(connection: &Connection) -> rusqlite::Result<()> {
+    connection.expect_schema(None);
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
+    let sqlite = connection.sqlite();
+    sqlite.create_scalar_function(SUPPORT_FUNCTION, 0, flags, |_| Ok(true))
+}
+
+impl<'a> Feed<'a> {
+    pub(super) fn new(connection: &'a Connection) -> Self {
+        Self {
+            connection,
+            counts: ChangeCounts::default(),
+            capture: RefCell::default(),
+            tracking: RefCell::default(),
+            log: RefCell::new(Log::new(connection.sqlite())),
+            transaction: Cell::default(),
+        }
+    }
+
+    /// The counters of changed rows, without the rows of the log.
+    pub(super) fn counts(&self) -> Counts {
+        self.counts.get(self.connection.sqlite())
+    }
+
+    /// Steps a statement to its end, and logs its changes. If they cannot be logged, the whole
+    /// transaction is rolled back.
+    pub(super) fn run<T>(
+        &self,
+        functions: &Functions<'_>,
+        sql: &str,
+        mut step: impl FnMut() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if self.connection.sqlite().is_autocommit() {
+            self.transaction.take();
+        }
+        let (verb, counts) = (Verb::of(sql), self.counts());
+        let mut step = || {
+            if let Some(capture) = &*self.capture.borrow() {
+                capture.lock().begin(verb == Verb::Drop);
+            }
+            step()
+        };
+        let mut result = step();
+        if result.is_err()
+            && let Some(version) = self.connection.take_refused_schema()
+        {
+            let read = functions.without_calls(|| self.read_schema());
+            read.map_err(of_sqlite)?;
+            self.connection.expect_schema(Some(version));
+            result = self.with_counts(counts, step);
+        }
+        if verb != Verb::Other || self.capture.borrow().is_some() {
+            let logged = || self.log(verb, result.is_ok()).map_err(|it| self.abort(it));
+            functions.without_calls(logged)?;
+        }
+        result
+    }
+
+    /// Repeats a refused statement. The refusal has reset `changes()`, which it may read.
+    fn with_counts<T>(
+        &self,
+        counts: Counts,
+        step: impl FnOnce() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if self.counts() == counts {
+            return step();
+        }
+        let sqlite = self.connection.sqlite();
+        self.counts.set(sqlite, counts).map_err(of_sqlite)?;
+        let result = step();
+        self.counts.show_last();
+        result
+    }
+
+    /// Writes what the last statement has changed into the log.
+    fn log(&self, verb: Verb, has_succeeded: bool) -> Result<(), Failure> {
+        let sqlite = self.connection.sqlite();
+        let capture = self.capture.borrow().clone();
+        let captured = capture.map(|capture| capture.lock().take());
+        if !self.connection.has_unpublished_writes() {
+            return Ok(());
+        }
+        let mut data = Vec::new();
+        if let Some(rows) = captured.transpose()?
+            && (has_succeeded || sqlite.is_autocommit() || rows.are_kept(sqlite)?)
+        {
+            rows.encode(&mut data);
+        }
+        self.follow_schema(verb, &mut data).map_err(of_sqlite)?;
+        let retention_bytes = self.tracking.borrow().retention_bytes;
+        match retention_bytes.filter(|_| !data.is_empty()) {
+            Some(retention_bytes) => self.append(&data, retention_bytes).map_err(of_sqlite),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads the schema again if the statement may have changed it, and notes the altered tables.
+    fn follow_schema(&self, verb: Verb, data: &mut Vec<u8>) -> rusqlite::Result<()> {
+        let mut transaction = self.transaction.get();
+        match verb {
+            Verb::CreateOrAlter | Verb::Drop => {
+                transaction.has_changed_schema = true;
+                self.transaction.set(transaction);
+                // After a rollback, the same version can come back with another meaning.
+                self.connection.expect_schema(None);
+                let before = self.read_schema()?;
+                for table in before.altered_in(&self.tracking.borrow()) {
+                    format::put_altered(data, table);
+                }
+            }
+            Verb::Rollback if transaction.has_changed_schema => drop(self.read_schema()?),
+            Verb::Rollback | Verb::Other => {}
+        }
+        Ok(())
+    }
+
+    /// Learns which tables are tracked, and returns what was known before.
+    fn read_schema(&self) -> rusqlite::Result<Tracking> {
+        let tracking = Tracking::read(self.connection.sqlite())?;
+        let capture = Capture::of(&tracking).map(|capture| Arc::new(Mutex::new(capture)));
+        if capture.is_some() || self.capture.borrow().is_some() {
+            let hook = capture.clone().map(|capture| -> PreupdateHook {
+                Box::new(move |change| capture.lock().add(change))
+            });
+            self.connection.set_preupdate_hook(hook)?;
+        }
+        self.capture.replace(capture);
+        Ok(self.tracking.replace(tracking))
+    }
+
+    fn append(&self, data: &[u8], retention_bytes: i64) -> rusqlite::Result<()> {
+        let sqlite = self.connection.sqlite();
+        let (counts, rowid) = (self.counts(), sqlite.last_insert_rowid());
+        let mut transaction = self.transaction.get();
+        // Only the first write prunes, so that a transaction never removes its own rows.
+        let retention_bytes = transaction.tag.is_none().then_some(retention_bytes);
+        let tag = *transaction.tag.get_or_insert_with(|| fastrand::i64(..));
+        self.transaction.set(transaction);
+        let appended = self.log.borrow_mut().append(tag, data, retention_bytes);
+        self.connection.set_last_insert_rowid(rowid);
+        appended.and(self.counts.set(sqlite, counts))
+    }
+
+    /// Rolls back a transaction whose changes are missing in the log.
+    fn abort(&self, failure: Failure) -> Failure {
+        let sqlite = self.connection.sqlite();
+        let is_rolled_back = sqlite.is_autocommit() || sqlite.execute_batch("ROLLBACK").is_ok();
+        // Clients know that these two end a transaction.
+        if is_rolled_back && [Code::FULL, Code::INTERRUPT].contains(&failure.code) {
+            return failure;
+        }
+        let why = failure.message;
+        Failure::ending_session(format_args!("the change feed cannot be written: {why}"))
+    }
+}
+
+impl Verb {
+    fn of(sql: &str) -> Self {
+        let first = Tokens::new(sql.as_bytes())
+            .find(|token| !matches!(token.kind, TokenKind::Comment | TokenKind::Semicolon));
+        match first {
+            Some(word) if word.is("create") || word.is("alter") => Self::CreateOrAlter,
+            Some(word) if word.is("drop") => Self::Drop,
+            Some(word) if word.is("rollback") => Self::Rollback,
+            _ => Self::Other,
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Hides the node's own statements from `changes()` and `total_changes()`.
+//!
+//! SQLite cannot set these counters. So a connection that has something to hide gets other
+//! functions of the same names.
+
+use std::cell::OnceCell;
+use std::sync::{Arc, Mutex};
+
+use rusqlite::functions::FunctionFlags;
+use rusqlite::{Connection, Result};
+
+use crate::sync::lock;
+
+/// The counters of a connection, as its client sees them.
+#[derive(Default)]
+pub struct ChangeCounts(OnceCell<Arc<Mutex<Hidden>>>);
+
+/// The results of `changes()` and `total_changes()`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// The rows that the last INSERT, UPDATE or DELETE has changed.
+    pub last: u64,
+    /// The rows that the connection has changed.
+    pub total: u64,
+}
+
+#[derive(Default)]
+struct Hidden {
+    /// SQLite's counters after the last hidden statement.
+    actual: Counts,
+    /// What the client saw before it.
+    shown: Counts,
+}
+
+impl ChangeCounts {
+    /// The present counters.
+    #[inline]
+    pub fn get(&self, sqlite: &Connection) -> Counts {
+        let actual = Counts::of(sqlite);
+        let hidden = self.0.get();
+        hidden.map_or(actual, |hidden| lock(hidden).show(actual))
+    }
+
+    /// Sets the counters. They stay until SQLite's own change.
+    pub fn set(&self, sqlite: &Connection, shown: Counts) -> Result<()> {
+        let hidden = Hidden {
+            actual: Counts::of(sqlite),
+            shown,
+        };
+        if let Some(present) = self.0.get() {
+            *lock(present) = hidden;
+            return Ok(());
+        }
+        let hidden = self.0.get_or_init(|| Arc::new(Mutex::new(hidden)));
+        replace(sqlite, "changes", hidden, |counts| counts.last)?;
+        replace(sqlite, "total_changes", hidden, |counts| counts.total)
+    }
+
+    /// Lets `changes()` be SQLite's own again.
+    pub fn show_last(&self) {
+        if let Some(mut hidden) = self.0.get().map(|hidden| lock(hidden)) {
+            hidden.shown.last = hidden.actual.last;
+        }
+    }
+}
+
+impl Counts {
+    #[inline]
+    fn of(sqlite: &Connection) -> Self {
+        Self {
+            last: sqlite.changes(),
+            total: sqlite.total_changes(),
+        }
+    }
+}
+
+impl Hidden {
+    fn show(&self, actual: Counts) -> Counts {
+        if actual == self.actual {
+            return self.shown;
+        }
+        Counts {
+            last: actual.last,
+            total: self.shown.total + (actual.total - self.actual.total),
+        }
+    }
+}
+
+fn replace(
+    sqlite: &Connection,
+    name: &str,
+    hidden: &Arc<Mutex<Hidden>>,
+    choose: fn(Counts) -> u64,
+) -> Result<()> {
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+    let hidden = Arc::clone(hidden);
+    sqlite.create_scalar_function(name, 0, flags, move |call| {
+        // SAFETY: the reference ends with this call, and never leaves the connection's thread.
+        let sqlite = unsafe { call.get_connection() }?;
+        Ok(choose(lock(&hidden).show(Counts::of(&sqlite))).cast_signed())
+    })
+}
