@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from dqlite import aio as aio
     from dqlite import codes as codes
     from dqlite import wire as wire
+    from dqlite._change_set import Change, ChangeSet
     from dqlite._connect_options import TLS
     from dqlite._core.transaction_retry import new_token
     from dqlite._job_record import JobRecord
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from dqlite._statement_batch import StatementResult
     from dqlite.aio import Pool as Pool
     from dqlite.aio import create_pool as create_pool
+    from dqlite.changes import ChangeFeed
     from dqlite.client import Client, DatabaseInfo, LeaderAddress, NodeInfo, NodeMetadata, Role
     from dqlite.connection import Connection, connect
     from dqlite.cursor import Cursor
@@ -57,6 +59,7 @@ if TYPE_CHECKING:
         AlreadyAppliedError,
         AmbiguousCommitError,
         BusyError,
+        ChangeCursorError,
         ClosedError,
         ClusterError,
         ClusterPolicyError,
@@ -118,6 +121,10 @@ __all__ = [
     "AmbiguousCommitError",
     "Binary",
     "BusyError",
+    "Change",
+    "ChangeCursorError",
+    "ChangeFeed",
+    "ChangeSet",
     "Client",
     "ClosedError",
     "ClusterError",
@@ -203,6 +210,8 @@ _NAMES = {
     "_statement_batch": "StatementResult",
     "_core.transaction_retry": "new_token",
     "aio": "Pool create_pool",
+    "_change_set": "Change ChangeSet",
+    "changes": "ChangeFeed",
     "client": "Client DatabaseInfo LeaderAddress NodeInfo NodeMetadata Role",
     "connection": "Connection connect",
     "cursor": "Cursor",

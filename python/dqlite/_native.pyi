@@ -25,6 +25,7 @@ __all__ = [
     "ArrowTable",
     "Backoff",
     "Batch",
+    "ChangeLog",
     "Config",
     "Connection",
     "Definitions",
@@ -188,6 +189,35 @@ class Wait:
         """The seconds to sleep instead, if the server cannot wait."""
     def not_reached(self, address: str) -> str:
         """Explain a wait for a position that has ended in vain."""
+
+@final
+class ChangeLog:
+    """The statements of the change feed, and the meaning of their results."""
+
+    FIND_TABLE: ClassVar[str]
+    NEWEST: ClassVar[str]
+    PAGE: ClassVar[str]
+
+    @staticmethod
+    def track(table: str, found: str | None) -> list[str]:
+        """Return the statements that start tracking, from the result of `FIND_TABLE`."""
+    @staticmethod
+    def untrack(table: str) -> list[str]: ...
+    @staticmethod
+    def retain(size: int) -> list[str]: ...
+    @staticmethod
+    def cursor(newest: tuple[int, int] | None) -> str:
+        """Return the cursor for the row of `NEWEST`."""
+    @staticmethod
+    def page_arguments(after: str | None) -> tuple[int | None, int]: ...
+    @staticmethod
+    def page(
+        after: str | None, rows: list[tuple[int, int, int, bytes]]
+    ) -> tuple[list[tuple[str, float, list[Any], list[str]]], str | None, bool]:
+        """Decode the rows of `PAGE`: transactions, the next cursor, and whether there is more."""
+    @staticmethod
+    def explain(message: str, after: str | None) -> None:
+        """Raise a better error for this message of a server, if there is one."""
 
 def statement_kind(sql: str) -> _Kind:
     """What one statement is; two statements are a ProgrammingError."""

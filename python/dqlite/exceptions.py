@@ -84,6 +84,7 @@ __all__ = [
     "AlreadyAppliedError",
     "AmbiguousCommitError",
     "BusyError",
+    "ChangeCursorError",
     "ClosedError",
     "ClusterError",
     "ClusterPolicyError",
@@ -257,6 +258,10 @@ class DatabaseError(Error, sqlite3.DatabaseError):
 
 class DataError(DatabaseError, sqlite3.DataError):
     """A value cannot be sent or converted, or a limit of rows was exceeded."""
+
+
+class ChangeCursorError(DataError):
+    """The change feed cannot continue at a cursor: it is too old, or from another history."""
 
 
 class IntegrityError(DatabaseError, sqlite3.IntegrityError):

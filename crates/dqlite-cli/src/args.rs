@@ -6,6 +6,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use dqlite_control::VERSION;
 use dqlite_control::options::help_text;
 
+use crate::changes::Changes;
 use crate::cli::documentation::{Completions, Man};
 use crate::cluster::Cluster;
 use crate::databases::{CopyDatabase, Databases, DropDatabase};
@@ -52,6 +53,7 @@ pub(crate) enum Command {
     Databases(Databases),
     Copy(CopyDatabase),
     Drop(DropDatabase),
+    Changes(Changes),
     /// Copy a file into a running cluster: an SQLite database, SQL text, CSV or JSON lines.
     Import(Import),
     /// Write a table, a query or the whole database to a file: CSV, JSON lines or SQLite.

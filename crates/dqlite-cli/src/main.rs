@@ -1,6 +1,7 @@
 //! The `dqlite` executable.
 
 mod args;
+mod changes;
 mod cli;
 mod cluster;
 mod databases;
@@ -83,6 +84,7 @@ fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
         Command::Databases(databases) => databases.run(),
         Command::Copy(copy) => copy.run(),
         Command::Drop(drop) => drop.run(),
+        Command::Changes(changes) => changes.run(),
         Command::Import(import) => import.run(),
         Command::Backup(backup) => backup.run(),
         Command::Export(export) => export.run(),

@@ -17,6 +17,7 @@
 //! | `sql_text` | the lexer for Python: tokens, scripts, kinds of statements, quoting |
 //! | `retry` | back-off, attempts of a transaction, idempotency tokens |
 //! | `coordination` | statements and decisions of leases and job queues |
+//! | `changes` | the statements and the decoder of the change feed |
 //! | `pool` | the decisions of pools |
 //! | `result_shape`, `result` | the requested and the complete result |
 //! | `encode`, `decode`, `datetime`, `record` | values and rows |
@@ -33,6 +34,7 @@ mod affinity;
 mod arrow;
 mod blocking;
 mod capture;
+mod changes;
 mod circuit_breaker;
 mod cluster_yaml;
 mod commit_wait;
@@ -84,6 +86,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<arrow::Loader>()?;
     module.add_function(wrap_pyfunction!(arrow::arrow_stream, module)?)?;
     module.add_class::<admin::Admin>()?;
+    module.add_class::<changes::ChangeLog>()?;
     module.add_class::<config::Config>()?;
     module.add_class::<connection::Connection>()?;
     module.add_class::<commit_wait::CommitWait>()?;

@@ -11,12 +11,13 @@ from dqlite._blocking.connection_base import ConnectionBase
 from dqlite._blocking.coordination import Coordination
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Options, Timeout
-from dqlite._core import batch, watch
+from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.transaction import Mode, begin
 from dqlite._statement_batch import Statement, StatementResult
+from dqlite.changes import ChangeFeed
 from dqlite.rows import record_row
 from dqlite.statement import PreparedStatement
 from dqlite.transaction import Transaction
@@ -88,6 +89,39 @@ class ConnectionCalls(Coordination, ConnectionBase):
         no position.
         """
         finish(watch.wait_for_position(self._core, position, timeout))
+
+    def track_changes(self, table: str) -> None:
+        """Make the leader record the changes of a table from now on, whichever client makes them.
+
+        Nothing happens if it does so already. NotSupportedError on upstream servers and older
+        nodes.
+        """
+        finish(changes.track(self._core, table, self._implicit()))
+
+    def untrack_changes(self, table: str) -> None:
+        """Stop recording the changes of a table. Those in the feed stay."""
+        finish(changes.untrack(self._core, table, self._implicit()))
+
+    def set_change_retention(self, size: int) -> None:
+        """Set how many bytes of the newest changes the database keeps; 64 MiB by default."""
+        finish(changes.retain(self._core, size, self._implicit()))
+
+    def change_cursor(self) -> str:
+        """Return the end of the change feed, as this connection or its transaction sees it."""
+        return finish(changes.cursor(self._core))
+
+    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+        """Return the transactions after a cursor, or all that are retained::
+
+            for transaction in conn.changes(after=cursor):
+                for change in transaction.changes:
+                    print(change.operation, change.table, change.old, change.new)
+                cursor = transaction.cursor
+
+        The loop ends when it has caught up; with `follow` it waits for more. The feed opens a
+        connection of its own at the same consistency level, and outlives this one.
+        """
+        return ChangeFeed(self._core, after, follow=follow)
 
     def with_consistency(
         self,

@@ -19,6 +19,7 @@ from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_retry import UNSET
 from dqlite._statement_batch import Statement, StatementResult
+from dqlite.changes import ChangeFeed
 from dqlite.connection import Connection
 from dqlite.watch import Watch
 
@@ -60,6 +61,31 @@ class PoolCalls(Coordination):
         """Call `Connection.wait_for_position`, for all connections of the pool."""
         with self.acquire() as connection:
             connection.wait_for_position(position, timeout=timeout)
+
+    def track_changes(self, table: str) -> None:
+        """Call `Connection.track_changes` on a connection of the pool."""
+        with self.acquire() as connection:
+            connection.track_changes(table)
+
+    def untrack_changes(self, table: str) -> None:
+        """Call `Connection.untrack_changes` on a connection of the pool."""
+        with self.acquire() as connection:
+            connection.untrack_changes(table)
+
+    def set_change_retention(self, size: int) -> None:
+        """Call `Connection.set_change_retention` on a connection of the pool."""
+        with self.acquire() as connection:
+            connection.set_change_retention(size)
+
+    def change_cursor(self) -> str:
+        """Call `Connection.change_cursor` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.change_cursor()
+
+    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+        """Call `Connection.changes`. Its connection gets `init`, but is not one of the pool."""
+        self._lender.check_open()
+        return self._unpooled().changes(after, follow=follow)
 
     def _unpooled(self) -> Connection:
         """Return a connection without a session that is like those of the pool."""

@@ -49,21 +49,12 @@ async def _wait_or_refuse(core: Executor, wait: _native.Wait) -> tuple[bool, str
     return answer
 
 
-class LiveQuery:
-    """The part of a `Watch` that does not depend on the way of waiting."""
+class OwnConnection:
+    """Waits for commits on a connection of its own."""
 
-    def __init__(
-        self, like: Executor, sql: str, args: tuple[Any, ...], row_factory: RowFactory | None
-    ) -> None:
-        """Made by `Connection.watch`; nothing is sent."""
+    def __init__(self, like: Executor) -> None:
+        """Take the options of `like`; nothing is sent."""
         like.check()
-        if _native.statement_kind(sql) != "read":
-            text = "a live query must be a statement that only reads"
-            raise exceptions.ProgrammingError(text)
-        self._sql, self._args, self._row_factory = sql, args, row_factory
-        self._last: list[_native.Record] | None = None
-        self._next_step: Literal["query", "wait"] = "query"
-        """It may wait only while the last result is that of the last query of the session."""
         self._core = like.another(like.options._replace(config=like.options.config.for_watch()))
 
     @property
@@ -80,6 +71,23 @@ class LiveQuery:
         core: Executor | None = getattr(self, "_core", None)
         if core is not None and not core.closed:
             core.discard()
+
+
+class LiveQuery(OwnConnection):
+    """The part of a `Watch` that does not depend on the way of waiting."""
+
+    def __init__(
+        self, like: Executor, sql: str, args: tuple[Any, ...], row_factory: RowFactory | None
+    ) -> None:
+        """Made by `Connection.watch`; nothing is sent."""
+        super().__init__(like)
+        if _native.statement_kind(sql) != "read":
+            text = "a live query must be a statement that only reads"
+            raise exceptions.ProgrammingError(text)
+        self._sql, self._args, self._row_factory = sql, args, row_factory
+        self._last: list[_native.Record] | None = None
+        self._next_step: Literal["query", "wait"] = "query"
+        """It may wait only while the last result is that of the last query of the session."""
 
     async def _next(self, timeout: float | None) -> list[Any] | None:
         deadline = deadline_after(timeout)

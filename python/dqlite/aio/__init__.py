@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dqlite.aio.changes import ChangeFeed
 from dqlite.aio.client import Client
 from dqlite.aio.connection import Connection, connect
 from dqlite.aio.cursor import Cursor
@@ -17,6 +18,7 @@ from dqlite.aio.watch import Watch
 ClusterClient = Client
 
 __all__ = [
+    "ChangeFeed",
     "Client",
     "ClusterClient",
     "Connection",

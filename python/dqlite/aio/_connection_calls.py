@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dqlite._connect_options import Options, Timeout
-from dqlite._core import batch, watch
+from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.executor import RUN, Executor
@@ -15,6 +15,7 @@ from dqlite._core.transaction import Mode, begin
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._connection_base import ConnectionBase
 from dqlite.aio._coordination import Coordination
+from dqlite.aio.changes import ChangeFeed
 from dqlite.aio.statement import PreparedStatement
 from dqlite.aio.transaction import Transaction
 from dqlite.aio.watch import Watch
@@ -86,6 +87,39 @@ class ConnectionCalls(Coordination, ConnectionBase):
         no position.
         """
         await watch.wait_for_position(self._core, position, timeout)
+
+    async def track_changes(self, table: str) -> None:
+        """Make the leader record the changes of a table from now on, whichever client makes them.
+
+        Nothing happens if it does so already. NotSupportedError on upstream servers and older
+        nodes.
+        """
+        await changes.track(self._core, table, self._implicit())
+
+    async def untrack_changes(self, table: str) -> None:
+        """Stop recording the changes of a table. Those in the feed stay."""
+        await changes.untrack(self._core, table, self._implicit())
+
+    async def set_change_retention(self, size: int) -> None:
+        """Set how many bytes of the newest changes the database keeps; 64 MiB by default."""
+        await changes.retain(self._core, size, self._implicit())
+
+    async def change_cursor(self) -> str:
+        """Return the end of the change feed, as this connection or its transaction sees it."""
+        return await changes.cursor(self._core)
+
+    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+        """Return the transactions after a cursor, or all that are retained::
+
+            async for transaction in conn.changes(after=cursor):
+                for change in transaction.changes:
+                    print(change.operation, change.table, change.old, change.new)
+                cursor = transaction.cursor
+
+        The loop ends when it has caught up; with `follow` it waits for more. The feed opens a
+        connection of its own at the same consistency level, and outlives this one.
+        """
+        return ChangeFeed(self._core, after, follow=follow)
 
     def with_consistency(
         self,

@@ -17,6 +17,7 @@ from dqlite._core.transaction_retry import UNSET
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._coordination import Coordination
 from dqlite.aio._executor_pool import ExecutorPool
+from dqlite.aio.changes import ChangeFeed
 from dqlite.aio.connection import Connection
 from dqlite.aio.watch import Watch
 
@@ -59,6 +60,31 @@ class PoolCalls(Coordination):
         """Call `Connection.wait_for_position`, for all connections of the pool."""
         async with self.acquire() as connection:
             await connection.wait_for_position(position, timeout=timeout)
+
+    async def track_changes(self, table: str) -> None:
+        """Call `Connection.track_changes` on a connection of the pool."""
+        async with self.acquire() as connection:
+            await connection.track_changes(table)
+
+    async def untrack_changes(self, table: str) -> None:
+        """Call `Connection.untrack_changes` on a connection of the pool."""
+        async with self.acquire() as connection:
+            await connection.untrack_changes(table)
+
+    async def set_change_retention(self, size: int) -> None:
+        """Call `Connection.set_change_retention` on a connection of the pool."""
+        async with self.acquire() as connection:
+            await connection.set_change_retention(size)
+
+    async def change_cursor(self) -> str:
+        """Call `Connection.change_cursor` on a connection of the pool."""
+        async with self.acquire() as connection:
+            return await connection.change_cursor()
+
+    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+        """Call `Connection.changes`. Its connection gets `init`, but is not one of the pool."""
+        self._lender.check_open()
+        return self._unpooled().changes(after, follow=follow)
 
     def _unpooled(self) -> Connection:
         """Return a connection without a session that is like those of the pool."""

@@ -4,6 +4,7 @@ mod admin_listener;
 mod bad_input;
 mod batches;
 mod catch_up;
+mod changes;
 mod client;
 mod clock_skew;
 mod cluster_command;

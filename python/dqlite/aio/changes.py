@@ -1,0 +1,43 @@
+"""The change feed."""
+
+from __future__ import annotations
+
+from dqlite import exceptions
+from dqlite._change_set import ChangeSet
+from dqlite._core.changes import FeedReader
+
+
+class ChangeFeed(FeedReader):
+    """The transactions that have changed tracked tables, whole and in order.
+
+    It has a connection of its own, and reconnects by itself. After an error or a cancelled call,
+    the next call continues. ChangeCursorError means that changes are missing.
+    """
+
+    async def next(self, timeout: float | None = None) -> ChangeSet | None:
+        """Return the next transaction; None if none comes within `timeout` seconds."""
+        return await self._next(timeout)
+
+    def __aiter__(self) -> ChangeFeed:
+        """Return itself."""
+        return self
+
+    async def __anext__(self) -> ChangeSet:
+        """Return the next transaction, until it has caught up or, with `follow`, is closed."""
+        try:
+            found = await self._next_of_loop()
+        except exceptions.Error:
+            if not self.closed:
+                raise
+            found = None
+        if found is None:
+            raise StopAsyncIteration
+        return found
+
+    async def __aenter__(self) -> ChangeFeed:
+        """Return itself."""
+        return self
+
+    async def __aexit__(self, *_exception: object) -> None:
+        """Close it."""
+        self.close()
