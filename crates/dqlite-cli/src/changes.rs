@@ -12,7 +12,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::{ClusterArgs, Words};
-use crate::format::{Delimiters, Mode, Record, Style};
+use crate::format::{Record, json_object};
 
 /// Print the changes of tracked tables, as a line of JSON for each transaction.
 #[derive(Debug, clap::Args)]
@@ -74,28 +74,14 @@ fn print(set: &ChangeSet, out: &mut impl Write) -> Result<()> {
             if at == 0 { "" } else { "," },
             json!(*change.table),
             change.operation,
-            object(change.old.as_ref())?,
-            object(change.new.as_ref())?,
+            object(change.old.as_ref()),
+            object(change.new.as_ref()),
         )?;
     }
     writeln!(out, r#"],"altered":{}}}"#, json!(set.altered))?;
     Ok(out.flush()?)
 }
 
-fn object(row: Option<&Row>) -> Result<String> {
-    let Some(row) = row else {
-        return Ok("null".to_owned());
-    };
-    let style = Style {
-        mode: Mode::Jsonl,
-        headers: None,
-        null: String::new(),
-        table: String::new(),
-        width: None,
-        widths: Vec::new(),
-        delimiters: Delimiters::default(),
-    };
-    let mut line = Vec::new();
-    style.start().row(&Record::of(row), &mut line)?;
-    Ok(str::from_utf8(&line)?.trim_end().to_owned())
+fn object(row: Option<&Row>) -> String {
+    row.map_or_else(|| "null".to_owned(), |row| json_object(&Record::of(row)))
 }

@@ -16,9 +16,9 @@
 //! ```
 
 pub use crate::admin::blocking::{Admin, probe};
-pub use crate::coordination::blocking::{Job, JobTransaction, Lease, Queue};
 pub use crate::connection::blocking::{
     ChangeFeed, Connection, GenericClient, Rows, Transaction, Watch,
 };
+pub use crate::coordination::blocking::{Job, JobTransaction, Lease, Queue};
 pub use crate::local_copy::blocking::LocalCopies;
 pub use crate::pool::blocking::{Guard, Pool, RetryingPool};

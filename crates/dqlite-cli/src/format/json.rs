@@ -37,7 +37,7 @@ impl Format for Lines {
     }
 }
 
-fn object(record: &Record<'_>) -> String {
+pub(crate) fn object(record: &Record<'_>) -> String {
     let mut text = String::from("{");
     for (at, (name, value)) in record.names.iter().zip(&record.values).enumerate() {
         if at > 0 {
