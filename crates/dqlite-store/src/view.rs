@@ -254,12 +254,7 @@ impl View {
         self.take_lock()?;
         let transaction = match &self.staged {
             Some(staged) => Transaction::new(staged.state.clone(), staged.numbers.len()),
-            None => {
-                let tip = self.check_shows_tip()?;
-                let version = header::schema_version(tip.first_page());
-                let is_known = self.schema_guard.admits(version);
-                Transaction::new(is_known.then_some(tip).ok_or(Refusal::Busy)?, 0)
-            }
+            None => Transaction::new(self.writable_tip()?, 0),
         };
         self.activity = Activity::Writing(transaction);
         Ok(())
@@ -401,6 +396,14 @@ impl View {
         } else {
             Err(self.fail(Error::BusySnapshot))
         }
+    }
+
+    /// Returns the tip if SQLite is reading it, and its schema is the expected one.
+    fn writable_tip(&mut self) -> Result<State, Refusal> {
+        let tip = self.check_shows_tip()?;
+        let version = header::schema_version(tip.first_page());
+        let is_expected = self.schema_guard.admits(version);
+        is_expected.then_some(tip).ok_or(Refusal::Busy)
     }
 
     /// Moves the tip, and passes the write lock on if another writer may follow at once.
