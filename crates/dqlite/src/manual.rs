@@ -8,6 +8,7 @@ macro_rules! pages {
 
 pages! {
     backup = "backup.md";
+    changes = "changes.md";
     connections = "connections.md";
     errors = "errors.md";
     functions = "functions.md";
