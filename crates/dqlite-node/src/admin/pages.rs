@@ -90,7 +90,7 @@ impl Pages {
         }
     }
 
-    /// Fails if the node cannot serve clients, or with `must_replicate` if others cannot count on it.
+    /// Fails if the node cannot serve clients; optionally also if it does not replicate.
     fn ready(&self, without_leader: bool, must_replicate: bool) -> Page {
         let state = self.state.current();
         let document = self.document();
