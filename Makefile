@@ -173,7 +173,17 @@ endif
 .PHONY: crates
 crates: ## the packaged crates with Debian's libraries inside, in target/package
 	$(STAGE) "Debian's libraries" cargo run --locked -p dqlite-build --bin pack-libraries
-	$(STAGE) crates cargo package --locked --allow-dirty --workspace --exclude dqlite-testkit --exclude dqlite-python
+	$(STAGE) crates cargo package --locked --allow-dirty --workspace --exclude dqlite-testkit --exclude dqlite-python \
+	  $(if $(filter-out release,$(WHEEL_PROFILE)),--no-verify)
+
+.PHONY: dist
+DIST_TARGETS ?= $(foreach libc,gnu musl,x86_64-unknown-linux-$(libc) aarch64-unknown-linux-$(libc))
+dist: docs crates ## a release for Linux in dist/release: wheels, crates, executables, images, manual; WHEEL_PROFILE=lint and DIST_TARGETS= to try it
+	$(STAGE) "Debian packages of images" $(APT_INSTALL) ca-certificates libc6-amd64-cross libc6-arm64-cross tzdata
+	PATH=$(CURDIR)/$(BIN):$$PATH PYTHONPATH=tools $(STAGE) "source distribution" \
+	  $(BIN)/python -c 'import build_backend; build_backend.build_sdist("dist")'
+	for target in $(DIST_TARGETS); do $(MAKE) wheel TARGET=$$target; done
+	$(STAGE) --show "files of the release" tools/pack-release $(WHEEL_PROFILE) $(DIST_TARGETS)
 
 .PHONY: image
 image: build-release ## the container image for this machine: dist/dqlite-image.tar

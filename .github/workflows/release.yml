@@ -36,6 +36,41 @@ jobs:
           path: dist/release
           if-no-files-found: error
 
+  # The client, the shell and the tools; these systems run no nodes.
+  desktop:
+    strategy:
+      matrix:
+        include:
+          - {runner: macos-14, target: aarch64-apple-darwin}
+          - {runner: windows-latest, target: x86_64-pc-windows-msvc}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    env:
+      LIBSQLITE3_FLAGS: -DSQLITE_ENABLE_DBPAGE_VTAB -DSQLITE_ENABLE_MATH_FUNCTIONS
+      RUSTUP_TOOLCHAIN: "1.95"
+      TARGET: ${{ matrix.target }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - run: |
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+          cargo install --locked --path crates/dqlite-cli --root installed
+          installed/bin/dqlite --version
+          pip wheel --no-deps --wheel-dir dist .
+          name=dqlite-${GITHUB_REF_NAME#v}-$TARGET
+          mv installed/bin "$name"
+          cp LICENSES/*.txt "$name"
+          tar -czf "dist/$name.tar.gz" "$name"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.target }}
+          path: dist
+          if-no-files-found: error
+
   # The executables of both processors run before anything is published.
   try:
     needs: build
@@ -57,21 +92,23 @@ jobs:
           venv/bin/dqlite shell 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003/app -e 'CREATE TABLE t (a)'
 
   files:
-    needs: try
+    needs: [try, desktop]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: release
+          pattern: "{release,*-*-*}"
+          merge-multiple: true
+      - run: rm SHA256SUMS && sha256sum -- * >../SHA256SUMS && mv ../SHA256SUMS .
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." ./*
         env:
           GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}
 
   wheels:
-    needs: try
+    needs: [try, desktop]
     if: vars.PUBLISH_WHEELS == 'true'
     runs-on: ubuntu-24.04
     permissions:
@@ -79,12 +116,13 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: release
+          pattern: "{release,*-*-*}"
+          merge-multiple: true
       - run: mkdir dist && mv ./*.whl "dqlite-${GITHUB_REF_NAME#v}.tar.gz" dist
       - uses: pypa/gh-action-pypi-publish@release/v1
 
   crates:
-    needs: try
+    needs: [try, desktop]
     if: vars.PUBLISH_CRATES == 'true'
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
@@ -99,7 +137,7 @@ jobs:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
 
   image:
-    needs: try
+    needs: [try, desktop]
     if: vars.IMAGE != ''
     runs-on: ubuntu-24.04
     steps:
@@ -119,7 +157,7 @@ jobs:
           docker buildx imagetools create --tag "$IMAGE:$version" "$IMAGE:$version"-{x86_64,aarch64}
 
   manual:
-    needs: try
+    needs: [try, desktop]
     if: vars.PUBLISH_MANUAL == 'true'
     runs-on: ubuntu-24.04
     environment: github-pages
