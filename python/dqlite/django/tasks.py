@@ -129,7 +129,8 @@ class TaskBackend(BaseTaskBackend):
     def _call(self, job: Job, result: TaskResult) -> Any:
         task, is_atomic = result.task, self.options.get("atomic", False)
         context = [TaskContext(task_result=result)] if task.takes_context else []
-        with transaction.atomic(self.database) if is_atomic else nullcontext():
+        block: Any = transaction.atomic(self.database) if is_atomic else nullcontext()
+        with block:
             value = normalize_json(task.call(*context, *result.args, **result.kwargs))
             job.complete(value, connection=self._driver(connections[self.database]))
         return value

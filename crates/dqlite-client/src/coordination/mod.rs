@@ -1,7 +1,7 @@
 //! Leases and job queues: tables in the user's database, and ordinary transactions.
 //!
 //! This module, [`lease`] and [`queue`] are PURE. They hold the statements and the decisions, which
-//! the Python package uses too. The loops of both [modes](crate::mode) are in `api`.
+//! the Python package uses too. The loops of both modes are in `api`.
 //!
 //! A lease and a running job are both *held*: a row stores a random id of the holder, who renews it
 //! in the background. Each write of a holder names this id. So it changes nothing once the row has

@@ -8,9 +8,9 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from importlib.util import find_spec
 from typing import Any, Final
 
-import django
 from django.core.management.base import BaseCommand, CommandError
 from django.db import close_old_connections, connections
 
@@ -69,7 +69,7 @@ class Command(BaseCommand):
 
 
 def _backend(alias: str) -> Any:
-    if django.VERSION < (6, 0):
+    if find_spec("django.tasks") is None:
         text = "the tasks framework needs Django 6.0 or newer"
         raise CommandError(text)
     from django.tasks import task_backends  # noqa: PLC0415 - Django 5 lacks it
