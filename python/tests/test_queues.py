@@ -162,6 +162,29 @@ def test_claim_is_renewed_and_a_long_transaction_commits(conn, url, until):
     assert (queue.find(job_id).state, queue.find(job_id).attempt) == ("done", 1)
 
 
+def test_locked_database_costs_no_attempt(tmp_path, addresses, until):
+    (address,) = addresses(1)
+    with dqlite.Node(address, tmp_path, busy_timeout_ms=0) as node:
+        node.wait_ready(30)
+        with node.connect("app") as writer, node.connect("app") as conn:
+            job_id = conn.queue("q").put("x")
+            job, statements = conn.queue("q", ttl=HOUR).get(), []
+            conn.busy_timeout = 0
+            conn.set_trace_callback(statements.append)
+
+            def work() -> None:
+                with job.transaction():
+                    pass
+
+            with ThreadPoolExecutor() as threads:
+                with writer.transaction():
+                    worker = threads.submit(work)
+                    until(lambda: len(statements) > 2 or worker.done())  # BEGIN and two tries
+                    writer.execute("CREATE TABLE t (n)")
+                worker.result()
+            assert conn.queue("q").find(job_id)[1:5] == ("done", "x", 0, 1)
+
+
 @pytest.mark.parametrize("request_text", [b"RETURNING id, attempt", b"COMMIT", b"result = ?4"])
 def test_lost_reply_neither_loses_nor_repeats_a_job(conn, relay, database, request_text):
     conn.execute("CREATE TABLE log (attempt)")

@@ -45,14 +45,14 @@ async def passes_guard(core: Executor, sql: str, args: tuple[Any, ...]) -> bool:
     """Run a write that only the holder of a row can make; return whether it has changed the row.
 
     As the first statement of a deferred transaction it takes the write lock, one round trip later
-    than an immediate one. So it waits for the lock as BEGIN would.
+    than an immediate one. It is repeated after BUSY, which would otherwise cost a job an attempt.
     """
-    deadline = monotonic() + core.options.busy_timeout
+    deadline = monotonic() + max(core.options.busy_timeout, _native.REPEAT_TIMEOUT)
     while True:
         try:
             return bool((await core.perform(RESULT, sql, args)).rowcount > 0)
         except exceptions.BusyError as error:
-            if error.retry != "here" or monotonic() >= deadline:
+            if error.sqlite_errorname != "SQLITE_BUSY" or core.broken or monotonic() >= deadline:
                 raise
         await core.sleep(_native.MAX_REPEAT_PAUSE)
 
