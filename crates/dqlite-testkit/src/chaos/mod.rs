@@ -16,6 +16,7 @@ mod coordination;
 pub mod deferred;
 pub mod disks;
 pub mod faults;
+mod feed;
 mod injector;
 pub mod network;
 pub mod read_levels;
@@ -37,6 +38,7 @@ use self::clients::ClientKind;
 use self::coordination::Role;
 use self::disks::Disks;
 use self::faults::{Fault, Schedule, Step};
+use self::feed::Follower;
 use self::injector::Injector;
 use self::network::Network;
 use self::read_levels::Reader;
@@ -157,6 +159,7 @@ fn run_clients(
     workloads::prepare(&config()?)?;
     deferred::prepare(&config()?)?;
     coordination::prepare(&config()?)?;
+    let mut follower = Follower::start(&config()?)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut python_clients = start_python_clients(settings, &addresses)?;
     python_clients
@@ -188,6 +191,7 @@ fn run_clients(
             scope.spawn(|| Ok(deferred::run(&config()?, shared, settings.makes_mistakes)?))
         });
         let holding = Role::ALL.map(|role| scope.spawn(move || role.run(&config()?, shared)));
+        scope.spawn(|| follower.run(shared));
         if let Err(reason) = break_nodes(settings, injector, shared, stop, &mut past) {
             violations.push(reason.to_string());
         }
@@ -200,6 +204,7 @@ fn run_clients(
     violations.dedup();
     let (journals, readers) = (journals?, readers?);
     violations.extend(workloads::check(&config()?, &journals)?);
+    violations.extend(follower.check(&config()?)?);
     violations.extend(read_levels::check(&readers));
     violations.extend(coordination::check(&config()?)?);
     let attempts: Vec<_> = attempts?.into_iter().flatten().collect();
