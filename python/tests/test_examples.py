@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import importlib.util
+import subprocess
+import sys
 import uuid
 from pathlib import Path
 
@@ -26,7 +28,7 @@ async def test_order_service_loses_no_request_in_failover(cluster, monkeypatch):
     monkeypatch.setenv("DQLITE_URL", cluster.url("shop"))
     spec = importlib.util.spec_from_file_location("orders_api", EXAMPLES / "orders_api.py")
     service = importlib.util.module_from_spec(spec)
-    monkeypatch.setitem(__import__("sys").modules, "orders_api", service)
+    monkeypatch.setitem(sys.modules, "orders_api", service)
     spec.loader.exec_module(service)
     transport = httpx.ASGITransport(service.app)
 
@@ -45,3 +47,11 @@ async def test_order_service_loses_no_request_in_failover(cluster, monkeypatch):
         await asyncio.to_thread(cluster.kill)
         await orders
         assert (await client.get("/items/1")).json() == {"stock": 20}
+
+
+@pytest.mark.cluster
+def test_warehouse_ships_each_order_once_although_a_process_is_killed():
+    command = [sys.executable, EXAMPLES / "warehouse.py"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stdout.endswith("40 orders, 40 shipments\n")

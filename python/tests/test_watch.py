@@ -153,16 +153,20 @@ async def test_pools_give_init_and_row_factory_but_no_connection(db, url):
     def init(conn):
         conn.create_function("seven", 0, lambda: 7)
 
-    async with dqlite.create_pool(url, max_size=1, init=init, row_factory=dict_row) as pool:
-        async with pool.watch("SELECT a + seven() AS n FROM t") as watch:
-            assert await watch.next() == [{"n": 7}]
-            await pool.execute("UPDATE t SET a = 1")
-            assert await watch.next(LONG) == [{"n": 8}]
-    with dqlite.ConnectionPool(url, max_size=1, init=init) as pool:
-        with pool.watch("SELECT a + seven() FROM t") as watch:
-            assert value(watch.next()) == 8
-            pool.execute("UPDATE t SET a = 2")
-            assert value(watch.next(LONG)) == 9
+    async with (
+        dqlite.create_pool(url, max_size=1, init=init, row_factory=dict_row) as pool,
+        pool.watch("SELECT a + seven() AS n FROM t") as watch,
+    ):
+        assert await watch.next() == [{"n": 7}]
+        await pool.execute("UPDATE t SET a = 1")
+        assert await watch.next(LONG) == [{"n": 8}]
+    with (
+        dqlite.ConnectionPool(url, max_size=1, init=init) as pool,
+        pool.watch("SELECT a + seven() FROM t") as watch,
+    ):
+        assert value(watch.next()) == 8
+        pool.execute("UPDATE t SET a = 2")
+        assert value(watch.next(LONG)) == 9
 
 
 def test_upstream_server_is_polled_and_has_no_positions(db, relay, database):
@@ -231,7 +235,7 @@ def test_watch_survives_the_death_and_the_freeze_of_its_node(own_trio, consisten
             assert value(watch.next()) == 0
             faults = own_trio.kill, own_trio.pause
             for number, fault in enumerate(faults, 1):
-                address = watch._core.address
+                address = watch.address
                 node = fault(next(node for node in own_trio.nodes if node.address == address))
                 store(number)
                 assert value(watch.next(LONG)) == number

@@ -58,6 +58,11 @@ class OwnConnection:
         self._core = like.another(like.options._replace(config=like.options.config.for_watch()))
 
     @property
+    def address(self) -> str | None:
+        """The node that serves it, or None."""
+        return self._core.address
+
+    @property
     def closed(self) -> bool:
         """Whether `close` was called."""
         return self._core.closed
