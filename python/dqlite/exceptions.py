@@ -9,6 +9,7 @@
     │       └── NotConnectedError               also a ValueError, as in aiosqlite
     └── DatabaseError
         ├── DataError                           a value cannot be bound or converted
+        │   └── ChangeCursorError               the change feed cannot continue there
         ├── IntegrityError                      .constraint
         │   └── AlreadyAppliedError             .token
         ├── InternalError
