@@ -30,8 +30,11 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The functions of libdqlite that the crate `dqlite-raft` replaces. It says why.
-const REPLACED: [&str; 5] = [
+const REPLACED: [&str; 8] = [
     "byteCrc32",
+    "UvOsIoSetup",
+    "UvOsIoSubmit",
+    "UvOsIoGetevents",
     "UvOsIoDestroy",
     "UvFsAllocateFile",
     "UvFsMakeCompressedFile",
@@ -44,7 +47,7 @@ const REPLACED: [&str; 5] = [
 /// rewrite. GNU ld 2.40 takes it for a call, without a warning, and SQLite then crashes.
 pub const NO_RELAXATION: &str = "-Wl,--no-relax";
 
-/// Makes the linker send libdqlite's calls of five functions to the crate `dqlite-raft`.
+/// Makes the linker send libdqlite's calls of a few functions to the crate `dqlite-raft`.
 ///
 /// Cargo does not pass link arguments on to dependents. So each package whose executables or tests
 /// contain `dqlite-raft` calls this in its build script. It also gets [`NO_RELAXATION`].
@@ -103,11 +106,11 @@ fn try_unpack(library: Library) -> Result<Unpacked> {
 
 /// Debian's name for the processor of a Rust target.
 fn architecture(target: &str) -> Result<&'static str> {
-    match target {
-        "x86_64-unknown-linux-gnu" => Ok("amd64"),
-        "aarch64-unknown-linux-gnu" => Ok("arm64"),
+    match target.split('-').collect::<Vec<_>>()[..] {
+        ["x86_64", _, "linux", "gnu" | "musl"] => Ok("amd64"),
+        ["aarch64", _, "linux", "gnu" | "musl"] => Ok("arm64"),
         _ => Err(format!(
-            "a node needs Linux with glibc on x86-64 or AArch64, and the target is {target}; \
+            "a node needs Linux with glibc or musl on x86-64 or arm64, and the target is {target}; \
              the crate dqlite-client builds for other targets"
         )
         .into()),

@@ -3,6 +3,7 @@
 //! | function | why | why no entry of `raft_io` serves |
 //! |---|---|---|
 //! | `byteCrc32` | takes one byte at a time | `append` and `load` call it midway |
+//! | `UvOsIoSetup`, `UvOsIoSubmit`, `UvOsIoGetevents` | fail on some hosts: [`aio`] | the same |
 //! | `UvOsIoDestroy` | stops raft's thread for 30 ms after each segment | the same |
 //! | `UvFsAllocateFile` | leaves each write a change of metadata | `append` calls it midway |
 //! | `UvFsMakeCompressedFile` | fills the cache, so commits wait | `snapshot_put` calls it midway |
@@ -10,14 +11,15 @@
 //!
 //! These entries cannot be replaced as a whole: only they can write, read and remove segments.
 
-use std::ffi::{CStr, OsStr, c_char, c_int, c_uint, c_ulong};
+mod aio;
+
+use std::ffi::{CStr, OsStr, c_char, c_int, c_uint};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 
 use crc_fast::{CrcAlgorithm, Digest};
 use dqlite_raft_sys as sys;
@@ -27,7 +29,6 @@ use crate::memory::{self, Buffer};
 use crate::{segment_file, snapshot_file};
 
 unsafe extern "C" {
-    fn __real_UvOsIoDestroy(context: c_ulong) -> c_int;
     fn __real_UvFsAllocateFile(
         directory: *const c_char,
         name: *const c_char,
@@ -56,15 +57,6 @@ pub fn checksum(bytes: &[u8], initial: u32) -> u32 {
 unsafe extern "C" fn __wrap_byteCrc32(bytes: *const u8, len: usize, initial: u32) -> u32 {
     // SAFETY: raft passes so many bytes.
     checksum(unsafe { memory::items(bytes, len) }, initial)
-}
-
-/// The original would also wait for running writes, but raft calls it after the last one.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn __wrap_UvOsIoDestroy(context: c_ulong) -> c_int {
-    // SAFETY: raft's context, which it does not use any more. Any thread may destroy it.
-    let destroy = move || unsafe { __real_UvOsIoDestroy(context) };
-    let thread = thread::Builder::new().name("dqlite-aio-end".to_owned());
-    thread.spawn(destroy).map_or_else(|_| destroy(), |_| 0)
 }
 
 /// Creates a segment, on a worker thread of libuv.

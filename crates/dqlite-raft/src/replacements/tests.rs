@@ -4,7 +4,6 @@ use std::ffi::CString;
 use std::io::Read as _;
 use std::os::fd::FromRawFd as _;
 use std::os::unix::fs::FileExt as _;
-use std::time::{Duration, Instant};
 
 use lz4_sys as _;
 
@@ -69,21 +68,6 @@ fn the_checksum_equals_the_original() {
             )
         };
         assert_eq!(ours, theirs, "{len} bytes");
-    }
-}
-
-#[test]
-fn a_context_is_destroyed_as_by_the_original() {
-    let mut context: c_ulong = 0;
-    // SAFETY: system calls with a place for a context, and without any request.
-    unsafe {
-        assert_eq!(libc::syscall(libc::SYS_io_setup, 1, &raw mut context), 0);
-        assert_eq!(__wrap_UvOsIoDestroy(context), 0);
-        let deadline = Instant::now() + Duration::from_mins(1);
-        while libc::syscall(libc::SYS_io_submit, context, 0, 0) == 0 {
-            assert!(Instant::now() < deadline, "the context still exists");
-            thread::sleep(Duration::from_millis(5));
-        }
     }
 }
 
