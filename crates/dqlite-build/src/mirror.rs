@@ -1,8 +1,9 @@
 //! Fetches from mirrors of Debian, by apt's own downloader or by curl. Nothing needs root.
 
-use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
 use crate::lock::Package;
 use crate::{Result, read};
@@ -10,8 +11,8 @@ use crate::{Result, read};
 /// Knows the machine's proxy and credentials for mirrors, which curl does not.
 const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// Seconds for one program. The longest run fetches 11 MB.
-const TIMEOUT: &str = "300";
+/// For one program. The longest run fetches 11 MB.
+const TIMEOUT: Duration = Duration::from_mins(5);
 /// Given by `-c`, which apt reads last: the machine's proxy stays in force, its hooks do not.
 const PRIVATE_APT: &str = r#"
 Dir::State::Lists "{home}";
@@ -79,6 +80,13 @@ pub(crate) fn fetch(mirror: &str, package: &Package, scratch: &Path) -> Result<V
 
 /// The version of `locked` that sid has today. apt checks Debian's signature on the checksum.
 pub(crate) fn current(mirror: &str, locked: &Package, scratch: &Path) -> Result<Package> {
+    if ![APT_HELPER, KEYRING]
+        .map(Path::new)
+        .iter()
+        .all(|file| file.exists())
+    {
+        return Err("only a machine with apt and Debian's keys can verify one".into());
+    }
     let home = scratch.join("apt").join(&locked.architecture);
     fs::create_dir_all(home.join("partial"))?;
     fs::create_dir_all(home.join("sources"))?;
@@ -124,24 +132,39 @@ fn numbers(version: &str) -> Vec<u64> {
 
 /// Returns what `program` printed.
 fn run(program: &str, arguments: &[&str]) -> Result<String> {
-    let output = Command::new("timeout")
-        .args(["--foreground", TIMEOUT, program])
+    let mut child = Command::new(program)
         .args(arguments)
         .env("LC_ALL", "C")
-        .output()
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
         .map_err(|error| format!("cannot start {program}: {error}"))?;
-    match output.status.code() {
-        Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        Some(124) => Err(format!("{program} did not finish within {TIMEOUT} s").into()),
-        _ => {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            Err(errors
-                .split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" ")
-                .into())
+    let (output, errors) = (collect(child.stdout.take()), collect(child.stderr.take()));
+    let deadline = Instant::now() + TIMEOUT;
+    while child.try_wait()?.is_none() {
+        if Instant::now() > deadline {
+            child.kill()?;
+            return Err(format!("{program} did not finish within {TIMEOUT:?}").into());
         }
+        thread::sleep(Duration::from_millis(10));
     }
+    if child.wait()?.success() {
+        return Ok(output.join().unwrap_or_default());
+    }
+    let errors = errors.join().unwrap_or_default();
+    Err(errors
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ")
+        .into())
+}
+
+/// Reads a pipe to its end, so that the program never waits for room in it.
+fn collect(pipe: Option<impl io::Read + Send + 'static>) -> thread::JoinHandle<String> {
+    thread::spawn(|| {
+        pipe.and_then(|pipe| io::read_to_string(pipe).ok())
+            .unwrap_or_default()
+    })
 }
 
 #[cfg(test)]

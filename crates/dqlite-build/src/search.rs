@@ -183,7 +183,7 @@ fn verified(
 
 fn not_found(package: &Package, reasons: &[String]) -> crate::Error {
     let reasons = match reasons {
-        [] => "apt's configuration names no mirror of Debian".to_owned(),
+        [] => "this machine has no mirror of Debian in apt's configuration".to_owned(),
         _ => reasons.join("\n"),
     };
     let name = package.file_name();
@@ -196,8 +196,9 @@ fn not_found(package: &Package, reasons: &[String]) -> crate::Error {
 
 fn advice(package: &Package) -> String {
     format!(
-        "Set DQLITE_DEBIAN_MIRROR to the URL of a mirror or snapshot of Debian that has {}/{}, \
-         or set DQLITE_LIB_DIR to a directory with that file.",
+        "Set DQLITE_DEBIAN_MIRROR to the URL of a mirror or snapshot of Debian, such as \
+         https://HOST/debian, that has {}/{}. It serves every Linux distribution, and nothing is \
+         installed. Or set DQLITE_LIB_DIR to a directory with that file.",
         package.directory,
         package.file_name()
     )
