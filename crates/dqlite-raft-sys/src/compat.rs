@@ -1,4 +1,4 @@
-//! Stand-ins for the names that Debian's static libraries use and glibc 2.17 lacks.
+//! Stand-ins for the names that Debian's static libraries use and glibc 2.17 or musl lacks.
 //!
 //! | name | since | stand-in |
 //! | --- | --- | --- |
@@ -6,6 +6,10 @@
 //! | `fcntl64` | 2.28 | `fcntl`, which is the same on 64-bit processors |
 //! | `getrandom` | 2.25 | the system call |
 //! | `backtrace_create_state`, `backtrace_print` | libbacktrace | no trace of a failed assertion |
+//! | `open64`, `stat64` and the like | not in musl | the same without `64` |
+//! | `__memcpy_chk` and the like | not in musl | `musl.c` |
+//!
+//! The structures that the libraries pass to musl have glibc's layout there, or are smaller.
 //!
 //! They are written in assembly for two reasons. A jump passes variadic arguments on. And a hidden
 //! symbol is never exported, not even where the C library has one of the same name.
@@ -55,6 +59,27 @@ stand_in!("fcntl64", "fcntl");
 stand_in!("getrandom", "{}", getrandom);
 stand_in!("backtrace_create_state", "{}", nothing);
 stand_in!("backtrace_print", "{}", nothing);
+
+#[cfg(target_env = "musl")]
+mod musl {
+    stand_in!("fstat64", "fstat");
+    stand_in!("fstatfs64", "fstatfs");
+    stand_in!("ftruncate64", "ftruncate");
+    stand_in!("getrlimit64", "getrlimit");
+    stand_in!("lstat64", "lstat");
+    stand_in!("mkstemp64", "mkstemp");
+    stand_in!("mmap64", "mmap");
+    stand_in!("open64", "open");
+    stand_in!("pread64", "pread");
+    stand_in!("pwrite64", "pwrite");
+    stand_in!("readdir64", "readdir");
+    stand_in!("scandir64", "scandir");
+    stand_in!("sendfile64", "sendfile");
+    stand_in!("stat64", "stat");
+    stand_in!("statfs64", "statfs");
+    stand_in!("__open64_2", "open");
+    stand_in!("__sysconf", "sysconf");
+}
 
 unsafe extern "C" {
     fn dqlite_fail(text: *const c_char, file: *const c_char, line: c_uint, function: *const c_char);

@@ -7,9 +7,12 @@ pub fn exit_now(status: i32) -> ! {
     unsafe { libc::_exit(status) }
 }
 
-/// Returns free memory to the system. The C library would keep what old entries have left behind.
-/// This can take a while.
+/// Returns free memory to the system. glibc would keep what old entries have left behind; musl
+/// needs no call. This can take a while.
 pub fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
     // SAFETY: the function can be called at any time.
-    unsafe { libc::malloc_trim(0) };
+    unsafe {
+        libc::malloc_trim(0);
+    }
 }
