@@ -124,7 +124,7 @@ def _cross_compiler(target: str) -> dict[str, str]:
     variables = {f"CC_{name}": str(LINKER), f"AR_{name}": "ar"}
     variables[f"CARGO_TARGET_{name.upper()}_LINKER"] = str(LINKER)
     if target.endswith("musl"):
-        # Python cannot load a static module, nor a static executable SQLite's extensions.
+        # Python's module is a shared library. zig still links the executable statically.
         variables[f"CARGO_TARGET_{name.upper()}_RUSTFLAGS"] = "-C target-feature=-crt-static"
     return variables
 

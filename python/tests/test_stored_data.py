@@ -12,7 +12,6 @@ import pickle
 import struct
 import subprocess
 import sys
-import tarfile
 from collections import Counter
 from pathlib import Path
 
@@ -73,8 +72,9 @@ def check_writes(rows, acknowledged):
 @pytest.mark.cluster
 @pytest.mark.parametrize("name", ["2f010bc-closed", "2f010bc-killed", "c9ceebe-killed"])
 def test_stored_directory_opens_whole(name, tmp_path):
-    with tarfile.open(HERE / f"{name}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    # The Python of `make test-musl` has no lzma.
+    unpack = ["tar", "--no-same-owner", "-xf", HERE / f"{name}.tar.xz"]
+    subprocess.run(unpack, cwd=tmp_path, check=True)
     facts, expected = json.loads((tmp_path / "facts.json").read_text()), stored_rows()
     reader = [LOOPBACK_ONLY, sys.executable, HERE / "read_cluster.py", tmp_path]
     printed = subprocess.check_output([*reader, *expected, "writes"])
