@@ -2,9 +2,9 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::sql::{LOG, PAGE_BYTES};
+use super::sql::{LOG, PAGE_BYTES, unknown_cursor};
 use super::{ChangeSet, Cursor, format};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 
 /// A row of [`PAGE`](super::sql::PAGE): its id, its tag, its time in milliseconds and its data.
 pub type LogRow = (i64, i64, i64, Vec<u8>);
@@ -26,7 +26,7 @@ impl Page {
         let cursor = |row: &LogRow| Cursor::new(row.0, row.1);
         let (start, end) = (rows.first().map(cursor), rows.last().map(cursor));
         let seen = match after {
-            Some(after) if start != Some(after) => return Err(unknown(after)),
+            Some(after) if start != Some(after) => return Err(unknown_cursor(after)),
             Some(_) => 1,
             // The oldest transaction may have lost its beginning.
             None => transactions(rows).next().map_or(0, <[_]>::len),
@@ -40,15 +40,6 @@ impl Page {
             has_more: span > Some(PAGE_BYTES),
         })
     }
-}
-
-/// The error for a cursor whose row is not in the log.
-pub(super) fn unknown(cursor: Cursor) -> Error {
-    let text = format!(
-        "the change feed cannot continue at {cursor}: this cursor is older than the retention, or \
-         from another database, or from before a restore. Read the tables again, with a new cursor"
-    );
-    Error::new(ErrorKind::ChangeCursor, text)
 }
 
 fn transactions(rows: &[LogRow]) -> impl Iterator<Item = &[LogRow]> {

@@ -4,7 +4,7 @@
 
 use dqlite_proto::sql::quote_identifier;
 
-use super::{Cursor, page};
+use super::Cursor;
 use crate::error::{Error, ErrorKind, Result};
 
 /// The log. The id of a row counts the bytes up to its end. The rows of a transaction are
@@ -82,12 +82,21 @@ pub fn explain(message: &str, after: Option<Cursor>) -> Option<Error> {
         return Some(Error::new(ErrorKind::Unsupported, text));
     }
     let has_no_log = message.starts_with("no such table") && message.contains(LOG);
-    has_no_log.then(|| after.map_or_else(no_log, page::unknown))
+    has_no_log.then(|| after.map_or_else(no_log, unknown_cursor))
 }
 
 /// The error for a database in which no table was tracked.
 pub fn no_log() -> Error {
     Error::usage("the database has no change feed: track a table first")
+}
+
+/// The error for a cursor whose row is not in the log.
+pub(super) fn unknown_cursor(cursor: Cursor) -> Error {
+    let text = format!(
+        "the change feed cannot continue at {cursor}: this cursor is older than the retention, or \
+         from another database, or from before a restore. Read the tables again, with a new cursor"
+    );
+    Error::new(ErrorKind::ChangeCursor, text)
 }
 
 fn view_of(table: &str) -> String {
