@@ -6,6 +6,9 @@ use std::io;
 use dqlite_build::Library;
 
 fn main() -> io::Result<()> {
+    if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system != "linux") {
+        return Ok(());
+    }
     dqlite_build::wrap_replaced_functions();
     let libdqlite = dqlite_build::unpack(Library::Dqlite);
     let header = libdqlite.directory.join("dqlite.h");

@@ -1,5 +1,7 @@
-//! Links Debian's SQLite statically, for rusqlite.
+//! Links Debian's SQLite statically, for rusqlite on Linux.
 
 fn main() {
-    dqlite_build::link(dqlite_build::Library::Sqlite);
+    if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux") {
+        dqlite_build::link(dqlite_build::Library::Sqlite);
+    }
 }

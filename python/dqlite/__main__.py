@@ -4,22 +4,23 @@ from __future__ import annotations
 
 import os
 import sys
-from pathlib import Path
 from typing import NoReturn
+
+from dqlite import _platform
 
 MISSING = """\
 dqlite: {executable}: {reason}
-This installation cannot run nodes: it was built without the executable, which needs Linux with
-glibc, or its file system is mounted noexec. DQLITE_EXECUTABLE can name another executable.\
+This installation cannot run nodes or the shell: it was built without the executable, or its file
+system is mounted noexec. DQLITE_EXECUTABLE can name another executable.\
 """
 
 
 def main() -> NoReturn:
     """Replace this process by the executable, with the same arguments."""
-    found = os.environ.get("DQLITE_EXECUTABLE") or Path(__file__).parent / "_bin" / "dqlite"
+    found = os.environ.get("DQLITE_EXECUTABLE") or _platform.EXECUTABLE
     executable = os.fspath(found)
     try:
-        os.execv(executable, ["dqlite", *sys.argv[1:]])  # noqa: S606 - no shell is wanted
+        _platform.execute(executable, sys.argv[1:])
     except OSError as error:
         sys.exit(MISSING.format(executable=executable, reason=error.strerror))
 

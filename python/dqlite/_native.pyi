@@ -626,7 +626,7 @@ class Connection:
         """The transaction may have been rolled back; only a ROLLBACK settles it."""
     @property
     def draining(self) -> bool: ...
-    def attach(self, event_loop: _loop.Loop) -> None:
+    def attach(self, event_loop: _loop.Loop, selector: _loop.Selector) -> None:
         """Register with the running loop; from then on the connection belongs to it."""
     def submit(
         self,

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from dqlite import _native, exceptions
+from dqlite import _native, _platform, exceptions
 from dqlite._node.event_thread import EventThread, LogThread
 from dqlite._node.properties import NodeProperties
 from dqlite._node_options import NodeOptions, own_tls, present
@@ -28,7 +28,7 @@ from dqlite.transaction import Mode, begin
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-EXECUTABLE: Final = Path(__file__).parent / "_bin" / "dqlite"
+EXECUTABLE: Final = _platform.EXECUTABLE
 """The executable in this package."""
 
 START_TIMEOUT_S: Final = 30.0
@@ -467,4 +467,4 @@ def _release_parent_nodes() -> None:
     _running.clear()
 
 
-os.register_at_fork(after_in_child=_release_parent_nodes)
+_platform.call_after_fork(_release_parent_nodes)

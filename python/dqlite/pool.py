@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import select
+import selectors
 import warnings
 from collections.abc import Iterable
 from time import monotonic
@@ -308,6 +308,7 @@ class ConnectionPool(PoolCalls):
 
 def _wait_readable(dial: _native.Dial) -> None:
     """Wait until a connection attempt ends. It has a timeout; signals are handled meanwhile."""
-    poll = select.poll()
-    poll.register(dial.fileno(), select.POLLIN)
-    poll.poll()
+    with selectors.DefaultSelector() as selector:
+        selector.register(dial.fileno(), selectors.EVENT_READ)
+        while not selector.select():
+            pass  # a signal

@@ -1,7 +1,8 @@
 //! Rebuilds a database as an SQLite file.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt as _;
+
+use dqlite_client::platform::FileExt as _;
 use std::thread;
 use std::time::{Duration, Instant};
 

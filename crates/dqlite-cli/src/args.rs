@@ -1,23 +1,15 @@
 //! The command line.
 
-use std::path::PathBuf;
-
-use clap::{Parser, Subcommand, ValueEnum};
-use dqlite_control::VERSION;
-use dqlite_control::options::help_text;
+use clap::{Parser, Subcommand};
 
 use crate::changes::Changes;
 use crate::cli::documentation::{Completions, Man};
 use crate::cluster::Cluster;
 use crate::databases::{CopyDatabase, Databases, DropDatabase};
 use crate::decode_capture::Wire;
-use crate::doctor::Doctor;
-use crate::engine::Engine;
 use crate::healthcheck::Healthcheck;
-use crate::play::Play;
-use crate::recover::Recover;
+use crate::node_commands::NodeCommand;
 use crate::secret::Secret;
-use crate::serve::Serve;
 use crate::shell::ShellArgs;
 use crate::tls::Tls;
 use crate::transfer::archive::ArchiveCommand;
@@ -44,12 +36,8 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Cluster(Cluster),
     Healthcheck(Healthcheck),
-    Doctor(Doctor),
-    Recover(Recover),
-    Serve(Serve),
-    Play(Play),
-    /// Run a node for the application that starts this process.
-    Node(Node),
+    #[command(flatten)]
+    Node(NodeCommand),
     Databases(Databases),
     Copy(CopyDatabase),
     Drop(DropDatabase),
@@ -63,9 +51,6 @@ pub(crate) enum Command {
     /// Fill an empty database with a backup.
     Restore(Restore),
     Archive(ArchiveCommand),
-    /// Print the versions of the linked libraries.
-    #[command(subcommand)]
-    Engine(Engine),
     /// Create, show and check certificates.
     #[command(subcommand)]
     Tls(Tls),
@@ -79,29 +64,4 @@ pub(crate) enum Command {
     Man(Man),
     #[command(hide = true)]
     DumpFile(DumpFile),
-}
-
-#[derive(Debug, clap::Args)]
-#[command(after_long_help = node_help())]
-pub(crate) struct Node {
-    /// How the process receives its options and reports events.
-    #[arg(long, value_enum)]
-    pub(crate) control: Control,
-    /// Has no effect: raft and SQLite are part of this executable.
-    #[arg(long, value_name = "PATH")]
-    pub(crate) engine: Option<PathBuf>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Control {
-    /// JSON lines on stdin and stdout. The node stops at the end of stdin.
-    Stdio,
-}
-
-fn node_help() -> String {
-    format!(
-        "Options in the first line of stdin, {{\"type\": \"config\", \"v\": {VERSION}, \
-         \"options\": {{...}}, ...}}:\n\n{}",
-        help_text()
-    )
 }

@@ -6,20 +6,33 @@ mod cli;
 mod cluster;
 mod databases;
 mod decode_capture;
-mod doctor;
-mod engine;
 mod format;
 mod healthcheck;
-mod log;
-mod node;
-mod parent_watch;
-mod play;
-mod recover;
+#[cfg_attr(not(target_os = "linux"), path = "no_node_commands.rs")]
+mod node_commands;
 mod secret;
-mod serve;
 mod shell;
+mod system;
 mod tls;
 mod transfer;
+
+// The parts of `node_commands`.
+#[cfg(target_os = "linux")]
+mod doctor;
+#[cfg(target_os = "linux")]
+mod engine;
+#[cfg(target_os = "linux")]
+mod log;
+#[cfg(target_os = "linux")]
+mod node;
+#[cfg(target_os = "linux")]
+mod parent_watch;
+#[cfg(target_os = "linux")]
+mod play;
+#[cfg(target_os = "linux")]
+mod recover;
+#[cfg(target_os = "linux")]
+mod serve;
 
 use std::env;
 use std::ffi::OsString;
@@ -69,18 +82,13 @@ fn usage_status(first_word: Option<&OsString>) -> ExitCode {
 fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
     let own = matches.subcommand().map_or(matches, |(_, own)| own);
     let result = match command {
-        Command::Node(_) => return node::run(),
-        Command::Engine(engine) => return engine::run(engine),
+        Command::Node(command) => return command.run(),
         Command::Tls(tls) => return tls::run(tls),
         Command::Wire(wire) => decode_capture::run(wire).map(|()| ExitStatus::Success),
         Command::Secret(secret) => secret::run(secret),
-        Command::Serve(serve) => serve::run(serve),
-        Command::Play(play) => play::run(*play),
         Command::Shell(args) => shell::run(args, own),
         Command::Cluster(command) => cluster::run(command),
         Command::Healthcheck(healthcheck) => healthcheck::run(healthcheck),
-        Command::Doctor(doctor) => doctor::run(doctor),
-        Command::Recover(recover) => recover::run(recover),
         Command::Databases(databases) => databases.run(),
         Command::Copy(copy) => copy.run(),
         Command::Drop(drop) => drop.run(),

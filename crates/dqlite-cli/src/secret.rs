@@ -1,12 +1,11 @@
 //! `dqlite secret`: creates the secret that the nodes and clients of a cluster share.
 
-use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use clap::Subcommand;
+use dqlite_client::platform;
 use dqlite_client::tls::{Secret as ClusterSecret, SecretSource};
 
 use crate::cli::exit_status::ExitStatus;
@@ -47,10 +46,9 @@ pub(crate) fn run(command: &Secret) -> Result<ExitStatus> {
 }
 
 fn write(path: &Path, secret: &str) -> Result<()> {
-    let new = OpenOptions::new()
+    let new = platform::private_file()
         .write(true)
         .create_new(true)
-        .mode(0o600)
         .open(path);
     let mut file = match new {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {

@@ -85,6 +85,8 @@ mod integrations;
 mod leader;
 pub mod local_copy;
 mod mode;
+#[doc(hidden)]
+pub mod platform;
 pub mod pool;
 mod statement;
 pub mod transaction;
@@ -144,6 +146,9 @@ pub use types::row::{self, Row};
 pub use admin as cluster;
 #[doc(hidden)]
 pub use circuit_breaker as breaker;
+#[cfg(feature = "yaml")]
+#[doc(hidden)]
+pub use discovery::info_yaml;
 #[doc(hidden)]
 pub use discovery::search;
 #[doc(hidden)]
@@ -169,6 +174,8 @@ pub type Work<'t, T, E = Error> = TransactionFuture<'t, T, E>;
 pub mod fd {
     pub use crate::leader::blocking::dial;
     pub use crate::statement::prepared_cache::{Advice, Cache};
-    pub use crate::transport::nonblocking::{Filled, Interrupt, Link, Ready, never, wait, wait_or};
+    pub use crate::transport::nonblocking::{
+        Closer, Filled, Interrupt, Link, Ready, never, wait, wait_or,
+    };
     pub use crate::transport::silence::{MIN_SILENCE, SILENCE_TIMEOUT};
 }

@@ -36,5 +36,11 @@ pub const VERSION: u32 = 1;
 /// The longest line that either side accepts, including the line feed.
 pub const LINE_BYTES_MAX: usize = 1 << 20;
 
+/// The error for the start of a node on macOS or Windows.
+#[doc(hidden)]
+pub const NODES_NEED_LINUX: &str = "nodes run only on Linux, and dqlite is a client on this \
+    system. Run the nodes in containers (`docker compose up` with dqlite's Compose file), in WSL 2 \
+    or on Linux machines, and connect to them with a URL such as dqlite://127.0.0.1:9001/app";
+
 /// Option names and values.
 pub type Options = Map<String, Value>;

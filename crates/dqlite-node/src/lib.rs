@@ -23,7 +23,6 @@ pub mod error;
 mod event_history;
 mod failure_detector;
 mod freshness;
-pub mod health;
 pub mod host;
 pub mod in_flight;
 pub mod membership;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::admin::IfExists;
 use dqlite_client::blocking::{Admin as ClientAdmin, probe};
+use dqlite_client::platform;
 use dqlite_client::{Address, Config as ClientConfig, Error, ErrorKind, Role};
-use nix::errno::Errno;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
@@ -300,8 +300,14 @@ fn file_error(error: &Error) -> Option<PyErr> {
     let source = error
         .source()
         .filter(|_| error.kind() == ErrorKind::Usage)?;
-    let code = source.downcast_ref::<io::Error>()?.raw_os_error()?;
-    Some(PyOSError::new_err((code, Errno::from_raw(code).desc())))
+    let source = source.downcast_ref::<io::Error>()?;
+    let (code, text) = (source.raw_os_error()?, platform::describe(source));
+    Some(if cfg!(windows) {
+        // Python derives `errno` from the fourth argument, `winerror`.
+        PyOSError::new_err((0, text, None::<&str>, code))
+    } else {
+        PyOSError::new_err((code, text))
+    })
 }
 
 /// The role with this number.

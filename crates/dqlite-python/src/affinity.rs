@@ -14,6 +14,8 @@ pub(crate) struct Affinity {
     what: &'static str,
     pid: u32,
     event_loop: PyOnceLock<Py<PyAny>>,
+    /// Watches sockets for the event loop. Most loops do that themselves.
+    selector: PyOnceLock<Py<PyAny>>,
     /// True if the event loop is an adapter for trio.
     trio: OnceLock<bool>,
     /// Creates futures of the event loop, if possible without a Python frame.
@@ -27,6 +29,7 @@ impl Affinity {
             what,
             pid: std::process::id(),
             event_loop: PyOnceLock::new(),
+            selector: PyOnceLock::new(),
             trio: OnceLock::new(),
             futures: PyOnceLock::new(),
         }
@@ -52,10 +55,15 @@ impl Affinity {
     }
 
     /// Binds the object to an event loop, once.
-    pub(crate) fn bind(&self, event_loop: &Bound<'_, PyAny>) -> PyResult<()> {
+    pub(crate) fn bind(
+        &self,
+        event_loop: &Bound<'_, PyAny>,
+        selector: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
         let py = event_loop.py();
         let trio = event_loop.hasattr(intern!(py, "wait_for"))?;
         let _ = self.trio.set(trio);
+        let _ = self.selector.set(py, selector.clone().unbind());
         self.event_loop
             .set(py, event_loop.clone().unbind())
             .map_err(|_| {
@@ -102,6 +110,11 @@ impl Affinity {
         self.event_loop
             .get(py)
             .map(|event_loop| event_loop.bind(py))
+    }
+
+    /// The object that has `add_reader` and `add_writer` for the event loop.
+    pub(crate) fn selector<'py>(&self, py: Python<'py>) -> Option<&Bound<'py, PyAny>> {
+        self.selector.get(py).map(|selector| selector.bind(py))
     }
 
     /// Returns true if the event loop runs tasks of trio.

@@ -1,15 +1,12 @@
 //! Connects to the leader and opens the database: blocking, or in a thread without Python that
-//! announces its end on a socket pair.
+//! announces its end on a descriptor.
 
-use std::io::Write as _;
-use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Instant;
 
 use dqlite_client::fd::{self, Link};
+use dqlite_client::platform::{AsFd as _, AsRawFd as _, RawFd, Wakeup};
 use pyo3::prelude::*;
 
 use crate::affinity::Affinity;
@@ -64,7 +61,7 @@ pub(crate) struct Dial {
     affinity: Affinity,
     config: Config,
     shared: Arc<Shared>,
-    announced: UnixStream,
+    announced: Arc<Wakeup>,
 }
 
 struct Shared {
@@ -75,9 +72,8 @@ struct Shared {
 #[pymethods]
 impl Dial {
     #[new]
-    fn new(py: Python<'_>, config: &Config, timeout: f64) -> PyResult<Self> {
+    fn new(config: &Config, timeout: f64) -> PyResult<Self> {
         let deadline = Instant::now() + duration(timeout);
-        let (announced, announce) = UnixStream::pair()?;
         let shared = Arc::new(Shared {
             given_up: AtomicBool::new(false),
             result: Mutex::default(),
@@ -87,13 +83,8 @@ impl Dial {
             let mut interrupt = || theirs.given_up.load(Ordering::Acquire);
             let result = fd::dial(&client, deadline, &mut interrupt);
             *theirs.result.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
-            // It fails if the caller has dropped the other end.
-            let _ = (&announce).write_all(&[1]);
         };
-        thread::Builder::new()
-            .name("dqlite-dial".to_owned())
-            .spawn(work)
-            .map_err(|error| errors::interface(py, format!("start a thread to dial: {error}")))?;
+        let announced = Wakeup::after("dqlite-dial", work)?;
         Ok(Self {
             affinity: Affinity::new("Dial"),
             config: config.clone(),
@@ -104,7 +95,7 @@ impl Dial {
 
     /// The descriptor that becomes readable when the result is available.
     fn fileno(&self) -> RawFd {
-        self.announced.as_raw_fd()
+        self.announced.as_fd().as_raw_fd()
     }
 
     /// Returns the connection, or raises the reason why there is none.

@@ -83,8 +83,12 @@ impl Connection {
         self.state().drain_until.is_some()
     }
 
-    fn attach(slf: &Bound<'_, Self>, event_loop: &Bound<'_, PyAny>) -> PyResult<()> {
-        event_loop::attach(slf, event_loop)
+    fn attach(
+        slf: &Bound<'_, Self>,
+        event_loop: &Bound<'_, PyAny>,
+        selector: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        event_loop::attach(slf, event_loop, selector)
     }
 
     #[pyo3(signature = (projection, sql, args, timeout, *, barrier = false))]

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict as _;
 
+use crate::main_thread;
+
 /// Longest wait for threads that have already asked for the GIL.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -21,10 +23,11 @@ static RETURNING: AtomicUsize = AtomicUsize::new(0);
 
 /// Runs `work` with the GIL released.
 pub(crate) fn detach<T: Send>(py: Python<'_>, work: impl FnOnce() -> T + Send) -> T {
+    main_thread::identify(py);
     let result = py.detach(|| {
         let result = work();
         RETURNING.fetch_add(1, Ordering::SeqCst);
-        if EXITING.load(Ordering::SeqCst) && !is_main_thread() {
+        if EXITING.load(Ordering::SeqCst) && !main_thread::is_current() {
             RETURNING.fetch_sub(1, Ordering::SeqCst);
             loop {
                 thread::park();
@@ -41,10 +44,12 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     let atexit = py.import("atexit")?;
     atexit.call_method1("register", (wrap_pyfunction!(exit, module)?,))?;
-    let callbacks = [("after_in_child", wrap_pyfunction!(reset, module)?)].into_py_dict(py)?;
-    let os = py.import("os")?;
-    os.call_method("register_at_fork", (), Some(&callbacks))
-        .map(drop)
+    // Windows has no fork.
+    if let Some(at_fork) = py.import("os")?.getattr_opt("register_at_fork")? {
+        let callbacks = [("after_in_child", wrap_pyfunction!(reset, module)?)].into_py_dict(py)?;
+        at_fork.call((), Some(&callbacks))?;
+    }
+    main_thread::prepare(py)
 }
 
 /// Keeps all other threads from taking the GIL again, and lets those take it that already wait.
@@ -63,10 +68,4 @@ fn exit(py: Python<'_>) {
 #[pyfunction]
 fn reset() {
     RETURNING.store(0, Ordering::SeqCst);
-}
-
-/// Returns true in the thread that runs `atexit` functions, which may use a connection, and signal
-/// handlers.
-pub(crate) fn is_main_thread() -> bool {
-    nix::unistd::gettid() == nix::unistd::getpid()
 }

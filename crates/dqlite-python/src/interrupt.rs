@@ -1,11 +1,10 @@
-//! Interrupts a synchronous call from another thread: a flag that the call checks, and an eventfd
-//! that wakes it.
+//! Interrupts a synchronous call from another thread: a flag that the call checks, and a
+//! descriptor that wakes it.
 
-use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nix::sys::eventfd::{EfdFlags, EventFd};
+use dqlite_client::platform::{AsFd as _, BorrowedFd, Wakeup};
 
 /// The request to end the synchronous calls of a connection.
 ///
@@ -15,17 +14,15 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 pub(crate) struct InterruptFlag {
     flag: AtomicBool,
     /// Created for the first synchronous call. Without it, a wait checks the flag every 100 ms.
-    wake: Mutex<Option<Arc<EventFd>>>,
+    wake: Mutex<Option<Arc<Wakeup>>>,
 }
 
 impl InterruptFlag {
-    /// Begins a statement and returns its waker. The eventfd may still be readable from an earlier
-    /// request.
+    /// Begins a statement and returns its waker. It may still be readable from an earlier request.
     pub(crate) fn begin(&self) -> Waker {
         let mut wake = self.wake();
         if wake.is_none() {
-            let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
-            *wake = EventFd::from_value_and_flags(0, flags).ok().map(Arc::new);
+            *wake = Wakeup::new().ok().map(Arc::new);
         }
         Waker(wake.clone())
     }
@@ -39,8 +36,7 @@ impl InterruptFlag {
     pub(crate) fn set(&self) {
         self.flag.store(true, Ordering::Release);
         if let Some(wake) = &*self.wake() {
-            // It fails only if the counter is full; the eventfd is readable then.
-            let _ = wake.write(1);
+            wake.wake();
         }
     }
 
@@ -49,20 +45,20 @@ impl InterruptFlag {
         self.flag.load(Ordering::Acquire)
     }
 
-    /// Closes the eventfd. No call begins after this.
+    /// Closes the descriptor. No call begins after this.
     pub(crate) fn close(&self) {
         let wake = self.wake().take();
         drop(wake);
     }
 
-    fn wake(&self) -> MutexGuard<'_, Option<Arc<EventFd>>> {
+    fn wake(&self) -> MutexGuard<'_, Option<Arc<Wakeup>>> {
         self.wake.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The eventfd that wakes a waiting call.
+/// The descriptor that wakes a waiting call.
 #[derive(Debug)]
-pub(crate) struct Waker(Option<Arc<EventFd>>);
+pub(crate) struct Waker(Option<Arc<Wakeup>>);
 
 impl Waker {
     /// The descriptor, if one could be created.
@@ -70,11 +66,10 @@ impl Waker {
         self.0.as_ref().map(|wake| wake.as_fd())
     }
 
-    /// Resets the eventfd.
+    /// Resets the descriptor.
     pub(crate) fn reset(&self) {
         if let Some(wake) = &self.0 {
-            // It fails if there is nothing to reset.
-            let _ = wake.read();
+            wake.reset();
         }
     }
 }

@@ -53,6 +53,9 @@ mod executemany;
 mod functions;
 mod future;
 mod interrupt;
+#[cfg_attr(target_os = "linux", path = "main_thread/linux.rs")]
+#[cfg_attr(not(target_os = "linux"), path = "main_thread/portable.rs")]
+mod main_thread;
 mod node;
 mod pending_statement;
 mod pool;

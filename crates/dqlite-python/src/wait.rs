@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 
-use crate::detach::is_main_thread;
+use crate::main_thread;
 
 /// Converts seconds from Python. A negative number or NaN is zero.
 pub(crate) fn duration(seconds: f64) -> Duration {
@@ -23,7 +23,7 @@ pub(crate) fn duration(seconds: f64) -> Duration {
 /// GIL.
 pub(crate) fn signalled() -> Option<PyErr> {
     // Python runs signal handlers in the main thread only.
-    is_main_thread()
+    main_thread::is_current()
         .then(|| Python::attach(|py| py.check_signals().err()))
         .flatten()
 }

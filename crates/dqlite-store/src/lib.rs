@@ -34,6 +34,7 @@ mod schema_guard;
 mod state;
 mod store;
 mod sync;
+#[cfg(target_os = "linux")]
 mod temp_directory;
 mod transaction;
 mod upgrade;
@@ -58,6 +59,7 @@ pub use crate::host::{Host, Interrupt};
 pub use crate::readers::Access;
 pub use crate::state::{PAGE_BYTES, State};
 pub use crate::store::{Settings, Statistics, Store};
+#[cfg(target_os = "linux")]
 pub use crate::temp_directory::set_fallback_temp_directory;
 pub use crate::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::upload::Upload;

@@ -16,7 +16,6 @@ use serde_json::Value;
 
 use crate::executable::{self, Launch};
 use crate::node_error::{NodeError, no_executable};
-use crate::restart_policy::RestartRules;
 
 /// The checked options of a node.
 #[derive(Clone, Debug)]
@@ -36,6 +35,14 @@ pub(crate) struct SupervisorPlan {
     pub(crate) app: App,
     pub(crate) start_timeout: Duration,
     pub(crate) restart: RestartRules,
+}
+
+/// The options `restart` and `restart_limit`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct RestartRules {
+    pub(crate) enabled: bool,
+    pub(crate) max_crashes: u32,
+    pub(crate) window: Duration,
 }
 
 impl CheckedOptions {

@@ -2,16 +2,16 @@
 
 use std::env;
 use std::ffi::OsStr;
-use std::io;
-use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
+use dqlite_client::platform;
 use dqlite_control::Tried;
-use nix::unistd::{AccessFlags, access};
 
-const NAME: &str = "dqlite";
+const NAME: &str = if cfg!(windows) {
+    "dqlite.exe"
+} else {
+    "dqlite"
+};
 const VARIABLE: &str = "DQLITE_EXECUTABLE";
 
 /// Variables that would change the child behind our back: libraries put in front of the C library,
@@ -23,26 +23,6 @@ pub(crate) const REMOVED: [&str; 3] = ["LD_PRELOAD", "LD_LIBRARY_PATH", "UV_THRE
 pub(crate) struct Launch {
     pub(crate) executable: PathBuf,
     pub(crate) env: Vec<(String, String)>,
-}
-
-impl Launch {
-    /// Starts the process, with pipes for all three streams that no other child inherits.
-    ///
-    /// The process gets its own group: Ctrl-C in a terminal goes to the application, which
-    /// decides. It dies with the *thread* that calls this, by the kernel's parent-death signal.
-    pub(crate) fn spawn(&self) -> io::Result<Child> {
-        let mut command = Command::new(&self.executable);
-        command.args(["node", "--control", "stdio"]);
-        for name in REMOVED {
-            command.env_remove(name);
-        }
-        command.envs(self.env.iter().map(|(name, value)| (name, value)));
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        command.process_group(0).spawn()
-    }
 }
 
 /// Finds the executable: `explicit`, then `DQLITE_EXECUTABLE`, then beside the running
@@ -71,9 +51,6 @@ pub(crate) fn find(explicit: Option<&Path>) -> Result<PathBuf, Vec<Tried>> {
 
 /// The command that installs the executable, for the error of a node without one.
 pub(crate) fn install_command() -> String {
-    if cfg!(not(all(target_os = "linux", target_env = "gnu"))) {
-        return "nodes need Linux with glibc; here dqlite is a client only".into();
-    }
     // A crate that came by git or by path lies beside the executable's. From a registry it does
     // not.
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("dqlite-cli");
@@ -128,15 +105,9 @@ fn usable(path: &Path) -> Result<(), Tried> {
     let reason = match path.metadata() {
         Err(reason) => reason.to_string(),
         Ok(found) if !found.is_file() => "not a file".into(),
-        Ok(found) => match access(path, AccessFlags::X_OK) {
-            Ok(()) => return Ok(()),
-            Err(errno) if found.permissions().mode() & 0o111 == 0 => {
-                format!("not executable: {}; chmod +x repairs that", errno.desc())
-            }
-            Err(errno) => format!(
-                "not executable: {}; is its file system mounted noexec?",
-                errno.desc()
-            ),
+        Ok(found) => match platform::why_not_executable(path, &found) {
+            None => return Ok(()),
+            Some(reason) => format!("not executable: {reason}"),
         },
     };
     let place = path.display().to_string();
@@ -150,6 +121,7 @@ fn absolute(path: PathBuf) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
 

@@ -23,7 +23,7 @@
 //! ```
 //!
 //! A node runs in the executable `dqlite`. Install it once. A program that only connects to a
-//! cluster does not need it.
+//! cluster does not need it, and also runs on macOS and Windows. Nodes need Linux.
 //!
 //! ```sh
 //! cargo install --locked --git URL dqlite-cli
@@ -106,8 +106,12 @@
 //! [`Node::wait_ready`] waits until the node is a member, and [`Node::wait_fault_tolerant`] until
 //! the cluster survives the loss of a node. [`Node::events`] reports every change.
 
+#![cfg_attr(
+    not(target_os = "linux"),
+    expect(dead_code, reason = "only the supervisor changes the state of a node")
+)]
+
 mod checked_options;
-mod child_process;
 mod crash_report;
 mod executable;
 mod log_line;
@@ -115,15 +119,13 @@ mod log_line;
 mod manual;
 mod node;
 mod node_error;
-mod process_monitor;
-mod restart_policy;
 mod shared_state;
+#[cfg_attr(not(target_os = "linux"), path = "no_supervisor.rs")]
 mod supervisor;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod transfer;
 mod wait;
-mod wake_pipe;
 
 pub use dqlite_client::*;
 

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::io::{PipeWriter, Write as _};
-use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -263,23 +262,18 @@ impl SharedState {
     }
 
     /// Replaces the file descriptors that a forked process must close.
-    pub(crate) fn set_fds_to_close_after_fork(&self, fds: impl Iterator<Item = RawFd>) {
+    pub(crate) fn set_fds_to_close_after_fork(&self, fds: impl Iterator<Item = i32>) {
         let fds = fds.map(Some).chain(std::iter::repeat(None));
         for (slot, fd) in self.fds_to_close.iter().zip(fds) {
             slot.store(fd.unwrap_or(-1), Ordering::Release);
         }
     }
 
-    /// Closes the control channel in a forked process without writing to it. The node can then see
-    /// the end of the process that owns it.
-    pub(crate) fn close_after_fork(&self) {
-        for slot in &self.fds_to_close {
-            let fd = slot.swap(-1, Ordering::AcqRel);
-            if fd >= 0 {
-                // The forked process cannot do anything about an error.
-                let _ignored = nix::unistd::close(fd);
-            }
-        }
+    /// Returns the file descriptors that a forked process must close, once.
+    pub(crate) fn take_fds_to_close_after_fork(&self) -> impl Iterator<Item = i32> {
+        let fds = self.fds_to_close.iter();
+        fds.map(|slot| slot.swap(-1, Ordering::AcqRel))
+            .filter(|fd| *fd >= 0)
     }
 }
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import weakref
 from typing import Final, Protocol
+
+from dqlite import _platform
 
 
 class Resettable(Protocol):
@@ -28,4 +29,4 @@ def _reset_all() -> None:
         resettable.after_fork()
 
 
-os.register_at_fork(after_in_child=_reset_all)
+_platform.call_after_fork(_reset_all)

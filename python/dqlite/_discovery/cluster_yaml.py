@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import tempfile
 from collections.abc import Iterable
@@ -44,8 +45,11 @@ def write(path: Path, nodes: Iterable[Entry]) -> None:
             file.write(text or "[]\n")
             file.flush()
             os.fsync(file.fileno())
+            file.close()  # Windows renames no open file
             Path(file.name).replace(path)
         except BaseException:
+            with contextlib.suppress(OSError):
+                file.close()
             Path(file.name).unlink(missing_ok=True)
             raise
 

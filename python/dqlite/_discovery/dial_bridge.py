@@ -18,9 +18,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from dqlite import _platform
 from dqlite._connect_options import Host
 from dqlite._discovery.leader_request import DialFunc, ask_leader, open_stream
-from dqlite.exceptions import ClusterPolicyError, ConnectionFailedError
+from dqlite.exceptions import ClusterPolicyError, ConnectionFailedError, NotSupportedError
 
 _CHUNK: Final = 64 * 1024
 _CLOSE_TIMEOUT_S: Final = 1.0
@@ -41,6 +42,9 @@ class DialBridge:
         self, dial: DialFunc, dial_timeout: float, redirect_policy: RedirectPolicy | None = None
     ) -> None:
         """Create the directory; no socket is open yet."""
+        if _platform.IS_WINDOWS:
+            text = "dial_func needs Unix sockets; on Windows, connect to the local port of a tunnel"
+            raise NotSupportedError(text)
         self._dial = dial
         self._redirect_policy = redirect_policy
         self._dial_timeout = dial_timeout

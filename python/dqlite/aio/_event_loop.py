@@ -8,11 +8,14 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from dqlite.aio._selector_thread import SelectorThread
+
 if TYPE_CHECKING:
     from dqlite.aio import _trio_loop
 
     Loop: TypeAlias = asyncio.AbstractEventLoop | _trio_loop.Loop
     Pending: TypeAlias = asyncio.Future[Any] | _trio_loop.Future
+    Selector: TypeAlias = Loop | SelectorThread
     Task: TypeAlias = asyncio.Future[Any] | _trio_loop.Task
     Timer: TypeAlias = asyncio.TimerHandle | _trio_loop.Timer
 
@@ -23,6 +26,14 @@ def running() -> Loop:
     """Return the loop of the running task; RuntimeError outside of a task."""
     own = _running_trio()
     return asyncio.get_running_loop() if own is None else own
+
+
+def selector(loop: Loop) -> Selector:
+    """Return what watches the sockets of a new connection: the loop itself, if it can."""
+    lacks_it = getattr(type(loop), "add_reader", None) is asyncio.AbstractEventLoop.add_reader
+    if lacks_it and isinstance(loop, asyncio.AbstractEventLoop):
+        return SelectorThread(loop)
+    return loop
 
 
 def is_inside(loop: Loop) -> bool:

@@ -296,7 +296,7 @@ class Executor(executor.Executor):
             raise exceptions.StatementTimeoutError(text, outcome="not_sent", retry="here")
 
     async def _dial(self, seconds: float) -> _native.Connection:
-        """Connect in a native thread, which reports the end through a socket pair."""
+        """Connect in a native thread, which reports the end through a descriptor."""
         loop = _event_loop.running()
         if self._loop not in {None, loop}:
             text = (
@@ -307,16 +307,17 @@ class Executor(executor.Executor):
         self._loop = loop
         dial = _native.Dial(self.options.config, seconds)
         done: _event_loop.Pending = loop.create_future()
-        loop.add_reader(dial.fileno(), _resolve, done)
+        selector = _event_loop.selector(loop)
+        selector.add_reader(dial.fileno(), _resolve, done)
         try:
             await done
         except BaseException:
             dial.cancel()
             raise
         finally:
-            loop.remove_reader(dial.fileno())
+            selector.remove_reader(dial.fileno())
         session = dial.result()
-        session.attach(loop)
+        session.attach(loop, selector)
         return session
 
 

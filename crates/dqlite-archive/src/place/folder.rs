@@ -1,12 +1,13 @@
 //! An archive in a folder. Every change is on the disk when its call returns.
 
 use std::fmt;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dqlite_client::platform;
 
 use super::{Place, failed};
 use crate::error::Result;
@@ -91,7 +92,7 @@ fn list(directory: &Path) -> io::Result<Vec<String>> {
 }
 
 fn sync_name(path: &Path) -> io::Result<()> {
-    match File::open(parent(path))?.sync_all() {
+    match platform::sync_directory(parent(path)) {
         // Some network file systems cannot sync a directory.
         Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
         synced => synced,

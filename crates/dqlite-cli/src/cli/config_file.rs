@@ -110,7 +110,7 @@ fn path() -> Option<PathBuf> {
     if let Some(path) = variable("DQLITE_CONFIG") {
         return Some(path.into());
     }
-    let home = || Some(PathBuf::from(variable("HOME")?).join(".config"));
+    let home = || Some(PathBuf::from(variable(crate::system::HOME)?).join(".config"));
     let folder = variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home);
     Some(folder?.join("dqlite/config.toml"))
 }

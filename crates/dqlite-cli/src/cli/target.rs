@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use dqlite_client::info_yaml::StoredIdentity;
 use dqlite_client::node_store::YamlFile;
 use dqlite_client::tls::{Files, Identity, Tls};
 use dqlite_client::{Address, Config};
-use dqlite_node::storage::info_yaml::StoredIdentity;
 
 use super::config_file::{ConfigFile, Profile};
 use super::exit_status::ExitStatus;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use dqlite_node::health::{Diagnosis, MemberHealth, Survey, Verdict};
+use dqlite_health::{Diagnosis, MemberHealth, Survey, Verdict};
 use dqlite_proto::Role;
 use serde_json::{Value, json};
 

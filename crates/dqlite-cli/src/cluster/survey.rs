@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use dqlite_client::admin::blocking::NodeConnection;
 use dqlite_client::{Address, AttemptKind, Config, Error, ErrorKind, NodeInfo};
 use dqlite_control::address::canonical;
-use dqlite_node::health::{Answer, Report, Silence, SilenceKind, Survey, Surveyor};
+use dqlite_health::{Answer, Report, Silence, SilenceKind, Survey, Surveyor};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
 

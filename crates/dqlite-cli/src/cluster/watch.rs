@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::thread;
 use std::time::Duration;
 
-use dqlite_node::health::{Diagnosis, MemberHealth, Survey};
+use dqlite_health::{Diagnosis, MemberHealth, Survey};
 use serde_json::json;
 use time::OffsetDateTime;
 

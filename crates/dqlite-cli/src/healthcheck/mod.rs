@@ -5,7 +5,7 @@ mod admin_listener;
 use std::time::Duration;
 
 use dqlite_client::{Address, Config};
-use dqlite_node::health::{Answer, Report};
+use dqlite_health::{Answer, Report};
 use dqlite_proto::{NodeInfo, Role};
 use serde_json::json;
 

@@ -6,10 +6,10 @@ mod report;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use dqlite_client::info_yaml::StoredIdentity;
 use dqlite_control::address::canonical;
 use dqlite_node::HostError;
 use dqlite_node::host::offline_recovery::{self, PlanError, RecoveryPlan, SetAside};
-use dqlite_node::storage::info_yaml::StoredIdentity;
 use dqlite_node::storage::inspection::Inspection;
 use dqlite_proto::{NodeInfo, Role};
 

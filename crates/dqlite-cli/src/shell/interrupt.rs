@@ -3,12 +3,11 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::system;
 
 /// Receives the signal SIGINT.
 #[derive(Clone, Debug)]
@@ -34,20 +33,8 @@ impl Interrupt {
             is_interactive,
             ..State::default()
         });
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_io()
-            .build()?;
-        let mut signals = {
-            let _context = runtime.enter();
-            signal(SignalKind::interrupt())?
-        };
         let shared = Arc::clone(&state);
-        let work = move || {
-            while runtime.block_on(signals.recv()).is_some() {
-                shared.press();
-            }
-        };
-        thread::Builder::new().name("signals".into()).spawn(work)?;
+        system::on_interrupt(move || shared.press())?;
         Ok(Self(state))
     }
 

@@ -8,8 +8,8 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, Result};
 
 use crate::cli::terminal_text::escaped;
+use crate::system::{self, DEFAULT_PAGER};
 
-const DEFAULT_PAGER: &str = "less -FRSX";
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The current destination.
@@ -55,11 +55,12 @@ impl Output {
     /// Writes further results to a new file.
     pub(crate) fn open_file(&mut self, path: &Path, is_once: bool) -> Result<()> {
         self.close_file()?;
-        let mut options = File::options();
-        options.append(true).create_new(!is_stream(path));
-        let file = options
-            .open(path)
-            .with_context(|| format!("write {}", path.display()))?;
+        let file = if is_stream(path) {
+            system::open_stream(path)
+        } else {
+            File::options().append(true).create_new(true).open(path)
+        };
+        let file = file.with_context(|| format!("write {}", path.display()))?;
         self.file = Some(OutputFile {
             path: path.to_owned(),
             writer: BufWriter::with_capacity(BUFFER_BYTES, file),
@@ -233,22 +234,22 @@ fn start_pager() -> Option<Child> {
     if command.trim().is_empty() || command == "cat" {
         return None;
     }
-    let mut pager = Command::new("sh");
-    pager.args(["-c", &command]).stdin(Stdio::piped());
+    let (shell, option) = system::SHELL;
+    let mut pager = Command::new(shell);
+    pager.args([option, &command]).stdin(Stdio::piped());
     pager.spawn().ok()
 }
 
 pub(crate) fn terminal_size() -> Size {
-    let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
-    let size = size.filter(|size| size.ws_col > 0 && size.ws_row > 0);
+    let size = terminal_size::terminal_size_of(io::stdout());
     size.map_or(
         Size {
             columns: 80,
             lines: 24,
         },
-        |size| Size {
-            columns: size.ws_col.into(),
-            lines: size.ws_row.into(),
+        |(columns, lines)| Size {
+            columns: columns.0.into(),
+            lines: lines.0.into(),
         },
     )
 }

@@ -2,14 +2,13 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use nix::poll::{PollFd, PollFlags, PollTimeout};
 
 use super::split::{self, Kind, Next};
 use crate::cli::exit_status::ExitStatus;
+use crate::system;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// The protocol carries no longer statements.
@@ -182,12 +181,7 @@ impl Source {
 
     /// Returns true if a read would not wait.
     fn has_waiting_input(&self) -> bool {
-        let Reader::Stdin = self.reader else {
-            return true;
-        };
-        let stdin = io::stdin();
-        let mut fds = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
-        nix::poll::poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
+        !matches!(self.reader, Reader::Stdin) || system::has_waiting_stdin()
     }
 }
 

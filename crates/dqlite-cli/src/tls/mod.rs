@@ -3,9 +3,8 @@
 mod show;
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
+use std::fs::{self};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -13,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Subcommand;
 use dqlite_client::blocking::probe;
+use dqlite_client::platform;
 use dqlite_client::tls::{Files, Identity};
 use dqlite_client::{Address, Config};
 use rcgen::{
@@ -249,20 +249,16 @@ fn file(name: &str, text: String) -> NewFile {
 
 /// Writes the files, or none if one of them exists.
 fn write(directory: &Path, files: &[NewFile]) -> Result<TlsResult> {
-    let make = fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory);
+    let make = platform::create_private_directory(directory);
     make.with_context(|| format!("create {}", directory.display()))?;
     let paths = files.iter().map(|file| directory.join(&file.name));
     if let Some(path) = paths.clone().find(|path| path.exists()) {
         return Ok(TlsResult::FileExists(path));
     }
     for (file, path) in files.iter().zip(paths) {
-        OpenOptions::new()
+        platform::private_file()
             .write(true)
             .create_new(true)
-            .mode(0o600)
             .open(&path)
             .and_then(|mut opened| opened.write_all(file.text.as_bytes()))
             .with_context(|| format!("write {}", path.display()))?;

@@ -5,12 +5,12 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use dqlite_client::Config;
 use dqlite_client::blocking::Connection;
+use dqlite_client::platform::FileExt as _;
 
 use super::failure::{Failure, Result};
 use super::retry::patiently;

@@ -170,6 +170,10 @@ impl Incoming<'_> {
     /// The pages of the file, if they can be used.
     fn image(&self, progress: &mut Progress) -> Result<Option<Image<'_>>> {
         match &self.source.state {
+            State::Sound if !Image::is_supported(&self.source.database) => {
+                progress.note("copying rows: this SQLite was built without sqlite_dbpage");
+                Ok(None)
+            }
             State::Sound => Image::of(&self.source.database, PartialDirectory::temporary, progress)
                 .map(Some)
                 .map_err(|error| unchanged(error, self.input)),

@@ -16,6 +16,7 @@ mod full_text;
 mod incoming;
 mod input;
 mod last_backup;
+#[cfg_attr(not(target_os = "linux"), path = "no_new_node.rs")]
 mod new_node;
 mod outgoing;
 mod pages;

@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread;
 
-use nix::sys::signal::Signal;
-use tokio::signal::unix::{SignalKind, signal};
+use dqlite_client::platform;
+
+use crate::system::{self, Stop};
 
 const PREFIX: &str = ".dqlite-";
 /// A file in each directory that is locked as long as the directory is in use.
@@ -72,7 +72,7 @@ impl Drop for PartialDirectory {
 
 /// Gives a finished file its name. Both are on the disk when this returns.
 pub(super) fn publish(finished: &Path, path: &Path) -> io::Result<()> {
-    File::open(finished)?.sync_all()?;
+    platform::sync_file(finished)?;
     fs::rename(finished, path)?;
     sync_name(path)
 }
@@ -86,7 +86,7 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
 }
 
 fn sync_name(path: &Path) -> io::Result<()> {
-    match File::open(parent(path)).and_then(|directory| directory.sync_all()) {
+    match platform::sync_directory(parent(path)) {
         // Some network file systems cannot sync a directory, and some directories are write-only.
         Err(error)
             if matches!(
@@ -138,35 +138,17 @@ pub(super) fn say_at_signals(hint: &'static str) {
 /// Ends the process at SIGINT and SIGTERM with the usual status, without unfinished files. A file
 /// that exceeds a size limit becomes an error, too.
 pub(super) fn remove_at_signals() -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let (mut interrupt, mut terminate) = {
-        let _context = runtime.enter();
-        // Without a handler, this signal kills the process.
-        drop(signal(SignalKind::from_raw(Signal::SIGXFSZ as i32))?);
-        (
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-        )
-    };
-    thread::Builder::new()
-        .name("signals".into())
-        .spawn(move || {
-            let status = runtime.block_on(async {
-                tokio::select! {
-                    _ = interrupt.recv() => 130,
-                    _ = terminate.recv() => 143,
-                }
-            });
-            for path in unfinished().iter() {
-                let _ = fs::remove_dir_all(path);
-            }
-            let hint = HINT.lock().unwrap_or_else(PoisonError::into_inner);
-            eprintln!("\ndqlite: interrupted{hint}");
-            process::exit(status);
-        })?;
-    Ok(())
+    system::on_stop(|stop| {
+        for path in unfinished().iter() {
+            let _ = fs::remove_dir_all(path);
+        }
+        let hint = HINT.lock().unwrap_or_else(PoisonError::into_inner);
+        eprintln!("\ndqlite: interrupted{hint}");
+        process::exit(match stop {
+            Stop::Interrupt => 130,
+            Stop::Terminate => 143,
+        });
+    })
 }
 
 #[cfg(test)]

@@ -59,9 +59,8 @@ impl NodeStore for InMemoryNodeStore {
 #[cfg(feature = "yaml")]
 mod yaml {
     use std::fmt::Write as _;
-    use std::fs::{File, OpenOptions};
+    use std::fs::File;
     use std::io::{Read, Write as _};
-    use std::os::unix::fs::OpenOptionsExt;
     use std::path::{Path, PathBuf};
     use std::sync::{Mutex, PoisonError};
     use std::time::SystemTime;
@@ -71,6 +70,7 @@ mod yaml {
 
     use super::{NodeStore, has_voter};
     use crate::error::{Error, Result};
+    use crate::platform;
 
     const MAX_FILE_BYTES: u64 = 1 << 20;
     const MAX_MEMBERS: usize = 10_000;
@@ -135,14 +135,14 @@ mod yaml {
             let folder = folder.unwrap_or_else(|| Path::new("."));
             let name = self.path.file_name().unwrap_or_default().to_string_lossy();
             let new = folder.join(format!(".{name}.{}.new", std::process::id()));
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(true).mode(0o600);
+            let mut options = platform::private_file();
+            options.write(true).create(true).truncate(true);
             let mut file = options.open(&new)?;
             let written = file
                 .write_all(text.as_bytes())
                 .and_then(|()| file.sync_all())
                 .and_then(|()| std::fs::rename(&new, &self.path))
-                .and_then(|()| File::open(folder)?.sync_all());
+                .and_then(|()| platform::sync_directory(folder));
             if written.is_err() {
                 // Report the first error, not this one.
                 let _ = std::fs::remove_file(&new);

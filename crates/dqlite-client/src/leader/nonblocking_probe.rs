@@ -1,14 +1,12 @@
 //! One attempt to connect to an address, in steps that never block.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::Instant;
 
 use dqlite_proto::Event;
-use nix::poll::{PollFd, PollFlags};
+use rustix::event::{PollFd, PollFlags};
 use socket2::{SockRef, Socket};
 
 use crate::address::{Address, Endpoint};
@@ -16,6 +14,7 @@ use crate::config::Config;
 use crate::discovery::search::{ProbeAnswer, ProbeId};
 use crate::error::{AttemptKind, Error, ErrorKind, Result};
 use crate::leader::handshake::{self, Handshake, HandshakeGoal, HandshakeResult};
+use crate::platform::{AsFd as _, BorrowedFd, Wakeup};
 use crate::transport::exchange::Exchange;
 use crate::transport::nonblocking::poll::{Interrupt, Ready, interest, poll, readiness};
 use crate::transport::nonblocking::{Filled, Link};
@@ -35,8 +34,8 @@ pub(crate) struct ProbeAttempt {
 }
 
 enum AttemptState {
-    /// A thread runs the system's resolver. It closes its end of the socket pair when it is done.
-    Resolving(Receiver<io::Result<Targets>>, UnixStream),
+    /// A thread runs the system's resolver, and wakes the search when it is done.
+    Resolving(Receiver<io::Result<Targets>>, Arc<Wakeup>),
     Connecting(Socket, Targets, Instant),
     Handshaking(Box<Link>, Handshake, bool),
     Finished,
@@ -148,16 +147,13 @@ impl ProbeAttempt {
         let Endpoint::Tcp { host, port } = self.address.endpoint() else {
             return Ok(());
         };
-        let (wake, theirs) = UnixStream::pair().map_err(io_failure)?;
         let (sender, results) = channel();
         let (host, port) = (host.clone(), *port);
-        let thread = std::thread::Builder::new().name("dqlite-resolve".to_owned());
         let resolver = move || {
             // The receiver is gone after a timeout.
             let _ = sender.send(socket::resolve(&host, port));
-            drop(theirs);
         };
-        thread.spawn(resolver).map_err(io_failure)?;
+        let wake = Wakeup::after("dqlite-resolve", resolver).map_err(io_failure)?;
         self.state = AttemptState::Resolving(results, wake);
         Ok(())
     }
@@ -268,7 +264,7 @@ pub(super) fn wait_for(
     let interests = attempts.iter().map(|(_, attempt)| attempt.interest());
     let fds = interests
         .flatten()
-        .map(|(fd, flags)| PollFd::new(fd, flags));
+        .map(|(fd, flags)| PollFd::from_borrowed_fd(fd, flags));
     let mut fds: Vec<PollFd<'_>> = fds.collect();
     poll(&mut fds, until, interrupt)?;
     Ok(fds.iter().map(readiness).collect())

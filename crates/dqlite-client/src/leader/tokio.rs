@@ -2,14 +2,13 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
 use dqlite_proto::outcome::Call;
 use dqlite_proto::{Event, Session, Ticket};
 use socket2::SockRef;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout_at};
 
@@ -22,6 +21,7 @@ use crate::discovery::search::{ProbeAnswer, ProbeId};
 use crate::error::{AttemptKind, Error, ErrorKind, Result};
 use crate::leader::handshake::{self, Handshake, HandshakeGoal, HandshakeResult};
 use crate::leader::search_run::{Action, SearchEnd, SearchRun};
+use crate::platform::UnixStream;
 use crate::transport::dialer::Dialled;
 use crate::transport::exchange::Exchange;
 use crate::transport::security::{self, ConnectFailure};
@@ -232,9 +232,7 @@ enum Socket {
 
 async fn open_one(target: &Target) -> io::Result<Socket> {
     let socket = socket::begin(target)?;
-    let is_unix = target.is_unix();
-    let socket = OwnedFd::from(socket);
-    if is_unix {
+    if target.is_unix() {
         let stream = UnixStream::from_std(socket.into())?;
         stream.writable().await?;
         socket::finish(&SockRef::from(&stream))?;

@@ -1,12 +1,12 @@
 //! Writes the files of a dump to one database file that SQLite can open.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufWriter, IntoInnerError, Write as _};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::{TemporaryFile, wal};
 use crate::admin::Piece;
+use crate::platform::{self, FileExt as _};
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
 const HEADER_BYTES: usize = 100;
@@ -30,11 +30,10 @@ struct PartialFile {
 impl PartialFile {
     fn create(path: PathBuf) -> io::Result<Self> {
         // The cluster controls access to the data, so other users must not read the copy.
-        let file = OpenOptions::new()
+        let file = platform::private_file()
             .read(true)
             .write(true)
             .create_new(true)
-            .mode(0o600)
             .open(&path)?;
         Ok(Self {
             file: BufWriter::with_capacity(CHUNK_BYTES, file),

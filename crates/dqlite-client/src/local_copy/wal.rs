@@ -5,7 +5,8 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
-use std::os::unix::fs::FileExt;
+
+use crate::platform::FileExt as _;
 
 const HEADER_BYTES: usize = 32;
 const FRAME_BYTES: usize = 24;

@@ -8,6 +8,7 @@ use socket2::Socket;
 #[cfg(feature = "tls")]
 use crate::address::Address;
 use crate::error::AttemptKind;
+use crate::platform::SEND_FLAGS;
 #[cfg(feature = "tokio")]
 use crate::transport::dialer;
 #[cfg(all(feature = "tls", feature = "tokio"))]
@@ -149,7 +150,7 @@ impl Stream for crate::transport::tls::stream::Stream {
     }
 
     fn set_quick_ack(&self) {
-        socket::set_quick_ack(&SockRef::from(self.socket()));
+        crate::platform::set_quick_ack(&SockRef::from(self.socket()));
     }
 
     fn is_idle(&self) -> bool {
@@ -174,7 +175,7 @@ impl Channel {
     /// Accepts bytes and sends as many as possible.
     pub(crate) fn send(&mut self, socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Plain => socket.send_with_flags(bytes, nix::libc::MSG_NOSIGNAL),
+            Self::Plain => socket.send_with_flags(bytes, SEND_FLAGS),
             #[cfg(feature = "tls")]
             Self::Tls(channel) => channel.send(socket, bytes),
         }

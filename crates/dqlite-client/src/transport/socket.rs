@@ -5,14 +5,13 @@ use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::os::fd::AsRawFd;
-use std::path::Path;
 use std::time::Duration;
 
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::address::{Address, Endpoint};
 use crate::error::{AttemptKind, reason};
+use crate::platform;
 
 /// The idle time before the first keep-alive probe, the interval between probes, and their number.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
@@ -23,8 +22,6 @@ const KEEPALIVE_PROBES: u32 = 3;
 const USER_TIMEOUT: Duration = Duration::from_secs(
     KEEPALIVE_IDLE.as_secs() + KEEPALIVE_INTERVAL.as_secs() * KEEPALIVE_PROBES as u64,
 );
-/// The maximum length of a Unix socket path.
-const MAX_SOCKET_PATH: usize = 107;
 
 /// The timeout for connecting to one address.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,7 +56,13 @@ impl From<SockAddr> for Target {
 /// The socket addresses of a host; `None` if its name must be resolved.
 pub(crate) fn targets(address: &Address) -> io::Result<Option<Targets>> {
     match address.endpoint() {
-        Endpoint::Unix { path, .. } => Ok(Some(VecDeque::from([unix(path)?]))),
+        Endpoint::Unix { path, .. } => {
+            let (address, folder) = platform::unix_address(path)?;
+            Ok(Some(VecDeque::from([Target {
+                address,
+                _folder: folder,
+            }])))
+        }
         Endpoint::Tcp { host, port } => {
             let numeric = host.parse::<IpAddr>().ok();
             Ok(numeric
@@ -76,29 +79,17 @@ pub(crate) fn resolve(host: &str, port: u16) -> io::Result<Targets> {
         .collect())
 }
 
-fn unix(path: &Path) -> io::Result<Target> {
-    if path.as_os_str().len() <= MAX_SOCKET_PATH {
-        return Ok(SockAddr::unix(path)?.into());
-    }
-    // The path is too long for the kernel. Connect through an open descriptor of its directory.
-    let folder = File::open(path.parent().unwrap_or(path))?;
-    let through = format!("/proc/self/fd/{}", folder.as_raw_fd());
-    let short = Path::new(&through).join(path.file_name().unwrap_or_default());
-    Ok(Target {
-        address: SockAddr::unix(short)?,
-        _folder: Some(folder),
-    })
-}
-
 /// Starts to connect. The socket becomes writable when the attempt has ended.
 pub(crate) fn begin(target: &Target) -> io::Result<Socket> {
-    let kind = Type::STREAM.nonblocking().cloexec();
-    let socket = Socket::new(target.address.domain(), kind, None)?;
+    let socket = Socket::new(target.address.domain(), Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
     if !target.is_unix() {
         set_socket_options(&SockRef::from(&socket))?;
     }
     match socket.connect(&target.address) {
-        Err(error) if error.raw_os_error() != Some(nix::libc::EINPROGRESS) => Err(error),
+        Err(error) if error.raw_os_error() != Some(platform::CONNECTING.raw_os_error()) => {
+            Err(error)
+        }
         _ => Ok(socket),
     }
 }
@@ -113,21 +104,12 @@ pub(crate) fn set_socket_options(socket: &SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_IDLE)
-        .with_interval(KEEPALIVE_INTERVAL)
-        .with_retries(KEEPALIVE_PROBES);
-    socket.set_tcp_keepalive(&keepalive)?;
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
-    Ok(())
-}
-
-/// Acknowledges received data immediately. Upstream servers send the next part of a reply only
-/// after the acknowledgement, which the kernel delays by 40 ms. The kernel soon resets the option,
-/// so it is set before each read.
-pub(crate) fn set_quick_ack(socket: &SockRef<'_>) {
-    // A failure costs only speed.
-    #[cfg(target_os = "linux")]
-    let _ = socket.set_tcp_quickack(true);
+        .with_interval(KEEPALIVE_INTERVAL);
+    socket
+        .set_tcp_keepalive(&keepalive.clone().with_retries(KEEPALIVE_PROBES))
+        // Wine and old versions of Windows have a fixed number of probes.
+        .or_else(|_| socket.set_tcp_keepalive(&keepalive))?;
+    platform::set_user_timeout(socket, USER_TIMEOUT)
 }
 
 /// Returns true if the socket is open and has no unread data.
@@ -161,6 +143,7 @@ pub(crate) fn unresolved(host: &str, error: Option<&io::Error>) -> (AttemptKind,
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
+    use std::os::fd::AsRawFd as _;
     use std::os::unix::net::UnixListener;
 
     use super::*;

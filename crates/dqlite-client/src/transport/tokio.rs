@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{ProtocolError, Session};
 use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Empty};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::runtime::{Handle, Id};
 
 use crate::address::Address;
 use crate::clock;
 use crate::error::{Error, Loss, Result};
 use crate::function::Functions;
+use crate::platform;
 use crate::transport::exchange::{self, Drain, Exchange, StopReason};
 use crate::transport::silence::{MIN_SILENCE, SILENCE_TIMEOUT, SilenceObserver, SilenceReporter};
 use crate::transport::socket;
@@ -56,7 +57,7 @@ impl Stream for TcpStream {
     }
 
     fn set_quick_ack(&self) {
-        socket::set_quick_ack(&SockRef::from(self));
+        platform::set_quick_ack(&SockRef::from(self));
     }
 
     fn is_idle(&self) -> bool {
@@ -68,10 +69,11 @@ impl Stream for TcpStream {
     }
 }
 
-impl Stream for UnixStream {
+#[cfg(unix)]
+impl Stream for platform::UnixStream {
     fn enter_runtime(&mut self) -> io::Result<()> {
         let socket = SockRef::from(&*self).try_clone()?;
-        *self = Self::from_std(std::os::fd::OwnedFd::from(socket).into())?;
+        *self = Self::from_std(socket.into())?;
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use crate::health::Verdict;
+use dqlite_health::Verdict;
 
 /// Metrics with one value: name, type, place in the document, description.
 const SINGLE: &str = "\

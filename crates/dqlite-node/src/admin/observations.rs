@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
-use crate::health::{
-    Answer, Diagnosis, MemberHealth, Report, Silence, SilenceKind, Survey, Surveyor, Verdict,
-};
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::replica::Replica;
 use crate::status;
+use dqlite_health::{
+    Answer, Diagnosis, MemberHealth, Report, Silence, SilenceKind, Survey, Surveyor, Verdict,
+};
 
 /// The pause between two surveys. It ends early if this node sees a change.
 const INTERVAL: Duration = Duration::from_secs(5);

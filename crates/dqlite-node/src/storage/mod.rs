@@ -3,7 +3,6 @@
 pub(crate) mod damaged_data;
 pub mod data_dir;
 pub(crate) mod former_data;
-pub mod info_yaml;
 pub mod inspection;
 pub mod integrity;
 pub(crate) mod interrupted_copy;
@@ -11,3 +10,5 @@ pub(crate) mod lock;
 pub(crate) mod older_snapshot;
 pub(crate) mod raft_files;
 pub mod raft_log;
+
+pub use dqlite_client::info_yaml;

@@ -5,7 +5,6 @@ mod read_more;
 mod socket_io;
 mod staleness;
 
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,7 +12,6 @@ use dqlite_client::fd::{Filled, Link};
 use dqlite_proto::outcome::{After, FailureKind};
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{Abandoned, Event, Progress, Ticket, Violation};
-use nix::sys::socket::{Shutdown, shutdown};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
@@ -83,10 +81,8 @@ pub(crate) fn run(
 /// Ends the synchronous call that uses the socket. The call sees the end of the stream.
 pub(crate) fn cut(connection: &Connection) {
     let mut state = connection.state();
-    if let SocketState::Borrowed(socket) = state.link {
-        // It fails if the server has closed the connection already. The descriptor stays valid
-        // while it is borrowed, because the borrower needs this lock to return it.
-        let _ = shutdown(socket, Shutdown::Both);
+    if let SocketState::Borrowed(socket) = &state.link {
+        socket.close();
         state.link = SocketState::Closed;
     }
 }
@@ -129,7 +125,7 @@ impl<'a> BorrowedSocket<'a> {
         match std::mem::replace(&mut state.link, SocketState::Closed) {
             SocketState::Available(link) => {
                 let waker = home.interrupt_flag.begin();
-                state.link = SocketState::Borrowed(link.as_raw_fd());
+                state.link = SocketState::Borrowed(link.closer());
                 let drain_until = state.drain_until;
                 Ok(Self {
                     home,

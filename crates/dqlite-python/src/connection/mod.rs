@@ -9,11 +9,10 @@ mod prepared;
 mod streams;
 
 use std::collections::VecDeque;
-use std::os::fd::RawFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dqlite_client::fd::Link;
+use dqlite_client::fd::{Closer, Link};
 use dqlite_proto::outcome::After;
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{Abandoned, Event, Progress, Request, Session, Ticket};
@@ -89,8 +88,8 @@ pub(crate) struct ConnectionState {
 pub(crate) enum SocketState {
     /// Idle, or used by the event loop.
     Available(Box<Link>),
-    /// Used by a synchronous call, which waits on this descriptor.
-    Borrowed(RawFd),
+    /// Used by a synchronous call.
+    Borrowed(Closer),
     /// Closed.
     Closed,
 }

@@ -1,8 +1,7 @@
 //! Backpressure for unfinished results: the socket is not read while enough rows wait, and is read
 //! again when they are taken or another statement is outstanding.
 
-use std::os::fd::AsRawFd;
-
+use dqlite_client::platform::AsRawFd as _;
 use dqlite_proto::{Event, Ticket};
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -28,8 +27,8 @@ pub(crate) fn pause_reading(slf: PyConnection<'_, '_>) {
     let socket = state.link().map(|link| link.as_raw_fd());
     state.paused = true;
     drop(state);
-    if let (Some(event_loop), Some(socket)) = (connection.affinity.event_loop(py), socket) {
-        let _ = event_loop.call_method1(intern!(py, "remove_reader"), (socket,));
+    if let (Some(selector), Some(socket)) = (connection.affinity.selector(py), socket) {
+        let _ = selector.call_method1(intern!(py, "remove_reader"), (socket,));
     }
 }
 

@@ -1,7 +1,6 @@
 //! The socket of a connection on an event loop: callbacks, writing, closing.
 
-use std::os::fd::AsRawFd;
-
+use dqlite_client::platform::AsRawFd as _;
 use dqlite_proto::Progress;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -10,18 +9,22 @@ use crate::connection::{PyConnection, SocketState, fail_streams};
 use crate::errors::Loss;
 use crate::future::resolve;
 
-/// Registers the connection with the running event loop, once.
-pub(crate) fn attach(slf: PyConnection<'_, '_>, event_loop: &Bound<'_, PyAny>) -> PyResult<()> {
+/// Registers the connection with the running event loop and its selector, once.
+pub(crate) fn attach(
+    slf: PyConnection<'_, '_>,
+    event_loop: &Bound<'_, PyAny>,
+    selector: &Bound<'_, PyAny>,
+) -> PyResult<()> {
     let (py, connection) = (slf.py(), slf.get());
     connection.affinity.check_process(py)?;
     let socket = connection.state().link().map(|link| link.as_raw_fd());
     let Some(socket) = socket else {
         return Err(connection.closed_error(py));
     };
-    connection.affinity.bind(event_loop)?;
+    connection.affinity.bind(event_loop, selector)?;
     connection.affinity.make_futures(event_loop)?;
     let callback = slf.getattr(intern!(py, "_on_readable"))?;
-    event_loop
+    selector
         .call_method1(intern!(py, "add_reader"), (socket, callback))
         .map(drop)
 }
@@ -51,16 +54,16 @@ fn flush(slf: PyConnection<'_, '_>) -> PyResult<()> {
         (socket, (done == was_writing).then_some(done))
     };
     let py = slf.py();
-    let Some(event_loop) = connection.affinity.event_loop(py) else {
+    let Some(selector) = connection.affinity.selector(py) else {
         return Ok(());
     };
     match change {
-        Some(true) => event_loop
+        Some(true) => selector
             .call_method1(intern!(py, "remove_writer"), (socket,))
             .map(drop),
         Some(false) => {
             let callback = slf.getattr(intern!(py, "_on_writable"))?;
-            event_loop
+            selector
                 .call_method1(intern!(py, "add_writer"), (socket, callback))
                 .map(drop)
         }
@@ -113,11 +116,11 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
             std::mem::take(&mut state.streams),
         )
     };
-    if let Some(event_loop) = connection.affinity.event_loop(py) {
+    if let Some(selector) = connection.affinity.selector(py) {
         let socket = link.as_raw_fd();
         // A closed event loop refuses this; it has forgotten the socket already.
-        let _ = event_loop.call_method1(intern!(py, "remove_reader"), (socket,));
-        let _ = event_loop.call_method1(intern!(py, "remove_writer"), (socket,));
+        let _ = selector.call_method1(intern!(py, "remove_reader"), (socket,));
+        let _ = selector.call_method1(intern!(py, "remove_writer"), (socket,));
     }
     if let Some(timer) = timer {
         let _ = timer.handle.call_method0(py, intern!(py, "cancel"));
@@ -157,9 +160,9 @@ pub(crate) fn resume_reading(slf: PyConnection<'_, '_>) -> PyResult<()> {
         }
         state.link().map(|link| link.as_raw_fd())
     };
-    if let (Some(event_loop), Some(socket)) = (connection.affinity.event_loop(py), socket) {
+    if let (Some(selector), Some(socket)) = (connection.affinity.selector(py), socket) {
         let callback = slf.getattr(intern!(py, "_on_readable"))?;
-        event_loop.call_method1(intern!(py, "add_reader"), (socket, callback))?;
+        selector.call_method1(intern!(py, "add_reader"), (socket, callback))?;
         resume(slf)?;
     }
     Ok(())

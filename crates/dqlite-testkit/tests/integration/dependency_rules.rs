@@ -74,9 +74,10 @@ impl Graph {
     }
 }
 
-const OURS: [&str; 13] = [
+const OURS: [&str; 14] = [
     "dqlite",
     "dqlite-archive",
+    "dqlite-health",
     "dqlite-cli",
     "dqlite-client",
     "dqlite-control",
@@ -109,6 +110,10 @@ fn crates_depend_on_allowed_crates_only() {
         ("dqlite-store", &[]),
         ("dqlite-client", &["dqlite-proto"]),
         ("dqlite-control", &["dqlite-client"]),
+        (
+            "dqlite-health",
+            &["dqlite-client", "dqlite-control", "dqlite-proto"],
+        ),
         ("dqlite-archive", &["dqlite-client", "dqlite-proto"]),
         (
             "dqlite-node",
@@ -116,6 +121,7 @@ fn crates_depend_on_allowed_crates_only() {
                 "dqlite-archive",
                 "dqlite-client",
                 "dqlite-control",
+                "dqlite-health",
                 "dqlite-proto",
                 "dqlite-raft",
                 "dqlite-store",
@@ -129,6 +135,7 @@ fn crates_depend_on_allowed_crates_only() {
                 "dqlite-archive",
                 "dqlite-client",
                 "dqlite-control",
+                "dqlite-health",
                 "dqlite-node",
                 "dqlite-proto",
                 "dqlite-store",

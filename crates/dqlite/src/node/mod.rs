@@ -69,7 +69,7 @@ impl Node {
     pub fn after_fork(&self) {
         let is_forked = process::id() != self.owner;
         if is_forked && !self.is_closed_after_fork.swap(true, Ordering::AcqRel) {
-            self.shared.close_after_fork();
+            crate::supervisor::close_after_fork(&self.shared);
         }
     }
 

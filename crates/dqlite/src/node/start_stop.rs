@@ -74,12 +74,11 @@ impl Node {
             return Err(NodeError::AlreadyRunning { address });
         }
         join(thread.take());
-        let plan = self.options.plan(start_timeout)?;
-        let started = supervisor::start(&self.shared, plan);
-        *thread = Some(started.map_err(|error| NodeError::Launch {
-            text: format!("start the supervisor: {error}"),
-            tried: Vec::new(),
-        })?);
+        *thread = Some(supervisor::start(
+            &self.shared,
+            &self.options,
+            start_timeout,
+        )?);
         Ok(())
     }
 

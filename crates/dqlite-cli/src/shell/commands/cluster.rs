@@ -1,12 +1,11 @@
 //! Commands about the members of the cluster. Their output is that of go-dqlite's shell.
 
-use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use dqlite_client::blocking::Admin;
+use dqlite_client::platform;
 use dqlite_client::{NodeInfo, Role};
 use serde::Serialize;
 
@@ -191,8 +190,8 @@ pub(super) fn dump_files(shell: &mut Shell, address: &str, database: &str) -> Re
     let files = ask(shell, |admin| admin.dump_from(address, database))?;
     for file in files.iter().filter(|file| !file.content.is_empty()) {
         let name = Path::new(&file.name).file_name().unwrap_or_default();
-        let mut options = OpenOptions::new();
-        options.write(true).mode(0o600).truncate(shell.is_go_dqlite);
+        let mut options = platform::private_file();
+        options.write(true).truncate(shell.is_go_dqlite);
         options
             .create(shell.is_go_dqlite)
             .create_new(!shell.is_go_dqlite);

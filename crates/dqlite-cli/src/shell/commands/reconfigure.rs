@@ -3,15 +3,14 @@
 use std::env::current_exe;
 use std::fs;
 use std::io;
-use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
 use dqlite_client::NodeInfo;
+use dqlite_client::info_yaml::StoredIdentity;
 use dqlite_client::node_store::{NodeStore as _, YamlFile};
 use dqlite_control::address::canonical;
-use dqlite_node::storage::info_yaml::StoredIdentity;
 
 use super::super::{Shell, confirm};
 use super::{Call, Flow};
@@ -40,8 +39,10 @@ pub(super) fn run(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let mut command = Command::new(current_exe().context("find the executable")?);
     let recover = command.arg("recover").arg(directory).arg("--apply");
     // The report is a message, and stdout belongs to results.
-    let messages = io::stderr().as_fd().try_clone_to_owned()?;
-    let recover = recover.args(options).stdin(Stdio::null()).stdout(messages);
+    let recover = recover
+        .args(options)
+        .stdin(Stdio::null())
+        .stdout(io::stderr());
     let status = recover.status().context("start dqlite recover")?;
     if !status.success() {
         let known = status

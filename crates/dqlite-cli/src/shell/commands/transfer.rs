@@ -5,7 +5,6 @@
 use std::env::current_exe;
 use std::ffi::OsString;
 use std::io;
-use std::os::fd::AsFd as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
@@ -118,8 +117,7 @@ fn run(shell: &mut Shell, call: &Call<'_>, args: Vec<String>) -> Result<Flow> {
     let mut command = Command::new(current_exe().context("find the executable")?);
     command.arg(name).args(args).args(cluster(shell));
     // The report is a message, and stdout belongs to results.
-    let messages = io::stderr().as_fd().try_clone_to_owned()?;
-    command.stdout(messages);
+    command.stdout(io::stderr());
     if !shell.session.options().is_interactive {
         // The rest of a script on stdin belongs to the shell.
         command.stdin(Stdio::null());

@@ -1,11 +1,12 @@
 //! The history of the interactive shell: a file that only its user can read.
 
 use std::env;
-use std::fs::{DirBuilder, OpenOptions};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 
+use dqlite_client::platform;
+
 use super::SqlEditor;
+use crate::system::HOME;
 
 pub(super) const MAX_ENTRIES: usize = 10_000;
 
@@ -16,12 +17,11 @@ impl File {
     /// Loads earlier inputs. Without a usable file, the history lasts as long as the shell.
     pub(super) fn open(editor: &mut SqlEditor) -> Self {
         let usable = path().filter(|path| {
-            let folder = path.parent().map(|folder| {
-                let mut builder = DirBuilder::new();
-                builder.recursive(true).mode(0o700).create(folder)
-            });
-            let mut options = OpenOptions::new();
-            let file = options.append(true).create(true).mode(0o600).open(path);
+            let folder = path.parent().map(platform::create_private_directory);
+            let file = platform::private_file()
+                .append(true)
+                .create(true)
+                .open(path);
             folder.is_some_and(|made| made.is_ok()) && file.is_ok()
         });
         if let Some(path) = &usable {
@@ -54,7 +54,7 @@ fn path() -> Option<PathBuf> {
             .filter(|path| !path.is_empty())
             .map(PathBuf::from)
     };
-    let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")));
+    let state = folder("XDG_STATE_HOME").or_else(|| Some(folder(HOME)?.join(".local/state")));
     Some(state?.join("dqlite/history"))
 }
 

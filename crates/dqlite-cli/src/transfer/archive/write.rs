@@ -2,16 +2,16 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use dqlite_archive::{Archiver, Error, Event, Remote};
-use nix::sys::signal::{SigSet, Signal};
 
 use super::{Key, period};
 use crate::cli::target::{ClusterArgs, Words};
 use crate::cli::terminal_text::escaped;
+use crate::system;
 use crate::transfer::failure::{Failure, Result};
 
 /// How long the last commits may take after a signal.
@@ -43,7 +43,8 @@ enum Message {
 impl Write {
     pub(super) fn run(&self) -> Result<()> {
         let (sender, messages) = mpsc::channel();
-        forward_signals(sender.clone())?;
+        let signals = sender.clone();
+        system::on_stop(move |_| drop(signals.send(Message::Signal)))?;
         let words = Words {
             target: self.target.as_deref(),
             database: None,
@@ -90,15 +91,6 @@ fn supervise(archiver: &Archiver, place: &str, messages: &Receiver<Message>) -> 
             }
         }
     }
-}
-
-/// Call it before any other thread starts: these inherit the blocked signals.
-fn forward_signals(to: Sender<Message>) -> io::Result<()> {
-    let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM]);
-    // With SIGXFSZ blocked, a file beyond the size limit is an error like a full disk.
-    (signals | Signal::SIGXFSZ).thread_block()?;
-    thread::spawn(move || while signals.wait().is_ok() && to.send(Message::Signal).is_ok() {});
-    Ok(())
 }
 
 fn say(text: &str) {

@@ -41,6 +41,13 @@ struct Converted {
 }
 
 impl<'s> Image<'s> {
+    /// Returns false if the linked SQLite cannot read pages. On macOS and Windows that is an option
+    /// of the build.
+    pub(in crate::transfer) fn is_supported(mut source: &Database) -> bool {
+        let used = source.integer("SELECT sqlite_compileoption_used('ENABLE_DBPAGE_VTAB')");
+        !matches!(used, Ok(0))
+    }
+
     /// Converts a source if necessary, in the directory that `place` creates. The source must be in
     /// a transaction, and is in one afterwards.
     pub(in crate::transfer) fn of(

@@ -3,16 +3,16 @@
 use std::cell::RefCell;
 use std::io;
 use std::net::Shutdown;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::time::Instant;
 
 use dqlite_proto::{Event, ProtocolError, Session};
-use socket2::{Domain, SockRef, Socket};
+use socket2::{SockRef, Socket};
 
 use crate::address::Address;
 use crate::error::{Error, ErrorKind, Loss, Result};
 use crate::function::Functions;
+use crate::platform::{self, AsFd, AsRawFd, BorrowedFd, RawFd};
 use crate::transport::exchange::{self, Drain, Exchange, StopReason};
 use crate::transport::nonblocking::busy_poll::{self, BusyPoll};
 use crate::transport::nonblocking::poll::{Interrupt, is_readable_within, wait};
@@ -43,6 +43,18 @@ pub struct Link {
     functions: Option<Arc<Functions>>,
 }
 
+/// Ends the connection of a [`Link`] that another thread uses.
+#[derive(Debug)]
+pub struct Closer(Arc<Socket>);
+
+impl Closer {
+    /// The user of the link then reads the end of the stream.
+    pub fn close(&self) {
+        // Fails if the server closed the connection first.
+        let _ = self.0.shutdown(Shutdown::Both);
+    }
+}
+
 /// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filled {
@@ -61,10 +73,10 @@ impl Link {
         session: Session,
         address: Address,
     ) -> Self {
-        let domain = socket.domain().unwrap_or(Domain::UNIX);
+        let is_tcp = socket.local_addr().is_ok_and(|own| !own.is_unix());
         Self {
             socket: Arc::new(socket),
-            is_tcp: domain != Domain::UNIX,
+            is_tcp,
             channel,
             session,
             address,
@@ -104,8 +116,7 @@ impl Link {
     /// The server then drops the incomplete request.
     pub fn flush(&mut self) -> Result<bool> {
         if self.session.is_cut() {
-            // Fails if the server closed the connection first.
-            let _ = self.socket.shutdown(Shutdown::Both);
+            self.closer().close();
             return Ok(true);
         }
         // With a single unsent request no reply can be in progress.
@@ -131,7 +142,7 @@ impl Link {
     /// After an error the connection is lost.
     pub fn fill(&mut self) -> Result<Filled> {
         if self.mid_reply && self.is_tcp && self.session.pending() > 0 {
-            socket::set_quick_ack(&SockRef::from(&*self.socket));
+            platform::set_quick_ack(&self.socket);
         }
         let (socket, session) = (&*self.socket, &mut self.session);
         let channel = &mut self.channel;
@@ -197,6 +208,11 @@ impl Link {
     fn answers_at_once(&mut self) -> bool {
         let poll = || is_readable_within(self.socket.as_fd(), busy_poll::WINDOW);
         !self.is_tcp && self.busy_poll.attempt(poll)
+    }
+
+    /// Returns a handle with which another thread can end the connection.
+    pub fn closer(&self) -> Closer {
+        Closer(Arc::clone(&self.socket))
     }
 
     /// The error for a connection that the server has closed.

@@ -15,6 +15,6 @@ mod busy_poll;
 mod link;
 pub(crate) mod poll;
 
-pub use link::{Filled, Link};
+pub use link::{Closer, Filled, Link};
 pub(crate) use link::{abandon, is_idle, more, ready, run};
 pub use poll::{Interrupt, Ready, never, wait, wait_or};

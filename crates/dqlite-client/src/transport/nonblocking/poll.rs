@@ -1,13 +1,13 @@
 //! Waiting with poll(2), with a deadline and a check for interrupts.
 
-use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout};
+use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::io::Errno;
 
 use super::Link;
 use crate::error::{Error, ErrorKind, Result};
+use crate::platform::{self, BorrowedFd};
 use crate::transport::silence::{MIN_SILENCE, SILENCE_TIMEOUT};
 
 /// Called after each signal and at least every 100 ms. Returning true ends the wait.
@@ -46,7 +46,7 @@ pub fn wait(
     deadline: Instant,
     interrupt: Interrupt<'_>,
 ) -> Result<Ready> {
-    let mut fds = [PollFd::new(link.as_fd(), interest(read, write))];
+    let mut fds = [PollFd::new(link, interest(read, write))];
     poll_server(link, &mut fds, deadline, interrupt)?;
     Ok(readiness(&fds[0]))
 }
@@ -61,8 +61,8 @@ pub fn wait_or(
     interrupt: Interrupt<'_>,
 ) -> Result<Option<Ready>> {
     let mut fds = [
-        PollFd::new(link.as_fd(), interest(read, write)),
-        PollFd::new(other, PollFlags::POLLIN),
+        PollFd::new(link, interest(read, write)),
+        PollFd::new(&other, PollFlags::IN),
     ];
     poll_server(link, &mut fds, deadline, interrupt)?;
     let woken = readiness(&fds[1]).readable;
@@ -72,9 +72,9 @@ pub fn wait_or(
 /// Returns true if a descriptor becomes readable within `window`. Does not sleep.
 pub(super) fn is_readable_within(fd: BorrowedFd<'_>, window: Duration) -> bool {
     let until = Instant::now() + window;
-    let mut fds = [PollFd::new(fd, PollFlags::POLLIN)];
+    let mut fds = [PollFd::new(&fd, PollFlags::IN)];
     while Instant::now() < until {
-        if nix::poll::poll(&mut fds, PollTimeout::ZERO) == Ok(1) {
+        if rustix::event::poll(&mut fds, Some(&Timespec::default())) == Ok(1) {
             return true;
         }
     }
@@ -105,17 +105,18 @@ fn poll_server(
 
 pub(crate) fn interest(read: bool, write: bool) -> PollFlags {
     let mut flags = PollFlags::empty();
-    flags.set(PollFlags::POLLIN, read);
-    flags.set(PollFlags::POLLOUT, write);
+    flags.set(PollFlags::IN, read);
+    flags.set(PollFlags::OUT, write);
     flags
 }
 
 pub(crate) fn readiness(fd: &PollFd<'_>) -> Ready {
-    let seen = fd.revents().unwrap_or(PollFlags::empty());
-    let ended = seen.intersects(PollFlags::POLLERR | PollFlags::POLLHUP | PollFlags::POLLNVAL);
+    let seen = fd.revents();
+    let ended = seen.intersects(PollFlags::ERR | PollFlags::HUP | PollFlags::NVAL);
+    // On Windows, `IN` is two bits, of which one is enough.
     Ready {
-        readable: ended || seen.contains(PollFlags::POLLIN),
-        writable: ended || seen.contains(PollFlags::POLLOUT),
+        readable: ended || seen.intersects(PollFlags::IN),
+        writable: ended || seen.intersects(PollFlags::OUT),
     }
 }
 
@@ -128,11 +129,12 @@ pub(crate) fn poll(
     loop {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let slice = left.map_or(INTERRUPT_PERIOD, |left| left.min(INTERRUPT_PERIOD));
-        match nix::poll::poll(fds, timeout(slice)) {
-            Ok(0) | Err(Errno::EINTR) => {}
+        match poll_once(fds, slice) {
+            Ok(0) | Err(Errno::INTR) => {}
             Ok(_) => return Ok(()),
             Err(error) => {
-                let text = format!("cannot wait for the network: {}", error.desc());
+                let reason = platform::describe(&error.into());
+                let text = format!("cannot wait for the network: {reason}");
                 return Err(Error::new(ErrorKind::Lost, text));
             }
         }
@@ -145,8 +147,12 @@ pub(crate) fn poll(
     }
 }
 
-/// Rounds up to the next millisecond, because waking early would cause a busy loop.
-fn timeout(left: Duration) -> PollTimeout {
-    let millis = left.as_micros().div_ceil(1000);
-    PollTimeout::try_from(i32::try_from(millis).unwrap_or(i32::MAX)).unwrap_or(PollTimeout::MAX)
+fn poll_once(fds: &mut [PollFd<'_>], timeout: Duration) -> Result<usize, Errno> {
+    // Windows refuses to poll nothing, and no signal ends its waits.
+    if cfg!(windows) && fds.is_empty() {
+        std::thread::sleep(timeout);
+        return Ok(0);
+    }
+    let timeout = Timespec::try_from(timeout).map_err(|_| Errno::INVAL)?;
+    rustix::event::poll(fds, Some(&timeout))
 }

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use super::TlsError;
+use crate::platform;
 
-/// The files in which Linux distributions store public CA certificates.
+/// The files in which Linux distributions and macOS store public CA certificates.
 const SYSTEM_CA: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -59,7 +60,7 @@ pub struct Files {
 
 /// Inode, size and modification time of each file, to detect changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Stamp(Vec<(u64, u64, i64, i64)>);
+pub(super) struct Stamp(Vec<Option<(u64, u64, Option<SystemTime>)>>);
 
 impl Files {
     /// Trusts the certificates in `ca`, without an own certificate.
@@ -109,10 +110,10 @@ impl Files {
     pub(super) fn stamp(&self) -> Stamp {
         let sources = [Some(&self.ca), self.cert.as_ref(), self.key.as_ref()];
         let stamp = |source: &Source| match source {
-            Source::Path(path) => fs::metadata(path).map_or((0, 0, 0, 0), |file| {
-                (file.ino(), file.size(), file.mtime(), file.mtime_nsec())
-            }),
-            Source::Pem(_) => (0, 0, 0, 0),
+            Source::Path(path) => fs::metadata(path)
+                .ok()
+                .map(|file| (platform::file_id(&file), file.len(), file.modified().ok())),
+            Source::Pem(_) => None,
         };
         Stamp(sources.into_iter().flatten().map(stamp).collect())
     }

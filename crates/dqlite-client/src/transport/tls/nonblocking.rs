@@ -7,6 +7,7 @@ use rustls::ClientConnection;
 use socket2::Socket;
 
 use super::{Identity, TlsError};
+use crate::platform::SEND_FLAGS;
 use crate::transport::tls::verifier::RecordedReason;
 
 /// The maximum number of first bytes in an error message.
@@ -186,12 +187,11 @@ struct Silent<'a>(&'a Socket);
 
 impl Write for Silent<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.send_with_flags(bytes, nix::libc::MSG_NOSIGNAL)
+        self.0.send_with_flags(bytes, SEND_FLAGS)
     }
 
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.0
-            .send_vectored_with_flags(parts, nix::libc::MSG_NOSIGNAL)
+        self.0.send_vectored_with_flags(parts, SEND_FLAGS)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -2,7 +2,6 @@
 
 mod methods;
 
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use dqlite_control::options::all;
@@ -104,6 +103,6 @@ impl NodeBuilder {
 /// list of bytes, which is not valid.
 fn path_value(path: impl AsRef<Path>) -> Value {
     let path = path.as_ref();
-    let bytes = || path.as_os_str().as_bytes().into();
+    let bytes = || path.as_os_str().as_encoded_bytes().into();
     path.to_str().map_or_else(bytes, Value::from)
 }

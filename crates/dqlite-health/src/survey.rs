@@ -7,7 +7,7 @@ use dqlite_client::admin::NodeView;
 use dqlite_proto::{Metadata, NodeInfo};
 
 use super::report::{Raft, Report};
-use crate::config::address::canonical;
+use dqlite_control::address::canonical;
 
 /// The answers of all known nodes.
 #[derive(Clone, Debug, Default)]

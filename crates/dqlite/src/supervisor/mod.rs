@@ -9,6 +9,12 @@
 //! The thread must run as long as the process: the kernel sends the parent-death signal when the
 //! *thread* that started the process ends.
 
+mod child_process;
+mod in_flight_record;
+mod process_monitor;
+mod restart_policy;
+mod wake_pipe;
+
 use std::io::PipeReader;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::sync::Arc;
@@ -18,13 +24,13 @@ use std::time::{Duration, Instant};
 use dqlite_control::{Stage, State, exit};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::checked_options::SupervisorPlan;
-use crate::child_process::{ChildProcess, LogTail};
+use self::child_process::{ChildProcess, LogTail};
+use self::process_monitor::{ExitReport, ProcessMonitor};
+use self::restart_policy::{ProcessExit, RestartDecision};
+use crate::checked_options::{CheckedOptions, SupervisorPlan};
 use crate::crash_report::{CrashReport, in_flight};
-use crate::process_monitor::{ExitReport, ProcessMonitor};
-use crate::restart_policy::{self, ProcessExit, RestartDecision};
+use crate::node_error::NodeError;
 use crate::shared_state::{Event, NodeFailure, RunResult, SharedState, Stopped};
-use crate::wake_pipe;
 
 /// The number of log lines in an error message.
 const MAX_QUOTED_LINES: usize = 20;
@@ -40,8 +46,25 @@ struct Supervisor {
 /// Starts the supervisor thread.
 pub(crate) fn start(
     shared: &Arc<SharedState>,
-    plan: SupervisorPlan,
-) -> std::io::Result<JoinHandle<()>> {
+    options: &CheckedOptions,
+    start_timeout: Duration,
+) -> Result<JoinHandle<()>, NodeError> {
+    spawn(shared, options.plan(start_timeout)?).map_err(|error| NodeError::Launch {
+        text: format!("start the supervisor: {error}"),
+        tried: Vec::new(),
+    })
+}
+
+/// Closes the control channel in a forked process without writing to it. The node can then see the
+/// end of the process that owns it.
+pub(crate) fn close_after_fork(shared: &SharedState) {
+    for fd in shared.take_fds_to_close_after_fork() {
+        // The forked process cannot do anything about an error.
+        let _ignored = nix::unistd::close(fd);
+    }
+}
+
+fn spawn(shared: &Arc<SharedState>, plan: SupervisorPlan) -> std::io::Result<JoinHandle<()>> {
     let (wake, waker) = wake_pipe::open()?;
     shared.change(|node| node.begin_run(waker));
     let supervisor = Supervisor {

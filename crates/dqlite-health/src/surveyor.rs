@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::diagnosis::{Diagnosis, Verdict, diagnose};
 use super::report::Raft;
 use super::survey::{Answer, Commit, Silence, Survey};
-use crate::config::address::canonical;
+use dqlite_control::address::canonical;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member is behind if it has not stored an entry so long after its commit.

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write as _};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, ChildStderr, ChildStdin, ChildStdout};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use dqlite_control::{FromNode, Lines, Received, decode, encode};
@@ -13,8 +13,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::executable::Launch;
-use crate::restart_policy::ProcessExit;
+use super::restart_policy::ProcessExit;
+use crate::executable::{Launch, REMOVED};
 
 /// The size of the log that is kept for reports.
 const MAX_LOG_BYTES: usize = 64 << 10;
@@ -48,7 +48,7 @@ pub(crate) struct ChildProcess {
 
 impl ChildProcess {
     pub(crate) fn spawn(launch: &Launch) -> io::Result<Self> {
-        let mut child = launch.spawn()?;
+        let mut child = start(launch)?;
         let process = Self {
             stdin: child.stdin.take(),
             stdout: child.stdout.take(),
@@ -218,6 +218,24 @@ impl Drop for ChildProcess {
             let _reaped = self.child.wait();
         }
     }
+}
+
+/// Starts the process, with pipes for all three streams that no other child inherits.
+///
+/// The process gets its own group: Ctrl-C in a terminal goes to the application, which
+/// decides. It dies with the *thread* that calls this, by the kernel's parent-death signal.
+fn start(launch: &Launch) -> io::Result<Child> {
+    let mut command = Command::new(&launch.executable);
+    command.args(["node", "--control", "stdio"]);
+    for name in REMOVED {
+        command.env_remove(name);
+    }
+    command.envs(launch.env.iter().map(|(name, value)| (name, value)));
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command.process_group(0).spawn()
 }
 
 /// Reads the available bytes up to a limit. Returns true at the end of the stream.

@@ -12,7 +12,7 @@ use dqlite_proto::{NodeInfo, Role};
 use super::member::MemberHealth;
 use super::report::Report;
 use super::survey::{Answer, Silence, SilenceKind, Survey};
-use crate::config::address::canonical;
+use dqlite_control::address::canonical;
 
 /// With fewer voters, the loss of one ends all commits.
 const VOTERS_FOR_FAILOVER: usize = 3;

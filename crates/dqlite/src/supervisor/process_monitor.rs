@@ -9,13 +9,13 @@ use dqlite_client::proto::suspects::Suspects;
 use dqlite_control::{FromNode, Received, Stage, ToNode, VERSION};
 use nix::sys::signal::Signal;
 
+use super::child_process::{ChildProcess, LogTail, ProcessOutput};
+use super::in_flight_record::InFlightRecord;
+use super::restart_policy::ProcessExit;
+use super::wake_pipe::drain;
 use crate::checked_options::SupervisorPlan;
-use crate::child_process::{ChildProcess, LogTail, ProcessOutput};
-use crate::crash_report::InFlightRecord;
 use crate::log_line::LogLine;
-use crate::restart_policy::ProcessExit;
 use crate::shared_state::{Event, NodeFailure, SharedState, StopRequest};
-use crate::wake_pipe::drain;
 
 /// A node that has sent its first sign of life and then sends none for this long is stuck.
 const BEAT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use dqlite_control::exit;
 use nix::sys::signal::Signal;
 
+use crate::checked_options::RestartRules;
+
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(5);
 const JITTER: f64 = 0.2;
@@ -67,14 +69,6 @@ pub(crate) struct ProcessRun {
     pub(crate) started: Instant,
     pub(crate) ended: Instant,
     pub(crate) exit: ProcessExit,
-}
-
-/// The options `restart` and `restart_limit`.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct RestartRules {
-    pub(crate) enabled: bool,
-    pub(crate) max_crashes: u32,
-    pub(crate) window: Duration,
 }
 
 /// The decision after a process has ended.

@@ -1,0 +1,60 @@
+//! What differs between operating systems in the shell and the tools: signals and streams.
+
+#[cfg_attr(unix, path = "unix.rs")]
+#[cfg_attr(windows, path = "windows.rs")]
+mod family;
+
+use std::{io, thread};
+
+pub(crate) use self::family::{DEFAULT_PAGER, HOME, SHELL, has_waiting_stdin, open_stream};
+
+/// A request to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// SIGINT, or Ctrl-C on Windows.
+    Interrupt,
+    /// SIGTERM, or Ctrl-Break on Windows.
+    Terminate,
+}
+
+/// From now on, Ctrl-C calls `handle` in another thread instead of ending the process.
+pub(crate) fn on_interrupt(mut handle: impl FnMut() + Send + 'static) -> io::Result<()> {
+    let runtime = runtime()?;
+    let _context = runtime.enter();
+    let mut interrupts = family::interrupts()?;
+    spawn(runtime, async move {
+        while interrupts.recv().await.is_some() {
+            handle();
+        }
+    })
+}
+
+/// From now on, both requests call `handle` in another thread instead of ending the process. A file
+/// that exceeds a size limit becomes an error, like a full disk.
+pub(crate) fn on_stop(mut handle: impl FnMut(Stop) + Send + 'static) -> io::Result<()> {
+    let runtime = runtime()?;
+    let _context = runtime.enter();
+    let (mut interrupts, mut terminations) = (family::interrupts()?, family::terminations()?);
+    spawn(runtime, async move {
+        loop {
+            handle(tokio::select! {
+                _ = interrupts.recv() => Stop::Interrupt,
+                _ = terminations.recv() => Stop::Terminate,
+            });
+        }
+    })
+}
+
+fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+}
+
+fn spawn(
+    runtime: tokio::runtime::Runtime,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let thread = thread::Builder::new().name("signals".into());
+    thread.spawn(move || runtime.block_on(work)).map(drop)
+}

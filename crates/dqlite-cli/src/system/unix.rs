@@ -1,0 +1,38 @@
+//! Signals and streams on Linux and macOS.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
+use nix::libc::SIGXFSZ;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The variable that names the user's directory.
+pub(crate) const HOME: &str = "HOME";
+/// The program that runs a command line, and its option for that.
+pub(crate) const SHELL: (&str, &str) = ("sh", "-c");
+pub(crate) const DEFAULT_PAGER: &str = "less -FRSX";
+
+/// Opens `/dev/null`, `/dev/stdout` or `/dev/stderr` for writing.
+pub(crate) fn open_stream(path: &Path) -> io::Result<File> {
+    File::options().append(true).open(path)
+}
+
+/// Returns true if a read of stdin would not wait.
+pub(crate) fn has_waiting_stdin() -> bool {
+    let stdin = io::stdin();
+    let mut fds = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
+    poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
+}
+
+pub(super) fn interrupts() -> io::Result<Signal> {
+    signal(SignalKind::interrupt())
+}
+
+pub(super) fn terminations() -> io::Result<Signal> {
+    // Without a handler, this signal kills the process.
+    drop(signal(SignalKind::from_raw(SIGXFSZ))?);
+    signal(SignalKind::terminate())
+}

@@ -1,0 +1,37 @@
+//! What differs between operating systems. No other module of the client knows them.
+//!
+//! | module | for | has |
+//! |---|---|---|
+//! | `unix`, `windows` | these families | access rights, syncing, flags of sockets |
+//! | `linux`, `portable` | Linux, all others | tuning of TCP, long socket paths, wake-ups |
+//!
+//! The tests of `portable` also run on Linux.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(any(test, not(target_os = "linux")))]
+mod portable;
+#[cfg(unix)]
+mod unix;
+mod wakeup;
+#[cfg(windows)]
+mod windows;
+
+pub use rustix::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
+
+#[cfg(target_os = "linux")]
+pub(crate) use self::linux::*;
+#[cfg(not(target_os = "linux"))]
+pub(crate) use self::portable::*;
+#[cfg(unix)]
+pub use self::unix::*;
+pub use self::wakeup::Wakeup;
+#[cfg(windows)]
+pub use self::windows::*;
+
+/// The system's text for an error, without its number.
+pub fn describe(error: &std::io::Error) -> String {
+    let mut text = error.to_string();
+    text.truncate(text.rfind(" (os error ").unwrap_or(text.len()));
+    text
+}
