@@ -62,7 +62,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
 	$(MAKE) verify test-valgrind test-s3 test-containers test-wheel test-install chaos simulate simulate-cluster bench-counts
-	$(MAKE) test-arm64 test-musl
+	$(MAKE) test-arm64 test-musl test-wine
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 
@@ -253,7 +253,7 @@ drill-exact: build-tests ## count through killed leaders, with and without token
 	target/debug/exactly-once-drill $(SECONDS_PER_DRILL) target/debug/dqlite
 
 .PHONY: verify
-verify: verify-rust verify-python verify-api docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
+verify: verify-rust verify-python verify-api verify-platforms docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
 
 .PHONY: verify-rust
 verify-rust: lint-tools
@@ -271,6 +271,31 @@ verify-python: build lint-tools
 	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(STAGE) stubtest $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
 	$(STAGE) mypy $(BIN)/mypy --strict python/tests/typing
 	$(STAGE) typos $(BIN)/typos
+
+.PHONY: verify-platforms
+# A Rust with the standard libraries for macOS and Windows.
+DESKTOP_RUST ?= $(SUITES)/desktop-rust
+verify-platforms: | $(DESKTOP_RUST)/bin/cargo ## the client, the shell and the Python module compile for macOS and Windows
+	PATH=$(DESKTOP_RUST)/bin:$$PATH $(STAGE) "macOS and Windows" tools/check-platforms --target-dir target/desktop
+
+$(SUITES)/desktop-rust/bin/cargo:
+	command -v micromamba >/dev/null || { echo "install micromamba, or name a Rust that has the targets \
+	aarch64-apple-darwin and x86_64-pc-windows-msvc with DESKTOP_RUST=DIRECTORY" >&2; exit 1; }
+	$(STAGE) "download of Rust" micromamba create -y -p $(SUITES)/desktop-rust -c conda-forge --no-deps \
+	  {rust,rust-src,rust-std-{$$(rustc --print host-tuple),aarch64-apple-darwin,x86_64-pc-windows-msvc}}=1.96.0
+
+.PHONY: test-wine
+WINDOWS_PYTHON ?= $(SUITES)/windows-python
+test-wine: build test-tools | $(DESKTOP_RUST)/bin/cargo $(WINDOWS_PYTHON)/python.exe ## the shell and the Python package for Windows under Wine, against real nodes
+	{ command -v wine && command -v x86_64-w64-mingw32-gcc; } >/dev/null || \
+	  $(STAGE) "Wine and MinGW" $(APT_INSTALL) wine wine64 gcc-mingw-w64-x86-64-win32
+	PATH=$(DESKTOP_RUST)/bin:$$PATH $(STAGE) "build for Windows" tests/wine/build target/wine
+	WINDOWS_BUILD=$(CURDIR)/target/wine/x86_64-pc-windows-gnu/lint WINDOWS_PYTHON=$(WINDOWS_PYTHON) \
+	  $(STAGE) "Wine tests" tools/loopback-only $(BIN)/pytest tests/wine
+
+$(SUITES)/windows-python/python.exe:
+	command -v micromamba >/dev/null || { echo "install micromamba, or name a Python for Windows with WINDOWS_PYTHON=DIRECTORY" >&2; exit 1; }
+	$(STAGE) "download of Python" micromamba create -y -p $(@D) --platform win-64 -c conda-forge python=3.11
 
 .PHONY: verify-api
 verify-api: lint-tools
