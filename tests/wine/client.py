@@ -63,7 +63,7 @@ def interrupts():
             running.clear()
             threading.Thread(target=lambda end=end: running.wait() and end()).start()
             error = error_of(lambda: conn.fetchval(sql, timeout=3600), kind)
-            assert not isinstance(error, TimeoutError)
+            assert kind is KeyboardInterrupt or "interrupted" in str(error)
 
 
 async def use_event_loop():

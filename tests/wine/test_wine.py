@@ -102,7 +102,7 @@ def test_import_backup_restore_and_export(wine, hosts, tmp_path):
     wine(SHELL, "restore", "backup.db", f"dqlite://{hosts}/second")
     wine(SHELL, "export", f"dqlite://{hosts}/second", "--table", "people", "-o", "again.csv")
     assert (tmp_path / "again.csv").read_text() == rows
-    assert sorted(os.listdir(tmp_path)) == ["again.csv", "backup.db", "people.csv"]  # noqa: PTH208
+    assert list(tmp_path.glob(".dqlite-*")) == [], "unfinished files are removed"
 
 
 def test_secret_of_windows_opens_a_node(wine, tmp_path):

@@ -27,7 +27,7 @@ fn unfinished() -> MutexGuard<'static, Vec<PathBuf>> {
 #[derive(Debug)]
 pub(super) struct PartialDirectory {
     path: PathBuf,
-    _lock: File,
+    lock: Option<File>,
 }
 
 impl PartialDirectory {
@@ -54,7 +54,10 @@ impl PartialDirectory {
         let lock = File::create(&unlocked)?;
         lock.lock()?;
         fs::rename(unlocked, path.join(LOCK))?;
-        Ok(Self { path, _lock: lock })
+        Ok(Self {
+            path,
+            lock: Some(lock),
+        })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -65,6 +68,8 @@ impl PartialDirectory {
 impl Drop for PartialDirectory {
     fn drop(&mut self) {
         unfinished().retain(|path| *path != self.path);
+        // Windows may keep the name of an open file.
+        drop(self.lock.take());
         // What cannot be removed stays behind under a name that says what it is.
         let _ = fs::remove_dir_all(&self.path);
     }
