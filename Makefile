@@ -78,7 +78,7 @@ ci: ## what a submission must pass, from a fresh clone
 # so the linters run beside them, with the lowest priority.
 .PHONY: ci-lints ci-suites
 ci-lints:
-	nice -n 19 $(MAKE) --jobs=2 verify-rust verify-api
+	nice -n 19 $(MAKE) --jobs=2 verify-rust verify-api verify-platforms
 	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=lint
 
 ci-suites:
