@@ -48,7 +48,7 @@ class DatabaseOperations(sqlite.DatabaseOperations):
     def datetime_cast_time_sql(self, sql: str, params: Any, tzname: str | None) -> Any:
         """Return the time of day with its fraction."""
         stored = _ARGUMENTS[0]
-        return _filled(temporal.time_of(self._local(stored, tzname), stored), (sql, params))
+        return _filled(temporal.local_time(self._local(stored, tzname), stored), (sql, params))
 
     def datetime_extract_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None

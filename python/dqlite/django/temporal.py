@@ -66,8 +66,10 @@ def whole_seconds(sql: str) -> str:
     return f"substr({sql}, 1, 19)"
 
 
-def shifted(sql: str, zone: str, stored: str) -> str:
+def shifted(sql: str, zone: str | None, stored: str) -> str:
     """Return a stored date and time in the time zone `zone`, without the fraction."""
+    if zone is None or zone == stored:
+        return whole_seconds(sql)
     return time_zones.from_utc(time_zones.to_utc(whole_seconds(sql), stored), zone)
 
 
@@ -93,7 +95,12 @@ def truncate(lookup: str, sql: str) -> str:
     return f"(date({sql}) || ' ' || {truncate_time(lookup, sql)})"
 
 
-def time_of(local: str, stored: str) -> str:
+def time_of(sql: str, zone: str | None, stored: str) -> str:
+    """Return the time of a stored date and time, with its fraction. Kept for its users."""
+    return local_time(shifted(sql, zone, stored), sql)
+
+
+def local_time(local: str, stored: str) -> str:
     """Return the time of a local date and time, with the fraction of the stored one."""
     return f"(strftime('%%H:%%M:%%S', {local}) || substr({stored}, 20))"
 
