@@ -27,6 +27,6 @@ def execute(executable: str, arguments: list[str]) -> NoReturn:
         import subprocess  # noqa: PLC0415
 
         # There, `execv` returns to the prompt while the program runs. Ctrl-C reaches both.
-        signal.signal(signal.SIGINT, lambda *_: None)
+        signal.signal(signal.SIGINT, lambda _number, _frame: None)
         sys.exit(subprocess.call([executable, *arguments]))  # noqa: S603 - no shell is wanted
     os.execv(executable, ["dqlite", *arguments])  # noqa: S606 - no shell is wanted
