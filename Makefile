@@ -62,7 +62,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
 	$(MAKE) verify test-valgrind test-s3 test-containers test-wheel test-install chaos simulate simulate-cluster bench-counts
-	$(MAKE) test-arm64 test-musl test-wine
+	$(MAKE) test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 
@@ -209,17 +209,17 @@ test-systems: wheel ## the wheel in minimal systems of Debian 11, 13 and the nex
 .PHONY: test-arm64
 test-arm64: build ## the wheel for arm64 under QEMU: README, failover, stored data, a cluster of both processors
 	command -v qemu-aarch64-static >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) qemu-user-static; }
-	$(call test_port,aarch64-unknown-linux-gnu)
+	test -d $(SUITES)/python-arm64 || $(STAGE) "Python for arm64" tests/ports/install-python $(SUITES)/python-arm64
+	$(call test_port,aarch64-unknown-linux-gnu,$(SUITES)/python-arm64)
 
 .PHONY: test-musl
-test-musl: build ## the same with the wheel for musl, in a Python that is built for musl
-	command -v musl-gcc >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) musl-tools; }
-	$(call test_port,x86_64-unknown-linux-musl)
+test-musl: build ## the same with the wheel for musl, in the Python for musl at MUSL_ROOT/usr/bin/python3.11
+	test -x $(MUSL_ROOT)/usr/bin/python3.11 -a -n "$(MUSL_ROOT)" || { echo "Debian has no Python for musl: name one with MUSL_ROOT=DIRECTORY" >&2; exit 1; }
+	$(call test_port,x86_64-unknown-linux-musl,$(MUSL_ROOT))
 
 define test_port
 $(MAKE) wheel TARGET=$1
-test -d $(SUITES)/python-$1 || $(STAGE) "Python for $1" tests/ports/install-python $1 $(SUITES)/python-$1
-$(STAGE) "tests on $1" tests/ports/run $1 $(SUITES)/python-$1 tests/ports python/tests/test_stored_data.py
+$(STAGE) "tests on $1" tests/ports/run $1 $2 tests/ports python/tests/test_stored_data.py
 endef
 
 .PHONY: chaos
