@@ -193,27 +193,27 @@ image: build-release ## the container image for this machine: dist/dqlite-image.
 	tools/build-image target/release/dqlite-stripped dist/dqlite-image.tar
 
 .PHONY: test-wheel
-test-wheel: build wheel ## installs the wheel in new environments
+test-wheel: build test-tools wheel ## installs the wheel in new environments
 	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_wheel.py tests/install/test_bad_input.py \
 	  $(if $(filter-out release,$(WHEEL_PROFILE)),-k 'not optimized')
 
 .PHONY: test-install
-test-install: build ## installs in new environments from a git URL, the source distribution and the Rust crate
-	$(STAGE) "installation tests" $(BIN)/pytest tests/install/test_python_source.py tests/install/test_rust.py
+test-install: build test-tools ## installs in new environments from a git URL, the source distribution and the Rust crate
+	$(STAGE) "installation tests" $(BIN)/pytest tests/install/test_{distributions,python_source,rust}.py
 
 .PHONY: test-systems
-test-systems: wheel ## the wheel in minimal systems of Debian 11, 13 and the next one (as root)
+test-systems: test-tools wheel ## the wheel in minimal systems of Debian 11, 13 and the next one (as root)
 	command -v debootstrap >/dev/null || $(APT_INSTALL) debootstrap
 	$(BIN)/pytest tests/systems
 
 .PHONY: test-arm64
-test-arm64: build ## the wheel for arm64 under QEMU: README, failover, stored data, a cluster of both processors
+test-arm64: build test-tools ## the wheel for arm64 under QEMU: README, failover, stored data, a cluster of both processors
 	command -v qemu-aarch64-static >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) qemu-user-static; }
 	test -d $(SUITES)/python-arm64 || $(STAGE) "Python for arm64" tests/ports/install-python $(SUITES)/python-arm64
 	$(call test_port,aarch64-unknown-linux-gnu,$(SUITES)/python-arm64)
 
 .PHONY: test-musl
-test-musl: build ## the same with the wheel for musl, in the Python for musl at MUSL_ROOT/usr/bin/python3.11
+test-musl: build test-tools ## the same with the wheel for musl, in the Python for musl at MUSL_ROOT/usr/bin/python3.11
 	test -x $(MUSL_ROOT)/usr/bin/python3.11 -a -n "$(MUSL_ROOT)" || { echo "Debian has no Python for musl: name one with MUSL_ROOT=DIRECTORY" >&2; exit 1; }
 	$(call test_port,x86_64-unknown-linux-musl,$(MUSL_ROOT))
 

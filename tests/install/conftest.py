@@ -1,7 +1,6 @@
 """The wheel, installed once for each module of tests, and what builds need."""
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -31,19 +30,19 @@ def clone(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def cargo(tmp_path_factory):
+def cargo():
     """The variables that builds need. All builds share their crates, which are not optimized:
     `make wheel` does that.
     """
     home = Path.home()
-    target = tmp_path_factory.mktemp("target")
-    yield {
+    return {
         "CARGO_HOME": os.environ.get("CARGO_HOME", str(home / ".cargo")),
         "RUSTUP_HOME": os.environ.get("RUSTUP_HOME", str(home / ".rustup")),
-        "CARGO_TARGET_DIR": str(target),
+        "CARGO_TARGET_DIR": str(ROOT / "target/install"),
         "CARGO_PROFILE_DEV_DEBUG": "false",
         "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "16",
         "CARGO_PROFILE_RELEASE_LTO": "off",
         "CARGO_PROFILE_RELEASE_OPT_LEVEL": "0",
+        # For the crates that have a level of their own in Cargo.toml.
+        "CARGO_BUILD_RUSTFLAGS": "-C opt-level=0",
     }
-    shutil.rmtree(target)

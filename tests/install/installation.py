@@ -40,8 +40,23 @@ class Installation:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
+    def with_rust(self, cargo):
+        """The variables of `cargo`, and a path that has it."""
+        return cargo | {"PATH": f"{cargo['CARGO_HOME']}/bin:{self.env['PATH']}"}
+
+    def check_readme(self):
+        program = self.home / "example.py"
+        program.write_text(example("python", "dqlite.Node("))
+        assert "hello Grace, number 2" in self.run(*ALONE, "python", program)
+
     def check_failover(self, **env):
         assert self.run(*ALONE, "python", FAILOVER, **env) == "before after\n"
+
+
+def mounted(mounts, *command):
+    """The command with a loopback network and with mounts that nothing else sees."""
+    script = f'ip link set lo up && {mounts} && exec "$@"'
+    return ["unshare", "-rnm", "sh", "-ec", script, "sh", *command]
 
 
 def example(language, needle):

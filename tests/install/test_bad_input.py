@@ -3,17 +3,11 @@
 import shutil
 
 import pytest
-from installation import FAILOVER
+from installation import FAILOVER, mounted
 
 pytestmark = pytest.mark.timeout(300)
 
 START = "import dqlite, sys; dqlite.Node('127.0.0.1:9001', sys.argv[1]).start()"
-
-
-def mounted(mounts, *command):
-    """The command with a loopback network and with mounts that nothing else sees."""
-    script = f'ip link set lo up && {mounts} && exec "$@"'
-    return ["unshare", "-rnm", "sh", "-ec", script, "sh", *command]
 
 
 def remounted(directory, option):

@@ -7,7 +7,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from installation import ALONE, Installation, check_linking, example
+from installation import Installation, check_linking
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -29,10 +29,8 @@ def test_optimized_wheel_is_small(wheel):
     assert wheel.stat().st_size <= 12_000_000
 
 
-def test_readme_example_runs(installed, tmp_path):
-    program = tmp_path / "example.py"
-    program.write_text(example("python", "dqlite.Node("))
-    assert "Ada" in installed.run(*ALONE, "python", program)
+def test_readme_example_runs(installed):
+    installed.check_readme()
 
 
 def test_cluster_survives_its_leader(installed):
