@@ -57,7 +57,12 @@ pub(super) fn open_segments(names: &BTreeSet<String>) -> impl Iterator<Item = St
 
 /// The size of an open segment without the zeros at its end.
 pub(super) fn used(bytes: &[u8]) -> usize {
-    let last = bytes.iter().rposition(|byte| *byte != 0);
+    // A killed node leaves 24 MiB that are mostly zeros. `memcmp` skips them by blocks.
+    static ZEROS: [u8; 4096] = [0; 4096];
+    let blocks = bytes.rchunks(ZEROS.len());
+    let empty = blocks.take_while(|block| ZEROS.starts_with(block));
+    let end = bytes.len() - empty.map(<[u8]>::len).sum::<usize>();
+    let last = bytes[..end].iter().rposition(|byte| *byte != 0);
     last.map_or(0, |last| last + 1)
 }
 
@@ -97,4 +102,22 @@ pub(super) fn word(bytes: &[u8], at: usize) -> Option<u64> {
 
 pub(crate) fn sum(bytes: &[u8]) -> u32 {
     dqlite_raft::checksum(bytes, 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn used_part_ends_with_the_last_byte_that_is_not_zero() {
+        for size in [0, 1, 4095, 4096, 4097, 10_000] {
+            let mut bytes = vec![0; size];
+            assert_eq!(used(&bytes), 0);
+            let ends = [1, 2, 1807, 1808, 1809, 4095, 4096, 4097, 5904, 5905, 10_000];
+            for end in ends.into_iter().filter(|end| *end <= size) {
+                bytes[end - 1] = 1;
+                assert_eq!(used(&bytes), end, "of {size} bytes");
+            }
+        }
+    }
 }
