@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import sqlite3
 import subprocess
@@ -133,6 +134,7 @@ def test_time_without_an_archiver_is_a_gap(tmp_path, until):
         write(cluster, "CREATE TABLE t (v)")
         with archiver(cluster) as process:
             process.send_signal(signal.SIGSTOP)
+            os.waitpid(process.pid, os.WUNTRACED)
             write(cluster, "INSERT INTO t VALUES (1)")
             stopped = datetime.now(timezone.utc)
             until(lambda: (datetime.now(timezone.utc) - stopped).seconds >= 1)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
@@ -84,14 +82,13 @@ def test_local_reads_go_on_without_leader(own_trio, until):
             node.stop()
         with dqlite.connect(others[0], database="app", consistency="local") as local:
             until(lambda: local.fetchval("select a from t") == 7)
-            assert leader.pid is not None
-            os.kill(leader.pid, signal.SIGSTOP)
+            own_trio.pause(leader)
             try:
                 for _ in range(100):
                     assert local.fetchval("select a from t", timeout=5) == 7
                 until(lambda: (age := local.staleness()) is None or age > 1)
             finally:
-                os.kill(leader.pid, signal.SIGCONT)
+                own_trio.resume(leader)
 
 
 def test_frozen_node_is_replaced(own_trio, until):
@@ -101,12 +98,12 @@ def test_frozen_node_is_replaced(own_trio, until):
         with dqlite.connect(node, database="app", consistency="local", timeout=30) as local:
             until(lambda: local.fetch("select a from t") == [])
             assert local.address == node.address
-            os.kill(node.pid, signal.SIGSTOP)
+            own_trio.pause(node)
             try:
                 assert local.fetch("select a from t") == []
                 assert local.address != node.address
             finally:
-                os.kill(node.pid, signal.SIGCONT)
+                own_trio.resume(node)
 
 
 INSERT = "insert into t(a) values (?)"

@@ -5,9 +5,9 @@
 //! say otherwise.
 
 use std::fmt::Debug;
-use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use dqlite::{Node, NodeBuilder, NodeError, Stopped};
 use dqlite_proto::Role;
@@ -144,21 +144,21 @@ impl Cluster {
 
     /// Kills a node's process with SIGKILL, and waits until it has ended.
     pub fn kill(&self, index: usize) -> Result<u32> {
-        let pid = self.signal(index, Signal::SIGKILL)?;
+        let pid = signal(&self.nodes[index], Signal::SIGKILL)?;
         await_that(&format!("the end of process {pid}"), || {
             let now = self.nodes[index].pid();
             if now == Some(pid) { Err(now) } else { Ok(pid) }
         })
     }
 
-    /// Pauses a node's process with SIGSTOP.
+    /// Pauses a node's process; see [`pause`].
     pub fn pause(&self, index: usize) -> Result<()> {
-        self.signal(index, Signal::SIGSTOP).map(drop)
+        pause(&self.nodes[index])
     }
 
     /// Continues a paused process.
     pub fn resume(&self, index: usize) -> Result<()> {
-        self.signal(index, Signal::SIGCONT).map(drop)
+        signal(&self.nodes[index], Signal::SIGCONT).map(drop)
     }
 
     /// Waits until one node reports itself as the leader, and returns its index.
@@ -238,14 +238,18 @@ impl Cluster {
             Err(dumps.iter().map(sizes).collect::<Vec<_>>())
         })
     }
+}
 
-    fn signal(&self, index: usize, signal: Signal) -> Result<u32> {
-        let gone = || io::Error::other(format!("node {index} has no process"));
-        let pid = self.nodes[index].pid().ok_or_else(gone)?;
-        let raw = i32::try_from(pid).map_err(io::Error::other)?;
-        kill(Pid::from_raw(raw), signal).map_err(io::Error::from)?;
-        Ok(pid)
-    }
+/// Pauses a node's process with SIGSTOP, and waits until all its threads have stopped. On a busy
+/// machine they still answer for a moment after the signal.
+pub fn pause(node: &Node) -> Result<()> {
+    let pid = signal(node, Signal::SIGSTOP)?;
+    await_that(&format!("stop of process {pid}"), || {
+        let states = thread_states(pid);
+        // A thread that waits for a disk (D) stops before it runs again.
+        let has_stopped = states.chars().all(|state| "TtDZX".contains(state));
+        has_stopped.then_some(()).ok_or(states)
+    })
 }
 
 /// Calls `look` until it succeeds. After the timeout its last error is part of the message.
@@ -264,4 +268,22 @@ pub fn await_that<T, E: Debug>(
             Err(_) => std::thread::sleep(POLL_EVERY),
         }
     }
+}
+
+fn signal(node: &Node, signal: Signal) -> Result<u32> {
+    let gone = || io::Error::other(format!("node {} has no process", node.address()));
+    let pid = node.pid().ok_or_else(gone)?;
+    let raw = i32::try_from(pid).map_err(io::Error::other)?;
+    kill(Pid::from_raw(raw), signal).map_err(io::Error::from)?;
+    Ok(pid)
+}
+
+/// Returns the letter that the kernel shows for each thread of a process.
+fn thread_states(pid: u32) -> String {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    let state = |thread: fs::DirEntry| {
+        let stat = fs::read_to_string(thread.path().join("stat")).ok()?;
+        stat.rsplit_once(") ")?.1.chars().next()
+    };
+    threads.flatten().flatten().filter_map(state).collect()
 }

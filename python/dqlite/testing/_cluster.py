@@ -24,6 +24,9 @@ PATIENCE_S: Final = 30.0
 _PAUSE_S: Final = 0.02
 _REST_S: Final = 0.2
 _MIN_SEARCH_S: Final = 1.0
+_ENDED: Final = frozenset("ZX")
+_STOPPED: Final = frozenset("TtD") | _ENDED
+"""States of threads. One that waits for a disk stops before it runs again."""
 
 
 class Cluster:
@@ -103,9 +106,10 @@ class Cluster:
     def kill(self, node: Node | None = None) -> Node:
         """Kill the process of a node, by default of the leader; return the node.
 
-        It may lead again later, as its supervisor restarts it within half a second.
+        The process has ended when this returns. The node may lead again later, as its supervisor
+        restarts it within half a second.
         """
-        return self._signal(node, signal.SIGKILL)
+        return self._signal(node, signal.SIGKILL, _ENDED)
 
     def kill_leader(self) -> Node:
         """Kill the process of the leader."""
@@ -127,15 +131,11 @@ class Cluster:
                 return False
 
     def pause(self, node: Node | None = None) -> Node:
-        """Pause the process of a node, by default of the leader, with SIGSTOP."""
-        paused = self._signal(node, signal.SIGSTOP)
-        # On a busy machine, threads still answer for a moment after the signal.
-        self._until(
-            lambda: set(_thread_states(paused)) <= set("TtDZ") or None,
-            PATIENCE_S,
-            f"node {paused.address} still runs",
-        )
-        return paused
+        """Pause the process of a node, by default of the leader, with SIGSTOP.
+
+        All its threads have stopped when this returns.
+        """
+        return self._signal(node, signal.SIGSTOP, _STOPPED)
 
     def resume(self, node: Node) -> None:
         """Continue a paused node; nothing happens if it is not paused."""
@@ -179,14 +179,21 @@ class Cluster:
 
     def _is_runnable(self) -> bool:
         """Return whether a thread of a node runs or waits for a CPU."""
-        return any("R" in _thread_states(node) for node in self.nodes)
+        return any("R" in _thread_states(node.pid) for node in self.nodes)
 
-    def _signal(self, node: Node | None, number: signal.Signals) -> Node:
+    def _signal(self, node: Node | None, number: signal.Signals, states: frozenset[str]) -> Node:
+        """Send a signal, and wait until each thread is in one of the `states`."""
         chosen = self.wait_for_leader() if node is None else node
-        if chosen.pid is None:
+        if (pid := chosen.pid) is None:
             text = f"node {chosen.address} has no process at the moment"
             raise exceptions.NodeNotRunningError(text, node_address=chosen.address)
-        os.kill(chosen.pid, number)
+        os.kill(pid, number)
+        # On a busy machine, threads still run and sockets stay open for a moment after the signal.
+        self._until(
+            lambda: _thread_states(pid) <= states or None,
+            PATIENCE_S,
+            f"node {chosen.address} still runs",
+        )
         return chosen
 
     @staticmethod
@@ -223,12 +230,13 @@ def free_addresses(count: int) -> list[str]:
     return addresses
 
 
-def _thread_states(node: Node) -> list[str]:
-    """Return the letter that the kernel shows for each thread of a node."""
-    states: list[str] = []
-    with contextlib.suppress(OSError):
-        for thread in Path(f"/proc/{node.pid}/task").iterdir():
-            states.append(_stat(thread)[0])  # noqa: PERF401 - a thread may end meanwhile
+def _thread_states(pid: int | None) -> set[str]:
+    """Return the letters that the kernel shows for the threads of a process."""
+    states: set[str] = set()
+    with contextlib.suppress(OSError):  # the process has ended
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(OSError):  # only this thread has ended
+                states.add(_stat(thread)[0])
     return states
 
 

@@ -21,7 +21,7 @@ use dqlite::control::{Stage, State};
 use dqlite::{Config, Node, NodeBuilder, NodeError, Outcome};
 use dqlite_client::cluster::blocking::Admin;
 use dqlite_proto::{Header, NodeInfo, Request, RequestKind, Role};
-use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::cluster::{await_that, pause};
 use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -769,7 +769,7 @@ fn unresponsive_member_does_not_block_cluster() {
         .unwrap();
     // It accepts connections and sends nothing. An upstream node would wait 50 s for it and
     // refuse all other changes meanwhile.
-    fleet.signal(spare, Signal::SIGSTOP);
+    pause(&fleet.nodes[spare]).unwrap();
     let (at, begun) = (fleet.nodes[leader].address(), Instant::now());
     let role = Role::Voter;
     let promoted = raw_client::ask(at, &Request::Assign { id, role });
@@ -795,7 +795,7 @@ fn offline_voter_is_replaced() {
         .find(|index| !fleet.nodes[*index].is_leader())
         .unwrap();
     let begun = Instant::now();
-    fleet.signal(lost, Signal::SIGSTOP);
+    pause(&fleet.nodes[lost]).unwrap();
     let id = fleet.nodes[lost].id();
     wait("the replaced voter", || {
         let members = fleet.members()?;
