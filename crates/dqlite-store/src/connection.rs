@@ -16,6 +16,7 @@ use crate::readers::Access;
 use crate::schema_guard::SchemaGuard;
 use crate::store::Store;
 use crate::sync::lock;
+#[cfg(target_os = "linux")]
 use crate::vfs::preupdate::{self, PreupdateHook};
 use crate::view::{Ending, View};
 use crate::write_lock::WriteLock;
@@ -152,6 +153,7 @@ impl Connection {
     }
 
     /// Sets or removes the hook. SQLite prepares all statements again, so that none skips it.
+    #[cfg(target_os = "linux")]
     pub fn set_preupdate_hook(&self, hook: Option<PreupdateHook>) -> rusqlite::Result<()> {
         preupdate::set_hook(&self.sqlite, hook)?;
         self.authorize()

@@ -65,6 +65,7 @@ pub use crate::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::upload::Upload;
 pub use crate::vfs::change_counts::{ChangeCounts, Counts};
 pub use crate::vfs::extensions::{extension_names, load_extensions};
+#[cfg(target_os = "linux")]
 pub use crate::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::view::Ending;
 

@@ -9,6 +9,8 @@ pub(crate) mod change_counts;
 mod declared_types;
 pub(crate) mod extensions;
 mod file;
+// Only nodes use it, and the SQLite that `rusqlite` bundles for other systems lacks the hook.
+#[cfg(target_os = "linux")]
 pub(crate) mod preupdate;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
