@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use dqlite_proto::{Code, Failure, ParamsRef, Response, sql};
 use dqlite_store::rusqlite::{self, Statement, StatementStatus, TransactionState};
@@ -54,7 +55,7 @@ impl<'a> Executor<'a> {
             channel,
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
-            feed: Feed::new(connection),
+            feed: Feed::new(connection, SystemTime::now),
             is_read_only,
             format: RowFormat {
                 max_bytes: max_reply_bytes,

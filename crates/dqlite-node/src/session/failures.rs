@@ -106,7 +106,7 @@ pub(super) fn cancelled(why: Cancellation) -> Failure {
     failure(Code::INTERRUPT, message)
 }
 
-pub(super) fn of_sqlite(error: rusqlite::Error) -> Failure {
+pub(crate) fn of_sqlite(error: rusqlite::Error) -> Failure {
     let code = |error: rusqlite::ffi::Error| Code(error.extended_code.unsigned_abs().get().into());
     match error {
         rusqlite::Error::SqliteFailure(error, Some(msg))

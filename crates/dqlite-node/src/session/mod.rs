@@ -10,7 +10,7 @@ mod bind;
 mod consistency;
 mod execute;
 pub(crate) mod failures;
-mod feed;
+pub(crate) mod feed;
 mod functions;
 mod history;
 mod rows;

@@ -40,7 +40,7 @@ enum Operation {
 #[derive(Default)]
 pub(super) struct Sessions {
     /// With the last row that each has read, if that was its last statement.
-    idle: Vec<((usize, Access), Connection, Option<i64>)>,
+    idle: Vec<((&'static str, Access), Connection, Option<i64>)>,
     waiting: Vec<(Request, Connection, Wait)>,
 }
 
@@ -237,7 +237,7 @@ impl World {
             .flat_map(|it| &it.process)
             .map(|it| &it.machine.store)
         {
-            for (database, table) in self.history.tables.iter().enumerate() {
+            for (database, table) in DATABASES.into_iter().zip(&self.history.tables) {
                 let connection = open(store, (database, Access::ReadOnly)).expect("it only reads");
                 let rows: BTreeMap<i64, i64> = query(&connection, |sqlite| {
                     let mut statement = sqlite.prepare("SELECT number, value FROM log")?;
@@ -251,18 +251,17 @@ impl World {
 
 impl Request {
     /// Requests with the same key can use the same connection.
-    const fn key(self) -> (usize, Access) {
+    const fn key(self) -> (&'static str, Access) {
         match self.operation {
-            Operation::LocalRead(_) => (self.database, Access::ReadOnly),
-            _ => (self.database, Access::ReadWrite),
+            Operation::LocalRead(_) => (DATABASES[self.database], Access::ReadOnly),
+            _ => (DATABASES[self.database], Access::ReadWrite),
         }
     }
 }
 
 /// `None` if the access needs a leader, and this node is none.
-fn open(store: &Store, (database, access): (usize, Access)) -> Option<Connection> {
-    let (name, interrupt) = (DATABASES[database], Arc::new(NoInterrupt));
-    match Connection::open(store, name, access, Duration::ZERO, interrupt) {
+pub(super) fn open(store: &Store, (name, access): (&str, Access)) -> Option<Connection> {
+    match Connection::open(store, name, access, Duration::ZERO, Arc::new(NoInterrupt)) {
         Err(Error::NotLeader) => None,
         opened => Some(opened.expect("a database opens")),
     }

@@ -55,6 +55,11 @@ pub(super) struct Counts {
     pub(super) snapshots: u64,
     pub(super) writes: u64,
     pub(super) reads: u64,
+    /// The leases that were taken from a holder.
+    pub(super) takeovers: u64,
+    pub(super) jobs: u64,
+    /// The completions that were refused, because the claim had ended.
+    pub(super) lost_jobs: u64,
 }
 
 impl History {
@@ -169,5 +174,8 @@ impl std::ops::AddAssign for Counts {
         self.snapshots += other.snapshots;
         self.writes += other.writes;
         self.reads += other.reads;
+        self.takeovers += other.takeovers;
+        self.jobs += other.jobs;
+        self.lost_jobs += other.lost_jobs;
     }
 }

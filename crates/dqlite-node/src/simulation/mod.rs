@@ -7,10 +7,13 @@
 //! | the failure detector and raft's clock | its links |
 //! | the decisions about ids, joining and roles | the loops that act on them |
 //! | offering, checking and installing a snapshot | the transport of its bytes |
+//! | the statements and decisions of leases, queues and the feed | the loops of their clients |
 //!
 //! A run forms a cluster, injects [`faults`] while [`clients`] work, and repairs everything.
-//! [`history`] checks each result, and panics at the first wrong one.
+//! [`history`] checks each result, and panics at the first wrong one. Runs with an odd seed also
+//! have [`applications`], which check their own results.
 
+mod applications;
 mod clients;
 mod faults;
 mod history;
@@ -30,6 +33,7 @@ use std::time::{Duration, Instant};
 use dqlite_raft::Message;
 use fastrand::Rng;
 
+use self::applications::Program;
 use self::clients::{Request, Sessions};
 use self::history::History;
 use self::membership::Membership;
@@ -57,6 +61,8 @@ struct World {
     memberships: [Option<Membership>; SERVERS],
     network: Network,
     history: History,
+    /// The number of applications that run.
+    programs: usize,
     phase: Phase,
     /// The last member that has lost its disk.
     lost_id: Option<u64>,
@@ -78,6 +84,7 @@ enum Event {
     /// A step of a server. It is dropped if the process with this number has ended.
     Step(usize, u64, Step),
     Request,
+    Resume(Program),
     /// The next fault, on this server or on any.
     Fault(Option<usize>),
     TurnOn(usize),
@@ -103,6 +110,9 @@ enum Step {
 fn run(seed: u64, is_traced: bool) -> History {
     let mut world = World::new(seed, is_traced);
     world.form_cluster();
+    if seed % 2 == 1 {
+        world.start_applications();
+    }
 
     world.phase = Phase::Faults;
     world.plan(Duration::ZERO, Event::Fault(None));
@@ -114,6 +124,7 @@ fn run(seed: u64, is_traced: bool) -> History {
     world.run_until("the cluster has not recovered", World::is_complete);
 
     world.phase = Phase::Quiet;
+    world.run_until("an application has not ended", |world| world.programs == 0);
     world.run_until("the replicas have not caught up", World::is_caught_up);
     world.check_replicas();
     world.history.record_end(world.planned);
@@ -131,6 +142,7 @@ impl World {
             memberships: Default::default(),
             network: Network::new(scenario.latency),
             history: History::default(),
+            programs: 0,
             scenario,
             random,
             now: Duration::ZERO,
@@ -186,6 +198,7 @@ impl World {
                 }
                 Event::Step(..) => {}
                 Event::Request => self.send_request(),
+                Event::Resume(program) => self.resume(program),
                 Event::Fault(server) => self.inject_fault(server),
                 Event::TurnOn(server) => self.turn_on(server),
             }

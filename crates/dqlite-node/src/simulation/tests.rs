@@ -41,6 +41,15 @@ fn seed_repeats_its_run() {
     }
 }
 
+#[test]
+fn applications_lose_leases_and_jobs() {
+    let mut total = Counts::default();
+    let mut runs = (1..40).step_by(2).map(|seed| run(seed, false).counts);
+    while total.takeovers == 0 || total.lost_jobs == 0 || total.jobs == 0 {
+        total += runs.next().expect("frozen programs lose what they hold");
+    }
+}
+
 /// Another order of events gives these seeds other runs, so they guard only as long as that stays.
 #[test]
 fn seeds_that_have_found_rare_faults_pass() {

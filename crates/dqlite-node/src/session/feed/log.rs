@@ -14,6 +14,7 @@ const PRUNING_STEPS: i64 = 64;
 
 pub(super) struct Log<'a> {
     sqlite: &'a Connection,
+    clock: fn() -> SystemTime,
     /// Prepared at the first write.
     statements: Option<Statements<'a>>,
 }
@@ -27,9 +28,10 @@ struct Statements<'a> {
 }
 
 impl<'a> Log<'a> {
-    pub(super) const fn new(sqlite: &'a Connection) -> Self {
+    pub(super) const fn new(sqlite: &'a Connection, clock: fn() -> SystemTime) -> Self {
         Self {
             sqlite,
+            clock,
             statements: None,
         }
     }
@@ -41,7 +43,7 @@ impl<'a> Log<'a> {
             Some(statements) => statements,
             none => none.insert(Statements::prepare(self.sqlite)?),
         };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = (self.clock)().duration_since(UNIX_EPOCH);
         let time_ms = i64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
         let is_outside = self.sqlite.is_autocommit();
         if is_outside {

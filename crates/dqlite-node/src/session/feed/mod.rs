@@ -17,6 +17,7 @@ mod tracking;
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use dqlite_client::changes::{format, sql::SUPPORT_FUNCTION};
 use dqlite_proto::sql::{TokenKind, Tokens};
@@ -31,7 +32,7 @@ use self::tracking::Tracking;
 use super::failures::of_sqlite;
 use super::functions::Functions;
 
-pub(super) struct Feed<'a> {
+pub(crate) struct Feed<'a> {
     connection: &'a Connection,
     counts: ChangeCounts,
     /// Present while a table is tracked. The hook fills it.
@@ -39,6 +40,11 @@ pub(super) struct Feed<'a> {
     tracking: RefCell<Tracking>,
     log: RefCell<Log<'a>>,
     transaction: Cell<Transaction>,
+}
+
+/// The functions and the authorizer of a client, which must not see the feed's own statements.
+pub(crate) trait ClientCalls {
+    fn without_calls<T>(&self, work: impl FnOnce() -> T) -> T;
 }
 
 /// What the open transaction has done.
@@ -59,7 +65,7 @@ enum Verb {
 }
 
 /// Makes a new connection ready for a [`Feed`].
-pub(super) fn prepare(connection: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn prepare(connection: &Connection) -> rusqlite::Result<()> {
     connection.expect_schema(None);
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     let sqlite = connection.sqlite();
@@ -67,27 +73,27 @@ pub(super) fn prepare(connection: &Connection) -> rusqlite::Result<()> {
 }
 
 impl<'a> Feed<'a> {
-    pub(super) fn new(connection: &'a Connection) -> Self {
+    pub(crate) fn new(connection: &'a Connection, clock: fn() -> SystemTime) -> Self {
         Self {
             connection,
             counts: ChangeCounts::default(),
             capture: RefCell::default(),
             tracking: RefCell::default(),
-            log: RefCell::new(Log::new(connection.sqlite())),
+            log: RefCell::new(Log::new(connection.sqlite(), clock)),
             transaction: Cell::default(),
         }
     }
 
     /// The counters of changed rows, without the rows of the log.
-    pub(super) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         self.counts.get(self.connection.sqlite())
     }
 
     /// Steps a statement to its end, and logs its changes. If they cannot be logged, the whole
     /// transaction is rolled back.
-    pub(super) fn run<T>(
+    pub(crate) fn run<T>(
         &self,
-        functions: &Functions<'_>,
+        functions: &impl ClientCalls,
         sql: &str,
         mut step: impl FnMut() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
@@ -212,6 +218,12 @@ impl<'a> Feed<'a> {
         }
         let why = failure.message;
         Failure::ending_session(format_args!("the change feed cannot be written: {why}"))
+    }
+}
+
+impl ClientCalls for Functions<'_> {
+    fn without_calls<T>(&self, work: impl FnOnce() -> T) -> T {
+        Self::without_calls(self, work)
     }
 }
 
