@@ -32,8 +32,10 @@ const OF_PSQL: [(&str, &str); 12] = [
     ("h", "help"),
 ];
 
-/// Abbreviations that fit several commands, but are common in scripts for `sqlite3`.
-const OF_SQLITE3: [(&str, &str); 5] = [
+/// Abbreviations that fit several commands, but are common in scripts for `sqlite3`, or for
+/// earlier versions of this shell.
+const CUSTOMARY: [(&str, &str); 6] = [
+    ("e", "explain"),
     ("h", "headers"),
     ("o", "output"),
     ("s", "schema"),
@@ -59,7 +61,7 @@ const REFUSED: [(&str, &str); 4] = [
 /// Finds the command for a name behind a dot.
 pub(super) fn after_dot(name: &str) -> Result<&'static DotCommand, String> {
     let name = name.to_ascii_lowercase();
-    if let Some(command) = exact(&name).or_else(|| among(&OF_SQLITE3, &name)) {
+    if let Some(command) = exact(&name).or_else(|| among(&CUSTOMARY, &name)) {
         return Ok(command);
     }
     if let Some((_, reason)) = refused().find(|(known, _)| *known == name) {
@@ -121,6 +123,7 @@ mod tests {
         for (given, name) in [("DT", "tables"), ("sch", "schema"), ("nullv", "null")] {
             assert_eq!(after_dot(given).map(|command| command.name), Ok(name));
         }
+        assert_eq!(after_dot("e").map(|it| it.name), Ok("explain"));
         assert_eq!(after_backslash("d").map(|it| it.name), Ok("schema"));
     }
 
@@ -131,7 +134,6 @@ mod tests {
         assert!(reason("xyzzy").ends_with(".help lists the commands"));
         assert_eq!(reason("rec"), ".rec could be .reconfigure or .recover");
         assert_eq!(reason("tra"), ".tra could be .trace or .transfer");
-        assert!(reason("e").starts_with(".e could be .echo or"));
         assert!(reason("sy").contains("runs no programs"));
         assert!(after_backslash("du").is_err());
     }
