@@ -1,6 +1,7 @@
 //! Finds the command that a user means. No I/O.
 //!
-//! An abbreviation counts only if it fits nothing else, neither here nor in `sqlite3`.
+//! An abbreviation counts only if it fits nothing else, neither here nor in `sqlite3`, or if it
+//! has always had a meaning.
 
 use super::{COMMANDS, DotCommand};
 
@@ -32,16 +33,20 @@ const OF_PSQL: [(&str, &str); 12] = [
     ("h", "help"),
 ];
 
-/// Abbreviations that fit several commands, but are common in scripts for `sqlite3`, or for
-/// earlier versions of this shell.
-const CUSTOMARY: [(&str, &str); 6] = [
-    ("e", "explain"),
+/// Abbreviations that fit several commands, but are common in scripts for `sqlite3`.
+const CUSTOMARY: [(&str, &str); 5] = [
     ("h", "headers"),
     ("o", "output"),
     ("s", "schema"),
     ("t", "tables"),
     ("time", "timer"),
 ];
+
+/// Released commands, which keep their abbreviations when others are added. `transfer` and
+/// `reconfigure` do not: `.trace` and `.recover` of `sqlite3` must not change a cluster.
+const ESTABLISHED: &str = "add assign backup bail changes cluster columns connect databases \
+    describe dump explain headers help import indexes leader mode null once output pager param \
+    quit read remove restore schema show status tables timer use watch weight width";
 
 /// The commands of `sqlite3` that do not exist here, by reason.
 const REFUSED: [(&str, &str); 4] = [
@@ -61,7 +66,8 @@ const REFUSED: [(&str, &str); 4] = [
 /// Finds the command for a name behind a dot.
 pub(super) fn after_dot(name: &str) -> Result<&'static DotCommand, String> {
     let name = name.to_ascii_lowercase();
-    if let Some(command) = exact(&name).or_else(|| among(&CUSTOMARY, &name)) {
+    let short = || among(&CUSTOMARY, &name).or_else(|| among(&OF_PSQL, &name));
+    if let Some(command) = exact(&name).or_else(short).or_else(|| established(&name)) {
         return Ok(command);
     }
     if let Some((_, reason)) = refused().find(|(known, _)| *known == name) {
@@ -74,7 +80,7 @@ pub(super) fn after_dot(name: &str) -> Result<&'static DotCommand, String> {
     meant.sort_unstable();
     meant.dedup();
     match meant.as_slice() {
-        [] => among(&OF_PSQL, &name).ok_or_else(|| unknown('.', &name)),
+        [] => Err(unknown('.', &name)),
         [only] => after_dot(only),
         several => Err(format!(".{name} could be .{}", several.join(" or ."))),
     }
@@ -90,6 +96,13 @@ pub(super) fn after_backslash(name: &str) -> Result<&'static DotCommand, String>
 fn exact(name: &str) -> Option<&'static DotCommand> {
     let command = COMMANDS.iter().find(|command| command.name == name);
     command.or_else(|| among(&ALIASES, name))
+}
+
+fn established(beginning: &str) -> Option<&'static DotCommand> {
+    let mut fitting = ESTABLISHED
+        .split(' ')
+        .filter(|it| it.starts_with(beginning));
+    exact(fitting.next().filter(|_| fitting.next().is_none())?)
 }
 
 fn among(names: &[(&str, &str)], name: &str) -> Option<&'static DotCommand> {
@@ -123,8 +136,15 @@ mod tests {
         for (given, name) in [("DT", "tables"), ("sch", "schema"), ("nullv", "null")] {
             assert_eq!(after_dot(given).map(|command| command.name), Ok(name));
         }
-        assert_eq!(after_dot("e").map(|it| it.name), Ok("explain"));
         assert_eq!(after_backslash("d").map(|it| it.name), Ok("schema"));
+    }
+
+    #[test]
+    fn released_abbreviations_keep_their_meaning() {
+        let given = ["e", "ex", "d", "c", "l", "i", "sc", "sh", "st", "ti", "u"];
+        let names = given.map(|given| after_dot(given).unwrap().name).join(" ");
+        let meant = "explain explain schema use databases read schema show status timer use";
+        assert_eq!(names, meant);
     }
 
     #[test]
