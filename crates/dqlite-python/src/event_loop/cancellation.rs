@@ -115,8 +115,16 @@ pub(crate) fn on_timer(slf: PyConnection<'_, '_>) -> PyResult<()> {
         return Ok(());
     }
     let next = {
-        let state = connection.state();
-        let calls = calls(&state).map(|(sent, deadline)| next_check(sent, deadline, now));
+        let mut state = connection.state();
+        // Silence means nothing during a wait for a commit. The next request starts the timer.
+        let is_waiting = (state.link()).is_some_and(|it| !it.session().expects_reply_soon());
+        let calls = calls(&state).filter_map(|(sent, deadline)| {
+            if is_waiting {
+                deadline
+            } else {
+                Some(next_check(sent, deadline, now))
+            }
+        });
         calls.chain(state.drain_until).min()
     };
     next.map_or(Ok(()), |next| arm(slf, next))
