@@ -115,7 +115,9 @@ impl<'a> Statement<'a> {
         !self.returns_rows()
             || stars.all(|star| {
                 let before = star.checked_sub(1).and_then(at);
-                before == Some(b'(') && at(star.saturating_add(1)) == Some(b')')
+                let after = self.text.get(star.saturating_add(1)..).unwrap_or_default();
+                let is_product = matches!(after.trim_ascii_start(), [b'0'..=b'9' | b'?', ..]);
+                is_product || before == Some(b'(') && after.starts_with(b")")
             })
     }
 

@@ -436,6 +436,7 @@ fn star_makes_columns_variable() {
     for sql in [
         "SELECT id, count(*) FROM t",
         "SELECT count(*)",
+        "SELECT 2*3, a * ? FROM t",
         "INSERT INTO t SELECT * FROM u",
         "DELETE FROM t RETURNING id",
     ] {
@@ -444,7 +445,8 @@ fn star_makes_columns_variable() {
     for sql in [
         "SELECT * FROM t",
         "SELECT t.* FROM t",
-        "SELECT 2*3",
+        "SELECT 2*3, * FROM t",
+        "SELECT a * b FROM t",
         "SELECT *",
         "DELETE FROM t RETURNING *",
     ] {

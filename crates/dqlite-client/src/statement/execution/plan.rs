@@ -91,8 +91,7 @@ impl<'s> Plan<'s> {
             },
             rolls_back: statement.or_rollback,
             is_upsert: statement.kind == StatementKind::Insert && is_upsert(text),
-            is_cacheable: (statement.kind == StatementKind::Select || statement.kind.counts_rows())
-                && statement.has_fixed_columns(),
+            is_cacheable: statement.is_preparable(),
             consistency: Consistency::Leader,
         })
     }
