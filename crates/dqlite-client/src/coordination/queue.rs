@@ -62,6 +62,17 @@ macro_rules! levels {
     };
 }
 
+/// The id of the next due job with this priority.
+macro_rules! next_due {
+    ($($priority:expr),*) => {
+        concat!(
+            concat!("(SELECT id FROM ", pending!(), " AND priority = "),
+            $($priority,)*
+            concat!(" AND due_at <= ", now!(), " ORDER BY due_at, id)")
+        )
+    };
+}
+
 /// Changes the job of a claim, unless the claim has ended.
 macro_rules! update_held {
     ($($assignments:expr),*) => {
@@ -180,18 +191,12 @@ pub const CLAIM: &str = concat!(
      claim = ?2, warned = 0, schedule = NULL, grace_ms = ?3 / 2, ",
     concat!("started_at = ", now!(), ", due_at = ", now!(), " + ?3 / 2 "),
     "WHERE id = coalesce((SELECT id FROM _dqlite_jobs INDEXED BY _dqlite_jobs_running \
-     WHERE queue = ?1 AND claim = ?2 AND state = 'running'), (",
-    concat!(
-        levels!(),
-        "SELECT next FROM (SELECT (SELECT id FROM ",
-        pending!()
-    ),
-    concat!(
-        " AND priority = level AND due_at <= ",
-        now!(),
-        " ORDER BY due_at, id) AS next "
-    ),
-    "FROM levels) WHERE next IS NOT NULL)) AND (state = 'waiting' OR claim = ?2) \
+     WHERE queue = ?1 AND claim = ?2 AND state = 'running'), ",
+    // Mostly the highest priority has a due job, which saves the recursion.
+    next_due!("(SELECT max(priority) FROM ", pending!(), ")"),
+    concat!(", (", levels!(), "SELECT next FROM (SELECT "),
+    next_due!("level"),
+    " AS next FROM levels) WHERE next IS NOT NULL)) AND (state = 'waiting' OR claim = ?2) \
      RETURNING id, attempt, payload, EXISTS (SELECT 1 FROM _dqlite_jobs AS other \
      INDEXED BY _dqlite_jobs_due WHERE other.queue = ?1 AND other.ended_at IS NULL \
      AND other.priority = _dqlite_jobs.priority AND other.due_at <= _dqlite_jobs.started_at)"
