@@ -1,7 +1,7 @@
 //! Leases and job queues in both modes. They run on an upstream node, so their waits poll.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlite_client::blocking::{Connection, Pool};
 use dqlite_client::{Config, ErrorKind, JobState, PutOptions, QueueOptions, connect, pool};
@@ -111,4 +111,27 @@ fn jobs_follow_their_transactions() {
     assert!(queue.unschedule(db, "tick").unwrap());
     let error = queue.put(db, vec![0_u8; 2 << 20]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Convert);
+}
+
+#[test]
+fn all_jobs_of_a_worker_are_renewed_after_its_queue_is_dropped() {
+    let (_node, config) = node();
+    let mut connection = Connection::open(&config).unwrap();
+    let options = QueueOptions::default().with_ttl(TTL);
+    let mut queue = connection.queue("q").with_options(options);
+    let jobs = [1, 2, 3].map(|payload| {
+        queue.put(&mut connection, payload).unwrap();
+        queue.get(HOUR).unwrap().unwrap()
+    });
+    drop(queue);
+    let [first, second, third] = jobs;
+    second.complete(&mut connection).unwrap();
+    let renewed = "SELECT count(*) FROM _dqlite_jobs WHERE due_at > started_at + 2 * grace_ms";
+    let deadline = Instant::now() + Duration::from_mins(1);
+    while connection.query_scalar::<i64>(renewed, ()).unwrap() < 2 {
+        assert!(Instant::now() < deadline, "a claim is not renewed");
+        thread::sleep(TTL / 4);
+    }
+    first.complete(&mut connection).unwrap();
+    third.complete(&mut connection).unwrap();
 }

@@ -76,9 +76,13 @@ impl Companion {
         self.close_after(result)
     }
 
+    pub(super) fn close(&mut self) {
+        self.core = None;
+    }
+
     fn close_after<T>(&mut self, result: Result<T>) -> Result<T> {
         if result.as_ref().is_err_and(is_transient) {
-            self.core = None;
+            self.close();
         }
         result
     }

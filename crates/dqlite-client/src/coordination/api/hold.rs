@@ -1,5 +1,6 @@
-//! Renews a lease, or the claim of a job, in the background.
+//! Renews a lease, or the claims of a worker's jobs, in the background.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -10,37 +11,80 @@ use crate::coordination::{renewal_interval, renewal_timeout};
 use crate::error::Result;
 use crate::{clock, params};
 
-/// A row that names this holder. The renewals end when this value is dropped.
-#[derive(Debug)]
-pub(super) struct Hold {
-    /// Until when nobody takes the row over; `None` once somebody has.
-    until: Arc<Mutex<Option<Instant>>>,
-    _renewals: Background,
+/// Until when nobody takes a row over; `None` once somebody has.
+type Until = Mutex<Option<Instant>>;
+/// The next renewal of each row, the earliest first.
+type Schedule = Mutex<VecDeque<Renewal>>;
+
+/// One thread or task for all rows of one name and ttl. It ends with the last [`Hold`] and clone.
+#[derive(Clone, Debug)]
+pub(super) struct Renewer {
+    ttl: Duration,
+    schedule: Arc<Schedule>,
+    background: Arc<Background>,
 }
 
-impl Hold {
-    /// Starts to renew a row that was taken at `since` or later. `renew` takes `name` and `holder`.
-    pub(super) fn new(
+/// A row that names this holder. Its renewals end when this value is dropped.
+#[derive(Debug)]
+pub(super) struct Hold {
+    until: Arc<Until>,
+    _renewer: Renewer,
+}
+
+#[derive(Debug)]
+struct Renewal {
+    due: Instant,
+    holder: i64,
+    until: Weak<Until>,
+}
+
+impl Renewer {
+    /// The statement `renew` takes `name` and a holder.
+    pub(super) fn start(
         config: &Config,
         renew: &'static str,
-        (name, holder): (&str, i64),
-        (since, ttl): (Instant, Duration),
+        name: &str,
+        ttl: Duration,
     ) -> Result<Self> {
-        let until = Arc::new(Mutex::new(Some(since + ttl)));
-        let renewal = Renewal {
+        let schedule = Arc::default();
+        let renewals = Renewals {
             companion: Companion::new(&config.clone().with_timeout(renewal_timeout(ttl))),
             sql: renew,
             name: name.to_owned(),
-            holder,
             ttl,
-            until: Arc::downgrade(&until),
+            schedule: Arc::downgrade(&schedule),
         };
         Ok(Self {
-            until,
-            _renewals: Background::start("dqlite-renewal", renewal.run())?,
+            ttl,
+            schedule,
+            background: Background::start("dqlite-renewal", renewals.run())?.into(),
         })
     }
 
+    /// Returns true if it renews rows with this ttl. A task ends with its runtime.
+    pub(super) fn serves(&self, ttl: Duration) -> bool {
+        self.ttl == ttl && !self.background.has_ended()
+    }
+
+    /// Starts to renew a row that was taken at `since` or later. That needs no wake-up, because no
+    /// pause is longer than the interval.
+    pub(super) fn hold(&self, holder: i64, since: Instant) -> Hold {
+        let until = Arc::new(Mutex::new(Some(since + self.ttl)));
+        let mut schedule = lock(&self.schedule);
+        schedule.retain(Renewal::is_wanted);
+        schedule.push_back(Renewal {
+            due: clock::after(renewal_interval(self.ttl)),
+            holder,
+            until: Arc::downgrade(&until),
+        });
+        Hold {
+            until,
+            _renewer: self.clone(),
+        }
+    }
+}
+
+impl Hold {
     /// Returns true if the last renewal is more recent than the ttl.
     pub(super) fn is_held(&self) -> bool {
         lock(&self.until).is_some_and(|until| clock::now() < until)
@@ -52,41 +96,73 @@ impl Hold {
     }
 }
 
-struct Renewal {
+impl Renewal {
+    fn is_wanted(&self) -> bool {
+        self.until.strong_count() > 0
+    }
+}
+
+struct Renewals {
     companion: Companion,
     sql: &'static str,
     name: String,
-    holder: i64,
     ttl: Duration,
-    until: Weak<Mutex<Option<Instant>>>,
+    schedule: Weak<Schedule>,
 }
 
-impl Renewal {
+impl Renewals {
     async fn run(mut self) {
-        Background::pause(renewal_interval(self.ttl)).await;
-        while self.until.strong_count() > 0 {
-            let sent = clock::now();
-            let params = params![self.name, self.holder];
-            let is_renewed = match self.companion.run(self.sql, params).await {
-                Ok(result) => result.done.rows_affected > 0,
-                Err(error) => {
-                    tracing::debug!(target: "dqlite", name = self.name, %error, "renewal failed");
-                    if is_transient(&error) {
-                        pause().await;
-                    } else {
-                        Background::pause(renewal_interval(self.ttl)).await;
-                    }
-                    continue;
+        while let Some(next) = self.take_due() {
+            match next {
+                Ok(renewal) => self.renew(renewal).await,
+                Err(time) => Background::pause(time).await,
+            }
+        }
+    }
+
+    /// Returns a renewal that is due, or the time to wait; `None` after the end of the renewer.
+    fn take_due(&mut self) -> Option<Result<Renewal, Duration>> {
+        let (schedule, now) = (self.schedule.upgrade()?, clock::now());
+        let mut schedule = lock(&schedule);
+        schedule.retain(Renewal::is_wanted);
+        Some(match schedule.front() {
+            Some(first) if first.due > now => Err(first.due - now),
+            Some(_) => Ok(schedule.pop_front()?),
+            None => {
+                self.companion.close();
+                Err(renewal_interval(self.ttl))
+            }
+        })
+    }
+
+    /// Renews a row, and schedules the next renewal unless it has another holder.
+    async fn renew(&mut self, mut renewal: Renewal) {
+        let (sent, params) = (clock::now(), params![self.name, renewal.holder]);
+        let mut delay = renewal_interval(self.ttl);
+        match self.companion.run(self.sql, params).await {
+            Ok(result) => {
+                let is_renewed = result.done.rows_affected > 0;
+                if let Some(shared) = renewal.until.upgrade() {
+                    let mut until = lock(&shared);
+                    *until = until.and(is_renewed.then_some(sent + self.ttl));
                 }
-            };
-            if let Some(shared) = self.until.upgrade() {
-                let mut until = lock(&shared);
-                *until = until.and(is_renewed.then_some(sent + self.ttl));
+                if !is_renewed {
+                    return;
+                }
             }
-            if !is_renewed {
-                return;
+            Err(error) => {
+                tracing::debug!(target: "dqlite", name = self.name, %error, "renewal failed");
+                if is_transient(&error) {
+                    pause().await;
+                    delay = Duration::ZERO;
+                }
             }
-            Background::pause(renewal_interval(self.ttl)).await;
+        }
+        renewal.due = clock::after(delay);
+        if let Some(schedule) = self.schedule.upgrade() {
+            let mut schedule = lock(&schedule);
+            let position = schedule.partition_point(|other| other.due <= renewal.due);
+            schedule.insert(position, renewal);
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
-use std::time::Instant;
 
 use dqlite_proto::{Outcome, Retry, ValueRef};
 
@@ -38,16 +37,9 @@ pub struct JobTransaction<'c> {
 }
 
 impl Job {
-    pub(super) fn new(attempt: Attempt, row: Row, since: Instant) -> Result<Self> {
-        let held = (attempt.queue.as_str(), attempt.claim);
-        let hold = Hold::new(
-            &attempt.config,
-            sql::RENEW,
-            held,
-            (since, attempt.options.ttl),
-        )?;
+    pub(super) const fn new(attempt: Attempt, row: Row, hold: Hold) -> Self {
         let hold = Some(hold);
-        Ok(Self { attempt, row, hold })
+        Self { attempt, row, hold }
     }
 
     /// The id of the job, which is the same in each attempt.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::companion::{Companion, is_transient, pause};
-use super::hold::{Hold, new_holder};
+use super::hold::{Hold, Renewer, new_holder};
 use super::mode::{calls, clean_up, complete, example, output};
 use super::{Connection, Pool, Transaction, guarded};
 use crate::config::Config;
@@ -151,10 +151,10 @@ impl Holder {
         let (Some(token), Some(since)) = (token, self.taken_at) else {
             return Ok(None);
         };
-        let row = (self.name.as_str(), self.id);
+        let renewer = Renewer::start(&self.config, sql::RENEW, &self.name, self.ttl)?;
         Ok(Some(Lease {
             token,
-            hold: Hold::new(&self.config, sql::RENEW, row, (since, self.ttl))?,
+            hold: renewer.hold(self.id, since),
             holder: self,
         }))
     }

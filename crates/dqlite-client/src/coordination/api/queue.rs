@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use dqlite_proto::FailureKind;
 
 use super::companion::{Companion, is_transient, pause};
-use super::hold::new_holder;
+use super::hold::{Renewer, new_holder};
 use super::job::{Attempt, Job, sized};
 use super::mode::{calls, complete, example, output};
 use super::{Connection, GenericClient, Pool, awaitable};
@@ -54,6 +54,8 @@ pub struct Queue {
     claim: i64,
     /// True if a claim is worth trying without a look. A look never waits for the write lock.
     expects_job: bool,
+    /// It starts with the first job.
+    renewer: Option<Renewer>,
 }
 
 impl Connection {
@@ -186,6 +188,7 @@ impl Queue {
             companion: Companion::new(config),
             claim: new_holder(),
             expects_job: false,
+            renewer: None,
         }
     }
 
@@ -279,7 +282,17 @@ impl Queue {
             number: row.get(1)?,
         };
         self.expects_job = row.get(3)?;
-        Job::new(attempt, row, since).map(Some)
+        let hold = self.renewer()?.hold(attempt.claim, since);
+        Ok(Some(Job::new(attempt, row, hold)))
+    }
+
+    fn renewer(&mut self) -> Result<&Renewer> {
+        let ttl = self.options.ttl;
+        let renewer = match self.renewer.take().filter(|renewer| renewer.serves(ttl)) {
+            Some(renewer) => renewer,
+            None => Renewer::start(&self.companion.config, sql::RENEW, &self.name, ttl)?,
+        };
+        Ok(self.renewer.insert(renewer))
     }
 
     /// Handles expired claims. Returns the time to wait for a commit; `None` if a job is due.
