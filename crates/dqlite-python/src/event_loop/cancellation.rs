@@ -117,7 +117,8 @@ pub(crate) fn on_timer(slf: PyConnection<'_, '_>) -> PyResult<()> {
     let next = {
         let mut state = connection.state();
         // Silence means nothing during a wait for a commit. The next request starts the timer.
-        let is_waiting = (state.link()).is_some_and(|it| !it.session().expects_reply_soon());
+        let session = state.link().map(|link| link.session());
+        let is_waiting = session.is_some_and(|it| it.pending() > 0 && !it.expects_reply_soon());
         let calls = calls(&state).filter_map(|(sent, deadline)| {
             if is_waiting {
                 deadline
