@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use dqlite::blocking::Connection;
 use dqlite::control::{FromNode, State};
 use dqlite::{Changes, Event, Node, NodeError};
+use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, ports};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use serde_json::Value;
@@ -247,23 +248,30 @@ fn on_event_receives_every_event() {
 fn node_unblocks_inherited_signals() {
     let directory = tempfile::tempdir().unwrap();
     let node = node(&directory);
-    let status = std::thread::scope(|scope| {
-        let started = scope.spawn(|| {
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
             // This changes the mask of this thread only. The supervisor thread inherits it.
             sigprocmask(SigmaskHow::SIG_BLOCK, Some(&SigSet::all()), None).unwrap();
             node.start().unwrap();
-            std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap()
         });
-        started.join().unwrap()
     });
-    let mask = |name: &str| {
+    let mask = |status: &str, name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name));
         u64::from_str_radix(line.unwrap().trim(), 16).unwrap()
     };
-    assert_eq!(mask("SigBlk:"), 0, "{status}");
+    // The C library blocks all signals for a moment whenever it starts a thread.
+    let path = format!("/proc/{}/status", node.pid().unwrap());
+    let status = await_that("an empty signal mask", || {
+        let status = std::fs::read_to_string(&path).unwrap();
+        match mask(&status, "SigBlk:") {
+            0 => Ok(status),
+            _ => Err(status),
+        }
+    })
+    .unwrap();
     let terminate = 1 << (Signal::SIGTERM as u64 - 1);
-    assert_eq!(mask("SigIgn:") & terminate, 0, "{status}");
-    assert_ne!(mask("SigCgt:") & terminate, 0, "{status}");
+    assert_eq!(mask(&status, "SigIgn:") & terminate, 0, "{status}");
+    assert_ne!(mask(&status, "SigCgt:") & terminate, 0, "{status}");
     node.stop().unwrap();
 }
 
