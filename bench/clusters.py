@@ -22,6 +22,7 @@ from dqlite.testing import free_addresses
 DATABASE = "bench"
 HIQLITE = "hiqlite, default"
 HIQLITE_IMMEDIATE = "hiqlite, `LogSync::Immediate`"
+FLOOR = "floor"
 START_TIMEOUT_S = 60.0
 POLL_EVERY_S = 0.02
 
@@ -148,6 +149,11 @@ def hiqlite_nodes(
             cluster.execute(tables)
             started[name] = cluster
     return started
+
+
+def echo_server(stack: ExitStack, bench: Bench) -> str:
+    """The address of a server that answers requests without SQL and replication."""
+    return json.loads(read(child(stack, [bench.workload, "echo"]), START_TIMEOUT_S))
 
 
 def relay(stack: ExitStack, bench: Bench, address: str, to: str) -> None:

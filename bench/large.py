@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import math
+import mmap
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 
 import scale
-from clusters import DATABASE, Nodes, directory, our_nodes
+from clusters import DATABASE, FLOOR, Nodes, directory, our_nodes
 from measure import OURS, Bench, Figures, Sides, duration, latency
 from writes import ROWS
 
@@ -22,6 +26,8 @@ LARGE_COMMIT = (
 )
 AFTERMATH_S = 0.5
 """Followers still apply a large commit after its acknowledgement."""
+SNAPSHOT_S = 2.0
+"""Then the nodes write snapshots, which must not slow the next side."""
 LONGEST = "longest small write"
 
 
@@ -32,6 +38,7 @@ def commit(bench: Bench) -> None:
         for name, cluster in our_nodes(stack, bench, ROWS).items():
             cluster.execute(ROWS, "large")
             sides[name, LONGEST] = partial(write_beside_commit, cluster)
+        sides[FLOOR, LONGEST] = partial(write_three_logs, directory(stack))
         taken = bench.in_turns(sides)
     rows = [[name, duration(one["commit_ms"]), latency(one)] for (name, _), one in taken.items()]
     bench.table("commit", ["64 MiB", "large transaction", LONGEST], rows)
@@ -54,7 +61,26 @@ def write_beside_commit(cluster: Nodes) -> Figures:
         running, longest = thread.submit(large_transaction), 0.0
         while not running.done():
             longest = max(longest, scale.timed(insert))
+    time.sleep(SNAPSHOT_S)
     return {"median_ms": longest * 1000, "commit_ms": running.result() * 1000}
+
+
+def write_three_logs(folder: Path) -> Figures:
+    """The time until two of three new files have 64 MiB on disk."""
+
+    def write(name: str) -> float:
+        file = os.open(folder / name, os.O_WRONLY | os.O_CREAT | os.O_DIRECT | os.O_DSYNC)
+        written = os.write(file, entry)
+        os.close(file)
+        assert written == len(entry)
+        return time.perf_counter()
+
+    # `O_DIRECT` needs aligned memory.
+    with mmap.mmap(-1, 64 << 20) as entry, ThreadPoolExecutor(3) as threads:
+        entry.write(os.urandom(len(entry)))
+        begin = time.perf_counter()
+        ends = sorted(threads.map(write, (f"{begin}-{node}" for node in range(3))))
+    return {"median_ms": (ends[1] - begin) * 1000, "commit_ms": math.nan}
 
 
 def start(bench: Bench) -> None:

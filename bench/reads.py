@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 
 from clients import MANY
-from clusters import DATABASE, HIQLITE, directory, hiqlite_nodes, our_nodes
+from clusters import DATABASE, FLOOR, HIQLITE, directory, echo_server, hiqlite_nodes, our_nodes
 from measure import OURS, Bench, Figures, Sides, digits, duration, latency, rate_and_latency
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100000)"
@@ -49,6 +49,8 @@ def reads(bench: Bench) -> None:
         for peer in hiqlite_nodes(stack, brief, TABLES, [HIQLITE]).values():
             for column, (work, clients) in READS.items():
                 sides[IN_PROCESS, column] = partial(peer.run, work, clients)
+        echo = echo_server(stack, bench)
+        sides[f"{FLOOR}, {TCP}", MANY_CLIENTS] = partial(brief.rust, "echo", echo, 64)
         file = directory(stack) / "sqlite.db"
         with closing(sqlite3.connect(file)) as connection:
             connection.executescript(";".join(TABLES))

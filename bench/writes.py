@@ -8,9 +8,11 @@ from functools import partial
 import chart
 from clusters import (
     DATABASE,
+    FLOOR,
     HIQLITE,
     HIQLITE_IMMEDIATE,
     directory,
+    echo_server,
     hiqlite_nodes,
     our_nodes,
     upstream_nodes,
@@ -25,7 +27,6 @@ ORDERS = [
 ]
 WRITERS = {"1 writer": 1, "8 writers": 8, "64 writers": 64}
 SPREAD = "8 writers, 8 databases"
-FLOOR = "floor"
 INTERACTIVE = "BEGIN to COMMIT"
 BATCHED = "one batch"
 
@@ -69,6 +70,8 @@ def transactions(bench: Bench) -> None:
             sides[name, INTERACTIVE] = partial(bench.rust, "transaction", cluster.url(), 64)
         for name, server in postgres_nodes(stack, bench, ORDERS).items():
             sides[name, INTERACTIVE] = partial(server.orders, 64)
+        echo = echo_server(stack, bench)
+        sides[FLOOR, INTERACTIVE] = partial(bench.rust, "echo-transaction", echo, 64)
         sides[OURS, BATCHED] = partial(bench.rust, "batch", ours[OURS].url(), 64)
         for name, peer in hiqlite_nodes(stack, bench, ORDERS).items():
             sides[name, BATCHED] = partial(peer.run, "transaction", 64)
@@ -78,9 +81,10 @@ def transactions(bench: Bench) -> None:
         for side, one in taken.items()
     ]
     bench.table("transactions", ["64 clients", "sent as", "transactions/s", "median", "p99"], rows)
+    drawn = [side for side in taken if bench.is_published(side[0]) and side[0] != FLOOR]
     bench.chart = chart.bars(
         "Transactions of two inserts per second: 64 clients, three nodes",
-        {side: one["per_second"] for side, one in taken.items() if bench.is_published(side[0])},
+        {side: taken[side]["per_second"] for side in drawn},
     )
     rate = digits(taken[OURS, INTERACTIVE]["per_second"], " per second")
     bench.headlines["`BEGIN` … `COMMIT` transactions from 64 clients"] = rate

@@ -3,6 +3,7 @@
 //! ```text
 //! workload run insert dqlite://127.0.0.1:9001/app --clients 64 --seconds 2
 //! workload stock
+//! workload echo
 //! workload relay 127.0.0.1:9001 127.0.0.1:9101 --milliseconds 1
 //! ```
 //!
@@ -11,6 +12,7 @@
 
 #![expect(clippy::print_stdout, reason = "a program that reports to its caller")]
 
+mod echo;
 mod floor;
 mod relay;
 mod work;
@@ -37,6 +39,8 @@ enum Command {
     Run(Run),
     /// Runs three upstream nodes and prints their addresses.
     Stock,
+    /// Answers the requests of `echo` and `echo-transaction`, and prints its address.
+    Echo,
     /// Forwards TCP connections, and delays their data.
     Relay {
         /// The address to listen on.
@@ -53,7 +57,8 @@ enum Command {
 struct Run {
     /// What each client does again and again.
     work: Work,
-    /// A URL of dqlite; for `sqlite-rows` a database file, and for `floor` a directory.
+    /// A URL of dqlite; for `sqlite-rows` a database file, for `floor` a directory, and for the
+    /// echoes an address.
     target: String,
     /// The number of clients; each has its own connection and thread.
     #[arg(long, default_value_t = 1)]
@@ -70,6 +75,7 @@ fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Run(run) => run.measure().map(|figures| println!("{figures}")),
         Command::Stock => host_upstream_nodes(),
+        Command::Echo => host_echo(),
         Command::Relay {
             from,
             to,
@@ -148,6 +154,13 @@ fn host_upstream_nodes() -> Result<()> {
     let cluster = StockCluster::start(3, &StockOptions::default())?;
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| &node.address).collect();
     announce_and_wait(&json!(addresses))
+}
+
+fn host_echo() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    thread::spawn(move || echo::serve(&listener));
+    announce_and_wait(&json!(address.to_string()))
 }
 
 fn host_relay(from: SocketAddr, to: SocketAddr, delay: Duration) -> Result<()> {

@@ -10,6 +10,10 @@ use dqlite::{Batch, Config, Row, params};
 use dqlite_proto::{Code, ValueRef};
 
 use crate::Result;
+use crate::echo::{
+    self,
+    Request::{Begin, Commit, Statement},
+};
 use crate::floor::Leader;
 
 /// The table `point` has a row for each number up to this one.
@@ -43,6 +47,10 @@ pub(crate) enum Work {
     SqliteRows,
     /// Sends a page to two peers, and syncs it on all three.
     Floor,
+    /// The round trip of `point`, without SQL.
+    Echo,
+    /// The round trips and the lock of `transaction`, without SQL and replication.
+    EchoTransaction,
 }
 
 impl Work {
@@ -56,7 +64,13 @@ impl Work {
             let mut connection = Connection::open(&config)?;
             Ok(Box::new(move |key| once(&mut connection, key)))
         };
+        let bare = |requests| -> Result<Operation> {
+            let mut once = echo::connect(target, requests)?;
+            Ok(Box::new(move |_| Ok(once()?)))
+        };
         match self {
+            Self::Echo => bare(&[Statement]),
+            Self::EchoTransaction => bare(&[Begin, Statement, Statement, Commit]),
             Self::Insert => remote(insert),
             Self::Transaction => remote(transaction),
             Self::Batch => remote(batch),
