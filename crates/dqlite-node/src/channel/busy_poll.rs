@@ -1,7 +1,8 @@
 //! Decides when a connection polls for its next request instead of sleeping.
 //!
 //! A sleeping thread takes as long to wake up as a point query takes to run. So while a single
-//! client is active and its requests follow quickly, its thread stays awake between them.
+//! client is active and its requests follow quickly, its thread stays awake between them. So does
+//! the thread that holds the write lock, because all other writers wait for it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -24,6 +25,7 @@ pub(crate) struct LastActive(AtomicU64);
 pub(super) struct BusyPoll {
     number: u64,
     was_quick: bool,
+    was_quick_as_writer: bool,
     paused_until: Option<Instant>,
 }
 
@@ -32,14 +34,20 @@ impl BusyPoll {
         Self {
             number,
             was_quick: false,
+            was_quick_as_writer: false,
             paused_until: None,
         }
     }
 
-    /// Returns true if the next request probably arrives soon, and no other client needs the CPU.
-    pub(super) fn should_poll(&self, last: &LastActive, now: Instant) -> bool {
+    /// Returns true if the next request probably arrives soon, and matters more than other work.
+    pub(super) fn should_poll(&self, last: &LastActive, is_writer: bool, now: Instant) -> bool {
         let is_alone = last.0.swap(self.number, Ordering::Relaxed) == self.number;
-        is_alone && self.was_quick && self.paused_until.is_none_or(|until| now >= until)
+        let is_useful = if is_writer {
+            self.was_quick_as_writer
+        } else {
+            is_alone && self.was_quick
+        };
+        is_useful && self.paused_until.is_none_or(|until| now >= until)
     }
 
     /// Lets other threads run. Returns false when the polling that began at `begun` must end.
@@ -53,7 +61,11 @@ impl BusyPoll {
         now - begun < WINDOW
     }
 
-    pub(super) fn record_wait(&mut self, took: Duration) {
-        self.was_quick = took <= WINDOW;
+    pub(super) fn record_wait(&mut self, is_writer: bool, took: Duration) {
+        if is_writer {
+            self.was_quick_as_writer = took <= WINDOW;
+        } else {
+            self.was_quick = took <= WINDOW;
+        }
     }
 }

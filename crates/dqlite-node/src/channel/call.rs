@@ -59,7 +59,7 @@ impl State {
         // The requests before the RETURN stay in the buffer.
         let room = self.settings.max_request_bytes + MAX_READ_AHEAD_BYTES as u64;
         let has_room = self.input.unread().len() as u64 <= room;
-        match self.read_soon(usize::MAX, wait, Instant::now(), true) {
+        match self.read_soon(usize::MAX, wait, Instant::now(), false) {
             Ok(1..) if has_room => {}
             Ok(0) if self.settings.is_draining() => return Err(NoResult::Stopping),
             read if would_block(&read) => {}

@@ -92,6 +92,14 @@ pub(crate) enum ClientState {
     NoDatabase,
     Database,
     Transaction,
+    /// A transaction that holds the write lock.
+    Writer,
+}
+
+impl ClientState {
+    const fn has_transaction(self) -> bool {
+        matches!(self, Self::Transaction | Self::Writer)
+    }
 }
 
 /// Why a statement must end.
@@ -281,7 +289,11 @@ impl State {
             usize::MAX
         };
         let wait = limit.map_or(Wait::Forever, |(timeout, ..)| Wait::Until(begun + timeout));
-        let read = self.read_soon(most, wait, begun, is_between);
+        let read = if is_between {
+            self.read_soon(most, wait, begun, client == ClientState::Writer)
+        } else {
+            self.read(most, wait)
+        };
         match (would_block(&read), read, limit) {
             (_, Ok(1..), _) => Ok(()),
             (_, Ok(0), _) if self.settings.is_draining() => Err(self.stop(client)),
@@ -296,16 +308,19 @@ impl State {
         }
     }
 
-    /// Reads once. If `may_poll`, it first polls for a client that has been quick.
+    /// Reads once. It first polls for a client that has been quick.
     fn read_soon(
         &mut self,
         most: usize,
         wait: Wait,
         now: Instant,
-        may_poll: bool,
+        is_writer: bool,
     ) -> io::Result<usize> {
         let mut read = Err(io::ErrorKind::WouldBlock.into());
-        if may_poll && self.busy_poll.should_poll(&self.settings.last_active, now) {
+        if self
+            .busy_poll
+            .should_poll(&self.settings.last_active, is_writer, now)
+        {
             while would_block(&read) && self.busy_poll.pause(now) {
                 read = self.read(most, Wait::No);
             }
@@ -313,7 +328,7 @@ impl State {
         if would_block(&read) {
             read = self.read(most, wait);
         }
-        self.busy_poll.record_wait(now.elapsed());
+        self.busy_poll.record_wait(is_writer, now.elapsed());
         read
     }
 
@@ -341,7 +356,7 @@ impl State {
                 ["no request", "idle_timeout"],
             ),
             (
-                idle_in_transaction.filter(|_| is_between && client == ClientState::Transaction),
+                idle_in_transaction.filter(|_| is_between && client.has_transaction()),
                 RefusalReason::IdleInTransaction,
                 ["idle in a transaction", "idle_in_transaction_timeout"],
             ),
@@ -431,7 +446,7 @@ impl State {
     /// Ends the connection because the node stops. Clients without a database only ask for the
     /// leader, and are not told.
     fn stop(&mut self, client: ClientState) -> Closed {
-        if matches!(client, ClientState::Database | ClientState::Transaction) {
+        if client == ClientState::Database || client.has_transaction() {
             return self.close_for("the node was stopped; connect again to find the new leader");
         }
         self.flush().err().unwrap_or(Closed)

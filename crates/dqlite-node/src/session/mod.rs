@@ -150,10 +150,12 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) fn client_state(&self) -> ClientState {
-        if self.executor.in_transaction() {
-            ClientState::Transaction
-        } else {
+        if !self.executor.in_transaction() {
             ClientState::Database
+        } else if self.executor.connection.is_writing() {
+            ClientState::Writer
+        } else {
+            ClientState::Transaction
         }
     }
 
