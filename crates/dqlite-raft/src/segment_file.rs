@@ -38,13 +38,23 @@ pub(crate) fn prepare(path: &Path, bytes: usize, write_out: WriteOut) {
         at.elapsed() >= MIN_INTERVAL && before.saturating_sub(then) <= size + size / 4
     };
     let is_wanted = || appended() - before < size / 2;
-    if previous.is_some_and(is_slow)
-        && let Err(reason) = fill(path, bytes, write_out, is_wanted)
+    if let Some((_, then)) = previous.filter(|it| is_slow(*it))
+        && let Err(reason) = fill(
+            path,
+            expected_use(before - then, bytes),
+            write_out,
+            is_wanted,
+        )
     {
         // The file still reads as zeros.
         tracing::debug!("fill {} with zeros: {reason}", path.display());
     }
     *PREVIOUS.lock() = Some((Instant::now(), appended()));
+}
+
+/// Each snapshot ends a segment, so small entries never reach its second half.
+fn expected_use(last_use: u64, bytes: usize) -> usize {
+    usize::try_from(last_use).map_or(bytes, |it| it.next_multiple_of(PIECE_BYTES).min(bytes))
 }
 
 /// Waits for the disk after each piece, so that a commit finds at most one in front of it. That
