@@ -30,8 +30,9 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The functions of libdqlite that the crate `dqlite-raft` replaces. It says why.
-const REPLACED: [&str; 8] = [
+const REPLACED: [&str; 9] = [
     "byteCrc32",
+    "dqlite_crash_trace",
     "UvOsIoSetup",
     "UvOsIoSubmit",
     "UvOsIoGetevents",

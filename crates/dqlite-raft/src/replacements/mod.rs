@@ -8,12 +8,13 @@
 //! | `UvFsAllocateFile` | leaves each write a change of metadata | `append` calls it midway |
 //! | `UvFsMakeCompressedFile` | fills the cache, so commits wait | `snapshot_put` calls it midway |
 //! | `UvFsReadCompressedFile` | doubles the memory at a start | `load` calls it midway |
+//! | `dqlite_crash_trace` | makes 30 system calls for each entry | all of raft calls it |
 //!
 //! These entries cannot be replaced as a whole: only they can write, read and remove segments.
 
 mod aio;
 
-use std::ffi::{CStr, OsStr, c_char, c_int, c_uint};
+use std::ffi::{CStr, OsStr, c_char, c_int, c_uint, c_void};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -58,6 +59,11 @@ unsafe extern "C" fn __wrap_byteCrc32(bytes: *const u8, len: usize, initial: u32
     // SAFETY: raft passes so many bytes.
     checksum(unsafe { memory::items(bytes, len) }, initial)
 }
+
+/// The original records each step of raft, and prints the last ones if an assertion fails. The
+/// assertion itself is still printed, with its file and line.
+#[unsafe(no_mangle)]
+const extern "C" fn __wrap_dqlite_crash_trace(_: *const c_void, _: usize, _: *const c_void) {}
 
 /// Creates a segment, on a worker thread of libuv.
 #[unsafe(no_mangle)]

@@ -135,3 +135,37 @@ fn we_read_the_original_snapshot_and_notice_damage() {
     std::fs::write(&file, damaged).unwrap();
     assert!(read().is_err());
 }
+
+#[test]
+fn only_the_original_records_a_step_for_the_crash_trace() {
+    #[repr(C)]
+    struct Step {
+        file: *const c_char,
+        line: c_uint,
+        function: *const c_char,
+        format: *const c_char,
+    }
+    unsafe extern "C" {
+        fn __real_dqlite_crash_trace(step: *const c_void, count: usize, arguments: *const c_void);
+        fn dqlite_print_crash_trace(descriptor: c_int);
+    }
+    let [original, ours] = [c"by the original", c"by ours"].map(|text| {
+        let step = Step {
+            file: c"file".as_ptr(),
+            line: 1,
+            function: c"function".as_ptr(),
+            format: text.as_ptr(),
+        };
+        std::ptr::from_mut(Box::leak(Box::new(step))).cast::<c_void>()
+    });
+    let output = tempfile::NamedTempFile::new().unwrap();
+    __wrap_dqlite_crash_trace(ours, 0, ours);
+    // SAFETY: a step without arguments that is never freed, and an open file. Nothing has `ours`.
+    unsafe {
+        __real_dqlite_crash_trace(original, 0, original);
+        dqlite_print_crash_trace(output.as_raw_fd());
+        drop(Box::from_raw(ours.cast::<Step>()));
+    }
+    let trace = std::fs::read_to_string(output).unwrap();
+    assert!(trace.contains("by the original") && !trace.contains("by ours"));
+}
