@@ -6,8 +6,6 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dqlite_raft::release_free_memory;
-
 /// The share of the machine's or container's memory that the process never exceeds, in percent.
 const MAX_PERCENT: u64 = 95;
 
@@ -75,6 +73,12 @@ impl MemoryBudget {
 /// The memory above a node's limit that a commit may use.
 const fn reserve(limit: u64) -> u64 {
     limit / 4
+}
+
+/// Returns free memory to the system. This can take a while.
+pub(crate) fn release_free_memory() {
+    dqlite_store::release_free_pages();
+    dqlite_raft::release_free_memory();
 }
 
 /// The resident memory of the process in bytes.

@@ -7,12 +7,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dqlite_raft::release_free_memory;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::config::NodeConfig;
-use crate::memory_budget::{MemoryBudget, resident_bytes};
+use crate::memory_budget::{MemoryBudget, release_free_memory, resident_bytes};
 use crate::node_state::NodeState;
 
 /// The share of the machine's or container's memory that a node uses by default, in percent. The

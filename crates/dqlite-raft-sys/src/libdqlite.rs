@@ -309,7 +309,20 @@ pub struct raft {
     pub private: [u64; 128],
 }
 
+#[repr(C)]
+pub struct raft_heap {
+    pub data: *mut c_void,
+    pub malloc: unsafe extern "C" fn(*mut c_void, usize) -> *mut c_void,
+    pub free: *const c_void,
+    pub calloc: *const c_void,
+    pub realloc: *const c_void,
+    pub aligned_alloc: unsafe extern "C" fn(*mut c_void, usize, usize) -> *mut c_void,
+    pub aligned_free: *const c_void,
+}
+
 unsafe extern "C" {
+    pub fn raft_heap_get() -> *const raft_heap;
+    pub fn raft_heap_set(heap: *mut raft_heap);
     pub fn raft_malloc(size: usize) -> *mut c_void;
     pub fn raft_calloc(count: usize, size: usize) -> *mut c_void;
     pub fn raft_free(block: *mut c_void);

@@ -31,6 +31,8 @@ mod driver;
 mod error;
 mod followers;
 mod handle;
+#[expect(unsafe_code, reason = "the C library's heap")]
+mod heap;
 mod interface;
 #[expect(unsafe_code, reason = "memory that raft owns or frees")]
 mod memory;
@@ -42,6 +44,7 @@ mod replaced_log;
 mod replacements;
 mod segment_file;
 pub mod snapshot_file;
+mod snapshot_load;
 mod stamp;
 mod status;
 

@@ -340,7 +340,7 @@ impl Database {
         let pages = batch
             .changes
             .pages()
-            .map(|(number, page)| (number, &**page));
+            .map(|(number, page)| (number, &***page));
         if !pages.eq(frames.pages()) {
             return None;
         }

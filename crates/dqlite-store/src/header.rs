@@ -48,13 +48,17 @@ pub(crate) fn blank() -> Page {
         rusqlite::version_number().cast_unsigned(),
     );
     stamp(&mut page, FORMAT_WAL, 1);
-    Arc::new(page)
+    new_page(&page)
 }
 
 /// A blank first page that claims this size. With 0, it deletes the database.
 pub(crate) fn blank_of(page_count: u32) -> Page {
     let mut page = blank();
-    set_field(Arc::<Bytes>::make_mut(&mut page), PAGE_COUNT, page_count);
+    set_field(
+        Arc::make_mut(&mut page).as_mut_slice(),
+        PAGE_COUNT,
+        page_count,
+    );
     page
 }
 
@@ -77,7 +81,7 @@ pub(crate) fn check_file(first: &Bytes, pages: u32) -> Result<(), &'static str> 
 /// The first page of a file that replaces a database. Its schema version is new to all connections.
 pub(crate) fn replacing(first: &Bytes, page_count: u32, before: &Bytes) -> Page {
     let mut page = stored(first, before);
-    let bytes = Arc::<Bytes>::make_mut(&mut page);
+    let bytes = Arc::make_mut(&mut page).as_mut_slice();
     let version = field(first, SCHEMA_VERSION).max(field(before, SCHEMA_VERSION));
     set_field(bytes, SCHEMA_VERSION, version.wrapping_add(1));
     set_field(bytes, PAGE_COUNT, page_count);
@@ -127,7 +131,7 @@ pub(crate) fn show(stored: &Bytes, change_counter: u32, offset: usize, copy: &mu
 pub(crate) fn stored(written: &Bytes, before: &Bytes) -> Page {
     let mut page = new_page(written);
     stamp(
-        Arc::<Bytes>::make_mut(&mut page),
+        Arc::make_mut(&mut page).as_mut_slice(),
         FORMAT_WAL,
         change_counter(before),
     );

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-/// The size of a page. Upstream supports no other.
-pub const PAGE_BYTES: usize = 4096;
+pub use crate::page_pool::PAGE_BYTES;
+use crate::page_pool::PageBuffer;
 
 /// Pages in a leaf, and leaves in a branch. A change copies one of each, and the root.
 const FAN_OUT: usize = 64;
 
-pub(crate) type Page = Arc<[u8; PAGE_BYTES]>;
+pub(crate) type Page = Arc<PageBuffer>;
 type Leaf = Arc<Vec<Page>>;
 type Branch = Arc<Vec<Leaf>>;
 
@@ -29,7 +29,7 @@ impl State {
     /// The pages in order. Together they are a SQLite file in WAL mode.
     pub fn pages(&self) -> impl Iterator<Item = &[u8; PAGE_BYTES]> {
         self.leaves()
-            .flat_map(|leaf| leaf.iter().map(|page| &**page))
+            .flat_map(|leaf| leaf.iter().map(|page| &***page))
     }
 
     /// The number of pages.
@@ -39,7 +39,7 @@ impl State {
 
     /// The page with this number, from 1.
     pub fn page_bytes(&self, number: u32) -> Option<&[u8; PAGE_BYTES]> {
-        self.page(number).map(|page| &**page)
+        self.page(number).map(|page| &***page)
     }
 
     /// The pages that this state does not share with `other`, with their numbers.
@@ -134,10 +134,8 @@ impl fmt::Debug for State {
     }
 }
 
-/// Copies a page to the heap, without a detour over the stack.
 pub(crate) fn new_page(bytes: &[u8; PAGE_BYTES]) -> Page {
-    let page = Arc::<[u8]>::from(bytes.as_slice());
-    page.try_into().expect("the length is that of a page")
+    Arc::new(PageBuffer::copy_of(bytes))
 }
 
 /// Stands for a page that SQLite has not written, such as the lock page at 1 GiB.

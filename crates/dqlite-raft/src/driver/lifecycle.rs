@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::interface::Config;
 use crate::memory::{self, Configuration, Guarded};
 use crate::status::{Member, Role};
+use crate::{heap, snapshot_load};
 
 /// Raft asks for a snapshot again after this time. A member that has its ticket ignores it.
 pub(super) const SNAPSHOT_REMINDER: Duration = Duration::from_secs(1);
@@ -51,6 +52,7 @@ impl Driver {
             shared,
         } = parts;
         Self::check_config(&config)?;
+        heap::install();
         Ok(Self {
             library: Library::default(),
             events,
@@ -150,7 +152,7 @@ impl Driver {
         // initialized, and starts once.
         let code = unsafe {
             self.shared.open(self.events.as_ref().map(EventLoop::waker));
-            sys::raft_start(self.raft())
+            snapshot_load::during(&self.machine, || sys::raft_start(self.raft()))
         };
         if let Some(reason) = self.snapshots.failure.take() {
             return Err(reason);

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::interface::Snapshot;
 use crate::memory::{self, Buffer};
 use crate::replacements::SnapshotJob;
-use crate::{read_ahead, snapshot_file};
+use crate::snapshot_load;
 
 /// How often the state machine is asked for the limits of the log.
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
@@ -155,8 +155,7 @@ impl Driver {
             return read.map_err(|reason| Error::Damaged(reason.to_string()));
         }
         let path = Path::new(OsStr::from_bytes(loaded));
-        let read = snapshot_file::open(path)
-            .and_then(|file| read_ahead::with(file, |input| self.machine.read_snapshot(input)));
+        let read = snapshot_load::finish(path, &*self.machine);
         let name = path.file_name().unwrap_or_default().display();
         read.map_err(|reason| Error::Damaged(format!("{name}: {reason}")))
     }

@@ -27,7 +27,7 @@ use dqlite_raft_sys as sys;
 
 use crate::interface::{Host, Snapshot};
 use crate::memory::{self, Buffer};
-use crate::{segment_file, snapshot_file};
+use crate::{segment_file, snapshot_file, snapshot_load};
 
 unsafe extern "C" {
     fn __real_UvFsAllocateFile(
@@ -110,7 +110,7 @@ unsafe extern "C" fn __wrap_UvFsMakeCompressedFile(
     sys::RAFT_IOERR
 }
 
-/// Returns the path instead of the content. Our `raft_fsm.restore` gets it, and reads the file.
+/// Returns the path instead of the content. Our `raft_fsm.restore` gets it.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_UvFsReadCompressedFile(
     directory: *const c_char,
@@ -121,6 +121,7 @@ unsafe extern "C" fn __wrap_UvFsReadCompressedFile(
     // SAFETY: raft passes two texts, and a place for a buffer that it frees or hands on.
     unsafe {
         let file = path(directory).join(path(name));
+        snapshot_load::begin(&file);
         content.write(Buffer::copy_of(file.as_os_str().as_bytes()).into_raw());
     }
     0

@@ -8,7 +8,6 @@
 //! Only upstream before 1.17 writes a WAL.
 
 use std::collections::BTreeMap;
-use std::hint::black_box;
 use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::iter;
 use std::sync::Arc;
@@ -24,8 +23,6 @@ const SUBJECT: &str = "the snapshot";
 const FORMAT: u64 = 1;
 /// Small enough to stay in the processor's cache.
 const BUFFER_BYTES: usize = 256 << 10;
-/// Less than the 128 KiB from which glibc gives free memory back.
-const HEAP_STEP_PAGES: u32 = 28;
 const WAL_HEADER_BYTES: usize = 32;
 const FRAME_HEADER_BYTES: usize = 24;
 const FRAME_BYTES: u64 = (FRAME_HEADER_BYTES + PAGE_BYTES) as u64;
@@ -132,9 +129,6 @@ fn read_database(
     let page_count = page_count.filter(|_| main_bytes.is_multiple_of(PAGE_BYTES as u64));
     let mut state = State::default();
     for number in 1..=page_count.ok_or(Problem::FileSize("main file", main_bytes))? {
-        if number % HEAP_STEP_PAGES == 0 {
-            grow_heap();
-        }
         let page = read_page(input)?;
         let same = older
             .and_then(|older| older.page(number))
@@ -150,12 +144,6 @@ fn read_database(
         Some(first) if state.page_count() == 1 && header::page_count(first) == 0 => Ok(None),
         Some(_) => Ok(Some(state)),
     }
-}
-
-/// Glibc extends the heap of a thread only as far as it must, with a system call for each page.
-fn grow_heap() {
-    let bytes = (HEAP_STEP_PAGES as usize + 1) * PAGE_BYTES;
-    black_box(Vec::<u8>::with_capacity(bytes));
 }
 
 /// Returns the state after the transactions of the WAL.
@@ -191,6 +179,6 @@ fn read_page(input: &mut impl BufRead) -> Result<Page, Problem> {
             Ok(page)
         }
         Err(error) if error.kind() != ErrorKind::Interrupted => Err(error.into()),
-        _ => read_array(input).map(Arc::new),
+        _ => read_array(input).map(|bytes| new_page(&bytes)),
     }
 }

@@ -1,0 +1,181 @@
+//! The memory of all pages of the process.
+//!
+//! The heap would grow by a system call and a page fault for each page, which takes longer than
+//! reading it from a snapshot. The pool grows by huge pages, and still returns single free pages.
+
+use std::mem;
+use std::ops::{Deref, DerefMut};
+use std::sync::Mutex;
+
+use crate::sync::lock;
+use crate::vfs::memory;
+
+/// The size of a page. Upstream supports no other.
+pub const PAGE_BYTES: usize = 4096;
+/// The size of a huge page.
+const BLOCK_BYTES: usize = 2 << 20;
+/// Addresses are reserved for so many blocks at a time. They take no memory before their use.
+const RESERVED_BLOCKS: usize = 16;
+
+static POOL: Pool = Pool::new();
+
+type Slot = &'static mut [u8; PAGE_BYTES];
+
+/// The bytes of one page. Readable memory follows them, as SQLite requires of a mapped file.
+#[derive(PartialEq, Eq)]
+pub(crate) struct PageBuffer(Option<Slot>);
+
+/// Returns the memory of unused pages to the system. This can take a while.
+pub fn release_free_pages() {
+    POOL.release(memory::page_bytes());
+}
+
+impl PageBuffer {
+    pub(crate) fn copy_of(bytes: &[u8; PAGE_BYTES]) -> Self {
+        let slot = POOL.take();
+        slot.copy_from_slice(bytes);
+        Self(Some(slot))
+    }
+}
+
+impl Clone for PageBuffer {
+    fn clone(&self) -> Self {
+        Self::copy_of(self)
+    }
+}
+
+impl Deref for PageBuffer {
+    type Target = [u8; PAGE_BYTES];
+
+    fn deref(&self) -> &Self::Target {
+        self.0.as_ref().expect("only `drop` takes the slot")
+    }
+}
+
+impl DerefMut for PageBuffer {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.0.as_mut().expect("only `drop` takes the slot")
+    }
+}
+
+impl Drop for PageBuffer {
+    fn drop(&mut self) {
+        lock(&POOL.free).extend(self.0.take());
+    }
+}
+
+/// The unused slots, in the order of preference.
+struct Pool {
+    free: Mutex<Vec<Slot>>,
+    /// The system has their memory.
+    released: Mutex<Vec<Slot>>,
+    reserved: Mutex<Vec<&'static mut [u8]>>,
+}
+
+impl Pool {
+    const fn new() -> Self {
+        Self {
+            free: Mutex::new(Vec::new()),
+            released: Mutex::new(Vec::new()),
+            reserved: Mutex::new(Vec::new()),
+        }
+    }
+
+    fn take(&self) -> Slot {
+        let mut lists = [&self.free, &self.released].into_iter();
+        let used_before = lists.find_map(|list| lock(list).pop());
+        used_before.unwrap_or_else(|| self.grow())
+    }
+
+    fn grow(&self) -> Slot {
+        let block = self.next_block();
+        memory::use_huge_page(block);
+        let mut slots = block.as_chunks_mut().0.iter_mut();
+        let first = slots.next().expect("a block has many slots");
+        lock(&self.free).extend(slots.rev());
+        first
+    }
+
+    fn next_block(&self) -> &'static mut [u8] {
+        let mut reserved = lock(&self.reserved);
+        if reserved.is_empty() {
+            let bytes = vec![0_u8; (RESERVED_BLOCKS + 1) * BLOCK_BYTES + PAGE_BYTES].leak();
+            let start = bytes.as_ptr().align_offset(BLOCK_BYTES);
+            reserved.extend(bytes[start..].chunks_mut(BLOCK_BYTES).take(RESERVED_BLOCKS));
+        }
+        reserved.pop().expect("it was just filled")
+    }
+
+    /// A page of the system can have several slots, all of which must be free.
+    fn release(&self, system_page_bytes: usize) {
+        let mut slots = mem::take(&mut *lock(&self.free));
+        slots.sort_unstable_by_key(|slot| slot.as_ptr());
+        let system_page = |slot: &Slot| slot.as_ptr().addr() / system_page_bytes;
+        let (mut released, mut kept, mut page) = (Vec::new(), Vec::new(), Vec::new());
+        for slot in slots {
+            if page.last().map(system_page) != Some(system_page(&slot)) {
+                kept.append(&mut page);
+            }
+            page.push(slot);
+            if page.len() * PAGE_BYTES == system_page_bytes {
+                released.append(&mut page);
+            }
+        }
+        lock(&self.free).extend(kept.into_iter().chain(page));
+        memory::release(&mut released);
+        lock(&self.released).append(&mut released);
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn take_filled(pool: &Pool, count: usize) -> Vec<Slot> {
+        let mut slots: Vec<_> = (0..count).map(|_| pool.take()).collect();
+        for slot in &mut slots {
+            slot.fill(7);
+        }
+        slots
+    }
+
+    fn all_have(slots: &[Slot], byte: u8) -> bool {
+        slots.iter().all(|slot| **slot == [byte; PAGE_BYTES])
+    }
+
+    #[test]
+    fn release_spares_each_page_of_the_system_that_has_a_used_slot() {
+        for system_page_bytes in [memory::page_bytes(), 64 << 10] {
+            let (pool, mut used) = (Pool::new(), Vec::new());
+            for (index, slot) in take_filled(&pool, 1024).into_iter().enumerate() {
+                if index % 100 == 3 {
+                    used.push(slot);
+                } else {
+                    lock(&pool.free).push(slot);
+                }
+            }
+            pool.release(system_page_bytes);
+            let (free, released) = (lock(&pool.free), lock(&pool.released));
+            let spared = used.len() * system_page_bytes / PAGE_BYTES;
+            assert_eq!(used.len() + free.len(), spared);
+            assert_eq!(released.len(), 1024 - spared);
+            assert!(all_have(&used, 7) && all_have(&free, 7) && all_have(&released, 0));
+        }
+    }
+
+    #[test]
+    fn released_slots_are_used_before_the_pool_grows() {
+        let (pool, count) = (
+            Pool::new(),
+            (RESERVED_BLOCKS + 1) * BLOCK_BYTES / PAGE_BYTES,
+        );
+        let addresses = |slots: &[Slot]| slots.iter().map(|slot| slot.as_ptr()).collect();
+        let slots = take_filled(&pool, count);
+        let before: BTreeSet<_> = addresses(&slots);
+        lock(&pool.free).extend(slots);
+        pool.release(memory::page_bytes());
+        assert!(before == addresses(&take_filled(&pool, count)));
+    }
+}
