@@ -9,7 +9,9 @@ use std::ffi::{c_int, c_void};
 
 pub const UV_ASYNC: c_int = 1;
 pub const UV_NAMED_PIPE: c_int = 7;
+pub const UV_POLL: c_int = 8;
 pub const UV_PREPARE: c_int = 9;
+pub const UV_READABLE: c_int = 1;
 pub const UV_RUN_DEFAULT: c_int = 0;
 
 /// An event loop of [`uv_loop_size`] bytes.
@@ -50,6 +52,17 @@ unsafe extern "C" {
 
     pub fn uv_prepare_init(events: *mut uv_loop_t, handle: *mut uv_handle_t) -> c_int;
     pub fn uv_prepare_start(handle: *mut uv_handle_t, call: uv_handle_cb) -> c_int;
+
+    pub fn uv_poll_init(
+        events: *mut uv_loop_t,
+        handle: *mut uv_handle_t,
+        descriptor: c_int,
+    ) -> c_int;
+    pub fn uv_poll_start(
+        handle: *mut uv_handle_t,
+        interest: c_int,
+        call: unsafe extern "C" fn(*mut uv_handle_t, c_int, c_int),
+    ) -> c_int;
 
     pub fn uv_pipe_init(events: *mut uv_loop_t, handle: *mut uv_handle_t, ipc: c_int) -> c_int;
     pub fn uv_pipe_open(handle: *mut uv_handle_t, descriptor: c_int) -> c_int;

@@ -68,6 +68,11 @@ pub trait StateMachine: Send + Sync {
     /// The entries from `next_entry` that are not applied yet may or may not be committed. No
     /// more are taken before the next `lead`.
     fn follow(&self);
+    /// Makes the next entries wait. Raft asks again at this time, or after
+    /// [`Raft::wake`](crate::Raft::wake). A simulation never asks.
+    fn delay_until(&self) -> Option<Instant> {
+        None
+    }
     /// The next entry to propose. Call [`Raft::wake`](crate::Raft::wake) when there is one.
     /// Its size is a multiple of 8, and not 0.
     fn next_entry(&self) -> Option<Box<dyn Content>>;

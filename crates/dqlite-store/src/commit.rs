@@ -1,7 +1,6 @@
 //! The future outcome of the transactions of one entry.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Instant;
 
 use crate::error::Error;
 use crate::sync::lock;
@@ -33,14 +32,6 @@ impl Commit {
             Outcome::Refused => Err(Error::NotLeader),
             Outcome::NoSource => Err(Error::NoDatabase),
         }
-    }
-
-    /// Returns false if the deadline comes before the outcome.
-    pub(crate) fn ends_before(&self, deadline: Instant) -> bool {
-        let ((outcome, ended), left) =
-            (&*self.0, deadline.saturating_duration_since(Instant::now()));
-        let waited = ended.wait_timeout_while(lock(outcome), left, |outcome| outcome.is_none());
-        waited.unwrap_or_else(PoisonError::into_inner).0.is_some()
     }
 
     pub(crate) fn has_ended(&self) -> bool {

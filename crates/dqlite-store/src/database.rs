@@ -31,10 +31,6 @@ use crate::write_lock::WriteLock;
 const MAX_BATCH_PAGES: usize = (4 << 20) / PAGE_BYTES;
 /// With more uncommitted pages, the next writer waits.
 const MAX_BACKLOG_PAGES: usize = (16 << 20) / PAGE_BYTES;
-/// The longest that a batch waits for more transactions, and the fewest queued writers for which it
-/// does so. PostgreSQL has settings of these names.
-const COMMIT_DELAY: Duration = Duration::from_millis(5);
-const COMMIT_SIBLINGS: usize = 4;
 
 pub(crate) struct Database {
     pub(crate) name: Vec<u8>,
@@ -72,8 +68,6 @@ pub(crate) struct Published {
     /// The database had no entry to propose before, and has one now.
     pub(crate) became_ready: bool,
     pub(crate) has_backlog: bool,
-    /// The caller must call [`Database::release`] at this time, unless the commit has ended.
-    pub(crate) held_until: Option<Instant>,
 }
 
 /// The transactions of one entry.
@@ -82,22 +76,8 @@ struct Batch {
     /// If set, the entry has no pages, and names the database whose committed pages it takes.
     source: Option<Vec<u8>>,
     number: u64,
-    transactions: u64,
+    transactions: u32,
     commit: Commit,
-    /// It waits for more transactions, but not beyond its deadline.
-    is_held: bool,
-    deadline: Instant,
-}
-
-impl Batch {
-    /// A long queue means that the write lock limits the writers, and raft does not. Fewer entries
-    /// then leave more CPU time to its holder. But half of the writers must stay in the queue, so
-    /// that the lock is in use while the others wait for their commit.
-    fn should_wait(&self, next_writers: usize, now: Instant) -> bool {
-        next_writers >= COMMIT_SIBLINGS
-            && next_writers as u64 > self.transactions
-            && now < self.deadline
-    }
 }
 
 struct History {
@@ -106,6 +86,7 @@ struct History {
     committed_number: u64,
     last_number: u64,
     proposed: Option<Arc<Batch>>,
+    proposed_at: Instant,
     queued: VecDeque<Batch>,
     /// That of the present leadership, once a connection has asked for it.
     write_lock: Option<Arc<WriteLock>>,
@@ -119,12 +100,11 @@ impl History {
     }
 
     fn is_ready(&self) -> bool {
-        let is_complete = |first: &Batch| !first.is_held || self.queued.len() > 1;
-        self.proposed.is_none() && self.queued.front().is_some_and(is_complete)
+        self.proposed.is_none() && !self.queued.is_empty()
     }
 
     /// Adds a transaction to the last batch or to a new one, and returns that.
-    fn enqueue(&mut self, changes: Changes, number: u64, now: Instant) -> &mut Batch {
+    fn enqueue(&mut self, changes: Changes, number: u64) -> &mut Batch {
         let fits = |last: &&mut Batch| {
             last.changes.numbers.len() + changes.numbers.len() <= MAX_BATCH_PAGES
         };
@@ -139,8 +119,6 @@ impl History {
                 number,
                 transactions: 1,
                 commit: Commit::default(),
-                is_held: false,
-                deadline: now + COMMIT_DELAY,
             });
         }
         self.queued.back_mut().expect("it has the transaction")
@@ -190,6 +168,7 @@ impl Database {
             committed_number: 0,
             last_number: 0,
             proposed: None,
+            proposed_at: Instant::now(),
             queued: VecDeque::new(),
             write_lock: None,
             watchers: None,
@@ -248,27 +227,18 @@ impl Database {
     }
 
     /// Moves the tip. The caller holds `write_lock`, and has made its changes to the tip.
-    ///
-    /// `next_writers` wait for the lock, and can add their transactions to the batch.
     pub(crate) fn publish(
         &self,
         changes: Changes,
         write_lock: &WriteLock,
-        next_writers: usize,
     ) -> Result<Published, Error> {
-        let (now, mut history) = (Instant::now(), lock(&self.history));
+        let mut history = lock(&self.history);
         if write_lock.is_closed() {
             return Err(Error::NotLeader);
         }
         let was_ready = history.is_ready();
         let number = history.next_number();
-        let last = history.enqueue(changes, number, now);
-        let is_held = last.should_wait(next_writers, now);
-        let was_held = mem::replace(&mut last.is_held, is_held);
-        let (commit, held_until) = (
-            last.commit.clone(),
-            (is_held && !was_held).then_some(last.deadline),
-        );
+        let commit = history.enqueue(changes, number).commit.clone();
         let backlog: usize = history
             .batches()
             .map(|batch| batch.changes.numbers.len())
@@ -276,7 +246,6 @@ impl Database {
         Ok(Published {
             number,
             commit,
-            held_until,
             became_ready: history.is_ready() && !was_ready,
             has_backlog: backlog > MAX_BACKLOG_PAGES,
         })
@@ -295,23 +264,9 @@ impl Database {
         }
         assert!(history.batches().next().is_none(), "the tip is committed");
         let number = history.next_number();
-        let batch = history.enqueue(changes, number, Instant::now());
+        let batch = history.enqueue(changes, number);
         batch.source = source;
         Ok(batch.commit.clone())
-    }
-
-    /// Ends the wait for more transactions. Returns true if that makes an entry ready.
-    pub(crate) fn release(&self) -> bool {
-        let mut history = lock(&self.history);
-        let was_ready = history.is_ready();
-        let due = history
-            .queued
-            .back_mut()
-            .filter(|last| last.deadline <= Instant::now());
-        if let Some(last) = due {
-            last.is_held = false;
-        }
-        history.is_ready() && !was_ready
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -326,6 +281,7 @@ impl Database {
         }
         let batch = Arc::new(history.queued.pop_front()?);
         history.proposed = Some(Arc::clone(&batch));
+        history.proposed_at = Instant::now();
         drop(history);
         Some(match &batch.source {
             Some(source) => Entry::reference(&self.name, source),
@@ -333,8 +289,14 @@ impl Database {
         })
     }
 
-    /// Commits the proposed batch if this is its entry, and returns its number of transactions.
-    pub(crate) fn apply_own(&self, frames: &Frames<'_>, host: &dyn Host) -> Option<u64> {
+    /// Commits the proposed batch if this is its entry. `before_waking` gets the number of its
+    /// transactions and the time since its proposal.
+    pub(crate) fn apply_own(
+        &self,
+        frames: &Frames<'_>,
+        host: &dyn Host,
+        before_waking: impl FnOnce(u32, Duration),
+    ) -> Option<()> {
         // Only this thread makes proposals, so the comparison needs no lock.
         let batch = lock(&self.history).proposed.clone()?;
         let pages = batch
@@ -350,10 +312,12 @@ impl Database {
         // Another thread may have ended the leadership meanwhile.
         history.proposed.take()?;
         let change = self.commit(&mut history, kept.cloned(), batch.number);
+        let round = history.proposed_at.elapsed();
         drop(history);
+        before_waking(batch.transactions, round);
         batch.commit.end(Outcome::Committed);
         self.limit_readers(change, batch.changes.numbers.len(), host);
-        Some(batch.transactions)
+        Some(())
     }
 
     /// Applies an entry that gives this database the pages of `source`, if that still exists.

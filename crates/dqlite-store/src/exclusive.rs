@@ -147,7 +147,7 @@ impl Exclusive {
     /// Moves the tip. It waits only while too many pages are uncommitted.
     pub(crate) fn append(&self, changes: Changes) -> Result<(), Error> {
         check_room(&*self.store.host, changes.numbers.len(), true)?;
-        let published = self.database.publish(changes, &self.write_lock, 0)?;
+        let published = self.database.publish(changes, &self.write_lock)?;
         if published.became_ready {
             self.store.announce(&self.database);
         }

@@ -19,6 +19,7 @@
 
 mod authorizer;
 mod commit;
+mod commit_delay;
 mod connection;
 mod database;
 mod error;

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
+use crate::commit_delay::CommitDelay;
 use crate::database::{Database, Presence};
 use crate::error::Error;
 use crate::format::FormatError;
@@ -53,9 +55,17 @@ pub(crate) struct Shared {
     pub(crate) host: Arc<dyn Host>,
     /// Locked before the lock of any database.
     catalog: Mutex<Catalog>,
-    /// Databases that may have an entry to propose.
-    ready: Mutex<VecDeque<Arc<Database>>>,
+    outbox: Mutex<Outbox>,
     statistics: Mutex<Statistics>,
+}
+
+#[derive(Default)]
+struct Outbox {
+    /// Databases that may have an entry to propose.
+    ready: VecDeque<Arc<Database>>,
+    delay: CommitDelay,
+    /// The last result of [`Store::delay_until`].
+    reported_delay: Option<Instant>,
 }
 
 struct Catalog {
@@ -78,7 +88,7 @@ impl Store {
             settings,
             host,
             catalog: Mutex::new(catalog),
-            ready: Mutex::default(),
+            outbox: Mutex::default(),
             statistics: Mutex::default(),
         };
         Self {
@@ -148,14 +158,23 @@ impl Store {
         for database in self.databases() {
             database.abandon();
         }
-        lock(&self.shared.ready).clear();
+        *lock(&self.shared.outbox) = Outbox::default();
+    }
+
+    /// More transactions are expected, so [`Self::next_entry`] should wait. Ask again at this time,
+    /// or after [`Host::entry_ready`].
+    pub fn delay_until(&self) -> Option<Instant> {
+        let mut outbox = lock(&self.shared.outbox);
+        outbox.reported_delay = outbox.delay.until(Instant::now());
+        outbox.reported_delay
     }
 
     /// The next entry to propose. Each database has at most one on its way.
     pub fn next_entry(&self) -> Option<Entry> {
         loop {
-            let database = lock(&self.shared.ready).pop_front()?;
+            let database = lock(&self.shared.outbox).ready.pop_front()?;
             if let Some(entry) = database.propose() {
+                lock(&self.shared.outbox).delay.record_proposal();
                 return Some(entry);
             }
         }
@@ -187,19 +206,25 @@ impl Store {
     fn apply_frames(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
         let host = &*self.shared.host;
         let database = lock(&self.shared.catalog).database(&frames.database);
-        let Some(transactions) = database.apply_own(frames, host) else {
-            return database.apply_foreign(frames, host);
-        };
-        if database.is_ready() {
-            lock(&self.shared.ready).push_back(database);
-        }
-        if transactions > 1 {
+        let record = |transactions, round| self.record_commit(&database, transactions, round);
+        let applied = database.apply_own(frames, host, record);
+        applied.map_or_else(|| database.apply_foreign(frames, host), Ok)
+    }
+
+    fn record_commit(&self, database: &Arc<Database>, transactions: u32, round: Duration) {
+        let ready = database.is_ready().then(|| Arc::clone(database));
+        let mut outbox = lock(&self.shared.outbox);
+        outbox.ready.extend(ready);
+        outbox
+            .delay
+            .record_commit(transactions, round, Instant::now());
+        drop(outbox);
+        if let transactions @ 2.. = u64::from(transactions) {
             let mut statistics = lock(&self.shared.statistics);
             statistics.groups += 1;
             statistics.grouped_transactions += transactions;
             statistics.largest_group = statistics.largest_group.max(transactions);
         }
-        Ok(())
     }
 
     /// The committed states. It copies no page.
@@ -287,8 +312,24 @@ impl Shared {
 
     /// Tells the host that a database has an entry to propose.
     pub(crate) fn announce(&self, database: &Arc<Database>) {
-        lock(&self.ready).push_back(Arc::clone(database));
+        lock(&self.outbox).ready.push_back(Arc::clone(database));
         self.host.entry_ready();
+    }
+
+    /// The same after a transaction, unless the host knows that it should wait for more of them.
+    /// `ready` is its database if that had no entry to propose before, and has one now.
+    pub(crate) fn announce_transaction(&self, ready: Option<&Arc<Database>>, next_writers: u32) {
+        let (now, mut outbox) = (Instant::now(), lock(&self.outbox));
+        outbox.ready.extend(ready.cloned());
+        if self.settings.group_commit {
+            outbox.delay.record_transaction(next_writers, now);
+        }
+        let until = outbox.delay.until(now);
+        let is_known = until.is_some() && until == outbox.reported_delay;
+        if !outbox.ready.is_empty() && !is_known {
+            drop(outbox);
+            self.host.entry_ready();
+        }
     }
 }
 

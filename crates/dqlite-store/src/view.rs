@@ -12,7 +12,7 @@
 use std::mem;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::commit::Commit;
 use crate::database::{Database, Watch};
@@ -88,8 +88,6 @@ enum Awaited {
         commit: Commit,
         /// The write lock, if it is kept until they are committed.
         _ticket: Option<Ticket>,
-        /// See [`Published::held_until`](crate::database::Published::held_until).
-        held_until: Option<Instant>,
     },
     /// The uncommitted state that it has seen, and its own failure.
     Seen(Option<Commit>, Option<Error>),
@@ -197,14 +195,7 @@ impl View {
     /// Waits for raft, and returns the result of the statement.
     pub(crate) fn wait(&mut self, Ending(awaited): Ending) -> Result<(), Error> {
         match awaited {
-            Awaited::Published {
-                commit,
-                _ticket,
-                held_until,
-            } => {
-                if held_until.is_some_and(|it| !commit.ends_before(it)) && self.database.release() {
-                    self.store.announce(&self.database);
-                }
+            Awaited::Published { commit, _ticket } => {
                 commit.wait().inspect_err(|_| self.cache.forget())
             }
             Awaited::Seen(commit, failure) => {
@@ -413,22 +404,19 @@ impl View {
         let write_lock = self.write_lock.as_deref().ok_or(Error::NotLeader);
         let schema_version = header::schema_version(changes.state.first_page());
         let group_commit = self.store.settings.group_commit;
-        let published = write_lock.and_then(|lock| {
-            let next_writers = if group_commit { lock.waiters() } else { 0 };
-            self.database.publish(changes, lock, next_writers)
-        });
+        let next_writers = write_lock.as_ref().map_or(0, |lock| lock.waiters());
+        let published = write_lock.and_then(|lock| self.database.publish(changes, lock));
         let published = published.inspect_err(|_| self.cache.forget())?;
         self.cache.number = Some(published.number);
         self.schema_guard.follow(schema_version);
         self.seen = None;
         let ticket = ticket.filter(|_| !group_commit || published.has_backlog);
-        if published.became_ready {
-            self.store.announce(&self.database);
-        }
+        let ready = published.became_ready.then_some(&self.database);
+        let next_writers = if ticket.is_some() { 0 } else { next_writers };
+        self.store.announce_transaction(ready, next_writers);
         Ok(Awaited::Published {
             commit: published.commit,
             _ticket: ticket,
-            held_until: published.held_until,
         })
     }
 

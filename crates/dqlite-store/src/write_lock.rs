@@ -52,7 +52,7 @@ impl WriteLock {
                 break;
             }
             let interval = INTERRUPT_INTERVAL_PER_WAITER
-                .saturating_mul(self.waiters().try_into().unwrap_or(u32::MAX))
+                .saturating_mul(self.waiters())
                 .clamp(MIN_INTERRUPT_INTERVAL, MAX_INTERRUPT_INTERVAL);
             thread::park_timeout(left.min(interval));
         }
@@ -72,8 +72,9 @@ impl WriteLock {
     }
 
     /// The number of writers behind the one that holds the lock.
-    pub(crate) fn waiters(&self) -> usize {
-        lock(&self.queue).tickets.len().saturating_sub(1)
+    pub(crate) fn waiters(&self) -> u32 {
+        let waiters = lock(&self.queue).tickets.len().saturating_sub(1);
+        waiters.try_into().unwrap_or(u32::MAX)
     }
 
     fn enqueue(self: &Arc<Self>) -> Ticket {

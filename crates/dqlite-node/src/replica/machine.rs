@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::Instant;
 
 use dqlite_raft::{Compaction, Content, Raft, Snapshot, StateMachine};
 use dqlite_store::{Entry, Settings, Store};
@@ -54,6 +55,10 @@ impl StateMachine for Machine {
 
     fn follow(&self) {
         self.store.follow();
+    }
+
+    fn delay_until(&self) -> Option<Instant> {
+        self.store.delay_until()
     }
 
     fn next_entry(&self) -> Option<Box<dyn Content>> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dqlite_raft_sys as sys;
 
+use super::timer::{self, Timer};
 use super::{Driver, Parts, milliseconds, transport};
 use crate::error::Error;
 use crate::{memory, replaced_log};
@@ -18,6 +19,8 @@ pub(super) struct EventLoop {
     events: *mut sys::uv_loop_t,
     waker: *mut sys::uv_handle_t,
     before_sleep: *mut sys::uv_handle_t,
+    timer_poll: *mut sys::uv_handle_t,
+    pub(super) timer: Timer,
 }
 
 /// Starts raft, reports the result, and runs the event loop until raft is closed.
@@ -114,27 +117,34 @@ unsafe extern "C" fn before_sleep(handle: *mut sys::uv_handle_t) {
 
 impl EventLoop {
     fn new() -> Result<Self, Error> {
+        let failed = |reason| Error::Other(format!("create the event loop: {reason}"));
+        let timer = Timer::new().map_err(failed)?;
         let events = memory::allocate(sys::uv_loop_size());
         // SAFETY: memory of the size of a loop.
         let code = unsafe { sys::uv_loop_init(events) };
         if code != 0 {
             // SAFETY: nothing uses the memory.
             unsafe { sys::raft_free(events.cast()) };
-            let reason = io::Error::from_raw_os_error(-code);
-            return Err(Error::Other(format!("create the event loop: {reason}")));
+            return Err(failed(io::Error::from_raw_os_error(-code)));
         }
         let waker = memory::allocate(sys::uv_handle_size(sys::UV_ASYNC));
         let before_sleep = memory::allocate(sys::uv_handle_size(sys::UV_PREPARE));
+        let timer_poll = memory::allocate(sys::uv_handle_size(sys::UV_POLL));
         // SAFETY: an initialized loop, and memory of the size of each handle. These calls cannot
-        // fail, because the loop has its descriptor for wake-ups already.
+        // fail, because the loop has its descriptor for wake-ups already, and a timer can be
+        // polled. The timer is dropped after its handle.
         unsafe {
             sys::uv_async_init(events, waker, None);
             sys::uv_prepare_init(events, before_sleep);
+            assert_eq!(sys::uv_poll_init(events, timer_poll, timer.descriptor()), 0);
+            sys::uv_poll_start(timer_poll, sys::UV_READABLE, timer::expired);
         }
         Ok(Self {
             events,
             waker,
             before_sleep,
+            timer_poll,
+            timer,
         })
     }
 
@@ -160,7 +170,7 @@ impl EventLoop {
     }
 
     pub(super) fn close_handles(&self) {
-        for handle in [self.waker, self.before_sleep] {
+        for handle in [self.waker, self.before_sleep, self.timer_poll] {
             // SAFETY: an initialized handle, which is closed once and freed after the loop.
             unsafe {
                 if sys::uv_is_closing(handle) == 0 {
@@ -178,7 +188,7 @@ impl Drop for EventLoop {
             std::process::abort();
         }
         self.close_handles();
-        // SAFETY: raft was never initialized or is closed, so only these two handles are left.
+        // SAFETY: raft was never initialized or is closed, so only these handles are left.
         unsafe {
             sys::uv_run(self.events, sys::UV_RUN_DEFAULT);
             assert_eq!(sys::uv_loop_close(self.events), 0, "a handle is still open");
@@ -186,6 +196,7 @@ impl Drop for EventLoop {
                 self.events.cast(),
                 self.waker.cast(),
                 self.before_sleep.cast(),
+                self.timer_poll.cast(),
             ] {
                 sys::raft_free(block);
             }

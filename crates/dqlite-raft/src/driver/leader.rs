@@ -61,6 +61,7 @@ impl Driver {
         }
         while self.may_propose()
             && !self.is_round_running()
+            && !self.is_delayed()
             && let entries = self.next_entries()
             && !entries.is_empty()
         {
@@ -127,6 +128,15 @@ impl Driver {
     /// The entries of other databases wait for that, and then share one write and one message.
     fn is_round_running(&self) -> bool {
         self.read(|raft| raft.last_stored.max(raft.commit_index)) < self.last_index()
+    }
+
+    /// Returns true while the state machine waits for more changes. The loop wakes at the end.
+    fn is_delayed(&self) -> bool {
+        self.events.as_ref().is_some_and(|events| {
+            let until = self.machine.delay_until();
+            events.timer.set(until);
+            until.is_some()
+        })
     }
 
     /// The waiting entries. A follower may need all uncommitted ones in one message.

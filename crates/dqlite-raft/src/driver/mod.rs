@@ -21,6 +21,7 @@ mod send;
 mod shared;
 pub(crate) mod simulation;
 mod snapshots;
+mod timer;
 mod transport;
 
 use std::cell::{Cell, RefCell};

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::Instant;
 
 use dqlite_raft::{Compaction, Content, Snapshot, StateMachine};
 use parking_lot::Mutex;
@@ -26,6 +27,7 @@ pub(crate) struct List {
     pub(crate) leads: bool,
     /// The entries that wait to be proposed.
     pub(crate) waiting: VecDeque<Vec<u64>>,
+    pub(crate) delay_until: Option<Instant>,
     pub(crate) installed_snapshots: usize,
     /// `check` and `read_snapshot` refuse this number, and count that.
     pub(crate) foreign: Option<u64>,
@@ -66,6 +68,11 @@ impl StateMachine for Machine {
         let mut list = self.list.lock();
         assert!(std::mem::replace(&mut list.leads, false));
         list.waiting.clear();
+    }
+
+    fn delay_until(&self) -> Option<Instant> {
+        let until = self.list.lock().delay_until;
+        until.filter(|until| Instant::now() < *until)
     }
 
     fn next_entry(&self) -> Option<Box<dyn Content>> {

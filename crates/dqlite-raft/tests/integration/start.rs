@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlite_raft::{Change, Config, Error, Raft, Role, State};
 
@@ -128,4 +128,18 @@ fn a_damaged_entry_in_the_log_is_named() {
     let error = refusal(&mut cluster, |node, _| node.list().damaged = Some(1));
     let expected = "entry 3 of the log: a damaged number".to_owned();
     assert_eq!(error, Error::Damaged(expected));
+}
+
+#[test]
+fn a_delayed_entry_is_proposed_without_another_event() {
+    let mut cluster = Cluster::new(0, KEEP_ALL);
+    let rare_ticks = |_: &Node, config: &mut Config| config.heartbeat = config.election_timeout / 2;
+    let node = cluster.start_with(1, rare_ticks).unwrap();
+    node.write([0]);
+    for number in 1..3 {
+        let until = Instant::now() + Duration::from_millis(200);
+        node.list().delay_until = Some(until);
+        node.write([number]);
+        assert!(Instant::now() >= until);
+    }
 }

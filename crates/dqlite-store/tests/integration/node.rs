@@ -17,7 +17,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(crate) type Rows = Vec<Vec<Value>>;
 
-/// Commits each entry at once, unless it is paused.
+/// Commits each entry as soon as the store wants, unless it is paused.
 #[derive(Default)]
 pub(crate) struct Raft {
     store: OnceLock<Weak<Store>>,
@@ -31,6 +31,9 @@ pub(crate) struct Raft {
 impl Host for Raft {
     fn entry_ready(&self) {
         let store = self.store.get().and_then(Weak::upgrade).unwrap();
+        while let Some(until) = store.delay_until() {
+            thread::sleep(until.saturating_duration_since(Instant::now()));
+        }
         let mut log = self.log.lock().unwrap();
         while !self.is_paused.load(Ordering::SeqCst)
             && let Some(entry) = store.next_entry()
