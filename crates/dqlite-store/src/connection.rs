@@ -24,9 +24,10 @@ use crate::{upgrade, vfs};
 
 /// Instructions of SQLite's machine between two looks at the interrupt.
 const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 1000;
-/// The page cache is small, because a miss only copies a page from memory.
+/// The page cache is small, because a miss only copies a page from memory. Queries do not use it:
+/// any `mmap_size` lets them read all pages in place.
 const SETTINGS: &str = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; \
-    PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -512";
+    PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -512; PRAGMA main.mmap_size = 1";
 
 /// The connection of one client.
 ///

@@ -5,6 +5,7 @@
 //! | SHARED lock | shows the committed state, or the tip if it holds the write lock |
 //! | RESERVED lock | waits for the write lock; SQLite begins again if it has not seen the tip |
 //! | SHARED lock in an upgrade | shows the tip, or the former state if the upgrade has failed |
+//! | fetch | lends a page without a copy |
 //! | write | keeps the page to itself |
 //! | commit | stages the pages |
 //! | end of the statement | publishes or discards them, and waits for raft |
@@ -61,6 +62,8 @@ pub(crate) struct View {
     interrupt: Arc<dyn Interrupt>,
     activity: Activity,
     cache: PageCache,
+    /// The pages that SQLite is reading in place: a few for each open cursor.
+    fetched: Vec<Page>,
     /// Those of the database when the view was opened.
     deletions: u64,
     /// That of the next SHARED lock.
@@ -132,6 +135,7 @@ impl View {
             interrupt,
             activity: Activity::Idle,
             cache: PageCache::default(),
+            fetched: Vec::new(),
             purpose: Purpose::Statement,
             returns_to: None,
             ticket: None,
@@ -306,6 +310,20 @@ impl View {
         count.ok_or_else(|| self.fail(Error::StateExpired))
     }
 
+    /// Lends a page to SQLite until [`Self::unfetch`], even if its state expires meanwhile. Returns
+    /// `None` if SQLite must read it instead.
+    pub(crate) fn fetch(&mut self, number: u32) -> Result<Option<&Page>, Refusal> {
+        // SQLite does not see the first page as it is stored.
+        let page = self.with_page(number, Page::clone)?.filter(|_| number > 1);
+        Ok(page.map(|page| &*self.fetched.push_mut(page)))
+    }
+
+    pub(crate) fn unfetch(&mut self, bytes: *const u8) {
+        if let Some(index) = self.fetched.iter().rposition(|page| page.as_ptr() == bytes) {
+            self.fetched.swap_remove(index);
+        }
+    }
+
     /// Copies a part of a page. Returns false if the file ends before the page.
     pub(crate) fn read(
         &mut self,
@@ -313,7 +331,6 @@ impl View {
         offset: usize,
         output: &mut [u8],
     ) -> Result<bool, Refusal> {
-        self.cache.pages.insert(number);
         let change_counter = self.cache.change_counter;
         let copy = |page: &Page| {
             output.copy_from_slice(&page[offset..offset + output.len()]);
@@ -321,13 +338,20 @@ impl View {
                 header::show(page, change_counter, offset, output);
             }
         };
-        let copied = match &self.activity {
-            Activity::Writing(transaction) => Some(transaction.page(number).map(copy)),
-            _ => self.reader.with_state(|state| state.page(number).map(copy)),
+        Ok(self.with_page(number, copy)?.is_some())
+    }
+
+    fn with_page<T>(
+        &mut self,
+        number: u32,
+        read: impl FnOnce(&Page) -> T,
+    ) -> Result<Option<T>, Refusal> {
+        self.cache.pages.insert(number);
+        let result = match &self.activity {
+            Activity::Writing(transaction) => Some(transaction.page(number).map(read)),
+            _ => self.reader.with_state(|state| state.page(number).map(read)),
         };
-        Ok(copied
-            .ok_or_else(|| self.fail(Error::StateExpired))?
-            .is_some())
+        result.ok_or_else(|| self.fail(Error::StateExpired))
     }
 
     pub(crate) fn write(&mut self, number: u32, page: &[u8; PAGE_BYTES]) -> Result<(), Refusal> {

@@ -14,7 +14,7 @@ use crate::state::PAGE_BYTES;
 use crate::view::{Refusal, View};
 
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
-    iVersion: 1,
+    iVersion: 3,
     xClose: Some(close),
     xRead: Some(read),
     xWrite: Some(write),
@@ -31,8 +31,8 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xShmLock: None,
     xShmBarrier: None,
     xShmUnmap: None,
-    xFetch: None,
-    xUnfetch: None,
+    xFetch: Some(fetch),
+    xUnfetch: Some(unfetch),
 };
 
 #[repr(C)]
@@ -141,6 +141,35 @@ unsafe extern "C" fn read(
         with_view(file, |view| view.read(pages + 1, offset, output))
     };
     code(found.and_then(|found| found.then_some(()).ok_or(ffi::SQLITE_IOERR_SHORT_READ)))
+}
+
+/// Shows a page as a part of a mapped file. With null, SQLite calls [`read`].
+unsafe extern "C" fn fetch(
+    file: *mut sqlite3_file,
+    offset: i64,
+    bytes: c_int,
+    page: *mut *mut c_void,
+) -> c_int {
+    let fetch = |view: &mut View| match (split(offset), usize::try_from(bytes)) {
+        (Some((pages, 0)), Ok(PAGE_BYTES)) => Ok(view.fetch(pages + 1)?.map(|page| page.as_ptr())),
+        _ => Ok(None),
+    };
+    // SAFETY: an open file, and a place for the answer. SQLite never writes to a mapped page, and
+    // the view keeps it until `unfetch`.
+    unsafe {
+        let found = with_view(file, fetch);
+        page.write(found.ok().flatten().unwrap_or_default().cast_mut().cast());
+        code(found.map(drop))
+    }
+}
+
+unsafe extern "C" fn unfetch(file: *mut sqlite3_file, _: i64, page: *mut c_void) -> c_int {
+    let unfetch = |view: &mut View| {
+        view.unfetch(page.cast());
+        Ok(())
+    };
+    // SAFETY: an open file.
+    code(unsafe { with_view(file, unfetch) })
 }
 
 unsafe extern "C" fn write(

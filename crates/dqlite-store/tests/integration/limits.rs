@@ -128,3 +128,21 @@ fn reader_loses_its_state_when_it_keeps_too_many_replaced_pages() {
     rewrite(&node, 3, 3000);
     default.step("SELECT * FROM w").unwrap_err();
 }
+
+#[test]
+fn open_cursor_keeps_its_page_when_its_state_is_freed() {
+    let node = Node::with_script("CREATE TABLE t (a); INSERT INTO t VALUES ('one'), ('two')");
+    let reader = node.reader();
+    let mut open = reader
+        .connection
+        .sqlite()
+        .prepare("SELECT a FROM t")
+        .unwrap();
+    let mut rows = open.query([]).unwrap();
+    rows.next().unwrap();
+    // A deletion takes the state away, and the release fills its free pages with zeros.
+    node.store.restore(&Node::follower().store.snapshot());
+    dqlite_store::release_free_pages();
+    let second: String = rows.next().unwrap().unwrap().get(0).unwrap();
+    assert_eq!(second, "two");
+}
