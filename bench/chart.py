@@ -24,7 +24,8 @@ def bars(title: str, values: Mapping[Side, float]) -> str:
         members = [(value, row) for (row, column), value in values.items() if column == group]
         for value, row in sorted(members, reverse=True):
             y += LINE
-            length, color = max(1, round(value * scale)), "#0969da" if row == OURS else "#afb8c1"
+            length = max(1, round(value * scale))
+            color = "#0969da" if row.startswith(OURS) else "#afb8c1"
             parts += [
                 text(BARS_LEFT - 10, y, row.replace("`", ""), 'text-anchor="end"'),
                 f'<rect x="{BARS_LEFT}" y="{y - 14}" width="{length}" height="18" fill="{color}"/>',

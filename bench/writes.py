@@ -68,6 +68,8 @@ def transactions(bench: Bench) -> None:
         ours = our_nodes(stack, bench, ORDERS)
         for name, cluster in (ours | upstream_nodes(stack, bench, ORDERS)).items():
             sides[name, INTERACTIVE] = partial(bench.rust, "transaction", cluster.url(), 64)
+        deferred = partial(bench.rust, "deferred", ours[OURS].url(), 64)
+        sides[f"{OURS}, `DEFERRED`", INTERACTIVE] = deferred
         for name, server in postgres_nodes(stack, bench, ORDERS).items():
             sides[name, INTERACTIVE] = partial(server.orders, 64)
         echo = echo_server(stack, bench)

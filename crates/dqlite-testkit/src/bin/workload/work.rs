@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use dqlite::blocking::{Connection, Queue};
-use dqlite::{Batch, Config, Row, params};
+use dqlite::{Batch, Behavior, Config, Row, params};
 use dqlite_proto::{Code, ValueRef};
 
 use crate::Result;
@@ -33,6 +33,8 @@ pub(crate) enum Work {
     Insert,
     /// Inserts two related rows between BEGIN and COMMIT.
     Transaction,
+    /// The same, but the first insert takes the write lock.
+    Deferred,
     /// Inserts two related rows with one batch.
     Batch,
     /// Takes a job of the queue `bench`, and completes it.
@@ -72,7 +74,8 @@ impl Work {
             Self::Echo => bare(&[Statement]),
             Self::EchoTransaction => bare(&[Begin, Statement, Statement, Commit]),
             Self::Insert => remote(insert),
-            Self::Transaction => remote(transaction),
+            Self::Transaction => remote(|it, key| transaction(it, Behavior::Immediate, key)),
+            Self::Deferred => remote(|it, key| transaction(it, Behavior::Deferred, key)),
             Self::Batch => remote(batch),
             Self::Job | Self::JobTransaction => {
                 let mut connection = Connection::open(&Config::parse(target)?)?;
@@ -105,8 +108,8 @@ fn insert(connection: &mut Connection, key: i64) -> Result<()> {
     Ok(())
 }
 
-fn transaction(connection: &mut Connection, key: i64) -> Result<()> {
-    let mut transaction = connection.transaction()?;
+fn transaction(connection: &mut Connection, behavior: Behavior, key: i64) -> Result<()> {
+    let mut transaction = connection.transaction_with(behavior)?;
     let order = transaction.execute(ORDER, (key,))?.last_insert_id;
     let line = "INSERT INTO lines (order_id, article) VALUES (?, ?)";
     transaction.execute(line, params![order, "tea"])?;
