@@ -120,6 +120,15 @@ impl Connection {
         lock(&self.view).is_writing()
     }
 
+    /// Announces that the next statement writes, so that it waits for the write lock before it reads.
+    /// Otherwise it begins on the committed state, and mostly has to begin again on the tip.
+    pub fn expect_write(&self) {
+        // A write to a temporary table needs no lock.
+        if vfs::has_only_main(&self.sqlite) {
+            lock(&self.view).expect_write();
+        }
+    }
+
     /// Moves a read transaction to the newest state, after its write has failed with
     /// `SQLITE_BUSY_SNAPSHOT`. It waits for the write lock. Call it before
     /// [`Self::finish_statement`], and run the write again if it succeeds.

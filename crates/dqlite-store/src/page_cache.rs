@@ -25,6 +25,8 @@ pub(crate) struct PageCache {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Statement,
+    /// A statement that will ask for the write lock.
+    Write,
     /// A deferred transaction. It may be upgraded if it has read no page that changes meanwhile.
     Transaction,
     /// A transaction moves to another state. What it has read so far still counts.

@@ -3,6 +3,7 @@
 //! | SQLite | the view |
 //! | --- | --- |
 //! | SHARED lock | shows the committed state, or the tip if it holds the write lock |
+//! | SHARED lock of an expected write | waits for the write lock first |
 //! | RESERVED lock | waits for the write lock; SQLite begins again if it has not seen the tip |
 //! | SHARED lock in an upgrade | shows the tip, or the former state if the upgrade has failed |
 //! | fetch | lends a page without a copy |
@@ -219,7 +220,16 @@ impl View {
         self.is_writing() && matches!(self.failure, Some(Error::BusySnapshot))
     }
 
+    pub(crate) const fn expect_write(&mut self) {
+        if matches!(self.activity, Activity::Idle) {
+            self.purpose = Purpose::Write;
+        }
+    }
+
     pub(crate) fn begin_read(&mut self) -> Result<(), Refusal> {
+        if self.purpose == Purpose::Write {
+            self.take_lock()?;
+        }
         if self.should_retry() {
             self.failure = None;
         }

@@ -127,6 +127,9 @@ impl<'a> Executor<'a> {
     ) -> Result<(), Failure> {
         let (mut buffer, is_query) = (self.buffer.borrow_mut(), matches!(output, Output::Client));
         let may_write = !statement.readonly();
+        if may_write && always_writes(sql) {
+            self.connection.expect_write();
+        }
         let mut step_once = |statement: &mut _| {
             let step = || self.step((statement, sql), &mut output, &mut buffer);
             match self.functions.watch(may_write, step) {
@@ -324,6 +327,13 @@ impl<'a> Executor<'a> {
             _ => Err(failure),
         }
     }
+}
+
+/// Other statements that are not read-only may need no write lock, such as `DROP TABLE IF EXISTS`.
+fn always_writes(sql: &str) -> bool {
+    let verbs = ["insert", "begin", "update", "delete", "replace", "with"];
+    let first = sql::Tokens::new(sql.as_bytes()).next();
+    first.is_some_and(|first| verbs.iter().any(|verb| first.is(verb)))
 }
 
 fn is_journal_mode(sql: &str, statement: &Statement<'_>) -> bool {

@@ -97,6 +97,15 @@ pub(crate) fn set_last_insert_rowid(connection: &Connection, rowid: i64) {
     unsafe { ffi::sqlite3_set_last_insert_rowid(connection.handle(), rowid) };
 }
 
+/// Returns true if the connection has opened no temporary database, and has attached none.
+pub(crate) fn has_only_main(connection: &Connection) -> bool {
+    // SAFETY: the connection is open.
+    unsafe {
+        ffi::sqlite3_db_filename(connection.handle(), c"temp".as_ptr()).is_null()
+            && ffi::sqlite3_db_name(connection.handle(), 2).is_null()
+    }
+}
+
 fn check(code: c_int) -> rusqlite::Result<()> {
     match code {
         ffi::SQLITE_OK => Ok(()),

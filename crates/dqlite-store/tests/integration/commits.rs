@@ -390,3 +390,22 @@ fn query_that_writes_late_succeeds_on_the_tip_when_it_runs_again() {
     assert_eq!(client.value(optimize), "Index optimized");
     first.join().unwrap().unwrap();
 }
+
+#[test]
+fn expected_write_takes_the_lock_at_its_first_read_unless_it_may_be_temporary() {
+    let node = Node::with_script(TABLE);
+    let holder = node.writer();
+    holder.script("BEGIN IMMEDIATE");
+    for other in [
+        "CREATE TEMP TABLE u (a)",
+        "ATTACH '' AS other; CREATE TABLE other.u (a)",
+    ] {
+        let client = node.impatient_writer();
+        client.script(ALL);
+        client.connection.expect_write();
+        assert_eq!(client.code(ALL), ffi::SQLITE_BUSY);
+        client.script(&format!("{ALL}; {other}"));
+        client.connection.expect_write();
+        client.script("INSERT INTO u SELECT count(*) FROM t");
+    }
+}
