@@ -6,6 +6,8 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dqlite_raft::memory_advice;
+
 /// The share of the machine's or container's memory that the process never exceeds, in percent.
 const MAX_PERCENT: u64 = 95;
 
@@ -77,7 +79,7 @@ const fn reserve(limit: u64) -> u64 {
 
 /// Returns free memory to the system. This can take a while.
 pub(crate) fn release_free_memory() {
-    dqlite_store::release_free_pages();
+    dqlite_store::release_free_pages(memory_advice::page_bytes(), memory_advice::release);
     dqlite_raft::release_free_memory();
 }
 

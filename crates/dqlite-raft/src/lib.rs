@@ -36,6 +36,8 @@ mod heap;
 mod interface;
 #[expect(unsafe_code, reason = "memory that raft owns or frees")]
 mod memory;
+#[expect(unsafe_code, reason = "calls of the C library")]
+pub mod memory_advice;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
 mod read_ahead;

@@ -120,7 +120,7 @@ impl Connection {
         lock(&self.view).is_writing()
     }
 
-    /// Announces that the next statement writes, so that it waits for the write lock before it reads.
+    /// Announces that the next statement writes. It then waits for the write lock before it reads.
     /// Otherwise it begins on the committed state, and mostly has to begin again on the tip.
     pub fn expect_write(&self) {
         // A write to a temporary table needs no lock.

@@ -5,10 +5,9 @@
 
 use std::mem;
 use std::ops::{Deref, DerefMut};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use crate::sync::lock;
-use crate::vfs::memory;
 
 /// The size of a page. Upstream supports no other.
 pub const PAGE_BYTES: usize = 4096;
@@ -18,6 +17,7 @@ const BLOCK_BYTES: usize = 2 << 20;
 const RESERVED_BLOCKS: usize = 16;
 
 static POOL: Pool = Pool::new();
+static PREPARE_BLOCK: OnceLock<fn(&mut [u8])> = OnceLock::new();
 
 type Slot = &'static mut [u8; PAGE_BYTES];
 
@@ -25,9 +25,15 @@ type Slot = &'static mut [u8; PAGE_BYTES];
 #[derive(PartialEq, Eq)]
 pub(crate) struct PageBuffer(Option<Slot>);
 
-/// Returns the memory of unused pages to the system. This can take a while.
-pub fn release_free_pages() {
-    POOL.release(memory::page_bytes());
+/// Passes each new block of the pool to this function, which can back it with a huge page. Only the
+/// first call of a process counts.
+pub fn prepare_blocks_with(prepare: fn(&mut [u8])) {
+    PREPARE_BLOCK.get_or_init(|| prepare);
+}
+
+/// Lets `release` return unused pages to the system. They are sorted, and fill whole system pages.
+pub fn release_free_pages(system_page_bytes: usize, release: fn(&mut [&mut [u8; PAGE_BYTES]])) {
+    POOL.release(system_page_bytes, release);
 }
 
 impl PageBuffer {
@@ -89,7 +95,9 @@ impl Pool {
 
     fn grow(&self) -> Slot {
         let block = self.next_block();
-        memory::use_huge_page(block);
+        if let Some(prepare) = PREPARE_BLOCK.get() {
+            prepare(block);
+        }
         let mut slots = block.as_chunks_mut().0.iter_mut();
         let first = slots.next().expect("a block has many slots");
         lock(&self.free).extend(slots.rev());
@@ -107,7 +115,7 @@ impl Pool {
     }
 
     /// A page of the system can have several slots, all of which must be free.
-    fn release(&self, system_page_bytes: usize) {
+    fn release(&self, system_page_bytes: usize, release: impl FnOnce(&mut [Slot])) {
         let mut slots = mem::take(&mut *lock(&self.free));
         slots.sort_unstable_by_key(|slot| slot.as_ptr());
         let system_page = |slot: &Slot| slot.as_ptr().addr() / system_page_bytes;
@@ -122,22 +130,26 @@ impl Pool {
             }
         }
         lock(&self.free).extend(kept.into_iter().chain(page));
-        memory::release(&mut released);
+        release(&mut released);
         lock(&self.released).append(&mut released);
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
 
+    fn fill(slots: &mut [Slot], byte: u8) {
+        for slot in slots {
+            slot.fill(byte);
+        }
+    }
+
     fn take_filled(pool: &Pool, count: usize) -> Vec<Slot> {
         let mut slots: Vec<_> = (0..count).map(|_| pool.take()).collect();
-        for slot in &mut slots {
-            slot.fill(7);
-        }
+        fill(&mut slots, 7);
         slots
     }
 
@@ -147,7 +159,7 @@ mod tests {
 
     #[test]
     fn release_spares_each_page_of_the_system_that_has_a_used_slot() {
-        for system_page_bytes in [memory::page_bytes(), 64 << 10] {
+        for system_page_bytes in [PAGE_BYTES, 64 << 10] {
             let (pool, mut used) = (Pool::new(), Vec::new());
             for (index, slot) in take_filled(&pool, 1024).into_iter().enumerate() {
                 if index % 100 == 3 {
@@ -156,7 +168,7 @@ mod tests {
                     lock(&pool.free).push(slot);
                 }
             }
-            pool.release(system_page_bytes);
+            pool.release(system_page_bytes, |slots| fill(slots, 0));
             let (free, released) = (lock(&pool.free), lock(&pool.released));
             let spared = used.len() * system_page_bytes / PAGE_BYTES;
             assert_eq!(used.len() + free.len(), spared);
@@ -175,7 +187,7 @@ mod tests {
         let slots = take_filled(&pool, count);
         let before: BTreeSet<_> = addresses(&slots);
         lock(&pool.free).extend(slots);
-        pool.release(memory::page_bytes());
+        pool.release(PAGE_BYTES, |_| ());
         assert!(before == addresses(&take_filled(&pool, count)));
     }
 }

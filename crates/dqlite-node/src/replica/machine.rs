@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_raft::{Compaction, Content, Raft, Snapshot, StateMachine};
+use dqlite_raft::{Compaction, Content, Raft, Snapshot, StateMachine, memory_advice};
 use dqlite_store::{Entry, Settings, Store};
 
 use super::log_limit::LogLimit;
@@ -23,6 +23,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn new(config: &NodeConfig, raft: Raft, memory: Arc<MemoryBudget>) -> Self {
+        dqlite_store::prepare_blocks_with(memory_advice::use_huge_page);
         let host = Arc::new(StoreHost {
             raft,
             memory: Arc::clone(&memory),

@@ -9,8 +9,6 @@ pub(crate) mod change_counts;
 mod declared_types;
 pub(crate) mod extensions;
 mod file;
-#[cfg_attr(not(target_os = "linux"), path = "no_memory.rs")]
-pub(crate) mod memory;
 // Only nodes use it, and the SQLite that `rusqlite` bundles for other systems lacks the hook.
 #[cfg(target_os = "linux")]
 pub(crate) mod preupdate;

@@ -142,7 +142,11 @@ fn open_cursor_keeps_its_page_when_its_state_is_freed() {
     rows.next().unwrap();
     // A deletion takes the state away, and the release fills its free pages with zeros.
     node.store.restore(&Node::follower().store.snapshot());
-    dqlite_store::release_free_pages();
+    dqlite_store::release_free_pages(PAGE_BYTES, |pages| {
+        for page in pages {
+            page.fill(0);
+        }
+    });
     let second: String = rows.next().unwrap().unwrap().get(0).unwrap();
     assert_eq!(second, "two");
 }
