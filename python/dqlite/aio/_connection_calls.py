@@ -12,6 +12,7 @@ from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.transaction import Mode, begin
+from dqlite._core.transaction_retry import UNSET
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._connection_base import ConnectionBase
 from dqlite.aio._coordination import Coordination
@@ -175,7 +176,7 @@ class ConnectionCalls(Coordination, ConnectionBase):
         attempts: int = 8,
         timeout: float = 30.0,
         token: str | bytes | None = None,
-        if_applied: Any = _transaction_retry.UNSET,
+        if_applied: Any = UNSET,  # sync: if_applied: Any = _transaction_retry.UNSET,
     ) -> T:
         """Run ``await fn(connection, *args)`` in a transaction and return its result.
 
