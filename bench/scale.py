@@ -309,7 +309,7 @@ def small_writes(conn: dqlite.Connection, leader: dqlite.Node) -> tuple[list[flo
 
 def takes_snapshot(path: Path) -> bool:
     with os.scandir(path) as entries:
-        return any(entry.name.startswith("tmp-") for entry in entries)
+        return any(entry.name.startswith("tmp-snapshot-") for entry in entries)
 
 
 def start_voter(node: dqlite.Node) -> None:
