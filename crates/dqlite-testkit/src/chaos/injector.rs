@@ -17,6 +17,8 @@ const COMPLETE_TIMEOUT: Duration = Duration::from_mins(1);
 /// The processes are checked this often meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
+/// The report of a crash ends with so many lines of the node's log.
+const LOG_LINES: usize = 8;
 /// One row of a large transaction.
 const ROW_BYTES: usize = 1 << 20;
 /// More than the space that raft has reserved for its log, so that a full disk is felt.
@@ -177,8 +179,11 @@ impl Injector<'_> {
         let nodes = self.cluster.nodes().iter().enumerate();
         let ended = nodes.filter(|(_, node)| !node.is_running() || node.restarts() > 0);
         let why = |node: &Node| {
-            node.last_crash()
-                .map_or_else(|| node.why(), |it| it.to_string())
+            let Some(crash) = node.last_crash() else {
+                return node.why();
+            };
+            let last_lines = &crash.log[crash.log.len().saturating_sub(LOG_LINES)..];
+            format!("{crash}\n  {}", last_lines.join("\n  "))
         };
         ended.map(|(index, node)| (index, why(node))).collect()
     }
