@@ -80,6 +80,7 @@ pub struct raft_configuration {
 }
 
 #[repr(C)]
+#[derive(Clone, Copy)]
 pub struct raft_entry {
     pub term: u64,
     pub kind: u16,
@@ -185,6 +186,23 @@ pub struct raft_io_send {
 #[repr(C)]
 pub struct raft_io_append {
     pub data: *mut c_void,
+}
+
+/// Waits for the earlier changes of the log. Its function calls `UvUnblock`.
+#[repr(C)]
+pub struct UvBarrierReq {
+    pub blocking: bool,
+    pub data: *mut c_void,
+    pub cb: unsafe extern "C" fn(*mut Self),
+    pub queue: [*mut c_void; 2],
+}
+
+#[repr(C)]
+pub struct uvSegmentInfo {
+    pub is_open: bool,
+    pub first_index: u64,
+    pub end_index: u64,
+    pub filename: [u8; 34],
 }
 
 #[repr(C)]
@@ -430,6 +448,9 @@ unsafe extern "C" {
     ) -> c_int;
     pub fn progressMatchIndex(raft: *mut raft, position: c_uint) -> u64;
     pub fn progressRebuildArray(raft: *mut raft, members: *const raft_configuration) -> c_int;
+    pub fn UvBarrier(uv: *mut c_void, next_index: u64, request: *mut UvBarrierReq) -> c_int;
+    pub fn UvUnblock(uv: *mut c_void);
+    pub fn uvSegmentTruncate(uv: *mut c_void, segment: *mut uvSegmentInfo, index: u64) -> c_int;
     pub fn uvDecodeMessage(
         kind: u16,
         header: *const raft_buffer,

@@ -10,14 +10,16 @@
 //! ```
 //!
 //! Raft uses the table `raft_io` for all input and output. These entries of it are ours, and all
-//! but `time` call those of libdqlite in turn:
+//! but `time` and `truncate` call those of libdqlite in turn:
 //!
 //! | entry | module | why |
 //! |---|---|---|
 //! | `time` | `driver` | the host's failure detector sets the speed of the clock |
 //! | `send` | `driver::send` | limits messages, and drops copies of large ones |
 //! | `start` | `driver::receive` | checks entries, and holds a snapshot back until it is complete |
-//! | `append`, `set_term`, `set_vote` | `driver::disk` | tell the host of slow and failed writes |
+//! | `append` | `driver::write_queue` | passes one change of the log at a time |
+//! | `truncate` | `driver::truncation` | stops the node instead of aborting if it fails |
+//! | `set_term`, `set_vote` | `driver::disk` | tell the host of slow and failed writes |
 //! | `snapshot_get` | `driver::offers` | offers the newest state by a ticket |
 //! | `snapshot_put` | `driver::snapshots` | writes a snapshot without a copy of it |
 //!
@@ -34,6 +36,7 @@ mod handle;
 #[expect(unsafe_code, reason = "the C library's heap")]
 mod heap;
 mod interface;
+mod log_files;
 #[expect(unsafe_code, reason = "memory that raft owns or frees")]
 mod memory;
 #[expect(unsafe_code, reason = "calls of the C library")]

@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 
+use crate::log_files::{self, numbers};
 use crate::replacements::checksum;
 
 const WORD: usize = 8;
@@ -20,22 +21,17 @@ const MAX_HEADER_BYTES: u64 = 4 << 20;
 
 /// Removes the log if it does not lead to the newest snapshot.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
-    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().display().to_string()));
-    let names = names.collect::<io::Result<Vec<_>>>()?;
-    let mut closed: Vec<([u64; 2], _)> = names
-        .iter()
-        .filter_map(|name| Some((numbers(name)?, directory.join(name))))
-        .collect();
-    closed.sort();
-    let (Some([term, index, _]), Some(([_, end], _))) =
+    let names = log_files::names(directory)?;
+    let mut closed = log_files::closed_segments(&names);
+    let (Some([term, index, _]), Some(newest)) =
         (newest_snapshot(directory, &names), closed.last())
     else {
         return Ok(());
     };
-    let around = |[first, last]: &[u64; 2]| (*first..=*last).contains(&index);
-    let is_replaced = match closed.iter().find(|(range, _)| around(range)) {
-        Some(([first, _], path)) => term_of(path, index - first).is_some_and(|it| it != term),
-        None => *end < index,
+    let is_replaced = match closed.iter().find(|segment| segment.contains(index)) {
+        Some(segment) => term_of(&directory.join(segment.name), index - segment.first)
+            .is_some_and(|it| it != term),
+        None => newest.last < index,
     };
     if !is_replaced {
         return Ok(());
@@ -48,8 +44,10 @@ pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     }
     tracing::info!("removes the log that the snapshot up to entry {index} has replaced");
     // Each step leaves a log that is recognized again: the segment with `index` is the last to go.
-    closed.sort_by_key(|(range, _)| around(range));
-    closed.iter().try_for_each(|(_, it)| fs::remove_file(it))?;
+    closed.sort_by_key(|segment| segment.contains(index));
+    for segment in closed {
+        fs::remove_file(directory.join(segment.name))?;
+    }
     File::open(directory)?.sync_all()
 }
 
@@ -61,11 +59,6 @@ fn newest_snapshot(directory: &Path, names: &[String]) -> Option<[u64; 3]> {
         (fs::metadata(directory.join(data)).ok()?.len() > 0).then_some(numbers)
     });
     complete.max()
-}
-
-fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
-    let numbers = name.split('-').map(|number| number.parse().ok());
-    numbers.collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
 fn has_entries(open_segment: &Path) -> io::Result<bool> {

@@ -3,8 +3,8 @@
 //! A file system marks allocated blocks as unwritten, so the first write to each of them must also
 //! sync the file's metadata. That adds about half to the time of a small write.
 //!
-//! The zeros give way when the log grows fast. They would halve the disk's throughput, and an
-//! append must not wait for its segment: libdqlite aborts if another write fails meanwhile.
+//! The zeros give way when the log grows fast. They would halve the disk's throughput, and appends
+//! would wait for their segments.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
@@ -237,6 +237,56 @@ fn single_node_names_its_full_disk_and_continues_later() {
     assert_eq!(count(&mut nodes.connect()), 0);
     nodes.free(0);
     await_that("room", || nodes.connect().execute(too_large, ())).unwrap();
+}
+
+/// Lets each new segment of a process take a while, until the returned one is killed.
+fn delay_segments(pid: u32) -> Child {
+    let arguments = "-f -qq -o /dev/null -e trace=fallocate -e inject=fallocate:delay_exit=3s -p";
+    let mut strace = Command::new("strace");
+    let strace = strace
+        .args(arguments.split(' '))
+        .arg(pid.to_string())
+        .spawn()
+        .unwrap();
+    await_that("a tracer", || {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        (!status.contains("TracerPid:\t0"))
+            .then_some(())
+            .ok_or(status)
+    })
+    .unwrap();
+    strace
+}
+
+#[test]
+#[ignore = "needs root, to trace a node"]
+fn as_root_follower_survives_a_failed_write_while_the_next_one_waits_for_a_segment() {
+    let nodes = OnOwnDisks::in_memory(3);
+    let (mut connection, follower) = (nodes.connect(), nodes.cluster.node(2));
+    nodes.cluster.wait_until_caught_up("app").unwrap();
+    nodes.fill(2);
+    let filler = File::options()
+        .write(true)
+        .open(nodes.directory(2).join("filler"))
+        .unwrap();
+    filler
+        .set_len(filler.metadata().unwrap().len() - (9 << 20))
+        .unwrap();
+    drop(filler);
+    let mut strace = delay_segments(follower.pid().unwrap());
+    // It gets these entries at once. The first two take its spare segments, and the second fails.
+    nodes.cluster.pause(2).unwrap();
+    for mebibytes in [8, 20, 0] {
+        let write = "INSERT INTO t (data) VALUES (zeroblob(? << 20))";
+        connection.execute(write, (mebibytes,)).unwrap();
+    }
+    nodes.cluster.resume(2).unwrap();
+    nodes.wait_for_disk(2, "no space is left");
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    nodes.free(2);
+    nodes.cluster.wait_until_caught_up("app").unwrap();
+    assert_eq!(follower.last_crash(), None);
 }
 
 /// A file system that completes no write until this is dropped.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dqlite_raft_sys as sys;
 
 use super::timer::{self, Timer};
-use super::{Driver, Parts, milliseconds, transport};
+use super::{Driver, Parts, milliseconds, transport, truncation};
 use crate::error::Error;
 use crate::{memory, replaced_log};
 
@@ -77,7 +77,10 @@ impl Driver {
         unsafe {
             transport.write(transport::table(self));
             match sys::raft_uv_init(io, events.as_ptr(), directory.as_ptr(), transport) {
-                0 => Ok(()),
+                0 => {
+                    (*io).truncate = truncation::truncate;
+                    Ok(())
+                }
                 _ => Err(Error::Other(memory::string(
                     (&raw const (*io).errmsg).cast(),
                 ))),

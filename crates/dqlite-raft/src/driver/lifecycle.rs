@@ -11,6 +11,7 @@ use super::leader::{self, Leadership};
 use super::lease::Lease;
 use super::snapshots::{self, Snapshots};
 use super::transport::Transport;
+use super::write_queue::{self, WriteQueue};
 use super::{Driver, Parts, Phase, disk, milliseconds, offers, receive, send, time};
 use crate::error::Error;
 use crate::interface::Config;
@@ -68,6 +69,7 @@ impl Driver {
             incoming: RefCell::default(),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),
             transport: Transport::default(),
+            write_queue: WriteQueue::default(),
             deferred: RefCell::default(),
             restore_until: Cell::new(0),
             members: RefCell::default(),
@@ -94,7 +96,8 @@ impl Driver {
             self.library.original.get_or_init(|| *io);
             (*io).start = receive::start;
             (*io).send = send::send;
-            (*io).append = disk::append;
+            (*io).append = write_queue::append;
+            (*io).truncate = write_queue::truncate;
             (*io).set_term = disk::set_term;
             (*io).set_vote = disk::set_vote;
             (*io).snapshot_put = snapshots::put;
@@ -212,7 +215,9 @@ unsafe extern "C" fn close_io(io: *mut sys::raft_io, free_raft: sys::raft_io_clo
     unsafe extern "C" fn closed(io: *mut sys::raft_io) {
         // SAFETY: the driver's table. Raft's function frees nothing on the way to the driver.
         unsafe {
-            if let Some(free_raft) = Driver::of_io(io).library.free_raft.take() {
+            let driver = Driver::of_io(io);
+            if let Some(free_raft) = driver.library.free_raft.take() {
+                driver.cancel_writes();
                 free_raft(io);
             }
         }

@@ -23,6 +23,8 @@ pub(crate) mod simulation;
 mod snapshots;
 mod timer;
 mod transport;
+mod truncation;
+mod write_queue;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -42,6 +44,7 @@ use self::lifecycle::Library;
 use self::receive::Incoming;
 use self::snapshots::Snapshots;
 use self::transport::Transport;
+use self::write_queue::WriteQueue;
 use crate::error::Error;
 use crate::followers::Follower;
 use crate::interface::{Config, Host, StateMachine};
@@ -81,6 +84,7 @@ struct Driver {
     incoming: RefCell<Incoming>,
     snapshots: Snapshots,
     transport: Transport,
+    write_queue: WriteQueue,
     /// What must not be done within the callback that has asked for it.
     deferred: RefCell<Vec<Deferred>>,
     /// The last entry that the log had at the start, until it is applied.
@@ -167,6 +171,7 @@ impl Driver {
             self.deliver_snapshot();
             self.schedule_snapshot();
             self.lead();
+            self.start_writes();
             self.send_commit_notices();
             self.limit_promotion();
             self.expire_offers();

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use dqlite_raft_sys as sys;
 
 use super::receive::Incoming;
+use super::write_queue::Write;
 use super::{Driver, Phase};
 use crate::compaction::{AppliedLog, Compaction, Trailing, UNWANTED_ENTRY_BYTES};
 use crate::error::Error;
@@ -276,9 +277,8 @@ pub(super) unsafe extern "C" fn put(
             .trailing(snapshot.index, limits);
         (driver.machine.snapshot(), Some(trailing))
     };
-    let on_disk = trailing.map_or(0, |trailing| trailing.disk);
     let (host, compress) = (Arc::clone(&driver.host), driver.config.compress_snapshots);
-    let put = Box::into_raw(Box::new(Put {
+    let put = Box::new(Put {
         request: sys::raft_io_snapshot_put {
             data: ptr::null_mut(),
             cb: None,
@@ -294,21 +294,32 @@ pub(super) unsafe extern "C" fn put(
         trailing,
         raft_request,
         raft_done,
-    }));
+    });
     driver.snapshots.writing.set(Some(snapshot.index));
-    // SAFETY: the box stays in place until `written`, which is called once if the original accepts
-    // the request. Our replacement for writing the file finds the job through the buffer.
+    let start = Box::new(|driver: &Driver| start_put(driver, put));
+    driver.write_queue.push(match trailing {
+        Some(_) => Write::Snapshot(start),
+        None => Write::Install(start),
+    });
+    0
+}
+
+fn start_put(driver: &Driver, put: Box<Put>) {
+    let on_disk = put.trailing.map_or(0, |trailing| trailing.disk);
+    let (io, put) = (driver.library.io.as_ptr(), Box::into_raw(put));
+    // SAFETY: the box stays in place until `written`, which is called once: by the original if it
+    // accepts the request. Our replacement for writing the file finds the job through the buffer.
     unsafe {
         (*put).buffer.base = (&raw mut (*put).job).cast();
         ((*put).snapshot.bufs, (*put).snapshot.n_bufs) = (&raw mut (*put).buffer, 1);
         let original = driver.library.original().snapshot_put;
-        let code = original(io, on_disk, put.cast(), &raw const (*put).snapshot, written);
+        let code = match driver.phase.get() {
+            Phase::Closing => sys::RAFT_CANCELED,
+            _ => original(io, on_disk, put.cast(), &raw const (*put).snapshot, written),
+        };
         if code != 0 {
-            drop(Box::from_raw(put));
-            driver.snapshots.writing.set(None);
-            driver.snapshot_written(snapshot.index, trailing, code);
+            driver.defer(move |_| written(put.cast(), code));
         }
-        code
     }
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct Node {
     pub(crate) raft: Raft,
     pub(crate) machine: Arc<Machine>,
     pub(crate) record: Mutex<Record>,
+    /// No snapshot is completed while a test holds this.
+    pub(crate) snapshot_lock: Mutex<()>,
     network: Arc<Network>,
     begun: Instant,
 }
@@ -135,6 +137,7 @@ impl Host for Node {
     }
 
     fn writing_snapshot(&self) {
+        drop(self.snapshot_lock.lock());
         if let Some(call) = &self.record.lock().before_writing {
             call();
         }
@@ -229,6 +232,7 @@ impl Cluster {
                 limits: self.limits,
             }),
             record: Mutex::default(),
+            snapshot_lock: Mutex::default(),
             network: Arc::clone(&self.network),
             begun: Instant::now(),
         };

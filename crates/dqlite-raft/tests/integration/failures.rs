@@ -10,7 +10,7 @@ use crate::machine::{KEEP_ALL, KEEP_FEW};
 use crate::network::{ENTRIES, Message, SNAPSHOT};
 use crate::snapshots::{outrun, snapshot_index, with_absent_member};
 
-fn await_failure(node: &Node) -> Error {
+pub(crate) fn await_failure(node: &Node) -> Error {
     node.await_state(State::Unavailable);
     assert_eq!(node.barrier().wait(), Err(Error::NotLeader));
     node.record.lock().failure.clone().unwrap()

@@ -13,3 +13,4 @@ mod membership;
 mod network;
 mod snapshots;
 mod start;
+mod truncation;

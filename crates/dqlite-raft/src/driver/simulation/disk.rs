@@ -32,6 +32,16 @@ pub(super) enum Write {
     Snapshot(StoredSnapshot, u32),
 }
 
+impl Write {
+    /// What the write queue guarantees.
+    pub(super) const fn may_follow(&self, pending: &Self) -> bool {
+        !matches!(
+            (pending, self),
+            (Self::Append(_), _) | (Self::Snapshot(..), Self::Truncate(_))
+        )
+    }
+}
+
 /// The synchronized contents of a data directory. They outlive the process.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {

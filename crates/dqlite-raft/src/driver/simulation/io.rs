@@ -79,7 +79,12 @@ impl Io {
     }
 
     fn queue(&self, write: Write, done: impl FnOnce(c_int) + 'static) -> c_int {
-        self.writes.borrow_mut().push_back((write, Box::new(done)));
+        let mut writes = self.writes.borrow_mut();
+        assert!(
+            writes.iter().all(|(pending, _)| write.may_follow(pending)),
+            "libdqlite is not safe with both writes"
+        );
+        writes.push_back((write, Box::new(done)));
         0
     }
 }
