@@ -1,13 +1,12 @@
 //! The future outcome of the transactions of one entry.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use crate::error::Error;
-use crate::sync::lock;
 
 /// Each batch has its own, so that only its waiters wake.
 #[derive(Clone, Default)]
-pub(crate) struct Commit(Arc<(Mutex<Option<Outcome>>, Condvar)>);
+pub(crate) struct Commit(Arc<OnceLock<Outcome>>);
 
 #[derive(Clone, Copy)]
 pub(crate) enum Outcome {
@@ -21,12 +20,7 @@ pub(crate) enum Outcome {
 impl Commit {
     /// The wait ends at the latest with the leadership.
     pub(crate) fn wait(&self) -> Result<(), Error> {
-        let (outcome, ended) = &*self.0;
-        let outcome = ended.wait_while(lock(outcome), |outcome| outcome.is_none());
-        match outcome
-            .unwrap_or_else(PoisonError::into_inner)
-            .expect("it has ended")
-        {
+        match self.0.wait() {
             Outcome::Committed => Ok(()),
             Outcome::Unknown => Err(Error::LeadershipLost),
             Outcome::Refused => Err(Error::NotLeader),
@@ -35,12 +29,11 @@ impl Commit {
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        lock(&self.0.0).is_some()
+        self.0.get().is_some()
     }
 
     pub(crate) fn end(&self, outcome: Outcome) {
-        let earlier = lock(&self.0.0).replace(outcome);
-        debug_assert!(earlier.is_none(), "a batch has one outcome");
-        self.0.1.notify_all();
+        let is_first = self.0.set(outcome).is_ok();
+        debug_assert!(is_first, "a batch has one outcome");
     }
 }
