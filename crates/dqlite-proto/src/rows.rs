@@ -65,6 +65,7 @@ impl Columns {
     }
 
     /// The number of columns; 0 if the statement returns no result set.
+    #[inline]
     pub fn len(&self) -> usize {
         self.names.len()
     }

@@ -113,7 +113,8 @@ impl<'a> ValueRef<'a> {
 
     /// Decodes the value with this tag at the beginning of `bytes`, for callers that store encoded
     /// rows.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "as for `decode`")]
+    #[inline(always)]
     pub fn at(tag: u8, bytes: &'a [u8]) -> Result<Self, DecodeError> {
         Self::decode(tag, &mut Reader::new(bytes))
     }

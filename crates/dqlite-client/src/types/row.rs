@@ -120,6 +120,7 @@ impl Row {
     }
 
     /// The number of columns.
+    #[inline]
     pub fn len(&self) -> usize {
         self.page.columns.len()
     }
@@ -133,25 +134,28 @@ impl Row {
     ///
     /// A missing column is an error of kind Usage, a wrong type one of kind Convert. NULL can only
     /// be read as an [`Option`].
+    #[inline]
     pub fn get<T: FromValue>(&self, column: impl Column) -> Result<T> {
         let at = column.find(self)?;
         let value = self.value(at).ok_or_else(|| no_column(&at, self))?;
-        T::from_value(value).ok_or_else(|| {
-            let (name, what) = (
-                self.page.columns.get(at).unwrap_or_default(),
-                value::name(value),
-            );
-            let hint = if value == ValueRef::Null {
-                "; read it as an Option"
-            } else {
-                ""
-            };
-            let text = format!(
-                "column {at} ({name:?}) holds {what} and cannot be read as {}{hint}",
-                T::NAME
-            );
-            Error::convert(text)
-        })
+        T::from_value(value).ok_or_else(|| self.wrong_type(at, T::NAME))
+    }
+
+    #[cold]
+    fn wrong_type(&self, at: usize, wanted: &str) -> Error {
+        let value = self.value(at).unwrap_or(ValueRef::Null);
+        let (name, what) = (
+            self.page.columns.get(at).unwrap_or_default(),
+            value::name(value),
+        );
+        let hint = if value == ValueRef::Null {
+            "; read it as an Option"
+        } else {
+            ""
+        };
+        let text =
+            format!("column {at} ({name:?}) holds {what} and cannot be read as {wanted}{hint}");
+        Error::convert(text)
     }
 
     /// Returns true if the column exists.
@@ -165,17 +169,23 @@ impl Row {
     }
 
     /// Returns the value of a column without conversion.
+    #[inline]
     pub fn get_ref(&self, column: impl Column) -> Result<ValueRef<'_>> {
         let at = column.find(self)?;
         self.value(at).ok_or_else(|| no_column(&at, self))
     }
 
-    #[inline]
+    #[expect(
+        clippy::inline_always,
+        reason = "a caller then decodes only its own type"
+    )]
+    #[inline(always)]
     fn value(&self, at: usize) -> Option<ValueRef<'_>> {
         if at >= self.len() {
             return None;
         }
-        self.page.value(self.first as usize + at)
+        let (tag, start) = self.page.cells.get(self.first as usize + at)?.parts();
+        ValueRef::at(tag, self.page.bytes.get(start..)?).ok()
     }
 
     fn values(&self) -> impl Iterator<Item = Option<ValueRef<'_>>> {
@@ -208,11 +218,6 @@ impl Page {
             bytes: Vec::with_capacity(full.min(PAGE_BYTES)),
         }
     }
-
-    #[inline]
-    fn value(&self, cell: usize) -> Option<ValueRef<'_>> {
-        self.cells.get(cell)?.value(&self.bytes)
-    }
 }
 
 impl Cell {
@@ -226,11 +231,12 @@ impl Cell {
         Some(Self(place | u32::from(tag)))
     }
 
+    /// The type and the position.
     #[inline]
-    fn value(self, bytes: &[u8]) -> Option<ValueRef<'_>> {
+    const fn parts(self) -> (u8, usize) {
         let at = (self.0 >> Self::TAG_BITS) as usize * size_of::<u64>();
         let tag = self.0 & ((1 << Self::TAG_BITS) - 1);
-        ValueRef::at(tag.to_le_bytes()[0], bytes.get(at..)?).ok()
+        (tag.to_le_bytes()[0], at)
     }
 }
 
@@ -241,6 +247,7 @@ pub trait Column {
 }
 
 impl Column for usize {
+    #[inline]
     fn find(self, row: &Row) -> Result<usize> {
         if self < row.len() {
             Ok(self)
@@ -259,6 +266,7 @@ impl Column for &str {
     }
 }
 
+#[cold]
 fn no_column(column: &dyn fmt::Debug, row: &Row) -> Error {
     Error::usage(format!("no column {column:?} among {:?}", row.columns()))
 }

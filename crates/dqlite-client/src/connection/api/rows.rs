@@ -49,6 +49,7 @@ impl<'c> Rows<'c> {
     }
 
     /// Returns the next row if it has already arrived.
+    #[inline]
     pub(crate) fn take_ready(&mut self) -> Option<Row> {
         self.ready.next()
     }

@@ -122,8 +122,10 @@ where
 impl Iterator for Rows<'_> {
     type Item = Result<Row>;
 
+    #[inline]
     fn next(&mut self) -> Option<Result<Row>> {
-        complete(self.next_row()).transpose()
+        let ready = self.take_ready().map(Ok);
+        ready.or_else(|| complete(self.next_row()).transpose())
     }
 }
 
