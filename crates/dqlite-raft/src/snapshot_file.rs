@@ -12,11 +12,13 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::thread;
 
 use crc32fast::Hasher;
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
 use crate::interface::Content;
+use crate::log_files;
 
 /// The names of the files with checksums begin with this.
 pub const CHECKSUM_PREFIX: &str = "checksum-";
@@ -165,6 +167,25 @@ fn stored_checksum(snapshot: &Path) -> io::Result<Option<Vec<u8>>> {
         Err(reason) if reason.kind() == ErrorKind::NotFound => Ok(None),
         read => read.map(Some),
     }
+}
+
+/// Raft removes unfinished snapshots when it is initialized, which can take a second for each
+/// gigabyte. A file that is open keeps its blocks, so another thread can free them afterwards.
+pub(crate) fn free_unfinished_after<T>(directory: &Path, initialize: impl FnOnce() -> T) -> T {
+    let prefix = [UNFINISHED_PREFIX, DATA_PREFIX].concat();
+    // Raft reports a directory that cannot be read.
+    let mut names = log_files::names(directory).unwrap_or_default();
+    names.retain(|name| name.starts_with(&prefix));
+    let files: Vec<_> = names
+        .iter()
+        .map(|it| File::open(directory.join(it)))
+        .collect();
+    let result = initialize();
+    if !files.is_empty() {
+        let thread = thread::Builder::new().name("dqlite-unlink".to_owned());
+        drop(thread.spawn(move || drop(files)));
+    }
+    result
 }
 
 /// Sends what was written to a file to the disk, and waits for it.

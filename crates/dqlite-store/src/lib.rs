@@ -58,7 +58,7 @@ pub use crate::format::entry::{Entry, check_entry, is_portable};
 pub use crate::format::snapshot::Snapshot;
 pub use crate::functions::add_functions;
 pub use crate::host::{Host, Interrupt};
-pub use crate::page_pool::{prepare_blocks_with, release_free_pages};
+pub use crate::page_pool::{prepare_blocks_with, release_free_pages, with_prefaulting};
 pub use crate::readers::Access;
 pub use crate::state::{PAGE_BYTES, State};
 pub use crate::store::{Settings, Statistics, Store};

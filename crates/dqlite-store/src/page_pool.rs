@@ -3,9 +3,12 @@
 //! The heap would grow by a system call and a page fault for each page, which takes longer than
 //! reading it from a snapshot. The pool grows by huge pages, and still returns single free pages.
 
-use std::mem;
 use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
+use std::{mem, thread};
 
 use crate::sync::lock;
 
@@ -15,6 +18,10 @@ pub const PAGE_BYTES: usize = 4096;
 const BLOCK_BYTES: usize = 2 << 20;
 /// Addresses are reserved for so many blocks at a time. They take no memory before their use.
 const RESERVED_BLOCKS: usize = 16;
+/// While data is loaded, one block is ready for every so many that the pool has, up to the limit.
+const BLOCKS_PER_PREFAULTED: usize = 16;
+const MAX_PREFAULTED_BLOCKS: usize = 16;
+const PREFAULT_INTERVAL: Duration = Duration::from_millis(2);
 
 static POOL: Pool = Pool::new();
 static PREPARE_BLOCK: OnceLock<fn(&mut [u8])> = OnceLock::new();
@@ -29,6 +36,23 @@ pub(crate) struct PageBuffer(Option<Slot>);
 /// first call of a process counts.
 pub fn prepare_blocks_with(prepare: fn(&mut [u8])) {
     PREPARE_BLOCK.get_or_init(|| prepare);
+}
+
+/// Runs `load` while another thread grows the pool in advance. The page faults of new memory take
+/// longer than filling it.
+pub fn with_prefaulting<T>(load: impl FnOnce() -> T) -> T {
+    thread::scope(|scope| {
+        let (_loading, loaded) = mpsc::channel::<()>();
+        let prefault = move || {
+            while loaded.recv_timeout(PREFAULT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                POOL.prefault();
+            }
+        };
+        // Without the thread, the load only takes longer.
+        let thread = thread::Builder::new().name("dqlite-prefault".to_owned());
+        drop(thread.spawn_scoped(scope, prefault));
+        load()
+    })
 }
 
 /// Lets `release` return unused pages to the system. They are sorted, and fill whole system pages.
@@ -76,6 +100,8 @@ struct Pool {
     /// The system has their memory.
     released: Mutex<Vec<Slot>>,
     reserved: Mutex<Vec<&'static mut [u8]>>,
+    /// The number of blocks that have left `reserved`.
+    blocks: AtomicUsize,
 }
 
 impl Pool {
@@ -84,6 +110,7 @@ impl Pool {
             free: Mutex::new(Vec::new()),
             released: Mutex::new(Vec::new()),
             reserved: Mutex::new(Vec::new()),
+            blocks: AtomicUsize::new(0),
         }
     }
 
@@ -93,7 +120,17 @@ impl Pool {
         used_before.unwrap_or_else(|| self.grow())
     }
 
+    fn prefault(&self) {
+        let blocks = self.blocks.load(Ordering::Relaxed) / BLOCKS_PER_PREFAULTED;
+        let wanted = blocks.min(MAX_PREFAULTED_BLOCKS) * BLOCK_BYTES / PAGE_BYTES;
+        while lock(&self.free).len() < wanted {
+            let slot = self.grow();
+            lock(&self.free).push(slot);
+        }
+    }
+
     fn grow(&self) -> Slot {
+        self.blocks.fetch_add(1, Ordering::Relaxed);
         let block = self.next_block();
         if let Some(prepare) = PREPARE_BLOCK.get() {
             prepare(block);
@@ -174,6 +211,16 @@ mod tests {
             assert_eq!(used.len() + free.len(), spared);
             assert_eq!(released.len(), 1024 - spared);
             assert!(all_have(&used, 7) && all_have(&free, 7) && all_have(&released, 0));
+        }
+    }
+
+    #[test]
+    fn only_a_large_pool_grows_in_advance() {
+        let (pool, block) = (Pool::new(), BLOCK_BYTES / PAGE_BYTES);
+        for (taken, ready) in [(BLOCKS_PER_PREFAULTED - 1, 0), (1, 1), (0, 1)] {
+            take_filled(&pool, taken * block);
+            pool.prefault();
+            assert_eq!(lock(&pool.free).len(), ready * block);
         }
     }
 

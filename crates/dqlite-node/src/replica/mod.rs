@@ -102,7 +102,7 @@ impl Replica {
     /// Loads the directory and starts raft. Much data takes time.
     pub(crate) fn start(setup: Setup) -> Result<Self, Error> {
         let (mut replica, config, machine, environment) = Self::assemble(setup);
-        replica.raft.start(config, machine, environment)?;
+        dqlite_store::with_prefaulting(|| replica.raft.start(config, machine, environment))?;
         replica.first_stream = FirstStream::new(replica.raft.status().log_end() > 0);
         // Only a lone voter leads without hearing of its peers.
         if !is_lone_voter(&replica.members(), replica.own.id) {

@@ -10,7 +10,7 @@ use dqlite_raft_sys as sys;
 use super::timer::{self, Timer};
 use super::{Driver, Parts, milliseconds, transport, truncation};
 use crate::error::Error;
-use crate::{memory, replaced_log};
+use crate::{memory, replaced_log, snapshot_file};
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -58,7 +58,10 @@ impl Driver {
         let events = driver.events.as_ref().expect("it was just given");
         driver.open_directory(events)?;
         // SAFETY: the table is filled, and the driver stays here until the loop has ended.
-        let result = unsafe { driver.initialize() }.and_then(|()| {
+        let initialize = || unsafe { driver.initialize() };
+        let initialized =
+            snapshot_file::free_unfinished_after(&driver.config.directory, initialize);
+        let result = initialized.and_then(|()| {
             let result = driver.prepare().and_then(|()| work(&driver, events));
             driver.close();
             events.run();
