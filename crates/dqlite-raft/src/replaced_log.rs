@@ -1,7 +1,8 @@
-//! Finishes an installation of a snapshot that a crash has interrupted.
+//! Cleans up after a crash that has interrupted the replacement of segments.
 //!
 //! Libdqlite writes the leader's snapshot, and then removes the log that it replaces. If both are
 //! there at a start, it fails, or later takes new entries for the continuation of the old log.
+//! A truncation likewise writes a shorter copy of a segment before it removes the original.
 //!
 //! ```text
 //! FIRST-LAST, open-N   u64 format, then batches: u32 checksum of the header, u32 of the data,
@@ -12,15 +13,36 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 
-use crate::log_files::{self, numbers};
+use crate::log_files::{self, Segment, numbers};
 use crate::replacements::checksum;
 
 const WORD: usize = 8;
 /// Raft takes no longer header from the network.
 const MAX_HEADER_BYTES: u64 = 4 << 20;
 
+/// Call this before raft loads the directory.
+pub(crate) fn clean_up(directory: &Path) -> io::Result<()> {
+    undo_truncation(directory)?;
+    finish_installation(directory)
+}
+
+/// Removes a shorter copy of the last segment. The leader makes this node truncate again.
+fn undo_truncation(directory: &Path) -> io::Result<()> {
+    let names = log_files::names(directory)?;
+    let first_term = |segment: &Segment<'_>| term_of(&directory.join(segment.name), 0);
+    if let [.., copy, original] = &log_files::closed_segments(&names)[..]
+        && copy.first == original.first
+        && first_term(original).is_some_and(|term| first_term(copy) == Some(term))
+        && !has_open_entries(directory, &names)?
+    {
+        fs::remove_file(directory.join(copy.name))?;
+        File::open(directory)?.sync_all()?;
+    }
+    Ok(())
+}
+
 /// Removes the log if it does not lead to the newest snapshot.
-pub(crate) fn remove(directory: &Path) -> io::Result<()> {
+fn finish_installation(directory: &Path) -> io::Result<()> {
     let names = log_files::names(directory)?;
     let mut closed = log_files::closed_segments(&names);
     let (Some([term, index, _]), Some(newest)) =
@@ -33,14 +55,8 @@ pub(crate) fn remove(directory: &Path) -> io::Result<()> {
             .is_some_and(|it| it != term),
         None => newest.last < index,
     };
-    if !is_replaced {
+    if !is_replaced || has_open_entries(directory, &names)? {
         return Ok(());
-    }
-    // Nothing is appended during an installation.
-    for name in names.iter().filter(|name| name.starts_with("open-")) {
-        if has_entries(&directory.join(name))? {
-            return Ok(());
-        }
     }
     tracing::info!("removes the log that the snapshot up to entry {index} has replaced");
     // Each step leaves a log that is recognized again: the segment with `index` is the last to go.
@@ -61,11 +77,16 @@ fn newest_snapshot(directory: &Path, names: &[String]) -> Option<[u64; 3]> {
     complete.max()
 }
 
-fn has_entries(open_segment: &Path) -> io::Result<bool> {
-    let mut start = Vec::new();
-    let file = File::open(open_segment)?;
-    file.take(3 * WORD as u64).read_to_end(&mut start)?;
-    Ok(start.iter().skip(WORD).any(|byte| *byte != 0))
+/// Nothing is appended during a truncation or an installation.
+fn has_open_entries(directory: &Path, names: &[String]) -> io::Result<bool> {
+    for name in names.iter().filter(|name| name.starts_with("open-")) {
+        let (file, mut start) = (File::open(directory.join(name))?, Vec::new());
+        file.take(3 * WORD as u64).read_to_end(&mut start)?;
+        if start.iter().skip(WORD).any(|byte| *byte != 0) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The term of the entry behind `skipped` others. `None` for a damaged segment, which raft reports.

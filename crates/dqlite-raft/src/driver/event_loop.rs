@@ -111,8 +111,8 @@ impl Driver {
     fn prepare(&self) -> Result<(), Error> {
         self.configure_files()?;
         self.self_test()?;
-        replaced_log::remove(&self.config.directory)
-            .map_err(|reason| Error::Other(format!("remove the log before a snapshot: {reason}")))
+        replaced_log::clean_up(&self.config.directory)
+            .map_err(|reason| Error::Other(format!("clean up the log after a crash: {reason}")))
     }
 }
 

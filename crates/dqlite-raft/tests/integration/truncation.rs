@@ -73,3 +73,21 @@ fn the_log_is_truncated_although_a_snapshot_is_being_written() {
     assert_contiguous(&cluster, 1);
     cluster.start(1).await_numbers(0..21);
 }
+
+#[test]
+fn a_start_removes_the_copy_of_an_interrupted_truncation() {
+    let [shorter, mut cluster] = [2, 3].map(|count| {
+        let mut cluster = Cluster::new(1, KEEP_ALL);
+        cluster.node(1).write(0..count);
+        cluster.stop(1);
+        cluster
+    });
+    let copy = shorter.files(1, "0").pop().unwrap();
+    fs::copy(
+        shorter.directory(1).join(&copy),
+        cluster.directory(1).join(&copy),
+    )
+    .unwrap();
+    cluster.start(1).await_numbers(0..3);
+    assert_contiguous(&cluster, 1);
+}
