@@ -182,10 +182,20 @@ pub struct raft_io_send {
     pub cb: Option<raft_io_send_cb>,
 }
 
-/// Only the first field. Raft allocates it.
+/// Only the beginning. Raft traces the name in a request as soon as it has passed that on.
+#[repr(C)]
+#[derive(Default)]
+pub struct sm {
+    pub rc: c_int,
+    pub state: c_int,
+    pub name: [c_char; 8],
+}
+
+/// Only the beginning. Raft allocates it.
 #[repr(C)]
 pub struct raft_io_append {
     pub data: *mut c_void,
+    pub sm: sm,
 }
 
 /// Waits for the earlier changes of the log. Its function calls `UvUnblock`.
@@ -255,7 +265,7 @@ pub struct raft_io {
         c_uint,
         raft_io_append_cb,
     ) -> c_int,
-    /// Takes the request, and frees it later.
+    /// Takes the request, which is an [`sm`], and frees it later.
     pub truncate: unsafe extern "C" fn(*mut Self, *mut c_void, u64) -> c_int,
     pub snapshot_put: unsafe extern "C" fn(
         *mut Self,

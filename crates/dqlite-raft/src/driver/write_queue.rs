@@ -207,6 +207,7 @@ pub(super) unsafe extern "C" fn append(
 ) -> c_int {
     // SAFETY: raft passes its table, so many entries, and a request.
     let (driver, entries, raft_data) = unsafe {
+        (*request).sm = sys::sm::default();
         let entries = memory::items(entries, count as usize);
         (Driver::of_io(io), entries, (*request).data)
     };
@@ -230,8 +231,11 @@ pub(super) unsafe extern "C" fn truncate(
     request: *mut c_void,
     index: u64,
 ) -> c_int {
-    // SAFETY: raft passes its table.
-    let driver = unsafe { Driver::of_io(io) };
+    // SAFETY: raft passes its table, and the memory of a request.
+    let driver = unsafe {
+        request.cast::<sys::sm>().write(sys::sm::default());
+        Driver::of_io(io)
+    };
     driver.write_queue.push(Write::Truncate(request, index));
     0
 }

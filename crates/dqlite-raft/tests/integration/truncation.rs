@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use dqlite_raft::Compaction;
+use dqlite_raft::{Compaction, State};
 
 use crate::cluster::{Cluster, until};
 use crate::failures::await_failure;
 use crate::machine::KEEP_ALL;
 
 /// Node 1 stores an entry that nobody else gets, and a new leader commits `next` in its place.
-/// Returns when node 1 follows that leader.
+/// Returns when node 1 has begun to replace it.
 fn replace_an_entry(cluster: &Cluster, next: u64) {
     let old = cluster.node(1);
     let committed = old.raft.status().committed;
@@ -21,7 +21,10 @@ fn replace_an_entry(cluster: &Cluster, next: u64) {
     until("stored entry", || old.raft.status().stored > committed);
     cluster.elect(&[2, 3]).write([next]);
     cluster.network.heal();
-    until("truncation", || old.raft.status().stored != committed + 1);
+    until("truncation", || {
+        let status = old.raft.status();
+        status.stored != committed + 1 || status.state == State::Unavailable
+    });
 }
 
 /// The closed segments of a stopped node have each entry once.
