@@ -82,23 +82,19 @@ impl<'a> RowsWriter<'a> {
         if self.message.is_none() {
             self.begin_message(row.as_ref())?;
         }
-        let (out, format) = (&mut *self.out, self.format);
-        let tags = out.len();
+        let tags = self.out.len();
         for _ in 0..self.columns.len().div_ceil(2 * WORD) {
-            put_u64(out, 0);
+            put_u64(self.out, 0);
         }
         for (index, column) in self.columns.iter().enumerate() {
-            // A copy of the value would stall the processor, which has just written its parts.
-            let tag = match row.get_ref(index) {
-                Ok(ref value) => put(out, value, *column, format),
-                Err(error) => return Err(of_sqlite(error)),
-            };
-            out[tags + index / 2] |= tag.ok_or_else(|| format.too_large())? << (index % 2 * 4);
+            let value = row.get_ref(index).map_err(of_sqlite)?;
+            if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
+                self.check_room(bytes.len())?;
+            }
+            let tag = put(self.out, value, *column, self.format.has_sized_text);
+            self.out[tags + index / 2] |= tag << (index % 2 * 4);
         }
-        if out.len() > format.max_bytes {
-            return Err(format.too_large());
-        }
-        Ok(())
+        self.check_room(0)
     }
 
     /// Ends the open message. More rows follow.
@@ -157,15 +153,21 @@ impl<'a> RowsWriter<'a> {
         };
         self.out[start..start + WORD].copy_from_slice(&header.encode());
     }
-}
 
-impl RowFormat {
+    fn check_room(&self, bytes: usize) -> Result<(), Failure> {
+        if self.out.len() + bytes <= self.format.max_bytes {
+            Ok(())
+        } else {
+            Err(self.too_large())
+        }
+    }
+
     #[cold]
-    fn too_large(self) -> Failure {
+    fn too_large(&self) -> Failure {
         let message = format!(
             "refused: a row, or the rows that a write returns, may have {} MiB at most \
              (max_reply_bytes); select less at a time",
-            self.max_bytes >> 20
+            self.format.max_bytes >> 20
         );
         failure(Code::TOOBIG, message)
     }
@@ -203,38 +205,28 @@ fn put_plain_text(out: &mut Vec<u8>, text: &[u8]) {
     out.truncate(end);
 }
 
-/// Appends a value and returns its tag; `None` if it is too large.
-fn put(
-    out: &mut Vec<u8>,
-    value: &ValueRef<'_>,
-    column: ColumnTags,
-    format: RowFormat,
-) -> Option<u8> {
-    let (tag, word) = match *value {
-        ValueRef::Text(bytes) | ValueRef::Blob(bytes)
-            if out.len() + bytes.len() > format.max_bytes =>
-        {
-            return None;
-        }
+/// Appends a value and returns its tag.
+fn put(out: &mut Vec<u8>, value: ValueRef<'_>, column: ColumnTags, has_sized_text: bool) -> u8 {
+    let (tag, word) = match value {
         ValueRef::Null => (NULL, 0),
         ValueRef::Integer(value) => (column.integer, value.cast_unsigned()),
         ValueRef::Real(value) => (FLOAT, value.to_bits()),
         ValueRef::Text(text) => {
             match CStr::from_bytes_until_nul(text) {
                 Err(_) => put_plain_text(out, text),
-                Ok(_) if format.has_sized_text => {
+                Ok(_) if has_sized_text => {
                     put_blob(out, text);
-                    return Some(SIZED_TEXT);
+                    return SIZED_TEXT;
                 }
                 Ok(start) => put_plain_text(out, start.to_bytes()),
             }
-            return Some(column.text);
+            return column.text;
         }
         ValueRef::Blob(blob) => {
             put_blob(out, blob);
-            return Some(BLOB);
+            return BLOB;
         }
     };
     put_u64(out, word);
-    Some(tag)
+    tag
 }
