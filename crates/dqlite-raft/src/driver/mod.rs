@@ -245,8 +245,11 @@ impl Driver {
             return;
         }
         let (mut id, mut address) = (0, ptr::null());
-        // SAFETY: an initialized raft, and places for both results.
-        unsafe { sys::raft_leader(self.raft(), &raw mut id, &raw mut address) };
+        // Raft does not learn of every failure, and would name its last leader for ever.
+        if self.phase.get() != Phase::Failed {
+            // SAFETY: an initialized raft, and places for both results.
+            unsafe { sys::raft_leader(self.raft(), &raw mut id, &raw mut address) };
+        }
         let key = self.read(|raft| {
             [
                 id,
