@@ -31,12 +31,12 @@ mod disk_writes;
 #[expect(unsafe_code, reason = "the C interface of raft")]
 mod driver;
 mod error;
+pub mod file_names;
 mod followers;
 mod handle;
 #[expect(unsafe_code, reason = "the C library's heap")]
 mod heap;
 mod interface;
-mod log_files;
 #[expect(unsafe_code, reason = "memory that raft owns or frees")]
 mod memory;
 #[expect(unsafe_code, reason = "calls of the C library")]
@@ -61,5 +61,6 @@ pub use error::Error;
 pub use handle::Raft;
 pub use interface::{Change, Config, Content, Done, Host, Snapshot, StateMachine, Ticket};
 pub use process::{exit_now, release_free_memory};
+pub use replaced_log::Leftovers;
 pub use replacements::checksum;
 pub use status::{Member, Peer, Role, State, Status, View};

@@ -9,77 +9,94 @@
 //!                      header: u64 n, n × (u64 term, u32 kind, u32 size), data
 //! ```
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 
-use crate::log_files::{self, Segment, numbers};
+use crate::file_names::{self, ClosedSegment};
 use crate::replacements::checksum;
 
 const WORD: usize = 8;
 /// Raft takes no longer header from the network.
 const MAX_HEADER_BYTES: u64 = 4 << 20;
 
-/// Call this before raft loads the directory.
-pub(crate) fn clean_up(directory: &Path) -> io::Result<()> {
-    undo_truncation(directory)?;
-    finish_installation(directory)
+/// The closed segments that are no part of the log. The next start removes them.
+#[derive(Debug, Default)]
+pub struct Leftovers {
+    /// A shorter copy of the last segment. The leader makes this node truncate again.
+    pub copy: Option<String>,
+    /// The log that does not lead to the newest snapshot.
+    pub replaced: Vec<String>,
 }
 
-/// Removes a shorter copy of the last segment. The leader makes this node truncate again.
-fn undo_truncation(directory: &Path) -> io::Result<()> {
-    let names = log_files::names(directory)?;
-    let first_term = |segment: &Segment<'_>| term_of(&directory.join(segment.name), 0);
-    if let [.., copy, original] = &log_files::closed_segments(&names)[..]
-        && copy.first == original.first
-        && first_term(original).is_some_and(|term| first_term(copy) == Some(term))
-        && !has_open_entries(directory, &names)?
-    {
-        fs::remove_file(directory.join(copy.name))?;
+impl Leftovers {
+    /// Finds them, and changes nothing.
+    pub fn find(directory: &Path) -> io::Result<Self> {
+        let names = file_names::names(directory)?;
+        if has_open_entries(directory, &names)? {
+            return Ok(Self::default());
+        }
+        let mut closed: Vec<_> = file_names::closed_segments(&names).collect();
+        let copy = has_copy(directory, &closed).then(|| closed.remove(closed.len() - 2));
+        match newest_snapshot(directory, &names) {
+            Some([term, index, _]) if is_replaced(directory, &closed, (term, index)) => {
+                closed.sort_by_key(|segment| segment.contains(index));
+            }
+            _ => closed.clear(),
+        }
+        let name = |segment: ClosedSegment<'_>| segment.name.to_owned();
+        Ok(Self {
+            copy: copy.map(name),
+            replaced: closed.into_iter().map(name).collect(),
+        })
+    }
+
+    /// If they are removed in this order, the rest is found again after a crash: the segment that
+    /// contradicts the snapshot is the last.
+    pub fn into_names(self) -> impl Iterator<Item = String> {
+        self.copy.into_iter().chain(self.replaced)
+    }
+}
+
+/// Call this before raft loads the directory.
+pub(crate) fn clean_up(directory: &Path) -> io::Result<()> {
+    for name in Leftovers::find(directory)?.into_names() {
+        tracing::info!("removes the segment {name}, which a crash has left behind");
+        fs::remove_file(directory.join(name))?;
         File::open(directory)?.sync_all()?;
     }
     Ok(())
 }
 
-/// Removes the log if it does not lead to the newest snapshot.
-fn finish_installation(directory: &Path) -> io::Result<()> {
-    let names = log_files::names(directory)?;
-    let mut closed = log_files::closed_segments(&names);
-    let (Some([term, index, _]), Some(newest)) =
-        (newest_snapshot(directory, &names), closed.last())
-    else {
-        return Ok(());
+fn has_copy(directory: &Path, closed: &[ClosedSegment<'_>]) -> bool {
+    let [.., copy, original] = closed else {
+        return false;
     };
-    let is_replaced = match closed.iter().find(|segment| segment.contains(index)) {
+    let first_term = |segment: &ClosedSegment<'_>| term_of(&directory.join(segment.name), 0);
+    copy.first == original.first
+        && first_term(original).is_some_and(|term| first_term(copy) == Some(term))
+}
+
+/// Returns true if the log ends before this entry, or has another one in its place.
+fn is_replaced(directory: &Path, closed: &[ClosedSegment<'_>], (term, index): (u64, u64)) -> bool {
+    match closed.iter().find(|segment| segment.contains(index)) {
         Some(segment) => term_of(&directory.join(segment.name), index - segment.first)
             .is_some_and(|it| it != term),
-        None => newest.last < index,
-    };
-    if !is_replaced || has_open_entries(directory, &names)? {
-        return Ok(());
+        None => closed.last().is_some_and(|newest| newest.last < index),
     }
-    tracing::info!("removes the log that the snapshot up to entry {index} has replaced");
-    // Each step leaves a log that is recognized again: the segment with `index` is the last to go.
-    closed.sort_by_key(|segment| segment.contains(index));
-    for segment in closed {
-        fs::remove_file(directory.join(segment.name))?;
-    }
-    File::open(directory)?.sync_all()
 }
 
 /// Term, index and time of the snapshot that raft will load.
-fn newest_snapshot(directory: &Path, names: &[String]) -> Option<[u64; 3]> {
-    let complete = names.iter().filter_map(|name| {
-        let data = name.strip_suffix(".meta")?;
-        let numbers = numbers(data.strip_prefix("snapshot-")?)?;
-        (fs::metadata(directory.join(data)).ok()?.len() > 0).then_some(numbers)
-    });
-    complete.max()
+fn newest_snapshot(directory: &Path, names: &BTreeSet<String>) -> Option<[u64; 3]> {
+    let has_data = |name| fs::metadata(directory.join(name)).is_ok_and(|it| it.len() > 0);
+    let mut snapshots = file_names::snapshots(names).into_iter().rev();
+    snapshots.find_map(|(numbers, name)| has_data(name).then_some(numbers))
 }
 
 /// Nothing is appended during a truncation or an installation.
-fn has_open_entries(directory: &Path, names: &[String]) -> io::Result<bool> {
-    for name in names.iter().filter(|name| name.starts_with("open-")) {
+fn has_open_entries(directory: &Path, names: &BTreeSet<String>) -> io::Result<bool> {
+    for name in file_names::open_segments(names) {
         let (file, mut start) = (File::open(directory.join(name))?, Vec::new());
         file.take(3 * WORD as u64).read_to_end(&mut start)?;
         if start.iter().skip(WORD).any(|byte| *byte != 0) {

@@ -17,12 +17,9 @@ use std::thread;
 use crc32fast::Hasher;
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
+use crate::file_names::{self, CHECKSUM_PREFIX, SNAPSHOT_PREFIX, checksum_name};
 use crate::interface::Content;
-use crate::log_files;
 
-/// The names of the files with checksums begin with this.
-pub const CHECKSUM_PREFIX: &str = "checksum-";
-const DATA_PREFIX: &str = "snapshot-";
 /// Raft removes files with this prefix when it starts.
 const UNFINISHED_PREFIX: &str = "tmp-";
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
@@ -155,12 +152,6 @@ fn damage(what: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
 }
 
-/// The name of the file that has the checksum of this snapshot if it is not compressed.
-pub fn checksum_name(snapshot: &str) -> String {
-    let numbers = snapshot.strip_prefix(DATA_PREFIX).unwrap_or(snapshot);
-    format!("{CHECKSUM_PREFIX}{numbers}")
-}
-
 fn stored_checksum(snapshot: &Path) -> io::Result<Option<Vec<u8>>> {
     let name = snapshot.file_name().unwrap_or_default().to_string_lossy();
     match fs::read(snapshot.with_file_name(checksum_name(&name))) {
@@ -172,9 +163,9 @@ fn stored_checksum(snapshot: &Path) -> io::Result<Option<Vec<u8>>> {
 /// Raft removes unfinished snapshots when it is initialized, which can take a second for each
 /// gigabyte. A file that is open keeps its blocks, so another thread can free them afterwards.
 pub(crate) fn free_unfinished_after<T>(directory: &Path, initialize: impl FnOnce() -> T) -> T {
-    let prefix = [UNFINISHED_PREFIX, DATA_PREFIX].concat();
+    let prefix = [UNFINISHED_PREFIX, SNAPSHOT_PREFIX].concat();
     // Raft reports a directory that cannot be read.
-    let mut names = log_files::names(directory).unwrap_or_default();
+    let mut names = file_names::names(directory).unwrap_or_default();
     names.retain(|name| name.starts_with(&prefix));
     let files: Vec<_> = names
         .iter()
@@ -249,15 +240,14 @@ fn write_plain(content: &dyn Content, mut out: impl Write, checksum: &Path) -> i
 
 /// Raft removes old snapshots, and does not know of their checksums.
 fn remove_unused_checksums(directory: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let name = entry?.file_name();
-        if let Some(numbers) = name.to_string_lossy().strip_prefix(CHECKSUM_PREFIX)
-            && numbers.split('-').all(|part| part.parse::<u64>().is_ok())
-            && !directory
-                .join([DATA_PREFIX, numbers].concat())
-                .try_exists()?
+    let names = file_names::names(directory)?;
+    for name in &names {
+        if let Some(numbers) = name.strip_prefix(CHECKSUM_PREFIX)
+            && let data = [SNAPSHOT_PREFIX, numbers].concat()
+            && file_names::snapshot_numbers(&data).is_some()
+            && !names.contains(&data)
         {
-            fs::remove_file(directory.join(&name))?;
+            fs::remove_file(directory.join(name))?;
         }
     }
     Ok(())

@@ -309,8 +309,8 @@ fn readable_part_of_a_damaged_log_is_salvaged() {
     assert_eq!(count(&address), rows + 1);
 }
 
-#[test]
-fn older_snapshot_and_log_replace_a_damaged_snapshot_and_info_yaml() {
+/// A stopped node with 100 rows, two snapshots, and the log since the older one.
+fn directory_with_snapshots() -> (TempDir, PathBuf, String) {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("n");
     let address = ports::free_address().unwrap();
@@ -323,7 +323,12 @@ fn older_snapshot_and_log_replace_a_damaged_snapshot_and_info_yaml() {
     node.start().unwrap();
     fill(&address, 100);
     node.stop().unwrap();
-    let mut snapshots: Vec<PathBuf> = contents(&path).into_keys().collect();
+    (place, path, address)
+}
+
+/// Its last index and its file.
+fn newest_snapshot(directory: &Path) -> (u64, PathBuf) {
+    let mut snapshots: Vec<PathBuf> = contents(directory).into_keys().collect();
     snapshots.retain(|path| text(path).contains("snapshot-") && path.extension().is_none());
     assert_eq!(snapshots.len(), 2);
     let index = |path: &PathBuf| {
@@ -334,8 +339,15 @@ fn older_snapshot_and_log_replace_a_damaged_snapshot_and_info_yaml() {
             .parse::<u64>()
             .unwrap()
     };
-    let newest = snapshots.iter().max_by_key(|path| index(path)).unwrap();
-    fs::write(newest, b"damaged").unwrap();
+    let snapshots = snapshots.into_iter().map(|path| (index(&path), path));
+    snapshots.max().unwrap()
+}
+
+#[test]
+fn older_snapshot_and_log_replace_a_damaged_snapshot_and_info_yaml() {
+    let (_place, path, address) = directory_with_snapshots();
+    let node = node(&address, &path);
+    fs::write(newest_snapshot(&path).1, b"damaged").unwrap();
     fs::remove_file(path.join("info.yaml")).unwrap();
 
     expect(2, &["doctor", text(&path)]);
@@ -345,4 +357,47 @@ fn older_snapshot_and_log_replace_a_damaged_snapshot_and_info_yaml() {
     node.start().unwrap();
     assert_eq!(count(&address), 100);
     node.stop().unwrap();
+}
+
+#[test]
+fn interrupted_truncation_is_no_damage_and_is_recovered() {
+    let (_place, path, address) = lone_directory(5);
+    // A truncation writes the batches that stay, here the first one, before it removes the segment.
+    let is_second = |(file, _): &(PathBuf, _)| text(file).contains("0002-0000");
+    let (_, bytes) = contents(&path).into_iter().find(is_second).unwrap();
+    let entry_bytes = u32::from_le_bytes(bytes[36..40].try_into().unwrap()) as usize;
+    let copy = path.join("0000000000000002-0000000000000002");
+    fs::write(copy, &bytes[..40 + entry_bytes]).unwrap();
+
+    let before = contents(&path);
+    expect(0, &["doctor", text(&path)]);
+    assert_eq!(contents(&path), before);
+    expect(0, &["recover", text(&path), "--apply", "--force"]);
+    let node = node(&address, &path);
+    node.start().unwrap();
+    assert_eq!(count(&address), 5);
+}
+
+#[test]
+fn log_that_a_snapshot_replaces_counts_only_if_the_snapshot_is_damaged() {
+    let (_place, path, address) = directory_with_snapshots();
+    let end = |status| json(status, &["doctor", text(&path), "--json"])["log_end"]["index"].clone();
+    let (old_end, (index, own)) = (end(0), newest_snapshot(&path));
+    // A later leader has sent a snapshot, and the node has crashed before it removed its own log.
+    let sent = path.join(format!("snapshot-9-{}-1", index - 1));
+    for extension in ["", "meta"] {
+        fs::rename(
+            own.with_extension(extension),
+            sent.with_extension(extension),
+        )
+        .unwrap();
+    }
+    assert_eq!(end(0), index - 1);
+
+    fs::write(&sent, b"damaged").unwrap();
+    assert_eq!(end(2), old_end);
+    expect(0, &["recover", text(&path), "--apply", "--salvage"]);
+    let node = node(&address, &path);
+    node.start().unwrap();
+    assert_eq!(count(&address), 100);
 }

@@ -14,8 +14,9 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use dqlite_raft::file_names::{is_of_raft, names};
+
 use super::integrity::{ASIDE, Damage};
-use super::raft_files::{is_of_raft, names};
 use crate::time::unix_ms;
 
 const UNFINISHED: &str = "damaged.part";

@@ -28,11 +28,11 @@ use std::path::{Path, PathBuf};
 
 use dqlite_client::node_store::{NodeStore as _, YamlFile};
 use dqlite_proto::{NodeInfo, Role};
+use dqlite_raft::file_names;
 
 use crate::error::{HostError, StartRefusal};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::lock::NodeLock;
-use crate::storage::raft_files;
 use crate::time::unix_ms;
 
 pub(crate) const CLUSTER_ID_FILE: &str = "cluster-id";
@@ -275,11 +275,11 @@ impl DataDir {
     /// Renames the files of an identity whose data is gone.
     pub fn set_aside(&self) -> Result<(), HostError> {
         let now = unix_ms();
-        let names = raft_files::names(&self.path);
+        let names = file_names::names(&self.path);
         let names = names.map_err(|reason| HostError::data_dir(&self.path, &reason))?;
         // Raft would load open segments under the next identity.
         let open =
-            raft_files::open_segments(&names).map(|name| (format!("lost-{now}-{name}"), name));
+            file_names::open_segments(&names).map(|name| (format!("lost-{now}-{name}"), name));
         let own = ["cluster.yaml", "info.yaml"].map(|it| (format!("{it}.lost-{now}"), it.into()));
         for (new, name) in open.chain(own) {
             let old = self.path.join(name);
@@ -341,19 +341,8 @@ impl DataDir {
 
     /// Returns true if metadata, closed segments or snapshots of raft exist.
     pub(crate) fn has_raft(&self) -> io::Result<bool> {
-        for entry in fs::read_dir(&self.path)? {
-            let name = entry?.file_name();
-            let name = name.to_string_lossy();
-            let segment = name.len() == 33
-                && name.bytes().enumerate().all(|(at, byte)| match at {
-                    16 => byte == b'-',
-                    _ => byte.is_ascii_digit(),
-                });
-            if segment || name.starts_with("metadata") || name.starts_with("snapshot-") {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let names = file_names::names(&self.path)?;
+        Ok(names.iter().any(|name| file_names::is_of_member(name)))
     }
 
     pub(crate) fn write(&self, name: &str, content: &[u8]) -> io::Result<()> {

@@ -11,9 +11,10 @@
 use std::path::Path;
 use std::{fs, io};
 
+use dqlite_raft::file_names::{is_of_raft, names};
+
 use super::damaged_data::{collect, sync};
 use super::data_dir::CLUSTER_ID_FILE;
-use super::raft_files::{is_of_raft, names};
 use crate::peer::cluster_id::ClusterId;
 use crate::time::unix_ms;
 

@@ -5,17 +5,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use dqlite_client::node_store::parse_yaml;
+use dqlite_raft::file_names;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statvfs::statvfs;
 
 use crate::config::address::canonical;
+use crate::storage::damaged_data;
 use crate::storage::data_dir::{ConfiguredIdentity, DirectoryContents, StartPlan, plan};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::integrity::{self, Damage, Examination};
 use crate::storage::lock::LockHolder;
 use crate::storage::raft_log::RaftLog;
-use crate::storage::{damaged_data, raft_files};
 
 /// Raft prepares three segments of 8 MiB.
 const SEGMENTS_BYTES: u64 = 24 << 20;
@@ -135,12 +136,8 @@ impl Inspection {
                 }
             }
         }
-        for entry in fs::read_dir(&self.path)? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            contents.raft |= raft_files::closed(&name).is_some()
-                || name.starts_with("metadata")
-                || name.starts_with("snapshot-");
-        }
+        let names = file_names::names(&self.path)?;
+        contents.raft = names.iter().any(|name| file_names::is_of_member(name));
         self.contents = contents;
         Ok(())
     }
@@ -157,8 +154,8 @@ impl Inspection {
         damage.extend(integrity::of_snapshots(&self.path)?);
         let loaded = self.log.snapshot.as_ref().map(|it| it.end.index);
         for Damage { file, what } in damage {
-            let numbers = raft_files::snapshot_numbers(file.trim_end_matches(".meta"));
-            let advice = if numbers.is_some_and(|(_, index, _)| Some(index) < loaded) {
+            let numbers = file_names::snapshot_numbers(file.trim_end_matches(".meta"));
+            let advice = if numbers.is_some_and(|[_, index, _]| Some(index) < loaded) {
                 "check the disk; the node starts without this older snapshot, and replaces it"
             } else {
                 "if the others have a leader, start the node: it rejoins with their data; \

@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::raft_files::{is_of_raft, names};
+use dqlite_raft::file_names::{is_of_raft, names};
 
 /// Can be repeated after a crash.
 pub(crate) fn finish(directory: &Path) -> io::Result<()> {

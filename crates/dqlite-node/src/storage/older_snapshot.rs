@@ -4,12 +4,13 @@
 //! log, data that cannot be compressed would then need 3.5 times its size. The older snapshot is
 //! only of use if the newest is damaged.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::raft_files::{content_bytes, names, newest};
+use dqlite_raft::file_names::{names, snapshots};
+
+use super::raft_files::content_bytes;
 
 /// Smaller snapshots stay.
 const MIN_BYTES: u64 = 256 << 20;
@@ -17,7 +18,7 @@ const MIN_BYTES: u64 = 256 << 20;
 /// Call this before a snapshot is written.
 pub(crate) fn remove_if_large(directory: &Path) -> io::Result<()> {
     let names = names(directory)?;
-    let Some((newest, older)) = newest_two(&names) else {
+    let [.., (_, older), (_, newest)] = snapshots(&names)[..] else {
         return Ok(());
     };
     let file = File::open(directory.join(newest))?;
@@ -29,13 +30,6 @@ pub(crate) fn remove_if_large(directory: &Path) -> io::Result<()> {
         fs::remove_file(directory.join(older))?;
     }
     Ok(())
-}
-
-fn newest_two(names: &BTreeSet<String>) -> Option<(&str, String)> {
-    let first = newest(names)?;
-    let mut others = names.clone();
-    others.remove(first);
-    Some((first, newest(&others)?.to_owned()))
 }
 
 /// Returns true if three snapshots of `stored` bytes exceed twice the data.

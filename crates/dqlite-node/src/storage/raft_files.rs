@@ -1,4 +1,4 @@
-//! The names and formats of raft's files.
+//! The formats of raft's files.
 //!
 //! ```text
 //! metadata1, metadata2   u64 format 1, version, term, voted_for; the higher version counts
@@ -12,48 +12,12 @@
 //! All numbers are little-endian. Checksums are CRC-32 with the highest bit first and without
 //! inversion.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
 
-use dqlite_raft::snapshot_file::CHECKSUM_PREFIX;
-
-pub(super) const METADATA: [&str; 2] = ["metadata1", "metadata2"];
 pub(super) const FORMAT: u64 = 1;
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
-
-pub(super) fn names(directory: &Path) -> io::Result<BTreeSet<String>> {
-    let mut names = BTreeSet::new();
-    for entry in fs::read_dir(directory)? {
-        names.extend(entry?.file_name().into_string());
-    }
-    Ok(names)
-}
-
-/// Returns true if raft keeps its log, its snapshots or its term in a file of this name.
-pub(crate) fn is_of_raft(name: &str) -> bool {
-    let prefixes = ["metadata", "snapshot-", CHECKSUM_PREFIX, "open-"];
-    closed(name).is_some() || prefixes.iter().any(|prefix| name.starts_with(prefix))
-}
-
-/// The first and last index in the name of a closed segment.
-pub(crate) fn closed(name: &str) -> Option<(u64, u64)> {
-    let (first, last) = name.split_once('-')?;
-    let number = |text: &str| {
-        let digits = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_digit());
-        digits.then(|| text.parse().ok()).flatten()
-    };
-    Some((number(first)?, number(last)?))
-}
-
-/// The open segments among these names, in the order of their entries.
-pub(super) fn open_segments(names: &BTreeSet<String>) -> impl Iterator<Item = String> + use<> {
-    let numbered = |name: &String| Some((name.strip_prefix("open-")?.parse().ok()?, name.clone()));
-    let open: BTreeMap<u64, String> = names.iter().filter_map(numbered).collect();
-    open.into_values()
-}
 
 /// The size of an open segment without the zeros at its end.
 pub(super) fn used(bytes: &[u8]) -> usize {
@@ -64,23 +28,6 @@ pub(super) fn used(bytes: &[u8]) -> usize {
     let end = bytes.len() - empty.map(<[u8]>::len).sum::<usize>();
     let last = bytes[..end].iter().rposition(|byte| *byte != 0);
     last.map_or(0, |last| last + 1)
-}
-
-/// Term, last index and time in the name of a snapshot.
-pub(crate) fn snapshot_numbers(name: &str) -> Option<(u64, u64, u64)> {
-    let mut numbers = name.strip_prefix("snapshot-")?.split('-');
-    let mut next = || numbers.next()?.parse::<u64>().ok();
-    let found = (next()?, next()?, next()?);
-    numbers.next().is_none().then_some(found)
-}
-
-/// The newest complete snapshot among these file names.
-pub(crate) fn newest(names: &BTreeSet<String>) -> Option<&str> {
-    let complete = names
-        .iter()
-        .filter(|name| names.contains(&format!("{name}.meta")));
-    let newest = complete.filter_map(|name| Some((snapshot_numbers(name)?, name)));
-    newest.max().map(|(_, name)| name.as_str())
 }
 
 /// The size of the content that the header of an LZ4 frame announces; `None` for other files.

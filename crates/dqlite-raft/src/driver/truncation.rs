@@ -11,7 +11,7 @@ use dqlite_raft_sys as sys;
 
 use super::{Driver, Phase};
 use crate::error::Error;
-use crate::log_files::{self, Segment};
+use crate::file_names::{self, ClosedSegment};
 use crate::memory;
 
 /// The request comes first, so both have the same address.
@@ -68,8 +68,8 @@ impl Driver {
     /// This is rare, and mostly copies less than 8 MiB. So it runs on raft's thread.
     fn remove_entries(&self, index: u64) -> io::Result<()> {
         let directory = &self.config.directory;
-        let names = log_files::names(directory)?;
-        let mut segments = log_files::closed_segments(&names);
+        let names = file_names::names(directory)?;
+        let mut segments: Vec<_> = file_names::closed_segments(&names).collect();
         segments.retain(|segment| segment.last >= index);
         if !segments.first().is_some_and(|it| it.contains(index)) {
             return Err(io::Error::other("no closed segment has it"));
@@ -85,7 +85,7 @@ impl Driver {
     }
 
     /// Lets libdqlite write a new closed segment.
-    fn copy_entries_before(&self, index: u64, segment: &Segment<'_>) -> io::Result<()> {
+    fn copy_entries_before(&self, index: u64, segment: &ClosedSegment<'_>) -> io::Result<()> {
         let mut info = sys::uvSegmentInfo {
             is_open: false,
             first_index: segment.first,

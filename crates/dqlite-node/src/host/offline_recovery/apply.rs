@@ -9,6 +9,7 @@ use std::sync::Arc;
 use dqlite_control::Options;
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::Peer;
+use dqlite_raft::file_names::is_of_raft;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::exchange;
@@ -19,7 +20,6 @@ use crate::replica::{Replica, Setup};
 use crate::storage::data_dir::{DataDir, is_bootstrap};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::inspection::{Inspection, claim, free};
-use crate::storage::raft_files::is_of_raft;
 use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.

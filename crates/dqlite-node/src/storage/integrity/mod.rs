@@ -7,9 +7,10 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use dqlite_raft::snapshot_file;
+use dqlite_raft::file_names::{ClosedSegment, METADATA, SNAPSHOT_PREFIX, is_history, names};
+use dqlite_raft::{Leftovers, snapshot_file};
 
-use super::raft_files::{FORMAT, METADATA, closed, names, sum, word};
+use super::raft_files::{FORMAT, sum, word};
 
 pub use self::silent::{half_snapshot, of_open_segments, of_snapshots, open_segment};
 
@@ -52,20 +53,22 @@ const METADATA_BYTES: usize = 32;
 /// Raft gives damaged segments a name with this prefix.
 pub(super) const ASIDE: &str = "corrupt-";
 
-/// Checks all files of raft in `directory`. Reads all of them.
+/// Reads and checks all files of raft in `directory`, except those that a start removes.
 pub fn examine(directory: &Path) -> io::Result<Examination> {
-    let names = names(directory)?;
+    let mut names = names(directory)?;
+    for name in Leftovers::find(directory)?.into_names() {
+        names.remove(&name);
+    }
     let read = |name: &str| fs::read(directory.join(name));
     let (mut damage, mut unchecked) = (of_metadata(directory)?, Vec::new());
     let mut next = None;
     for name in &names {
-        if let Some((first, last)) = closed(name) {
-            damage.extend(gap(name, first, next));
-            next = Some(last + 1);
-            let wanted = last.saturating_sub(first) + 1;
-            damage.extend(wrong(name, segment(&read(name)?, wanted)));
+        if let Some(closed) = ClosedSegment::parse(name) {
+            damage.extend(gap(name, closed.first, next));
+            next = Some(closed.last + 1);
+            damage.extend(wrong(name, segment(&read(name)?, closed.entries())));
         } else if let Some(data) = name.strip_suffix(".meta")
-            && data.starts_with("snapshot-")
+            && data.starts_with(SNAPSHOT_PREFIX)
         {
             damage.extend(wrong(name, snapshot_meta(&read(name)?)));
             if names.contains(data) {
@@ -86,9 +89,7 @@ pub fn examine(directory: &Path) -> io::Result<Examination> {
 /// cluster.
 pub fn of_metadata(directory: &Path) -> io::Result<Vec<Damage>> {
     let names = names(directory)?;
-    let has_log = names
-        .iter()
-        .any(|name| closed(name).is_some() || name.starts_with("snapshot-"));
+    let has_log = names.iter().any(|name| is_history(name));
     let mut files = [None, None];
     for (file, name) in files.iter_mut().zip(METADATA) {
         if names.contains(name) {
@@ -116,8 +117,7 @@ pub fn keep(directory: &Path, name: &str, unix_ms: u64) -> io::Result<()> {
 pub fn report(names: &BTreeSet<String>) -> Option<String> {
     let entries = |name: &String| {
         let original = name.splitn(3, '-').nth(2)?;
-        let (first, last) = closed(original)?;
-        Some(last.saturating_sub(first) + 1)
+        Some(ClosedSegment::parse(original)?.entries())
     };
     let lost = |name: &String| match entries(name) {
         Some(entries) => format!("{name} (up to {entries} entries)"),

@@ -11,10 +11,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use dqlite_raft::file_names::{closed_segments, names, open_segments, snapshot_numbers};
+
 use super::{Damage, batch};
-use crate::storage::raft_files::{
-    FORMAT, closed, names, open_segments, snapshot_numbers, used, word,
-};
+use crate::storage::raft_files::{FORMAT, used, word};
 
 /// More entries than any batch has.
 const MAX_ENTRIES: u64 = 65_536;
@@ -69,7 +69,7 @@ pub fn of_snapshots(directory: &Path) -> io::Result<Option<Damage>> {
 
 /// Finds a snapshot that the log needs, and of which one of two files is among these names.
 pub fn half_snapshot(names: &BTreeSet<String>) -> Option<Damage> {
-    let index = |name: &str| snapshot_numbers(name).map(|(_, index, _)| index);
+    let index = |name: &str| snapshot_numbers(name).map(|[_, index, _]| index);
     let (mut whole, mut halves) = (0, Vec::new());
     for name in names {
         let data = name.strip_suffix(".meta").unwrap_or(name);
@@ -88,13 +88,9 @@ pub fn half_snapshot(names: &BTreeSet<String>) -> Option<Damage> {
         .into_iter()
         .filter(|(index, ..)| *index > whole)
         .max()?;
-    let begins = names
-        .iter()
-        .find_map(|name| closed(name))
-        .map(|(first, _)| first);
     // The description is written first, so data without one was complete once.
-    let needed = match begins {
-        Some(first) => first > whole + 1,
+    let needed = match closed_segments(names).next() {
+        Some(oldest) => oldest.first > whole + 1,
         None => other.len() > name.len(),
     };
     needed.then(|| Damage {

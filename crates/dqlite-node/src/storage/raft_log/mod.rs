@@ -14,10 +14,11 @@ use std::io;
 use std::path::Path;
 
 use dqlite_proto::NodeInfo;
-use dqlite_raft::snapshot_file::checksum_name;
+use dqlite_raft::Leftovers;
+use dqlite_raft::file_names::{self, METADATA, checksum_name, closed_segments, open_segments};
 
 use super::integrity::{self, SnapshotCheck};
-use super::raft_files::{METADATA, closed, names, open_segments, snapshot_numbers, word};
+use super::raft_files::word;
 pub(crate) use configuration::encode;
 pub use configuration::{Configuration, decode};
 pub use segment::{Entry, Segment};
@@ -90,8 +91,11 @@ impl RaftLog {
     /// Reads the log in `directory`. Fails only if the files cannot be read; damaged ones end the
     /// log.
     pub fn read(directory: &Path) -> io::Result<Self> {
-        let names = names(directory)?;
+        let mut names = file_names::names(directory)?;
         let snapshots = snapshots(directory, &names)?;
+        for name in leftovers(directory, &names, &snapshots)?.into_names() {
+            names.remove(&name);
+        }
         let segments = segments(directory, &names)?;
         let starts = std::iter::once(None).chain(snapshots.iter().map(Some));
         let longest = starts
@@ -103,7 +107,7 @@ impl RaftLog {
         log.usable.extend(checksum.map(UsableFile::whole));
         log.term = term(directory, &names)?;
         let end = log.end.map_or(0, |end| end.index);
-        let closed = names.iter().filter_map(|name| Some(closed(name)?.1));
+        let closed = closed_segments(&names).map(|segment| segment.last);
         let ends = names
             .iter()
             .filter_map(|name| Some(snapshot_end(name)?.index));
@@ -138,6 +142,20 @@ impl RaftLog {
             .iter()
             .find(|member| member.id == id)
     }
+}
+
+/// The segments that are not read. A replaced log is still of use if the snapshot is damaged.
+fn leftovers(
+    directory: &Path,
+    names: &BTreeSet<String>,
+    readable: &[Snapshot],
+) -> io::Result<Leftovers> {
+    let mut leftovers = Leftovers::find(directory)?;
+    let newest = file_names::snapshots(names).pop().map(|(_, name)| name);
+    if newest != readable.last().map(|it| it.file.as_str()) {
+        leftovers.replaced.clear();
+    }
+    Ok(leftovers)
 }
 
 /// The log from a snapshot on, or from the first entry.
@@ -199,12 +217,9 @@ fn segments(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Segmen
         .map(|end| end.index.saturating_add(1))
         .max()
         .unwrap_or(1);
-    for name in names {
-        if let Some((first, last)) = closed(name) {
-            let wanted = last.saturating_sub(first).saturating_add(1);
-            segments.push(Segment::closed(name, first, &read(name)?, wanted));
-            next = last.saturating_add(1);
-        }
+    for closed in closed_segments(names) {
+        segments.push(Segment::closed(closed, &read(closed.name)?));
+        next = closed.last + 1;
     }
     for name in open_segments(names) {
         let segment = Segment::open(&name, next, &read(&name)?);
@@ -217,15 +232,8 @@ fn segments(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Segmen
 /// The complete snapshots, oldest first.
 fn snapshots(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Snapshot>> {
     let mut found = Vec::new();
-    for (end, file) in names
-        .iter()
-        .filter_map(|name| Some((snapshot_end(name)?, name)))
-    {
-        let description = format!("{file}.meta");
-        if !names.contains(&description) {
-            continue;
-        }
-        let meta = fs::read(directory.join(description))?;
+    for ([term, index, _], file) in file_names::snapshots(names) {
+        let meta = fs::read(directory.join(format!("{file}.meta")))?;
         let configuration = integrity::snapshot_meta(&meta)
             .ok()
             .and_then(|()| Configuration::of_snapshot(&meta));
@@ -234,19 +242,18 @@ fn snapshots(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Snaps
                 integrity::snapshot(&directory.join(file))?
         {
             found.push(Snapshot {
-                file: file.clone(),
-                end,
+                file: file.to_owned(),
+                end: Position { term, index },
                 configuration,
             });
         }
     }
-    found.sort_by_key(|snapshot| snapshot.end);
     Ok(found)
 }
 
 /// Term and index in the name `snapshot-TERM-INDEX-MILLISECONDS`.
 fn snapshot_end(name: &str) -> Option<Position> {
-    snapshot_numbers(name).map(|(term, index, _)| Position { term, index })
+    file_names::snapshot_numbers(name).map(|[term, index, _]| Position { term, index })
 }
 
 /// The term in the newer metadata file.

@@ -3,6 +3,7 @@
 use std::hash::{DefaultHasher, Hasher as _};
 
 use dqlite_proto::NodeInfo;
+use dqlite_raft::file_names::ClosedSegment;
 
 use super::UsableFile;
 use super::configuration::decode;
@@ -41,10 +42,10 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// Reads a closed segment, whose name promises `wanted` entries.
-    pub(super) fn closed(file: &str, first: u64, bytes: &[u8], wanted: u64) -> Self {
-        let mut segment = Self::read(file, first, bytes, bytes.len());
-        segment.complete = segment.entries.len() as u64 == wanted;
+    /// Reads a closed segment.
+    pub(super) fn closed(file: ClosedSegment<'_>, bytes: &[u8]) -> Self {
+        let mut segment = Self::read(file.name, file.first, bytes, bytes.len());
+        segment.complete = segment.entries.len() as u64 == file.entries();
         segment
     }
 
@@ -88,7 +89,7 @@ impl Segment {
         let last = self.end().saturating_sub(1);
         UsableFile {
             file: self.file.clone(),
-            kept_as: format!("{:016}-{last:016}", self.first),
+            kept_as: ClosedSegment::name_of(self.first, last),
             bytes: (self.bytes != self.size).then_some(self.bytes as u64),
         }
     }
