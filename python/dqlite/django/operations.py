@@ -4,15 +4,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from itertools import pairwise
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from django.conf import settings
 from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
 
-from dqlite._sql.text import unquoted, words
 from dqlite.django import temporal, time_zones
 from dqlite.django.expressions import Compiled, named
 
@@ -98,18 +97,28 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         """Return an empty list: supported servers accept GROUP BY without a column."""
         return []
 
-    def _references_graph(self, table_name: str) -> list[str]:
-        """Return a table and all tables that refer to it, directly or indirectly."""
+    def sql_flush(
+        self, style: Any, tables: Any, *, reset_sequences: bool = False, allow_cascade: bool = False
+    ) -> Any:
+        """Return the statements that empty tables. Django's cascade needs REGEXP."""
+        if tables and allow_cascade:
+            tables = self._with_referring_tables(tables)
+        return super().sql_flush(style, tables, reset_sequences=reset_sequences)
+
+    def _with_referring_tables(self, tables: Iterable[str]) -> list[str]:
+        """Return the tables and all that refer to them, directly or indirectly."""
         with self.connection.cursor() as cursor:
-            tables = cursor.execute(
-                "SELECT name, sql FROM sqlite_master WHERE type = 'table' AND sql IS NOT NULL"
+            references = cursor.execute(
+                'SELECT DISTINCT k."table", m.name FROM sqlite_master AS m,'
+                " pragma_foreign_key_list(m.name) AS k WHERE m.type = 'table'"
             ).fetchall()
-        pairs = {name: set(pairwise(map(unquoted, words(sql)))) for name, sql in tables}
-        found = [table_name]
-        for target in found:
-            refers = ("references", target.lower())
-            found += [name for name in pairs if name not in found and refers in pairs[name]]
-        return found
+        children: defaultdict[str, list[str]] = defaultdict(list)
+        for parent, child in references:
+            children[parent.lower()].append(child)
+        found = list(tables)
+        for table in found:
+            found += children.pop(table.lower(), [])
+        return list(dict.fromkeys(found))
 
     def _quote_params_for_last_executed_query(self, params: Any) -> Any:
         return tuple(map(_quoted, params))

@@ -29,6 +29,7 @@ connection.ensure_connection()
     [
         ("drive", "driven"),
         ("bad_input", "refused"),
+        ("flush", "flushed"),
         ("functions", "computed"),
         ("zones", "converted"),
     ],
