@@ -108,8 +108,50 @@ pub use coordination::record::{JobRecord, JobState};
 #[cfg(feature = "tokio")]
 pub use coordination::tokio::{Job, JobTransaction, Lease, Queue};
 pub use discovery::node_store;
+/// Reads a row as a struct.
+///
+/// ```
+/// use dqlite_client::FromRow;
+///
+/// #[derive(FromRow)]
+/// #[dqlite(crate = "dqlite_client")]
+/// struct Person {
+///     id: i64,
+///     #[dqlite(rename = "full_name")]
+///     name: String,
+///     nickname: Option<String>,
+/// }
+///
+/// # fn main() {}
+/// fn read(row: &dqlite_client::Row) -> dqlite_client::Result<Person> {
+///     Person::from_row(row)
+/// }
+/// ```
 #[cfg(feature = "derive")]
-pub use dqlite_derive::{FromRow, FromValue, ToParam};
+pub use dqlite_derive::FromRow;
+#[cfg(feature = "derive")]
+pub use dqlite_derive::FromValue;
+/// Sends a value of your own type.
+///
+/// ```
+/// use dqlite_client::proto::ValueRef;
+/// use dqlite_client::{FromValue, ToParam};
+///
+/// #[derive(Debug, FromValue, PartialEq, ToParam)]
+/// #[dqlite(crate = "dqlite_client", rename_all = "snake_case")]
+/// enum Status {
+///     InStock,
+///     SoldOut,
+/// }
+///
+/// # fn main() -> dqlite_client::Result<()> {
+/// let sent = Status::SoldOut.to_param()?;
+/// assert_eq!(sent.as_ref(), ValueRef::Text(b"sold_out"));
+/// assert_eq!(Status::from_value(sent.as_ref()), Some(Status::SoldOut));
+/// # Ok(()) }
+/// ```
+#[cfg(feature = "derive")]
+pub use dqlite_derive::ToParam;
 pub use dqlite_proto as proto;
 pub use dqlite_proto::wait::Position;
 pub use dqlite_proto::{Code, Failure, FailureKind, NodeInfo, Outcome, Retry, Role};

@@ -1,7 +1,8 @@
 //! `#[derive(FromRow)]`, which reads a result row as a struct, and `#[derive(FromValue, ToParam)]`
 //! for single values.
 //!
-//! Use it through the crate `dqlite` or `dqlite-client` with the feature `derive`.
+//! Use it through the crate `dqlite` or `dqlite-client` with the feature `derive`. Their pages
+//! have examples.
 
 mod attributes;
 mod expand;
@@ -28,25 +29,6 @@ use syn::{DeriveInput, parse_macro_input};
 ///
 /// Cases are `camelCase`, `PascalCase`, `lowercase`, `UPPERCASE`, `SCREAMING_SNAKE_CASE` and
 /// `kebab-case`. A tuple struct reads its fields by position.
-///
-/// ```
-/// use dqlite_client::FromRow as _;
-/// use dqlite_derive::FromRow;
-///
-/// #[derive(FromRow)]
-/// #[dqlite(crate = "dqlite_client")]
-/// struct Person {
-///     id: i64,
-///     #[dqlite(rename = "full_name")]
-///     name: String,
-///     nickname: Option<String>,
-/// }
-///
-/// # fn main() {}
-/// fn read(row: &dqlite_client::Row) -> dqlite_client::Result<Person> {
-///     Person::from_row(row)
-/// }
-/// ```
 #[proc_macro_derive(FromRow, attributes(dqlite))]
 pub fn derive_from_row(input: TokenStream) -> TokenStream {
     let input = parse_macro_input!(input as DeriveInput);
@@ -63,25 +45,6 @@ pub fn derive_from_row(input: TokenStream) -> TokenStream {
 /// | `#[dqlite(rename_all = "snake_case")]` | converts the names of variants |
 /// | `#[dqlite(integer)]` | stores an enum as its discriminant |
 /// | `#[dqlite(crate = "dqlite_client")]` | the path of the client crate, by default `::dqlite` |
-///
-/// ```
-/// use dqlite_client::proto::ValueRef;
-/// use dqlite_client::{FromValue as _, ToParam as _};
-/// use dqlite_derive::{FromValue, ToParam};
-///
-/// #[derive(Debug, FromValue, PartialEq, ToParam)]
-/// #[dqlite(crate = "dqlite_client", rename_all = "snake_case")]
-/// enum Status {
-///     InStock,
-///     SoldOut,
-/// }
-///
-/// # fn main() -> dqlite_client::Result<()> {
-/// let sent = Status::SoldOut.to_param()?;
-/// assert_eq!(sent.as_ref(), ValueRef::Text(b"sold_out"));
-/// assert_eq!(Status::from_value(sent.as_ref()), Some(Status::SoldOut));
-/// # Ok(()) }
-/// ```
 #[proc_macro_derive(ToParam, attributes(dqlite))]
 pub fn derive_to_param(input: TokenStream) -> TokenStream {
     let input = parse_macro_input!(input as DeriveInput);

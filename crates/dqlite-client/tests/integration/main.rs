@@ -3,6 +3,8 @@
 #[cfg(all(feature = "deadpool", feature = "refinery", feature = "stream"))]
 mod adapters;
 mod coordination;
+#[cfg(feature = "derive")]
+mod derive;
 mod scripted;
 mod sim;
 mod stock_engine;

@@ -2,8 +2,7 @@
 
 use dqlite_client::blocking::Connection;
 use dqlite_client::proto::ValueRef;
-use dqlite_client::{Address, Config, ErrorKind, FromRow as _, FromValue as _, ToParam as _};
-use dqlite_derive::{FromRow, FromValue, ToParam};
+use dqlite_client::{Address, Config, ErrorKind, FromRow, FromValue, ToParam};
 use dqlite_testkit::fake_server::{Act, FakeServer, rows};
 
 #[derive(Debug, FromRow, PartialEq)]
@@ -28,7 +27,7 @@ struct Pair(i64, Option<i64>);
 
 #[derive(Debug, FromRow, PartialEq)]
 #[dqlite(crate = "dqlite_client")]
-struct Wrapped<T: dqlite_client::FromValue> {
+struct Wrapped<T: FromValue> {
     #[dqlite(rename = "atX")]
     inner: T,
 }
