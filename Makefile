@@ -69,20 +69,27 @@ test-all: test-tools build-tests build test-upgrade ## every check: those of `ma
 .PHONY: ci
 ci: ## what a submission must pass, from a fresh clone
 	$(MAKE) --jobs=2 test-tools lint-tools build-tests $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1)
-	$(MAKE) wheel WHEEL_PROFILE=lint
-	$(MAKE) test
-	$(MAKE) --jobs=2 ci-lints ci-suites
+	$(MAKE) --jobs=2 ci-tests ci-background
 
-# An optimized wheel takes twice as long, so only `make test-wheel` builds one. The wheel comes
-# before `make test`, which replaces its executable. The suites often wait, and compilers never do,
-# so the linters run beside them, with the lowest priority.
-.PHONY: ci-lints ci-suites
-ci-lints:
-	nice -n 19 $(MAKE) --jobs=2 verify-rust verify-api verify-platforms
-	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=lint
+# Tests often wait, and compilers never do. So these run beside them, with the lowest priority.
+.PHONY: ci-tests ci-background ci-cargo ci-suites
+ci-background:
+	nice -n 19 $(MAKE) verify-api verify-platforms
+
+# Only `make test-wheel` optimizes the wheel. Its build moves the executable of the tests aside.
+ci-tests:
+	$(MAKE) wheel WHEEL_PROFILE=dev
+	$(MAKE) test
+	$(MAKE) --jobs=2 ci-cargo ci-suites
+
+# Cargo locks target/debug, so the commands that need it run in sequence.
+ci-cargo:
+	nice -n 19 $(MAKE) verify-rust
+	$(MAKE) test-valgrind simulate-cluster
 
 ci-suites:
-	$(MAKE) chaos test-django test-sqlalchemy test-sqlite3 test-valgrind simulate-cluster
+	$(MAKE) --assume-old=build-tests chaos test-django test-sqlalchemy test-sqlite3
+	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=dev
 
 .PHONY: test-valgrind
 VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \
@@ -179,7 +186,7 @@ crates: ## the packaged crates with Debian's libraries inside, in target/package
 
 .PHONY: dist
 DIST_TARGETS ?= $(foreach libc,gnu musl,x86_64-unknown-linux-$(libc) aarch64-unknown-linux-$(libc))
-dist: docs crates ## a release for Linux in dist/release: wheels, crates, executables, images, manual; WHEEL_PROFILE=lint and DIST_TARGETS= to try it
+dist: docs crates ## a release for Linux in dist/release: wheels, crates, executables, images, manual; WHEEL_PROFILE=dev and DIST_TARGETS= to try it
 	$(STAGE) "Debian packages of images" $(APT_INSTALL) ca-certificates libc6-amd64-cross libc6-arm64-cross tzdata
 	PATH=$(CURDIR)/$(BIN):$$PATH PYTHONPATH=tools $(STAGE) "source distribution" \
 	  $(BIN)/python -c 'import build_backend; build_backend.build_sdist("dist")'
@@ -258,9 +265,9 @@ verify: verify-rust verify-python verify-api verify-platforms docs ## the read-o
 .PHONY: verify-rust
 verify-rust: lint-tools
 	$(STAGE) rustfmt cargo fmt --all --check
-	$(STAGE) clippy cargo clippy --locked --profile lint --workspace --all-targets -- -D warnings
-	$(STAGE) "clippy without features" cargo clippy --locked --profile lint -p dqlite-client -p dqlite --no-default-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(STAGE) rustdoc cargo doc --locked --profile lint --no-deps --document-private-items
+	$(STAGE) clippy cargo clippy --locked --workspace --all-targets -- -D warnings
+	$(STAGE) "clippy without features" cargo clippy --locked -p dqlite-client -p dqlite --no-default-features -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(STAGE) rustdoc cargo doc --locked --no-deps --document-private-items
 	$(STAGE) "cargo deny" cargo deny --locked check licenses bans sources
 
 .PHONY: verify-python
@@ -290,7 +297,7 @@ test-wine: build test-tools | $(DESKTOP_RUST)/bin/cargo $(WINDOWS_PYTHON)/python
 	{ command -v wine && command -v x86_64-w64-mingw32-gcc; } >/dev/null || \
 	  $(STAGE) "Wine and MinGW" $(APT_INSTALL) wine wine64 gcc-mingw-w64-x86-64-win32
 	PATH=$(DESKTOP_RUST)/bin:$$PATH $(STAGE) "build for Windows" tests/wine/build target/wine
-	WINDOWS_BUILD=$(CURDIR)/target/wine/x86_64-pc-windows-gnu/lint WINDOWS_PYTHON=$(WINDOWS_PYTHON) \
+	WINDOWS_BUILD=$(CURDIR)/target/wine/x86_64-pc-windows-gnu/debug WINDOWS_PYTHON=$(WINDOWS_PYTHON) \
 	  $(STAGE) "Wine tests" tools/loopback-only $(BIN)/pytest tests/wine
 
 $(SUITES)/windows-python/python.exe:
