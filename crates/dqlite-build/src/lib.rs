@@ -30,7 +30,7 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The functions of libdqlite that the crate `dqlite-raft` replaces. It says why.
-const REPLACED: [&str; 9] = [
+const REPLACED: [&str; 10] = [
     "byteCrc32",
     "dqlite_crash_trace",
     "UvOsIoSetup",
@@ -38,6 +38,7 @@ const REPLACED: [&str; 9] = [
     "UvOsIoGetevents",
     "UvOsIoDestroy",
     "UvFsAllocateFile",
+    "UvFsTruncateAndRenameFile",
     "UvFsMakeCompressedFile",
     "UvFsReadCompressedFile",
 ];

@@ -31,6 +31,7 @@ mod disk_writes;
 #[expect(unsafe_code, reason = "the C interface of raft")]
 mod driver;
 mod error;
+pub mod file_formats;
 pub mod file_names;
 mod followers;
 mod handle;
@@ -47,6 +48,7 @@ mod read_ahead;
 mod replaced_log;
 #[expect(unsafe_code, reason = "functions that raft calls instead of its own")]
 mod replacements;
+mod segment_close;
 mod segment_file;
 pub mod snapshot_file;
 mod snapshot_load;

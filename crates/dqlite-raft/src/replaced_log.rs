@@ -3,23 +3,19 @@
 //! Libdqlite writes the leader's snapshot, and then removes the log that it replaces. If both are
 //! there at a start, it fails, or later takes new entries for the continuation of the old log.
 //! A truncation likewise writes a shorter copy of a segment before it removes the original.
-//!
-//! ```text
-//! FIRST-LAST, open-N   u64 format, then batches: u32 checksum of the header, u32 of the data,
-//!                      header: u64 n, n × (u64 term, u32 kind, u32 size), data
-//! ```
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::Path;
 
+use crate::error::Error;
+use crate::file_formats::{BatchHeader, check_snapshot_meta};
 use crate::file_names::{self, ClosedSegment};
-use crate::replacements::checksum;
+use crate::interface::StateMachine;
+use crate::snapshot_load;
 
 const WORD: usize = 8;
-/// Raft takes no longer header from the network.
-const MAX_HEADER_BYTES: u64 = 4 << 20;
 
 /// The closed segments that are no part of the log. The next start removes them.
 #[derive(Debug, Default)]
@@ -28,6 +24,8 @@ pub struct Leftovers {
     pub copy: Option<String>,
     /// The log that does not lead to the newest snapshot.
     pub replaced: Vec<String>,
+    /// That snapshot, if there is such a log. The log is still of use if this is damaged.
+    pub replaced_by: Option<String>,
 }
 
 impl Leftovers {
@@ -39,16 +37,17 @@ impl Leftovers {
         }
         let mut closed: Vec<_> = file_names::closed_segments(&names).collect();
         let copy = has_copy(directory, &closed).then(|| closed.remove(closed.len() - 2));
-        match newest_snapshot(directory, &names) {
-            Some([term, index, _]) if is_replaced(directory, &closed, (term, index)) => {
-                closed.sort_by_key(|segment| segment.contains(index));
-            }
-            _ => closed.clear(),
+        let snapshot = newest_snapshot(directory, &names)
+            .filter(|([term, index, _], _)| is_replaced(directory, &closed, (*term, *index)));
+        match snapshot {
+            Some(([_, index, _], _)) => closed.sort_by_key(|segment| segment.contains(index)),
+            None => closed.clear(),
         }
         let name = |segment: ClosedSegment<'_>| segment.name.to_owned();
         Ok(Self {
             copy: copy.map(name),
             replaced: closed.into_iter().map(name).collect(),
+            replaced_by: snapshot.map(|(_, name)| name.to_owned()),
         })
     }
 
@@ -60,13 +59,21 @@ impl Leftovers {
 }
 
 /// Call this before raft loads the directory.
-pub(crate) fn clean_up(directory: &Path) -> io::Result<()> {
-    for name in Leftovers::find(directory)?.into_names() {
+pub(crate) fn clean_up(directory: &Path, machine: &dyn StateMachine) -> Result<(), Error> {
+    let failed = |reason| Error::Other(format!("clean up the log after a crash: {reason}"));
+    let leftovers = Leftovers::find(directory).map_err(failed)?;
+    if let Some(name) = &leftovers.replaced_by {
+        let meta = fs::read(directory.join(format!("{name}.meta"))).map_err(failed)?;
+        check_snapshot_meta(&meta).map_err(|it| Error::Damaged(format!("{name}.meta: {it}")))?;
+        snapshot_load::read(&directory.join(name), machine)
+            .map_err(|reason| Error::Damaged(format!("{name}: {reason}")))?;
+    }
+    let remove = |name: String| {
         tracing::info!("removes the segment {name}, which a crash has left behind");
         fs::remove_file(directory.join(name))?;
-        File::open(directory)?.sync_all()?;
-    }
-    Ok(())
+        File::open(directory)?.sync_all()
+    };
+    leftovers.into_names().try_for_each(remove).map_err(failed)
 }
 
 fn has_copy(directory: &Path, closed: &[ClosedSegment<'_>]) -> bool {
@@ -87,11 +94,14 @@ fn is_replaced(directory: &Path, closed: &[ClosedSegment<'_>], (term, index): (u
     }
 }
 
-/// Term, index and time of the snapshot that raft will load.
-fn newest_snapshot(directory: &Path, names: &BTreeSet<String>) -> Option<[u64; 3]> {
+/// Term, index, time and name of the snapshot that raft will load.
+fn newest_snapshot<'a>(
+    directory: &Path,
+    names: &'a BTreeSet<String>,
+) -> Option<([u64; 3], &'a str)> {
     let has_data = |name| fs::metadata(directory.join(name)).is_ok_and(|it| it.len() > 0);
     let mut snapshots = file_names::snapshots(names).into_iter().rev();
-    snapshots.find_map(|(numbers, name)| has_data(name).then_some(numbers))
+    snapshots.find(|(_, name)| has_data(*name))
 }
 
 /// Nothing is appended during a truncation or an installation.
@@ -111,25 +121,12 @@ fn term_of(segment: &Path, mut skipped: u64) -> Option<u64> {
     let mut file = BufReader::new(File::open(segment).ok()?);
     file.seek(io::SeekFrom::Start(WORD as u64)).ok()?;
     loop {
-        let mut words = vec![[0; WORD]; 2];
-        file.read_exact(words.as_flattened_mut()).ok()?;
-        let (checksums, count) = (u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1]));
-        if count > MAX_HEADER_BYTES / (2 * WORD as u64) {
-            return None;
+        let header = BatchHeader::read(&mut file).ok()?;
+        if let Some(entry) = header.entries().nth(skipped.try_into().ok()?) {
+            return Some(entry.term);
         }
-        words.resize(2 + 2 * usize::try_from(count).ok()?, [0; WORD]);
-        file.read_exact(words[2..].as_flattened_mut()).ok()?;
-        if u64::from(checksum(words[1..].as_flattened(), 0)) != checksums & u64::from(u32::MAX) {
-            return None;
-        }
-        let mut data_bytes = 0;
-        for [term, kind_and_size] in words[2..].as_chunks().0 {
-            if skipped == 0 {
-                return Some(u64::from_le_bytes(*term));
-            }
-            skipped -= 1;
-            data_bytes += (u64::from_le_bytes(*kind_and_size) >> 32).next_multiple_of(WORD as u64);
-        }
-        file.seek_relative(data_bytes.try_into().ok()?).ok()?;
+        skipped -= header.entries().len() as u64;
+        file.seek_relative(header.data_bytes().try_into().ok()?)
+            .ok()?;
     }
 }

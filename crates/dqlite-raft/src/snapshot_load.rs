@@ -56,7 +56,7 @@ fn join() -> Option<(PathBuf, Loaded)> {
     }
 }
 
-fn read(path: &Path, machine: &dyn StateMachine) -> Loaded {
+pub(crate) fn read(path: &Path, machine: &dyn StateMachine) -> Loaded {
     let file = snapshot_file::open(path)?;
     read_ahead::with(file, |input| machine.read_snapshot(input))
 }

@@ -394,10 +394,19 @@ fn log_that_a_snapshot_replaces_counts_only_if_the_snapshot_is_damaged() {
     }
     assert_eq!(end(0), index - 1);
 
+    let node = node(&address, &path);
+    for file in [sent.with_extension("meta"), sent.clone()] {
+        let intact = fs::read(&file).unwrap();
+        fs::write(&file, &intact[..intact.len() - 1]).unwrap();
+        let refusal = node.start().unwrap_err().to_string();
+        assert!(refusal.contains("snapshot-9-"), "{refusal}");
+        assert_eq!(end(2), old_end);
+        fs::write(file, intact).unwrap();
+    }
+
     fs::write(&sent, b"damaged").unwrap();
     assert_eq!(end(2), old_end);
     expect(0, &["recover", text(&path), "--apply", "--salvage"]);
-    let node = node(&address, &path);
     node.start().unwrap();
     assert_eq!(count(&address), 100);
 }

@@ -19,7 +19,6 @@ use dqlite_proto::{NodeInfo, Role};
 use crate::error::HostError;
 use crate::host::offline_recovery::new_identity;
 use crate::storage::data_dir::{DataDir, DirectoryContents};
-use crate::storage::raft_files::sum;
 use crate::storage::raft_log;
 use crate::time::unix_ms;
 
@@ -95,7 +94,9 @@ fn description(members: &[NodeInfo]) -> Vec<u8> {
     pad(&mut members);
     let mut rest = [1, members.len() as u64].map(u64::to_le_bytes).concat();
     rest.extend(members);
-    let mut all = [1, u64::from(sum(&rest))].map(u64::to_le_bytes).concat();
+    let mut all = [1, u64::from(dqlite_raft::checksum(&rest, 0))]
+        .map(u64::to_le_bytes)
+        .concat();
     all.extend(rest);
     all
 }
@@ -124,7 +125,7 @@ fn write(path: &Path, data: &[u8]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::integrity::snapshot_meta;
+    use dqlite_raft::file_formats::check_snapshot_meta;
 
     #[test]
     fn description_is_that_of_the_engine() {
@@ -134,7 +135,7 @@ mod tests {
             role: Role::Voter,
         };
         let bytes = description(&[member]);
-        assert_eq!(snapshot_meta(&bytes), Ok(()));
+        assert_eq!(check_snapshot_meta(&bytes), Ok(()));
         assert_eq!(bytes.len(), 32 + 24);
         let head = snapshot_head("app", 4096);
         assert_eq!(&head[16..24], b"app\0\0\0\0\0");

@@ -1,22 +1,9 @@
-//! The formats of raft's files.
-//!
-//! ```text
-//! metadata1, metadata2   u64 format 1, version, term, voted_for; the higher version counts
-//! FIRST-LAST             u64 format 1, then batches: u32 crc of header, u32 crc of data,
-//!                        u64 n, n × (u64 term, u8 type, 3 × 0, u32 size), data
-//! snapshot-T-I-MS.meta   u64 format 1, u64 crc of the rest, ...
-//! snapshot-T-I-MS        an LZ4 frame, or u64 format 1 and the pages
-//! checksum-T-I-MS        see `dqlite_raft::snapshot_file`
-//! ```
-//!
-//! All numbers are little-endian. Checksums are CRC-32 with the highest bit first and without
-//! inversion.
+//! How much data a segment or a snapshot holds.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-pub(super) const FORMAT: u64 = 1;
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 
 /// The size of an open segment without the zeros at its end.
@@ -41,14 +28,6 @@ pub(crate) fn content_bytes(file: &File) -> io::Result<Option<u64>> {
     let [_, _, _, _, flags, _, size @ ..] = head;
     let is_known = head.starts_with(&LZ4_MAGIC) && flags & HAS_SIZE != 0;
     Ok(is_known.then(|| u64::from_le_bytes(size)))
-}
-
-pub(super) fn word(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
-}
-
-pub(crate) fn sum(bytes: &[u8]) -> u32 {
-    dqlite_raft::checksum(bytes, 0)
 }
 
 #[cfg(test)]

@@ -4,8 +4,9 @@
 
 use dqlite_node::storage::integrity::{
     SnapshotCheck, examine, half_snapshot, metadata, of_open_segments, open_segment, report,
-    segment, snapshot, snapshot_meta,
+    segment, snapshot,
 };
+use dqlite_raft::file_formats::check_snapshot_meta;
 
 /// The first segment of a new cluster: one entry, the configuration with one voter.
 const SEGMENT: &str = "\
@@ -91,8 +92,8 @@ fn invalid_snapshots_are_rejected() {
         let found = check(invalid);
         assert!(matches!(found, SnapshotCheck::Damaged(_)), "{invalid:?}");
     }
-    assert!(snapshot_meta(&[0; 32]).is_err());
-    assert!(snapshot_meta(&1_u64.to_le_bytes()).is_err());
+    assert!(check_snapshot_meta(&[0; 32]).is_err());
+    assert!(check_snapshot_meta(&1_u64.to_le_bytes()).is_err());
 }
 
 #[test]

@@ -2,15 +2,15 @@
 
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use dqlite_raft_sys as sys;
 
 use super::timer::{self, Timer};
-use super::{Driver, Parts, milliseconds, transport, truncation};
+use super::{Call, Driver, Parts, milliseconds, transport, truncation};
 use crate::error::Error;
-use crate::{memory, replaced_log, snapshot_file};
+use crate::{memory, replaced_log, segment_close, snapshot_file};
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -30,7 +30,9 @@ pub(crate) fn run(parts: Parts, started: &mpsc::Sender<Result<(), Error>>) {
         events.settle_before_sleep(driver);
         // The caller waits for the result.
         let _ = started.send(Ok(()));
-        events.run();
+        let shared = Arc::clone(&driver.shared);
+        let fail = move |reason| shared.post(Call::Fail(reason));
+        segment_close::during(&driver.config.directory, fail, || events.run());
         Ok(())
     });
     if ran.is_err() {
@@ -111,8 +113,7 @@ impl Driver {
     fn prepare(&self) -> Result<(), Error> {
         self.configure_files()?;
         self.self_test()?;
-        replaced_log::clean_up(&self.config.directory)
-            .map_err(|reason| Error::Other(format!("clean up the log after a crash: {reason}")))
+        replaced_log::clean_up(&self.config.directory, &*self.machine)
     }
 }
 

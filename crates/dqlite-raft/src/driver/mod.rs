@@ -187,6 +187,7 @@ impl Driver {
         match call {
             _ if self.phase.get() == Phase::Closing => call.refuse(),
             Call::Stop => self.close(),
+            Call::Fail(reason) => self.fail(reason),
             Call::Resigned => {
                 self.end_leadership();
                 self.view_key.set(None);

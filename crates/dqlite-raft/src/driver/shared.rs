@@ -20,6 +20,8 @@ use crate::status::{Peer, State, Status, View};
 /// Work for raft's thread.
 pub(crate) enum Call {
     Stop,
+    /// A worker thread cannot change the files.
+    Fail(Error),
     /// Another thread has told the state machine that this node does not lead.
     Resigned,
     Barrier(Done<Result<(), Error>>),

@@ -6,6 +6,7 @@
 //! | `UvOsIoSetup`, `UvOsIoSubmit`, `UvOsIoGetevents` | fail on some hosts: [`aio`] | the same |
 //! | `UvOsIoDestroy` | stops raft's thread for 30 ms after each segment | the same |
 //! | `UvFsAllocateFile` | leaves each write a change of metadata | `append` calls it midway |
+//! | `UvFsTruncateAndRenameFile` | its failure is ignored: [`segment_close`] | the same |
 //! | `UvFsMakeCompressedFile` | fills the cache, so commits wait | `snapshot_put` calls it midway |
 //! | `UvFsReadCompressedFile` | doubles the memory at a start | `load` calls it midway |
 //! | `dqlite_crash_trace` | makes 30 system calls for each entry | all of raft calls it |
@@ -27,7 +28,7 @@ use dqlite_raft_sys as sys;
 
 use crate::interface::{Host, Snapshot};
 use crate::memory::{self, Buffer};
-use crate::{segment_file, snapshot_file, snapshot_load};
+use crate::{segment_close, segment_file, snapshot_file, snapshot_load};
 
 unsafe extern "C" {
     fn __real_UvFsAllocateFile(
@@ -36,6 +37,13 @@ unsafe extern "C" {
         bytes: usize,
         file: *mut c_int,
         fallocate: bool,
+        errmsg: *mut c_char,
+    ) -> c_int;
+    fn __real_UvFsTruncateAndRenameFile(
+        directory: *const c_char,
+        bytes: usize,
+        open: *const c_char,
+        closed: *const c_char,
         errmsg: *mut c_char,
     ) -> c_int;
 }
@@ -84,6 +92,28 @@ unsafe extern "C" fn __wrap_UvFsAllocateFile(
         }
         code
     }
+}
+
+/// Closes a segment, at a start or on a worker thread of libuv.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_UvFsTruncateAndRenameFile(
+    directory: *const c_char,
+    bytes: usize,
+    open: *const c_char,
+    closed: *const c_char,
+    errmsg: *mut c_char,
+) -> c_int {
+    // SAFETY: raft's own arguments: three texts, and a buffer for a message that ends with NUL.
+    let result = unsafe {
+        errmsg.write(0);
+        segment_close::retry(path(directory), &memory::string(open), || {
+            match __real_UvFsTruncateAndRenameFile(directory, bytes, open, closed, errmsg) {
+                0 => Ok(()),
+                _ => Err(memory::string(errmsg)),
+            }
+        })
+    };
+    result.map_or(sys::RAFT_IOERR, |()| 0)
 }
 
 /// Runs on a worker thread of libuv.

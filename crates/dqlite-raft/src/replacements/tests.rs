@@ -96,6 +96,28 @@ fn a_filled_segment_has_the_size_and_the_zeros_of_the_original() {
 }
 
 #[test]
+fn a_start_closes_a_segment_or_fails_as_with_the_original() {
+    for close in [
+        __real_UvFsTruncateAndRenameFile,
+        __wrap_UvFsTruncateAndRenameFile,
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let (place, mut errmsg) = (c_path(directory.path()), [0; sys::RAFT_ERRMSG_BUF_SIZE]);
+        std::fs::write(directory.path().join("open-1"), "used, unused").unwrap();
+        // SAFETY: three texts, and a place for a message.
+        let codes = [c"absent/1-2", c"1-2"].map(|closed| unsafe {
+            let (open, errmsg) = (c"open-1".as_ptr(), errmsg.as_mut_ptr());
+            close(place.as_ptr(), 4, open, closed.as_ptr(), errmsg)
+        });
+        assert_eq!(codes, [sys::RAFT_IOERR, 0]);
+        assert_eq!(
+            std::fs::read(directory.path().join("1-2")).unwrap(),
+            b"used"
+        );
+    }
+}
+
+#[test]
 fn the_original_reads_our_snapshot() {
     let (directory, sample) = (tempfile::tempdir().unwrap(), sample());
     snapshot_file::write((directory.path(), "file"), &sample, true, write_out).unwrap();

@@ -1,6 +1,7 @@
 //! Entries and snapshots that are refused, and disks that fail.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::sync::mpsc;
 
 use dqlite_raft::{Error, State};
@@ -115,6 +116,42 @@ fn a_node_that_cannot_store_its_term_stops() {
     cluster.elect(&[1, 2]);
     let failure = await_failure(&cluster.node(3));
     assert!(failure.to_string().contains("metadata"), "{failure}");
+}
+
+#[test]
+fn a_segment_that_cannot_be_closed_stops_the_node_and_keeps_its_place_in_the_log() {
+    let mut cluster = Cluster::new(1, KEEP_FEW);
+    let node = cluster.node(1);
+    node.write([0]);
+    // Raft still writes to the file, but cannot open it again, as if it had no free descriptor.
+    let [segment, aside] = ["open-1", "aside"].map(|name| cluster.directory(1).join(name));
+    fs::rename(&segment, &aside).unwrap();
+    symlink(".", &segment).unwrap();
+    // A snapshot closes the segment.
+    (1..30).for_each(|number| node.propose(&[number]));
+    let failure = await_failure(&node).to_string();
+    fs::rename(aside, segment).unwrap();
+    assert!(failure.contains("close the segment open-1"), "{failure}");
+
+    let applied = node.list().numbers.clone();
+    cluster.stop(1);
+    let node = cluster.start(1);
+    node.await_state(State::Leader);
+    node.barrier().wait().unwrap();
+    let numbers = node.list().numbers.clone();
+    assert!(numbers.starts_with(&applied) && numbers.is_sorted_by(|a, b| a + 1 == *b));
+}
+
+#[test]
+fn a_node_stops_although_its_directory_was_deleted() {
+    let mut cluster = Cluster::new(1, KEEP_ALL);
+    let node = cluster.node(1);
+    node.write([0]);
+    until("removal", || {
+        fs::remove_dir_all(cluster.directory(1)).is_ok()
+    });
+    cluster.stop(1);
+    assert_eq!(node.barrier().wait(), Err(Error::NotLeader));
 }
 
 /// Lets the snapshots of a node fail: a directory has the name of each unfinished file.

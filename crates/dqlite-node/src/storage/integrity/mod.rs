@@ -7,10 +7,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use dqlite_raft::file_formats::{BadHeader, BatchHeader, FORMAT, check_snapshot_meta, word};
 use dqlite_raft::file_names::{ClosedSegment, METADATA, SNAPSHOT_PREFIX, is_history, names};
 use dqlite_raft::{Leftovers, snapshot_file};
-
-use super::raft_files::{FORMAT, sum, word};
 
 pub use self::silent::{half_snapshot, of_open_segments, of_snapshots, open_segment};
 
@@ -70,7 +69,7 @@ pub fn examine(directory: &Path) -> io::Result<Examination> {
         } else if let Some(data) = name.strip_suffix(".meta")
             && data.starts_with(SNAPSHOT_PREFIX)
         {
-            damage.extend(wrong(name, snapshot_meta(&read(name)?)));
+            damage.extend(wrong(name, check_snapshot_meta(&read(name)?)));
             if names.contains(data) {
                 match snapshot(&directory.join(data))? {
                     SnapshotCheck::Intact => {}
@@ -173,9 +172,9 @@ pub fn segment(bytes: &[u8], wanted: u64) -> Result<(), String> {
     }
     let (mut at, mut entries) = (8, 0);
     while at < bytes.len() && entries < wanted {
-        let (next, count) = batch(bytes, at).map_err(|(_, what)| what)?;
+        let (next, header) = batch(bytes, at).map_err(|(_, what)| what)?;
         at = next;
-        entries += count;
+        entries += header.entries().len() as u64;
     }
     if entries == wanted {
         Ok(())
@@ -184,41 +183,26 @@ pub fn segment(bytes: &[u8], wanted: u64) -> Result<(), String> {
     }
 }
 
-/// Returns the end of the batch at `at` and its number of entries. The error is the position where
-/// the next batch may start, and the problem.
-pub(in crate::storage) fn batch(bytes: &[u8], at: usize) -> Result<(usize, u64), (usize, String)> {
+/// Returns the end of the batch at `at` and its header. The error is the position where the next
+/// batch may start, and the problem.
+pub(in crate::storage) fn batch(
+    bytes: &[u8],
+    at: usize,
+) -> Result<(usize, BatchHeader), (usize, String)> {
     let cut = || (bytes.len(), format!("cut off at byte {}", bytes.len()));
-    let sums = word(bytes, at).ok_or_else(cut)?;
-    let count = word(bytes, at + 8).ok_or_else(cut)?;
-    let head_bytes = usize::try_from(count)
-        .ok()
-        .and_then(|count| count.checked_mul(16)?.checked_add(8))
-        .filter(|head_bytes| *head_bytes <= bytes.len());
-    let head = head_bytes.and_then(|size| bytes.get(at + 8..at + 8 + size));
-    let head = head.ok_or_else(|| (at + 8, format!("an impossible batch at byte {at}")))?;
-    if u64::from(sum(head)) != sums & 0xffff_ffff {
-        return Err((at + 8, format!("wrong sum of the header at byte {at}")));
-    }
-    let sizes = head[8..].chunks_exact(16);
-    let size: u64 = sizes.map(|entry| word(entry, 8).unwrap_or(0) >> 32).sum();
-    let begin = at + 8 + head.len();
-    let size = usize::try_from(size).map_err(|_| cut())?;
+    let header = BatchHeader::read(bytes.get(at..).ok_or_else(cut)?).map_err(|bad| match bad {
+        BadHeader::CutOff => cut(),
+        BadHeader::TooLong => (at + 8, format!("an impossible batch at byte {at}")),
+        BadHeader::WrongChecksum => (at + 8, format!("wrong sum of the header at byte {at}")),
+    })?;
+    let begin = at + header.bytes();
+    let size = usize::try_from(header.data_bytes()).map_err(|_| cut())?;
     let end = begin.checked_add(size).ok_or_else(cut)?;
     let data = bytes.get(begin..end).ok_or_else(cut)?;
-    if u64::from(sum(data)) != sums >> 32 {
+    if !header.matches(data) {
         return Err((end, format!("wrong sum of the data at byte {begin}")));
     }
-    Ok((end, count))
-}
-
-/// Checks the description of a snapshot.
-pub fn snapshot_meta(bytes: &[u8]) -> Result<(), String> {
-    match (word(bytes, 0), word(bytes, 8)) {
-        (Some(FORMAT), Some(wanted)) if u64::from(sum(&bytes[16..])) == wanted => Ok(()),
-        (Some(FORMAT), Some(_)) => Err("wrong sum".to_owned()),
-        (Some(format), _) => Err(format!("format {format}, not {FORMAT}")),
-        (None, _) => Err("cut off".to_owned()),
-    }
+    Ok((end, header))
 }
 
 /// Reads the data of a snapshot to its end.

@@ -11,10 +11,11 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use dqlite_raft::file_formats::{FORMAT, word};
 use dqlite_raft::file_names::{closed_segments, names, open_segments, snapshot_numbers};
 
 use super::{Damage, batch};
-use crate::storage::raft_files::{FORMAT, used, word};
+use crate::storage::raft_files::used;
 
 /// More entries than any batch has.
 const MAX_ENTRIES: u64 = 65_536;

@@ -1,8 +1,7 @@
 //! The members in a log, as raft stores them.
 
 use dqlite_proto::{NodeInfo, Role};
-
-use crate::storage::raft_files::word;
+use dqlite_raft::file_formats::word;
 
 /// More members than any cluster has.
 const MAX_MEMBERS: u64 = 10_000;

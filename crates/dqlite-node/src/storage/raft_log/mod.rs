@@ -15,10 +15,10 @@ use std::path::Path;
 
 use dqlite_proto::NodeInfo;
 use dqlite_raft::Leftovers;
+use dqlite_raft::file_formats::{check_snapshot_meta, word};
 use dqlite_raft::file_names::{self, METADATA, checksum_name, closed_segments, open_segments};
 
 use super::integrity::{self, SnapshotCheck};
-use super::raft_files::word;
 pub(crate) use configuration::encode;
 pub use configuration::{Configuration, decode};
 pub use segment::{Entry, Segment};
@@ -93,7 +93,7 @@ impl RaftLog {
     pub fn read(directory: &Path) -> io::Result<Self> {
         let mut names = file_names::names(directory)?;
         let snapshots = snapshots(directory, &names)?;
-        for name in leftovers(directory, &names, &snapshots)?.into_names() {
+        for name in leftovers(directory, &snapshots)?.into_names() {
             names.remove(&name);
         }
         let segments = segments(directory, &names)?;
@@ -145,14 +145,9 @@ impl RaftLog {
 }
 
 /// The segments that are not read. A replaced log is still of use if the snapshot is damaged.
-fn leftovers(
-    directory: &Path,
-    names: &BTreeSet<String>,
-    readable: &[Snapshot],
-) -> io::Result<Leftovers> {
+fn leftovers(directory: &Path, readable: &[Snapshot]) -> io::Result<Leftovers> {
     let mut leftovers = Leftovers::find(directory)?;
-    let newest = file_names::snapshots(names).pop().map(|(_, name)| name);
-    if newest != readable.last().map(|it| it.file.as_str()) {
+    if leftovers.replaced_by.as_ref() != readable.last().map(|it| &it.file) {
         leftovers.replaced.clear();
     }
     Ok(leftovers)
@@ -234,7 +229,7 @@ fn snapshots(directory: &Path, names: &BTreeSet<String>) -> io::Result<Vec<Snaps
     let mut found = Vec::new();
     for ([term, index, _], file) in file_names::snapshots(names) {
         let meta = fs::read(directory.join(format!("{file}.meta")))?;
-        let configuration = integrity::snapshot_meta(&meta)
+        let configuration = check_snapshot_meta(&meta)
             .ok()
             .and_then(|()| Configuration::of_snapshot(&meta));
         if let Some(configuration) = configuration

@@ -3,15 +3,16 @@
 use std::hash::{DefaultHasher, Hasher as _};
 
 use dqlite_proto::NodeInfo;
+use dqlite_raft::file_formats::{BatchHeader, EntryHeader, FORMAT, word};
 use dqlite_raft::file_names::ClosedSegment;
 
 use super::UsableFile;
 use super::configuration::decode;
 use crate::storage::integrity::batch;
-use crate::storage::raft_files::{FORMAT, used, word};
+use crate::storage::raft_files::used;
 
 /// The type of an entry that changes the members.
-const CHANGE: u64 = 3;
+const CHANGE: u8 = 3;
 const HEADER_BYTES: usize = 8;
 
 /// What is kept of an entry.
@@ -68,7 +69,7 @@ impl Segment {
         while readable && at < used {
             let Some((next, entries)) = batch(bytes, at)
                 .ok()
-                .and_then(|(next, count)| Some((next, entries(bytes.get(at..next)?, count)?)))
+                .and_then(|(next, header)| Some((next, entries(bytes.get(at..next)?, &header)?)))
             else {
                 break;
             };
@@ -96,18 +97,14 @@ impl Segment {
 }
 
 /// The entries of a batch with correct checksums; `None` if it has an impossible list of members.
-fn entries(batch: &[u8], count: u64) -> Option<Vec<Entry>> {
-    let count = usize::try_from(count).ok()?;
-    let heads = batch.get(16..)?.get(..count.checked_mul(16)?)?;
-    let mut rest = batch.get(16 + heads.len()..)?;
-    let mut entries = Vec::with_capacity(count);
-    for head in heads.chunks_exact(16) {
-        let (term, kind) = (word(head, 0)?, word(head, 8)? & 0xff);
-        let size = usize::try_from(word(head, 8)? >> 32).ok()?;
-        let (data, after) = rest.split_at_checked(size)?;
+fn entries(batch: &[u8], header: &BatchHeader) -> Option<Vec<Entry>> {
+    let mut rest = batch.get(header.bytes()..)?;
+    let mut entries = Vec::new();
+    for EntryHeader { term, kind, bytes } in header.entries() {
+        let (data, after) = rest.split_at_checked(bytes as usize)?;
         rest = after;
         let mut hasher = DefaultHasher::new();
-        hasher.write_u64(kind);
+        hasher.write_u8(kind);
         hasher.write(data);
         entries.push(Entry {
             term,
