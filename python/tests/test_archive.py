@@ -96,6 +96,37 @@ def test_deleted_rows_come_back_after_a_change_of_leader(own_trio, until):
     assert (report["damage"], report["restored_databases"]) == ([], 1)
 
 
+def test_database_that_sqlite_cannot_check_fully_is_restored(own_trio):
+    write(own_trio, TABLE, "REPLACE INTO t VALUES ('a')")
+    # The application indexes only some rows.
+    write(own_trio, "CREATE VIRTUAL TABLE IF NOT EXISTS found USING fts4(v, content=t)")
+    with dqlite.connect(own_trio.url("sorted")) as conn:
+        conn.create_collation("backwards", lambda a, b: (a < b) - (a > b))
+        conn.execute("CREATE TABLE t (v PRIMARY KEY COLLATE backwards)")
+    with archiver(own_trio):
+        pass
+    assert "only the structure is checked" in run("restore", "archive", "sorted", "-o", "s").stderr
+    assert restored()[1] == ["a"]
+    assert json.loads(run("archive", "verify", "archive", "--json").stdout)["damage"] == []
+    run("backup", own_trio.url("app"), "-o", "backup.db")
+    run("restore", "backup.db", own_trio.url("copy"))
+
+
+def test_restored_file_that_fails_the_check_is_kept(own_trio):
+    with dqlite.connect(own_trio.url("app")) as conn:
+        # The check computes the index with SQLite's own function.
+        conn.create_function("abs", 1, lambda _: 0, deterministic=True)
+        conn.execute("CREATE TABLE u (v)")
+        conn.execute("CREATE INDEX wrong ON u (abs(v))")
+        conn.execute("INSERT INTO u VALUES (-1)")
+    with archiver(own_trio):
+        pass
+    assert "out.db.bad" in run("restore", "archive", "app", "-o", "out.db", status=2).stderr
+    assert not Path("out.db").exists()
+    with closing(sqlite3.connect("out.db.bad")) as file:
+        assert file.execute("SELECT v FROM u").fetchall() == [(-1,)]
+
+
 def test_nodes_archive_with_a_key_until_they_stop(tmp_path, until):
     run("secret", "new", "key")
     key = ["--key-file", "key"]

@@ -12,13 +12,12 @@ use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use serde_json::{Value, json};
 
-use super::database::Database;
 use super::digest::{self, Hashed};
 use super::failure::{Failure, Result};
 use super::fresh::Mark;
+use super::integrity::check_copy;
 use super::partial::{self, PartialDirectory};
 use super::progress::{Progress, Unit, size};
-use super::source::check_as_far_as_possible;
 use crate::cli::exit_status::ExitStatus;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -262,18 +261,11 @@ fn leader(config: &Config) -> dqlite_client::Result<Address> {
 
 /// Runs SQLite's own check. A copy that fails it is kept beside `path`.
 fn check(copy: &LocalCopy, path: Option<&Path>, progress: &mut Progress) -> Result<()> {
-    progress.begin("checking", Unit::Bytes, 0, 0);
-    let finding = match check_as_far_as_possible(&Database::open(copy.path())?, progress) {
+    let finding = match check_copy(copy.path(), path, progress) {
         Err(failure) if failure.status == ExitStatus::Damaged => failure.message,
         checked => return checked,
     };
-    let mut text = format!("the copy from {}: {finding}", copy.stamp().address);
-    if let Some(path) = path {
-        let mut kept = path.as_os_str().to_owned();
-        kept.push(".bad");
-        fs::rename(copy.path(), &kept)?;
-        text = format!("{text}. It is kept as {}", kept.display());
-    }
+    let text = format!("the copy from {}: {finding}", copy.stamp().address);
     Err(Failure::bad_data(text + ". Try another node with --from"))
 }
 

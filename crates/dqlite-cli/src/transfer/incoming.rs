@@ -90,7 +90,7 @@ pub(super) fn copy_file(
     let (source, loaded) = open(config, &input, text, progress)?;
     let rehearsed = match rehearse(&source.database) {
         // A copy of pages needs no function, collation or module.
-        Err(error) if super::source::lacks_definition(&error) => Ok(()),
+        Err(error) if super::integrity::lacks_definition(&error) => Ok(()),
         rehearsed => rehearsed,
     };
     let checked = rehearsed.and_then(|()| match options.existing {

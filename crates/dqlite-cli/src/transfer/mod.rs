@@ -15,6 +15,7 @@ mod fresh;
 mod full_text;
 mod incoming;
 mod input;
+mod integrity;
 mod last_backup;
 #[cfg_attr(not(target_os = "linux"), path = "no_new_node.rs")]
 mod new_node;

@@ -290,7 +290,7 @@ fn module(sql: &str) -> Option<String> {
 }
 
 /// An option of a full-text table in lower case. Nothing behind `=` is an empty value.
-fn option(sql: &str, name: &str) -> Option<String> {
+pub(super) fn option(sql: &str, name: &str) -> Option<String> {
     let tokens: Vec<Token<'_>> = tokens(sql).collect();
     tokens.windows(3).find_map(|option| match option {
         [key, sign, value] if key.is(name) && sign.text == b"=" => Some(match value.text {

@@ -12,13 +12,10 @@ use super::database::Database;
 use super::digest;
 use super::failure::{Failure, Result};
 use super::input::{Content, Input};
+use super::integrity::{check_as_far_as_possible, check_integrity};
 use super::partial::PartialDirectory;
 use super::progress::{Progress, ProgressMode, Unit};
-use super::reader::Reader as _;
 use crate::cli::exit_status::ExitStatus;
-
-const MAX_FINDINGS: usize = 1000;
-const SHOWN_LINES: usize = 4;
 
 /// A database that stays unchanged while it is read.
 pub(super) struct Source {
@@ -37,62 +34,6 @@ pub(super) enum State {
     BadIndex(Failure),
     /// This process has built the database.
     FromText,
-}
-
-/// Runs `PRAGMA quick_check` or `PRAGMA integrity_check`.
-pub(super) fn check_integrity(mut database: &Database, pragma: &str) -> Result<()> {
-    let findings = database.texts(&format!("PRAGMA {pragma}({MAX_FINDINGS})"));
-    let mut findings = findings.map_err(|error| Failure::from(error).of_check())?;
-    // An FTS4 table with content='' has nothing that its index could be compared with.
-    let is_without_content = |finding: &str| {
-        finding.starts_with("unable to validate the inverted index for FTS4 table")
-            && finding.ends_with(": SQL logic error")
-    };
-    let is_complete = findings.len() < MAX_FINDINGS;
-    findings.retain(|finding| finding != "ok" && !(is_complete && is_without_content(finding)));
-    if findings.is_empty() {
-        return Ok(());
-    }
-    // One finding can have many lines.
-    let findings: Vec<&str> = findings
-        .iter()
-        .flat_map(|text| text.lines())
-        .take(SHOWN_LINES)
-        .collect();
-    Err(Failure::bad_data(findings.join("; ")).of_check())
-}
-
-/// Runs the full check. If the schema needs a function or a collation of the application, only the
-/// structure can be checked, and a note says so.
-pub(super) fn check_as_far_as_possible(database: &Database, progress: &mut Progress) -> Result<()> {
-    let lack = match check_integrity(database, "integrity_check") {
-        Err(failure) if lacks_definition(&failure) => failure.message,
-        checked => return checked,
-    };
-    database.execute("PRAGMA ignore_check_constraints = ON")?;
-    let checked = check_structure(database);
-    database.execute("PRAGMA ignore_check_constraints = OFF")?;
-    checked?;
-    progress.note(&format!(
-        "only the structure is checked, not indexes and constraints: {lack}"
-    ));
-    Ok(())
-}
-
-/// Returns true if SQLite lacks what only a client or an extension of the nodes defines.
-pub(super) fn lacks_definition(failure: &Failure) -> bool {
-    let texts = [
-        "no such collation",
-        "unknown function",
-        "no such function",
-        "no such module",
-    ];
-    failure.status != ExitStatus::Damaged && texts.iter().any(|it| failure.message.contains(it))
-}
-
-/// The quick check compares no keys, but it opens each index with its collations.
-fn check_structure(database: &Database) -> Result<()> {
-    database.with_any_collation(|| check_integrity(database, "quick_check"))?
 }
 
 impl Source {

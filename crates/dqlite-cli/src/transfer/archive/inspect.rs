@@ -10,11 +10,10 @@ use super::Key;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::report::{print_json, print_table};
 use crate::cli::terminal_text::escaped;
-use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
+use crate::transfer::integrity::check_copy;
 use crate::transfer::partial::{self, PartialDirectory};
-use crate::transfer::progress::{counted, size};
-use crate::transfer::source::check_integrity;
+use crate::transfer::progress::{Progress, ProgressMode, counted, size};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Inspect {
@@ -75,7 +74,7 @@ fn check_restored(archive: &Archive, name: &str, time: Time) -> Result<()> {
     let directory = PartialDirectory::temporary()?;
     let path = directory.path().join("restored.db");
     archive.restore((name, Some(time)), &File::create(&path)?, &mut |_, _| {})?;
-    check_integrity(&Database::open(&path)?, "integrity_check")
+    check_copy(&path, None, &mut Progress::new(ProgressMode::None))
 }
 
 fn print(survey: &Survey, restored: Option<u64>) -> anyhow::Result<()> {

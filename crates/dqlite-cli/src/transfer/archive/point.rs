@@ -8,11 +8,10 @@ use serde_json::json;
 
 use super::{Key, period};
 use crate::transfer::Report;
-use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
+use crate::transfer::integrity::check_copy;
 use crate::transfer::partial::{self, PartialDirectory};
 use crate::transfer::progress::{Progress, Unit, size};
-use crate::transfer::source::check_integrity;
 
 /// The options of `dqlite restore` for an archive.
 #[derive(Debug, clap::Args)]
@@ -60,7 +59,7 @@ impl PointOptions {
         let mut on_progress = |done, total| progress.set(done, total);
         let time = archive.restore((name, self.at), &File::create(&path)?, &mut on_progress)?;
         let mut report = match &self.output {
-            Some(output) => publish(&path, output)?,
+            Some(output) => publish(&path, output, progress)?,
             None => restore_file(&path, progress)?,
         };
         let source = format!("{name} at {time}");
@@ -91,8 +90,8 @@ impl PointOptions {
     }
 }
 
-fn publish(restored: &Path, output: &Path) -> Result<Report> {
-    check_integrity(&Database::open(restored)?, "integrity_check")?;
+fn publish(restored: &Path, output: &Path, progress: &mut Progress) -> Result<Report> {
+    check_copy(restored, Some(output), progress)?;
     let bytes = restored.metadata()?.len();
     partial::publish(restored, output).map_err(|error| Failure::unwritten(output, &error))?;
     let (from, to) = (restored.display(), output.display());

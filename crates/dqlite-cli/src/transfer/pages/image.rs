@@ -10,10 +10,10 @@ use rusqlite::Rows;
 use super::{contents, utf8};
 use crate::transfer::database::Database;
 use crate::transfer::failure::{Failure, Result};
+use crate::transfer::integrity::check_integrity;
 use crate::transfer::partial::PartialDirectory;
 use crate::transfer::progress::{Progress, Unit};
 use crate::transfer::reader::Reader as _;
-use crate::transfer::source::check_integrity;
 
 /// SQLite reads them in the open transaction, also from a write-ahead log.
 const PAGES: &str = "SELECT data FROM sqlite_dbpage";
