@@ -30,13 +30,14 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The functions of libdqlite that the crate `dqlite-raft` replaces. It says why.
-const REPLACED: [&str; 10] = [
+const REPLACED: [&str; 11] = [
     "byteCrc32",
     "dqlite_crash_trace",
     "UvOsIoSetup",
     "UvOsIoSubmit",
     "UvOsIoGetevents",
     "UvOsIoDestroy",
+    "UvList",
     "UvFsAllocateFile",
     "UvFsTruncateAndRenameFile",
     "UvFsMakeCompressedFile",

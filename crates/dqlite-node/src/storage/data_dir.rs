@@ -198,11 +198,24 @@ impl DataDir {
             .map_err(fail)?;
         let lock = NodeLock::acquire(&path, address)?;
         let members = YamlFile::new(path.join("cluster.yaml"), true);
-        Ok(Self {
+        let directory = Self {
             path,
             lock,
             members,
-        })
+        };
+        directory.undo_interrupted_bootstrap().map_err(fail)?;
+        Ok(directory)
+    }
+
+    /// Raft writes its term before its first entry. With only the term, it never has members.
+    fn undo_interrupted_bootstrap(&self) -> io::Result<()> {
+        let names = file_names::names(&self.path)?;
+        let of_raft = names.iter().filter(|name| file_names::is_of_raft(name));
+        let [first_term, _] = file_names::METADATA;
+        if names.contains("forming") && !names.contains("join") && of_raft.eq([first_term]) {
+            self.remove(first_term)?;
+        }
+        Ok(())
     }
 
     /// The absolute path.

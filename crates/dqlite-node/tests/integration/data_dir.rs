@@ -158,6 +158,26 @@ fn lost_identity_files_are_kept() {
 }
 
 #[test]
+fn only_a_bootstrap_without_its_first_entry_begins_again() {
+    let segment = "0000000000000001-0000000000000001";
+    for (files, begins_again) in [
+        (&["forming"][..], true),
+        (&["forming", segment], false),
+        (&["forming", "open-1"], false),
+        (&["forming", "join"], false),
+        (&[], false),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        for name in files.iter().chain(&["metadata1"]) {
+            std::fs::write(folder.path().join(name), "").unwrap();
+        }
+        let contents = DataDir::open(folder.path(), ADDRESS).unwrap().read();
+        let plan = plan(contents.unwrap(), wanted());
+        assert_eq!(plan == Ok(StartPlan::First), begins_again, "{files:?}");
+    }
+}
+
+#[test]
 fn other_identity_is_rejected() {
     let other_id = ConfiguredIdentity {
         id: Some(8),

@@ -34,7 +34,7 @@ pub(super) enum Incoming {
 pub(super) unsafe extern "C" fn start(
     io: *mut sys::raft_io,
     milliseconds: c_uint,
-    tick: sys::raft_io_tick_cb,
+    raft_tick: sys::raft_io_tick_cb,
     deliver: sys::raft_io_recv_cb,
 ) -> c_int {
     // SAFETY: raft passes its table, and the arguments that the original expects.
@@ -42,7 +42,23 @@ pub(super) unsafe extern "C" fn start(
         let driver = Driver::of_io(io);
         driver.snapshot_loaded();
         driver.transport.deliver.set(Some(deliver));
+        driver.transport.tick.set(Some(raft_tick));
         (driver.library.original().start)(io, milliseconds, tick, receive)
+    }
+}
+
+/// After a failure, raft may still step down, but it must not begin an election. It would abort if
+/// a snapshot had failed to replace its log.
+unsafe extern "C" fn tick(io: *mut sys::raft_io) {
+    // SAFETY: libdqlite passes its table, which raft's own function expects.
+    unsafe {
+        let driver = Driver::of_io(io);
+        let leads = driver.read(|raft| raft.state == sys::RAFT_LEADER);
+        if let Some(raft_tick) = driver.transport.tick.get()
+            && (leads || driver.phase.get() != Phase::Failed)
+        {
+            raft_tick(io);
+        }
     }
 }
 

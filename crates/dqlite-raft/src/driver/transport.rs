@@ -20,6 +20,8 @@ pub(super) struct Transport {
     /// Libdqlite's function for an incoming stream, and raft's for a message.
     accept: Cell<Option<sys::raft_uv_accept_cb>>,
     pub(super) deliver: Cell<Option<sys::raft_io_recv_cb>>,
+    /// Raft's function for its timer.
+    pub(super) tick: Cell<Option<sys::raft_io_tick_cb>>,
     /// The attempts to connect that the host works on, by their numbers.
     attempts: RefCell<HashMap<u64, (*mut c_void, sys::raft_uv_connect_cb)>>,
     next_attempt: Cell<u64>,

@@ -5,6 +5,7 @@
 //! | `byteCrc32` | takes one byte at a time | `append` and `load` call it midway |
 //! | `UvOsIoSetup`, `UvOsIoSubmit`, `UvOsIoGetevents` | fail on some hosts: [`aio`] | the same |
 //! | `UvOsIoDestroy` | stops raft's thread for 30 ms after each segment | the same |
+//! | `UvList` | leaves wild pointers if it fails | `load` and `snapshot_put` call it midway |
 //! | `UvFsAllocateFile` | leaves each write a change of metadata | `append` calls it midway |
 //! | `UvFsTruncateAndRenameFile` | its failure is ignored: [`segment_close`] | the same |
 //! | `UvFsMakeCompressedFile` | fills the cache, so commits wait | `snapshot_put` calls it midway |
@@ -21,6 +22,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::ptr;
 use std::sync::Arc;
 
 use crc_fast::{CrcAlgorithm, Digest};
@@ -31,6 +33,14 @@ use crate::memory::{self, Buffer};
 use crate::{segment_close, segment_file, snapshot_file, snapshot_load};
 
 unsafe extern "C" {
+    fn __real_UvList(
+        directory: *const c_char,
+        snapshots: *mut *mut c_void,
+        snapshot_count: *mut usize,
+        segments: *mut *mut c_void,
+        segment_count: *mut usize,
+        errmsg: *mut c_char,
+    ) -> c_int;
     fn __real_UvFsAllocateFile(
         directory: *const c_char,
         name: *const c_char,
@@ -72,6 +82,31 @@ unsafe extern "C" fn __wrap_byteCrc32(bytes: *const u8, len: usize, initial: u32
 /// assertion itself is still printed, with its file and line.
 #[unsafe(no_mangle)]
 const extern "C" fn __wrap_dqlite_crash_trace(_: *const c_void, _: usize, _: *const c_void) {}
+
+/// The callers free both lists, also if the directory cannot be read and neither was set.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_UvList(
+    directory: *const c_char,
+    snapshots: *mut *mut c_void,
+    snapshot_count: *mut usize,
+    segments: *mut *mut c_void,
+    segment_count: *mut usize,
+    errmsg: *mut c_char,
+) -> c_int {
+    // SAFETY: raft's own arguments, with a place for each list.
+    unsafe {
+        snapshots.write(ptr::null_mut());
+        segments.write(ptr::null_mut());
+        __real_UvList(
+            directory,
+            snapshots,
+            snapshot_count,
+            segments,
+            segment_count,
+            errmsg,
+        )
+    }
+}
 
 /// Creates a segment, on a worker thread of libuv.
 #[unsafe(no_mangle)]

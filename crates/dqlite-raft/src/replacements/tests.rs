@@ -96,6 +96,21 @@ fn a_filled_segment_has_the_size_and_the_zeros_of_the_original() {
 }
 
 #[test]
+fn only_the_original_leaves_the_lists_unset_if_it_fails() {
+    let are_null = [__real_UvList, __wrap_UvList].map(|list| {
+        let (mut lists, mut counts) = ([ptr::dangling_mut(); 2], [0; 2]);
+        let ([snapshots, segments], [first, second]) = (&mut lists, &mut counts);
+        let mut errmsg = [0; sys::RAFT_ERRMSG_BUF_SIZE];
+        let (absent, errmsg) = (c"".as_ptr(), errmsg.as_mut_ptr());
+        // SAFETY: a text, and places for all results.
+        let code = unsafe { list(absent, snapshots, first, segments, second, errmsg) };
+        assert_eq!(code, sys::RAFT_IOERR);
+        lists.map(<*mut c_void>::is_null)
+    });
+    assert_eq!(are_null, [[false; 2], [true; 2]]);
+}
+
+#[test]
 fn a_start_closes_a_segment_or_fails_as_with_the_original() {
     for close in [
         __real_UvFsTruncateAndRenameFile,
@@ -178,7 +193,7 @@ fn only_the_original_records_a_step_for_the_crash_trace() {
             function: c"function".as_ptr(),
             format: text.as_ptr(),
         };
-        std::ptr::from_mut(Box::leak(Box::new(step))).cast::<c_void>()
+        ptr::from_mut(Box::leak(Box::new(step))).cast::<c_void>()
     });
     let output = tempfile::NamedTempFile::new().unwrap();
     __wrap_dqlite_crash_trace(ours, 0, ours);

@@ -196,6 +196,15 @@ fn a_member_that_cannot_write_the_snapshot_of_the_leader_stops_with_its_old_log(
     cluster.network.heal();
     let failure = await_failure(&member).to_string();
     assert!(failure.contains("write the snapshot"), "{failure}");
+    // An election without a log would abort. The other nodes count the ticks.
+    member.skip_timeout();
+    let (beat, beats) = mpsc::channel();
+    cluster.network.filter(move |message| {
+        // The test may have ended.
+        let _ = beat.send(());
+        vec![message]
+    });
+    assert_eq!(beats.iter().take(30).count(), 30);
 
     cluster.network.isolate(3);
     cluster.stop(3);
