@@ -61,7 +61,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 .PHONY: test-all
 test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
-	$(MAKE) verify test-valgrind test-s3 test-containers test-wheel test-install chaos simulate simulate-cluster bench-counts
+	$(MAKE) verify test-valgrind test-io-errors test-s3 test-containers test-wheel test-install chaos simulate simulate-cluster bench-counts
 	$(MAKE) test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
@@ -98,6 +98,10 @@ test-valgrind: ## the tests of the raft crates under valgrind: no errors, no lea
 	command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) valgrind; }
 	$(STAGE) valgrind cargo test --locked -p dqlite-raft --tests \
 	  --config 'target."cfg(unix)".runner = "$(VALGRIND)"' -- --test-threads 4
+
+.PHONY: test-io-errors
+test-io-errors: build test-tools ## each file operation of a node fails in turn, or the node is killed there (15 minutes); STEP= for a sample
+	$(STAGE) "I/O errors" $(BIN)/pytest --numprocesses 8 --dist worksteal --show-capture no tests/io_errors
 
 .PHONY: test-s3
 WEED ?= $(SUITES)/seaweedfs/bin/weed
