@@ -101,7 +101,7 @@ test-valgrind: ## the tests of the raft crates under valgrind: no errors, no lea
 
 .PHONY: test-io-errors
 test-io-errors: build test-tools ## each file operation of a node fails in turn, or the node is killed there (15 minutes); STEP= for a sample
-	$(STAGE) "I/O errors" $(BIN)/pytest --numprocesses 8 --dist worksteal --show-capture no tests/io_errors
+	$(STAGE) "failing file operations" $(BIN)/pytest --numprocesses 8 --dist worksteal --show-capture no tests/io_errors
 
 .PHONY: test-s3
 WEED ?= $(SUITES)/seaweedfs/bin/weed
