@@ -100,7 +100,7 @@ test-valgrind: ## the tests of the raft crates under valgrind: no errors, no lea
 	  --config 'target."cfg(unix)".runner = "$(VALGRIND)"' -- --test-threads 4
 
 .PHONY: test-io-errors
-test-io-errors: build test-tools ## each file operation of a node fails in turn, or the node is killed there (15 minutes); STEP= for a sample
+test-io-errors: build test-tools ## each file operation of a node fails in turn, or the node is killed there (slow); STEP= for a sample
 	$(STAGE) "failing file operations" $(BIN)/pytest --numprocesses 8 --dist worksteal --show-capture no tests/io_errors
 
 .PHONY: test-s3
