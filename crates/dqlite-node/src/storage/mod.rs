@@ -2,13 +2,13 @@
 
 pub(crate) mod damaged_data;
 pub mod data_dir;
+pub(crate) mod file_sizes;
 pub(crate) mod former_data;
 pub mod inspection;
 pub mod integrity;
 pub(crate) mod interrupted_copy;
 pub(crate) mod lock;
 pub(crate) mod older_snapshot;
-pub(crate) mod raft_files;
 pub mod raft_log;
 
 pub use dqlite_client::info_yaml;

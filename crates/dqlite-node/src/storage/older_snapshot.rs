@@ -10,7 +10,7 @@ use std::path::Path;
 
 use dqlite_raft::file_names::{names, snapshots};
 
-use super::raft_files::content_bytes;
+use super::file_sizes::content_bytes;
 
 /// Smaller snapshots stay.
 const MIN_BYTES: u64 = 256 << 20;

@@ -15,7 +15,7 @@ use dqlite_raft::file_formats::{FORMAT, word};
 use dqlite_raft::file_names::{closed_segments, names, open_segments, snapshot_numbers};
 
 use super::{Damage, batch};
-use crate::storage::raft_files::used;
+use crate::storage::file_sizes::used;
 
 /// More entries than any batch has.
 const MAX_ENTRIES: u64 = 65_536;

@@ -8,8 +8,8 @@ use dqlite_raft::file_names::ClosedSegment;
 
 use super::UsableFile;
 use super::configuration::decode;
+use crate::storage::file_sizes::used;
 use crate::storage::integrity::batch;
-use crate::storage::raft_files::used;
 
 /// The type of an entry that changes the members.
 const CHANGE: u8 = 3;
