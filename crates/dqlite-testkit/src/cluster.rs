@@ -7,9 +7,9 @@
 use std::fmt::Debug;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{fs, io};
+use std::{env, fs, io};
 
-use dqlite::{Node, NodeBuilder, NodeError, Stopped};
+use dqlite::{Event, Node, NodeBuilder, NodeError, Stopped};
 use dqlite_proto::Role;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -94,7 +94,7 @@ impl Cluster {
             } else {
                 builder
             };
-            options(builder).build()
+            build_logged(options(builder))
         };
         let nodes = addresses
             .iter()
@@ -250,6 +250,21 @@ pub fn pause(node: &Node) -> Result<()> {
         let has_stopped = states.chars().all(|state| "TtDZX".contains(state));
         has_stopped.then_some(()).ok_or(states)
     })
+}
+
+/// Builds a node. Under nextest its log is part of the output, which is shown if the test fails.
+#[expect(clippy::print_stdout, reason = "nextest captures it")]
+pub fn build_logged(builder: NodeBuilder) -> Result<Node> {
+    let node = builder.build()?;
+    if env::var_os("NEXTEST").is_some() {
+        let address = node.address().to_owned();
+        node.on_event(move |event| match event {
+            Event::Log(line) => println!("{address} {line}"),
+            Event::Crashed(report) => println!("{address} {report:?}"),
+            _ => {}
+        });
+    }
+    Ok(node)
 }
 
 /// Calls `look` until it succeeds. After the timeout its last error is part of the message.

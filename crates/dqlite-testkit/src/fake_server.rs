@@ -14,7 +14,7 @@
 //! ```
 
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -318,7 +318,15 @@ pub struct FakeServer {
 impl FakeServer {
     /// Starts a server that calls `script` for each standard request.
     pub fn start(script: impl FnMut(&Call<'_>) -> Act + Send + 'static) -> io::Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        Self::start_at("127.0.0.1:0", script)
+    }
+
+    /// The same at this address, for example in the place of a node that has ended.
+    pub fn start_at(
+        address: &str,
+        script: impl FnMut(&Call<'_>) -> Act + Send + 'static,
+    ) -> io::Result<Self> {
+        let listener = TcpListener::bind(address)?;
         let shared = Arc::new(Shared {
             address: listener.local_addr()?.to_string(),
             script: Mutex::new(Box::new(script)),

@@ -17,7 +17,7 @@ use std::time::Duration;
 use dqlite::blocking::Connection;
 use dqlite::{Config, Node, NodeBuilder};
 use dqlite_proto::{NodeInfo, Request, Role};
-use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::cluster::{await_that, build_logged};
 use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
 use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
@@ -108,7 +108,7 @@ impl Trio {
             .option("network_latency_ms", LATENCY_MS)
             .option("snapshot_threshold", SNAPSHOTS.0)
             .option("snapshot_trailing", SNAPSHOTS.1);
-        let node = Process::Supervised(options(builder).build().unwrap().into());
+        let node = Process::Supervised(build_logged(options(builder)).unwrap().into());
         assert!(self.processes[index].replace(node).is_none());
         self.node(index)
     }
@@ -279,6 +279,18 @@ impl Trio {
         });
         let thread = Some(thread);
         Writer { shared, thread }
+    }
+}
+
+impl Drop for Trio {
+    #[expect(clippy::print_stdout, reason = "explains a failed test")]
+    fn drop(&mut self) {
+        for index in (0..3).filter(|it| thread::panicking() && self.directory(*it).exists()) {
+            println!("{} has {:?}", self.addresses[index], self.files(index));
+            if let Some(Process::Unmodified(node)) = &self.processes[index] {
+                println!("alive: {}; {}", node.is_alive(), node.words());
+            }
+        }
     }
 }
 
