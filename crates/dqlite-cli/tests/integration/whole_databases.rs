@@ -6,12 +6,15 @@
 )]
 
 use std::collections::BTreeSet;
+use std::error::Error;
+use std::path::Path;
 
 use dqlite::blocking::Connection;
 use dqlite_client::admin::IfExists;
 use dqlite_client::blocking::Admin;
 use dqlite_proto::Code;
-use dqlite_store::rusqlite;
+use dqlite_raft::{file_names, snapshot_file};
+use dqlite_store::{Snapshot, rusqlite};
 use dqlite_testkit::cluster::await_that;
 
 use crate::trio::{Program, TIMEOUT, Trio};
@@ -32,6 +35,15 @@ fn await_names(trio: &Trio, index: usize, expected: &[&str]) {
         is_equal.then_some(()).ok_or(format!("{databases:?}"))
     })
     .unwrap();
+}
+
+/// The size of a database in the newest snapshot of a node.
+fn bytes_in_snapshot(directory: &Path, database: &str) -> Result<Option<u64>, Box<dyn Error>> {
+    let names = file_names::names(directory)?;
+    let (_, newest) = file_names::snapshots(&names).pop().ok_or("no snapshot")?;
+    let snapshot = Snapshot::read(&mut snapshot_file::open(&directory.join(newest))?)?;
+    let found = (snapshot.databases()).find(|(name, _)| *name == database.as_bytes());
+    Ok(found.map(|(_, state)| state.bytes()))
 }
 
 #[test]
@@ -103,18 +115,11 @@ fn large_restore_leaves_directories_that_upstream_opens() {
     assert_eq!(usize::try_from(rows), Ok(ROWS));
 
     // Without any more writes, a snapshot replaces the entry that only our nodes know.
-    await_that("a snapshot of the whole log", || {
-        let status = admin
-            .status(&trio.addresses[trio.leader()])
-            .unwrap()
-            .unwrap();
-        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-        let (end, snapshot) = (status["raft"]["committed"].as_u64(), trio.snapshot_index(2));
-        (Some(snapshot + 1) >= end)
-            .then_some(())
-            .ok_or((end, snapshot))
-    })
-    .unwrap();
+    let has_database = || match bytes_in_snapshot(&trio.directory(2), "app") {
+        Ok(Some(found)) if found == bytes => Ok(()),
+        other => Err(other),
+    };
+    await_that("snapshot with the restored database", has_database).unwrap();
     trio.stop(2);
     trio.start(2, Program::Unmodified);
     trio.assert_has(2, ROWS, &BTreeSet::new());
