@@ -8,6 +8,7 @@ use dqlite_proto::{Failure, FailureKind, NodeInfo, Request, Role};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use crate::membership::adjust_roles::{ChangeOutcome, judge};
 use crate::membership::member_health::MemberProbes;
 use crate::membership::roles;
 use crate::node_context::{LeaderClient, NodeContext};
@@ -75,22 +76,24 @@ async fn give(
     if let Some((_, candidates)) = &mut plan.role {
         candidates.retain(|id| !others.stopping.contains(id));
     }
-    let taken = match plan.role.filter(|_| with_role) {
+    let successor = match plan.role.filter(|_| with_role) {
         Some((role, candidates)) => give_role(&mut leader, role, &candidates, deadline).await,
-        None => false,
+        None => None,
     };
     let mut given = HandoverResult {
         leadership: false,
         leader: known,
     };
     if leads {
+        // It may be the only other voter.
+        plan.leadership.extend(successor);
         let next = give_leadership(&mut leader, &plan.leadership, &members, deadline).await?;
         given = HandoverResult {
             leadership: true,
             leader: next,
         };
     }
-    if taken || with_role && plan.resigns {
+    if successor.is_some() || with_role && plan.resigns {
         become_spare(node, &addresses).await;
     }
     Ok(given)
@@ -150,24 +153,25 @@ fn caught_up_first(targets: &mut [u64], followers: &[u64]) {
     targets.sort_by_key(|id| !followers.contains(id));
 }
 
-/// Each candidate gets a third of the remaining time, because a promotion may hang.
+/// Returns the member that has taken the role. Each candidate gets a third of the remaining time,
+/// because a promotion may hang.
 async fn give_role(
     leader: &mut LeaderClient,
     role: Role,
     candidates: &[u64],
     deadline: Instant,
-) -> bool {
+) -> Option<u64> {
     for id in candidates {
         let left = deadline.saturating_duration_since(Instant::now()) / 3;
         match leader
             .change(&Request::Assign { id: *id, role }, left)
             .await
         {
-            Ok(()) => return true,
+            Ok(()) => return Some(*id),
             Err(reason) => tracing::info!("cannot make node {id} a {role}: {reason}"),
         }
     }
-    false
+    None
 }
 
 /// Returns the address of the next leader if it is known.
@@ -217,12 +221,16 @@ fn has_lost_leadership(failure: &Failure) -> bool {
 /// Makes this node a spare. The new leader accepts that only after it has committed an entry.
 async fn become_spare(node: &NodeContext, addresses: &[String]) {
     loop {
-        if let Ok(mut leader) = node.find_leader(addresses).await {
+        if let Ok(mut leader) = node.find_leader(addresses).await
+            && leader.id != node.id
+        {
             let spare = Request::Assign {
                 id: node.id,
                 role: Role::Spare,
             };
-            if leader.id != node.id && leader.peer.call(&spare).await.is_ok() {
+            // The leader may have made the change first.
+            let outcome = judge(leader.peer.call(&spare).await.map(drop));
+            if matches!(outcome, ChangeOutcome::Made | ChangeOutcome::Unnecessary) {
                 return;
             }
         }
