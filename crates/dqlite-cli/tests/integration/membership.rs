@@ -20,8 +20,9 @@ use dqlite::blocking::Connection;
 use dqlite::control::{Stage, State};
 use dqlite::{Config, Node, NodeBuilder, NodeError, Outcome};
 use dqlite_client::cluster::blocking::Admin;
-use dqlite_proto::{Header, NodeInfo, Request, RequestKind, Role};
-use dqlite_testkit::cluster::{await_that, pause};
+use dqlite_proto::{Header, NodeInfo, Request, RequestKind, Response, Role};
+use dqlite_testkit::cluster::{await_that, build_logged, pause};
+use dqlite_testkit::fake_server::{Act, FakeServer};
 use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -74,7 +75,7 @@ impl Fleet {
             .option("offline_after", 2.0)
             .option("roles_interval", 1.0)
             .ready_grace(Duration::ZERO);
-        self.nodes.push(options(builder).build().unwrap());
+        self.nodes.push(build_logged(options(builder)).unwrap());
         index
     }
 
@@ -148,7 +149,9 @@ impl Fleet {
             let members = self.members()?;
             let mut roles: Vec<u64> = members.iter().map(|one| one.role.to_wire()).collect();
             roles.sort_unstable();
-            if roles == wanted {
+            // The leader's membership loop sees the list a moment later.
+            let has_seen = |node: &Node| node.is_leader() && node.members() == members;
+            if roles == wanted && self.nodes.iter().any(has_seen) {
                 Ok(members)
             } else {
                 Err(format!("{members:?}"))
@@ -196,6 +199,13 @@ impl Fleet {
 
 fn wait<T, E: std::fmt::Debug>(what: &str, look: impl FnMut() -> Result<T, E>) -> T {
     await_that(what, look).unwrap()
+}
+
+/// Only the leader that removes a member knows whether it ran. A busy machine must not depose it.
+fn without_elections(builder: NodeBuilder) -> NodeBuilder {
+    builder
+        .option("network_latency_ms", 100)
+        .option("offline_after", 3.0)
 }
 
 fn addresses(count: usize) -> Vec<String> {
@@ -279,7 +289,7 @@ impl Load {
 #[test]
 fn cluster_grows_and_shrinks_under_load() {
     let mut fleet = Fleet::empty();
-    let five = |builder: NodeBuilder| builder.option("voters", 5);
+    let five = |builder| without_elections(builder).option("voters", 5);
     let places = addresses(5);
     fleet.add(&places[0], five);
     fleet.nodes[0].start().unwrap();
@@ -511,6 +521,27 @@ fn voters_stay_until_a_removed_member_is_replaced() {
     fleet.nodes[1].stop().unwrap();
     fleet.wait_for_roles(&[Role::Voter, Role::Spare]);
     assert_eq!(fleet.count(), 1000);
+}
+
+/// A former leader names none for a moment, and so does a member that has just become a voter.
+#[test]
+fn removed_voter_that_names_no_leader_counts_as_running() {
+    let fleet = Fleet::start_with(3, without_elections);
+    let (id, address) = (fleet.nodes[2].id(), fleet.nodes[2].address());
+    let members = fleet.members().unwrap().into_iter();
+    let members = Response::Addresses(members.map(|it| (it.id, it.address)).collect());
+    fleet.kill(2);
+    let _voter = FakeServer::start_at(address, move |call| match call.request {
+        Request::Leader => Act::reply(&Response::Server {
+            id: 0,
+            address: String::new(),
+        }),
+        Request::Cluster { format: 0 } => Act::reply(&members),
+        _ => Act::close(),
+    })
+    .unwrap();
+    fleet.admin().remove(id).unwrap();
+    fleet.wait_for_roles(&[Role::Voter, Role::StandBy]);
 }
 
 impl Fleet {
@@ -751,6 +782,27 @@ fn initial_state_is_respected() {
     new.stop().unwrap();
     new.start().unwrap();
     fleet.wait_for_roles(&[Role::Voter, Role::StandBy]);
+}
+
+#[test]
+fn only_voter_hands_over_when_it_stops() {
+    for (two_node, role) in [("standby", Role::StandBy), ("spare", Role::Spare)] {
+        let (mut fleet, places) = (Fleet::empty(), addresses(2));
+        let options = |builder: NodeBuilder| builder.cluster(&places).option("two_node", two_node);
+        for place in &places {
+            let index = fleet.add(place, options);
+            fleet.nodes[index].start().unwrap();
+        }
+        fleet.wait_for_roles(&[Role::Voter, role]);
+        fleet.fill();
+        for (voter, rows) in fleet.nodes.iter().zip(1001..) {
+            assert!(voter.stop().unwrap().handed_over);
+            fleet.execute("INSERT INTO numbers DEFAULT VALUES");
+            assert_eq!(fleet.count(), rows);
+            voter.start().unwrap();
+            fleet.wait_for_roles(&[Role::Voter, role]);
+        }
+    }
 }
 
 #[test]

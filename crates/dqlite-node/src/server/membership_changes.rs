@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dqlite_proto::{Code, Failure, NodeInfo, Role};
+use dqlite_proto::{Code, Failure, NodeInfo, Request, Response, Role};
 use dqlite_raft::{Change, Error};
 
 use super::Shared;
@@ -39,7 +39,7 @@ pub(super) async fn run(
             replica.signals.traffic.forget(new.id);
         }
         Change::Remove(id) => {
-            let runs = follows_a_leader(&shared.security, &members, *id).await;
+            let runs = runs_with_its_log(&shared.security, &members, *id).await;
             *replica.retired.lock() = runs.then_some(*id);
         }
         _ => {}
@@ -91,17 +91,21 @@ fn last_voter(members: &[NodeInfo], id: u64) -> Option<Failure> {
     )))
 }
 
-/// Returns true if this voter runs with its data. A node that has taken its address without the
-/// data names no leader.
-async fn follows_a_leader(security: &Security, members: &[NodeInfo], id: u64) -> bool {
+/// Returns true if this voter answers, agrees with its peers, and finds itself in its own log. It
+/// need not name a leader: it may just have become a voter, or have transferred leadership.
+async fn runs_with_its_log(security: &Security, members: &[NodeInfo], id: u64) -> bool {
     let is_it = |member: &&NodeInfo| member.id == id && member.role == Role::Voter;
     let Some(voter) = members.iter().find(is_it) else {
         return false;
     };
-    match PeerClient::connect(security, &voter.address, CONNECT_TIMEOUT).await {
-        Ok(mut peer) => peer.leader().await.is_ok_and(|leader| leader.is_some()),
-        Err(_) => false,
-    }
+    let in_its_log = async {
+        let mut peer = PeerClient::connect(security, &voter.address, CONNECT_TIMEOUT).await?;
+        // A node that disagrees refuses this.
+        peer.leader().await?;
+        // In the other format, a node without a log repeats the leader's list.
+        peer.call(&Request::Cluster { format: 0 }).await
+    };
+    matches!(in_its_log.await, Ok(Response::Addresses(all)) if all.iter().any(|it| it.0 == id))
 }
 
 /// Refuses to promote a member that does not answer, and tells why it does not.
