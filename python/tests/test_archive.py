@@ -108,8 +108,9 @@ def test_database_that_sqlite_cannot_check_fully_is_restored(own_trio):
     assert "only the structure is checked" in run("restore", "archive", "sorted", "-o", "s").stderr
     assert restored()[1] == ["a"]
     assert json.loads(run("archive", "verify", "archive", "--json").stdout)["damage"] == []
-    run("backup", own_trio.url("app"), "-o", "backup.db")
-    run("restore", "backup.db", own_trio.url("copy"))
+    warning = "the full-text index found does not match its content table"
+    assert warning in run("backup", own_trio.url("app"), "-o", "backup.db").stderr
+    assert warning in run("restore", "backup.db", own_trio.url("copy")).stderr
 
 
 def test_restored_file_that_fails_the_check_is_kept(own_trio):

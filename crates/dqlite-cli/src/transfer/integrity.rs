@@ -13,6 +13,7 @@ use crate::format::quoted_text;
 
 const MAX_FINDINGS: usize = 1000;
 const SHOWN_LINES: usize = 4;
+const FTS4_DIFFERS: &str = "malformed inverted index for FTS4 table main.";
 
 /// Checks a new file. If it is corrupt, it is kept beside `output`: it may be the only copy.
 pub(super) fn check_copy(
@@ -34,14 +35,19 @@ pub(super) fn check_copy(
     }
 }
 
-/// Runs `PRAGMA quick_check` or `PRAGMA integrity_check`.
-pub(super) fn check_integrity(mut database: &Database, pragma: &str) -> Result<()> {
+/// Runs `PRAGMA quick_check` or `PRAGMA integrity_check`. Returns the FTS4 tables that differ from
+/// their external content, which the application may intend.
+pub(super) fn check_integrity(mut database: &Database, pragma: &str) -> Result<Vec<String>> {
     let findings = database.texts(&format!("PRAGMA {pragma}({MAX_FINDINGS})"));
     let mut findings = findings.map_err(|error| Failure::from(error).of_check())?;
     let is_complete = findings.len() < MAX_FINDINGS;
+    let differing = findings
+        .iter()
+        .filter_map(|it| it.strip_prefix(FTS4_DIFFERS));
+    let differing = differing.map(str::to_owned).collect();
     findings.retain(|finding| finding != "ok" && !(is_complete && is_harmless(finding, database)));
     if findings.is_empty() {
-        return Ok(());
+        return Ok(differing);
     }
     // One finding can have many lines.
     let findings: Vec<&str> = findings
@@ -55,7 +61,7 @@ pub(super) fn check_integrity(mut database: &Database, pragma: &str) -> Result<(
 /// SQLite compares an FTS4 index with its content even if there is none (`content=''`), or if the
 /// application decides which rows of another table are indexed. It does neither for FTS5.
 fn is_harmless(finding: &str, mut database: &Database) -> bool {
-    let Some(table) = finding.strip_prefix("malformed inverted index for FTS4 table main.") else {
+    let Some(table) = finding.strip_prefix(FTS4_DIFFERS) else {
         return finding.starts_with("unable to validate the inverted index for FTS4 table")
             && finding.ends_with(": SQL logic error");
     };
@@ -71,17 +77,22 @@ fn is_harmless(finding: &str, mut database: &Database) -> bool {
 /// Runs the full check. If the schema needs a function or a collation of the application, only the
 /// structure can be checked, and a note says so.
 pub(super) fn check_as_far_as_possible(database: &Database, progress: &mut Progress) -> Result<()> {
-    let lack = match check_integrity(database, "integrity_check") {
-        Err(failure) if lacks_definition(&failure) => failure.message,
-        checked => return checked,
+    let differing = match check_integrity(database, "integrity_check") {
+        Err(failure) if lacks_definition(&failure) => {
+            let (differing, lack) = (check_structure(database)?, failure.message);
+            progress.note(&format!(
+                "only the structure is checked, not indexes and constraints: {lack}"
+            ));
+            differing
+        }
+        checked => checked?,
     };
-    database.execute("PRAGMA ignore_check_constraints = ON")?;
-    let checked = check_structure(database);
-    database.execute("PRAGMA ignore_check_constraints = OFF")?;
-    checked?;
-    progress.note(&format!(
-        "only the structure is checked, not indexes and constraints: {lack}"
-    ));
+    for table in differing {
+        progress.note(&format!(
+            "the full-text index {table} does not match its content table; rebuild it, unless \
+             the application indexes only some rows"
+        ));
+    }
     Ok(())
 }
 
@@ -97,6 +108,9 @@ pub(super) fn lacks_definition(failure: &Failure) -> bool {
 }
 
 /// The quick check compares no keys, but it opens each index with its collations.
-fn check_structure(database: &Database) -> Result<()> {
-    database.with_any_collation(|| check_integrity(database, "quick_check"))?
+fn check_structure(database: &Database) -> Result<Vec<String>> {
+    database.execute("PRAGMA ignore_check_constraints = ON")?;
+    let checked = database.with_any_collation(|| check_integrity(database, "quick_check"));
+    database.execute("PRAGMA ignore_check_constraints = OFF")?;
+    checked?
 }
