@@ -201,7 +201,7 @@ fn wait<T, E: std::fmt::Debug>(what: &str, look: impl FnMut() -> Result<T, E>) -
     await_that(what, look).unwrap()
 }
 
-/// Only the leader that removes a member knows whether it ran. A busy machine must not depose it.
+/// Keeps the leader on a busy machine. Another one would not know whether a removed member ran.
 fn without_elections(builder: NodeBuilder) -> NodeBuilder {
     builder
         .option("network_latency_ms", 100)
@@ -788,7 +788,11 @@ fn initial_state_is_respected() {
 fn only_voter_hands_over_when_it_stops() {
     for (two_node, role) in [("standby", Role::StandBy), ("spare", Role::Spare)] {
         let (mut fleet, places) = (Fleet::empty(), addresses(2));
-        let options = |builder: NodeBuilder| builder.cluster(&places).option("two_node", two_node);
+        let options = |builder| {
+            without_elections(builder)
+                .cluster(&places)
+                .option("two_node", two_node)
+        };
         for place in &places {
             let index = fleet.add(place, options);
             fleet.nodes[index].start().unwrap();

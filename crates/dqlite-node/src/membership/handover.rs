@@ -54,20 +54,11 @@ async fn give(
     with_role: bool,
     deadline: Instant,
 ) -> Result<HandoverResult, String> {
-    let addresses: Vec<String> = node
-        .state
-        .members()
-        .into_iter()
-        .map(|member| member.address)
-        .collect();
-    let found = node.find_leader(&addresses).await;
-    let mut leader = found.map_err(|_| "no leader found".to_owned())?;
-    let leads = leader.id == node.id;
-    let known = Some(leader.address.clone());
-    if !leads && !with_role {
+    let mut leader = find_leader(node).await.ok_or("no leader found")?;
+    if leader.id != node.id && !with_role {
         return Ok(HandoverResult {
             leadership: false,
-            leader: known,
+            leader: Some(leader.address),
         });
     }
     let members = leader.members().await.ok_or("the leader is unreachable")?;
@@ -77,14 +68,14 @@ async fn give(
         candidates.retain(|id| !others.stopping.contains(id));
     }
     let successor = match plan.role.filter(|_| with_role) {
-        Some((role, candidates)) => give_role(&mut leader, role, &candidates, deadline).await,
+        Some((role, candidates)) => give_role(node, &mut leader, role, &candidates, deadline).await,
         None => None,
     };
     let mut given = HandoverResult {
         leadership: false,
-        leader: known,
+        leader: Some(leader.address.clone()),
     };
-    if leads {
+    if leader.id == node.id {
         // It may be the only other voter.
         plan.leadership.extend(successor);
         let next = give_leadership(&mut leader, &plan.leadership, &members, deadline).await?;
@@ -94,9 +85,25 @@ async fn give(
         };
     }
     if successor.is_some() || with_role && plan.resigns {
-        become_spare(node, &addresses).await;
+        become_spare(node).await;
     }
     Ok(given)
+}
+
+async fn find_leader(node: &NodeContext) -> Option<LeaderClient> {
+    let members = node.state.members().into_iter();
+    let addresses: Vec<String> = members.map(|member| member.address).collect();
+    node.find_leader(&addresses).await.ok()
+}
+
+/// The timeout of the handover ends this.
+async fn wait_for_leader(node: &NodeContext) -> LeaderClient {
+    loop {
+        match find_leader(node).await {
+            Some(leader) => return leader,
+            None => tokio::time::sleep(RETRY).await,
+        }
+    }
 }
 
 async fn plan(node: &NodeContext, members: &[NodeInfo]) -> roles::HandoverPlan {
@@ -156,22 +163,36 @@ fn caught_up_first(targets: &mut [u64], followers: &[u64]) {
 /// Returns the member that has taken the role. Each candidate gets a third of the remaining time,
 /// because a promotion may hang.
 async fn give_role(
+    node: &NodeContext,
     leader: &mut LeaderClient,
     role: Role,
     candidates: &[u64],
     deadline: Instant,
 ) -> Option<u64> {
-    for id in candidates {
-        let left = deadline.saturating_duration_since(Instant::now()) / 3;
-        match leader
-            .change(&Request::Assign { id: *id, role }, left)
-            .await
-        {
-            Ok(()) => return Some(*id),
+    let time = || deadline.saturating_duration_since(Instant::now()) / 3;
+    for &id in candidates {
+        let assign = Request::Assign { id, role };
+        match leader.change(&assign, time()).await {
+            Ok(()) => return Some(id),
+            // The change may be in the log. Of two voters, the other could then not go on alone.
+            Err(PeerError::Refused(failure)) if has_lost_leadership(&failure) => {
+                *leader = wait_for_leader(node).await;
+                if has_role(leader.change(&assign, time()).await) {
+                    return Some(id);
+                }
+            }
             Err(reason) => tracing::info!("cannot make node {id} a {role}: {reason}"),
         }
     }
     None
+}
+
+/// Returns true if a member has the assigned role now, or had it already.
+fn has_role(answer: Result<(), PeerError>) -> bool {
+    matches!(
+        judge(answer),
+        ChangeOutcome::Made | ChangeOutcome::Unnecessary
+    )
 }
 
 /// Returns the address of the next leader if it is known.
@@ -219,20 +240,19 @@ fn has_lost_leadership(failure: &Failure) -> bool {
 }
 
 /// Makes this node a spare. The new leader accepts that only after it has committed an entry.
-async fn become_spare(node: &NodeContext, addresses: &[String]) {
+async fn become_spare(node: &NodeContext) {
+    let spare = Request::Assign {
+        id: node.id,
+        role: Role::Spare,
+    };
     loop {
-        if let Ok(mut leader) = node.find_leader(addresses).await
-            && leader.id != node.id
-        {
-            let spare = Request::Assign {
-                id: node.id,
-                role: Role::Spare,
-            };
-            // The leader may have made the change first.
-            let outcome = judge(leader.peer.call(&spare).await.map(drop));
-            if matches!(outcome, ChangeOutcome::Made | ChangeOutcome::Unnecessary) {
-                return;
-            }
+        let mut leader = wait_for_leader(node).await;
+        if leader.id == node.id {
+            tracing::info!("this node leads again, and repeats the transfer");
+            // The next search for the leader shows the result.
+            let _ = leader.peer.call(&Request::Transfer { id: 0 }).await;
+        } else if has_role(leader.peer.call(&spare).await.map(drop)) {
+            return;
         }
         tokio::time::sleep(RETRY).await;
     }
