@@ -1,5 +1,12 @@
 //! Our nodes in one cluster with upstream ones, and with those of the released commit.
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "helpers of tests fail by panicking, too"
+)]
+
+use dqlite_testkit::cluster::await_that;
+
 use crate::trio::{Program, Trio};
 
 const BALLAST: usize = 10;
@@ -50,8 +57,14 @@ fn send_snapshot(founder: Program, leads: Program, follows: Program) {
     trio.make_leader(0);
     trio.stop(1);
 
+    let old = trio.snapshot_index(2);
     trio.start(2, follows);
     let writer = trio.writer();
+    // An upstream leader repeats a lost snapshot after 30 s, which is as long as one wait.
+    let has_snapshot = || (trio.snapshot_index(2) > old).then_some(()).ok_or(old);
+    await_that("snapshot", has_snapshot)
+        .or_else(|_| await_that("repeated snapshot", has_snapshot))
+        .unwrap();
     writer.await_writes(20);
     acknowledged.extend(writer.finish());
     trio.assert_has(2, BALLAST, &acknowledged);
