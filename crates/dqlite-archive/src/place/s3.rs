@@ -61,6 +61,11 @@ impl Bucket {
             let text = "the name of an S3 bucket has letters, digits, dots and hyphens";
             return Err(Error::Settings(text.to_owned()));
         }
+        // Messages show the prefix, and a misplaced endpoint may have a password.
+        if super::is_url(prefix) {
+            let text = "options follow a question mark: s3://BUCKET/PREFIX?endpoint=URL";
+            return Err(Error::Settings(text.to_owned()));
+        }
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let settings = Settings::read(options, variable).map_err(|why| wrong(&why))?;
         let store = settings.builder().with_bucket_name(bucket).build();
@@ -91,9 +96,11 @@ impl Settings {
                 _ => return Err("the options are endpoint=URL and region=NAME".to_owned()),
             }
         }
+        let endpoint = endpoint.as_deref().map(without_user);
         let is_url = |text: &String| {
             let uri = text.parse::<hyper::Uri>();
-            uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
+            !text.contains(['?', '#'])
+                && uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
         };
         if !endpoint.iter().all(is_url) {
             return Err("the endpoint must be http://HOST:PORT or https://HOST".to_owned());
@@ -176,6 +183,14 @@ impl Place for Bucket {
 impl fmt::Display for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "s3://{}", self.location)
+    }
+}
+
+/// Removes `USER:PASSWORD@`. No request sends them, but `object_store` quotes the URL in its errors.
+fn without_user(url: &str) -> String {
+    match (url.split_once("://"), url.rsplit_once('@')) {
+        (Some((scheme, _)), Some((_, server))) => format!("{scheme}://{server}"),
+        _ => url.to_owned(),
     }
 }
 
