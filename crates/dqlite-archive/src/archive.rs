@@ -1,16 +1,19 @@
 //! The files of an archive: lists, reads and creates them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, panic, thread};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::envelope::{Keys, corrupt};
 use crate::error::{Error, Result};
 use crate::layout::{Listing, PACKS, RECENT, SNAPSHOTS};
 use crate::place::{self, Place};
 use crate::record::Contents;
+use crate::time::Time;
 
 /// Requests that are sent at the same time.
 const MAX_REQUESTS: usize = 8;
@@ -20,6 +23,8 @@ const MAX_REQUESTS: usize = 8;
 pub struct Archive {
     pub(crate) place: Arc<dyn Place>,
     pub(crate) keys: Arc<Keys>,
+    /// The steady times of snapshots by name, so that compaction reads each snapshot only once.
+    pub(crate) steady_times: Arc<Mutex<BTreeMap<String, Time>>>,
 }
 
 impl Archive {
@@ -28,6 +33,7 @@ impl Archive {
         Ok(Self {
             place: place::open(place)?,
             keys: Arc::new(key_file.map(Keys::read).transpose()?.unwrap_or_default()),
+            steady_times: Arc::default(),
         })
     }
 

@@ -5,8 +5,10 @@ use dqlite_proto::wire::Reader;
 use dqlite_proto::{DecodeError, File, Response};
 use twox_hash::XxHash3_64;
 
+use crate::clock::Uptime;
 use crate::error::Result;
 use crate::time::Time;
+use crate::timeline::{Lineage, Mark};
 
 /// The size of a page.
 pub const PAGE_BYTES: usize = 4096;
@@ -43,6 +45,10 @@ pub struct Capture {
     pub position: u64,
     /// The leader's time after it has pinned the states: they have no later commit.
     pub time: Time,
+    /// The leader's uptime at that time. Older versions send none.
+    pub uptime: Option<Uptime>,
+    /// The past of the log. Older versions send none.
+    pub lineage: Option<Lineage>,
     /// Each database, with the pages that may differ from the capture before.
     pub databases: Vec<Change>,
 }
@@ -73,6 +79,15 @@ impl Capture {
             put_u64(&mut body, word);
         }
         put_list(&mut body, &self.databases, Change::put);
+        if let (Some(uptime), Some(lineage)) = (self.uptime, &self.lineage) {
+            put_u64(&mut body, uptime.boot);
+            put_u64(&mut body, uptime.ms);
+            put_list(&mut body, &lineage.marks, |mark, out| {
+                put_u64(out, mark.leadership);
+                put_u64(out, mark.position);
+            });
+            put_list(&mut body, &lineage.recoveries, |&id, out| put_u64(out, id));
+        }
         reply(CAPTURE_FILE, body)
     }
 
@@ -82,13 +97,31 @@ impl Capture {
     }
 
     pub(crate) fn from_reply(reply: &Response) -> Option<Self> {
-        let mut body = Reader::new(content(reply, CAPTURE_FILE)?);
-        Some(Self {
-            cluster: body.u64().ok()?,
-            position: body.u64().ok()?,
-            time: Time(body.u64().ok()?),
-            databases: take_list(&mut body, Change::take).ok()?,
-        })
+        Self::take(&mut Reader::new(content(reply, CAPTURE_FILE)?)).ok()
+    }
+
+    fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut capture = Self {
+            cluster: input.u64()?,
+            position: input.u64()?,
+            time: Time(input.u64()?),
+            databases: take_list(input, Change::take)?,
+            uptime: None,
+            lineage: None,
+        };
+        if !input.is_empty() {
+            let (boot, ms) = (input.u64()?, input.u64()?);
+            let marks = take_list(input, |input| {
+                Ok(Mark {
+                    leadership: input.u64()?,
+                    position: input.u64()?,
+                })
+            })?;
+            let recoveries = take_list(input, Reader::u64)?;
+            capture.uptime = Some(Uptime { boot, ms });
+            capture.lineage = Some(Lineage { marks, recoveries });
+        }
+        Ok(capture)
     }
 
     pub(crate) fn pages_from_reply(reply: &Response) -> Option<Vec<u8>> {
@@ -131,9 +164,9 @@ pub(crate) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&T, &mut 
     }
 }
 
-pub(crate) fn take_list<T>(
-    input: &mut Reader<'_>,
-    take: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
+pub(crate) fn take_list<'a, T>(
+    input: &mut Reader<'a>,
+    take: impl Fn(&mut Reader<'a>) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
     (0..input.u64()?).map(|_| take(input)).collect()
 }

@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use crate::archive::Archive;
 use crate::capture::{Change, PAGE_BYTES};
+use crate::clock::Reading;
 use crate::error::{Error, Result};
+use crate::history::Until;
 use crate::layout::{Listing, PAGES, Summary, pages_number, recent_name};
+use crate::notes::Notes;
 use crate::pages::PageWriter;
 use crate::record::{Contents, Record};
 use crate::time::Time;
@@ -29,15 +32,16 @@ impl Archive {
     pub fn compact(&self, keep: Duration) -> Result<()> {
         self.pack_recent(&self.existing_listing()?)?;
         self.merge_packs(&self.listing()?)?;
-        // One wrong clock does not expire anything, and neither does the time without an archiver.
-        let Some(now) = self.newest_point()?.map(|it| it.time.min(Time::now())) else {
+        let Some(newest) = self.newest_record()?.map(|record| record.reading()) else {
             return Ok(());
         };
-        if is_snapshot_due(&self.listing()?, now, keep) {
+        let listing = self.listing()?;
+        if is_snapshot_due(&listing, newest.time, keep) {
             // Another process may have packed the recent pages meanwhile.
-            self.take_snapshot().or_else(|_| self.take_snapshot())?;
+            self.take_snapshot(&listing)
+                .or_else(|_| self.take_snapshot(&listing))?;
         }
-        self.expire(&self.listing()?, now.minus(keep))
+        self.expire(&self.listing()?, newest, keep)
     }
 
     /// A damaged file stays, between two packs.
@@ -104,13 +108,21 @@ impl Archive {
     }
 
     /// Copies the pages of the newest point within the archive, which also checks them.
-    fn take_snapshot(&self) -> Result<()> {
-        let replay = self.replay_all()?;
+    fn take_snapshot(&self, listing: &Listing) -> Result<()> {
+        let mut replay = self.replay_all()?;
+        let origin = listing.origin().map_or(0, |origin| origin.last);
+        replay.setbacks.retain(|setback| setback.number > origin);
         let (index, point) = (replay.index?, replay.point.unwrap_or_default());
         let (names, databases): (Vec<_>, Vec<_>) = index.0.iter().unzip();
         let mut record = Record {
             point,
             is_full: true,
+            notes: Notes {
+                steady: Some(replay.reading.steady),
+                uptime: replay.reading.uptime,
+                timeline: Some(replay.timeline),
+                setbacks: replay.setbacks,
+            },
             ..Record::default()
         };
         let mut writer = PageWriter::new(|name: &str, pages: &Contents| self.create(name, pages));
@@ -134,10 +146,41 @@ impl Archive {
         self.create(&summary.snapshot_name(), &Contents { records, pages })
     }
 
-    /// Makes the newest snapshot at or before `horizon` the origin of the archive.
-    fn expire(&self, listing: &Listing, horizon: Time) -> Result<()> {
-        let expired = listing.snapshots.partition_point(|it| it.time <= horizon);
-        let Some((origin, older)) = listing.snapshots[..expired].split_last() else {
+    /// The snapshots up to the last one that has reached the age `keep`. Its age must show in the
+    /// steady time, in the leader's time and in that of this machine.
+    fn expired<'a>(
+        &self,
+        snapshots: &'a [Summary],
+        newest: Reading,
+        keep: Duration,
+    ) -> Result<&'a [Summary]> {
+        let now = newest.time.min(Time::now());
+        for (at, &snapshot) in snapshots.iter().enumerate().rev() {
+            if snapshot.time <= now.minus(keep)
+                && self.steady_time(snapshot)? <= newest.steady.minus(keep)
+            {
+                return Ok(&snapshots[..=at]);
+            }
+        }
+        Ok(&[])
+    }
+
+    fn steady_time(&self, snapshot: Summary) -> Result<Time> {
+        let name = snapshot.snapshot_name();
+        if let Some(&known) = self.steady_times.lock().get(&name) {
+            return Ok(known);
+        }
+        let steady = self.read_snapshot(snapshot)?.reading().steady;
+        self.steady_times.lock().insert(name, steady);
+        Ok(steady)
+    }
+
+    /// Makes the newest snapshot of the age `keep` the origin of the archive.
+    fn expire(&self, listing: &Listing, newest: Reading, keep: Duration) -> Result<()> {
+        // The newest point may be intact, so damage is no reason to upload everything again.
+        let postponed = |error| Error::Place(format!("nothing expires for now: {error}"));
+        let expired = self.expired(&listing.snapshots, newest, keep);
+        let Some((origin, older)) = expired.map_err(postponed)?.split_last() else {
             return Ok(());
         };
         let packs = listing.packs.iter().filter(|pack| pack.last <= origin.last);
@@ -149,11 +192,12 @@ impl Archive {
         if chain.is_empty() && older.is_empty() {
             return Ok(());
         }
-        self.check_snapshot(*origin)?;
+        self.check_snapshot(*origin).map_err(postponed)?;
         // One at a time and the oldest first, so that what remains has no hole.
         let older = older.iter().map(Summary::snapshot_name);
         for name in older.chain(chain.into_iter().map(|(_, name)| name)) {
             self.place.delete(&name)?;
+            self.steady_times.lock().remove(&name);
         }
         let Some(origin) = self.listing()?.origin() else {
             return Ok(());
@@ -166,14 +210,9 @@ impl Archive {
 
     /// Reads a snapshot completely, before the files that could replace it are deleted.
     fn check_snapshot(&self, snapshot: Summary) -> Result<()> {
-        let checked = self
-            .replay(Some(snapshot), snapshot.time)
-            .and_then(|(replay, _)| {
-                let index = replay.index?;
-                self.read_pages(&index.0.values().collect::<Vec<_>>(), |_, _, _| Ok(()))
-            });
-        // The newest point may be intact, so this is no reason to upload everything again.
-        checked.map_err(|error| Error::Place(format!("nothing expires for now: {error}")))
+        let (replay, _) = self.replay(Some(snapshot), Until::Number(snapshot.last))?;
+        let index = replay.index?;
+        self.read_pages(&index.0.values().collect::<Vec<_>>(), |_, _, _| Ok(()))
     }
 }
 
@@ -205,6 +244,8 @@ fn is_snapshot_due(listing: &Listing, now: Time, keep: Duration) -> bool {
     };
     let later = listing.packs.iter().filter(|pack| pack.first > base.last);
     let growth = later.fold(0, |sum: u64, pack| sum.saturating_add(pack.pages));
-    now.since(base.time) >= keep.min(MAX_SNAPSHOT_AGE)
+    // A base from the future must not delay the next snapshot until the clock has reached it.
+    let distance = now.since(base.time).max(base.time.since(now));
+    distance >= keep.min(MAX_SNAPSHOT_AGE)
         || growth >= base.pages.saturating_mul(MAX_GROWTH).max(MIN_GROWTH_PAGES)
 }

@@ -18,6 +18,9 @@ pub enum Error {
     /// The archive does not have this time or this database.
     #[error("{0}")]
     NotCovered(String),
+    /// The time names several points, because a clock was set back.
+    #[error("{0}")]
+    Ambiguous(String),
     /// The restored file cannot be written.
     #[error("{0}")]
     Output(String),

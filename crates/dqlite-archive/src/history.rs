@@ -1,14 +1,17 @@
 //! Follows the chain of records, also while it is written and compacted.
 
+use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use crate::archive::Archive;
+use crate::clock::{Reading, Setback, Stretch};
 use crate::envelope::corrupt;
 use crate::error::{Error, Result};
 use crate::index::Index;
 use crate::layout::Summary;
 use crate::record::{Contents, Point, Record};
 use crate::time::Time;
+use crate::timeline::Timeline;
 
 /// What comes next in the chain.
 pub(crate) enum Step<'a> {
@@ -18,14 +21,41 @@ pub(crate) enum Step<'a> {
     Damage(Error),
 }
 
+/// Where a replay ends.
+#[derive(Clone, Copy)]
+pub(crate) enum Until {
+    Newest,
+    Number(u64),
+    /// The last point of the stretch at or before the time.
+    Time(Time, Stretch),
+}
+
 /// The state after some steps.
 pub(crate) struct Replay {
     /// The last readable point.
     pub(crate) point: Option<Point>,
     /// The index at that point, or the damage that has broken the chain. A full record mends it.
     pub(crate) index: Result<Index>,
+    /// The clocks at that point.
+    pub(crate) reading: Reading,
+    /// The last timeline that a record has named.
+    pub(crate) timeline: Timeline,
+    pub(crate) setbacks: Vec<Setback>,
     /// The last point that had an index.
-    intact_until: Option<Time>,
+    intact_until: Option<Point>,
+}
+
+impl Until {
+    /// Returns `Greater` for a point beyond the end.
+    pub(crate) fn compare(self, number: u64, time: Time) -> Ordering {
+        let is_passed = |setback: Setback| setback.number <= number;
+        match self {
+            Self::Number(last) => number.cmp(&last),
+            Self::Time(_, stretch) if stretch.end.is_some_and(is_passed) => Ordering::Greater,
+            Self::Time(last, stretch) if stretch.begin.is_none_or(is_passed) => time.cmp(&last),
+            Self::Time(..) | Self::Newest => Ordering::Less,
+        }
+    }
 }
 
 impl Replay {
@@ -33,11 +63,19 @@ impl Replay {
         Self {
             point: None,
             index: Err(Error::Damaged("the first record is missing".to_owned())),
+            reading: Reading::default(),
+            timeline: Timeline::default(),
+            setbacks: Vec::new(),
             intact_until: None,
         }
     }
 
     pub(crate) fn apply(&mut self, record: &Record) {
+        self.note_setbacks(record);
+        self.reading = record.reading();
+        if let Some(timeline) = &record.notes.timeline {
+            self.timeline.clone_from(timeline);
+        }
         let before = self.point.replace(record.point);
         if record.is_full {
             self.index = Ok(Index::default());
@@ -53,14 +91,25 @@ impl Replay {
             Err(Error::Damaged(text))
         };
         match applied {
-            Ok(()) => self.intact_until = Some(time),
+            Ok(()) => self.intact_until = Some(record.point),
             Err(damage) => self.break_off(&damage),
+        }
+    }
+
+    fn note_setbacks(&mut self, record: &Record) {
+        let (number, to) = (record.point.number, record.point.time);
+        // The time of the point before also shows a setback within lost records.
+        let from = record.point.since.max(self.reading.time);
+        if self.point.is_none() {
+            self.setbacks.clone_from(&record.notes.setbacks);
+        } else if to < from {
+            self.setbacks.push(Setback { number, from, to });
         }
     }
 
     pub(crate) fn break_off(&mut self, damage: &Error) {
         self.index = match self.intact_until {
-            Some(time) => Err(Error::Damaged(format!(
+            Some(Point { time, .. }) => Err(Error::Damaged(format!(
                 "{damage}; the last point before it is {time}"
             ))),
             None => Err(damage.clone()),
@@ -111,21 +160,22 @@ impl Archive {
         }
     }
 
-    /// Replays from a snapshot, or from the first record, to the last point at or before `until`.
-    /// Also returns the point after that one.
+    /// Replays from a snapshot, or from the first record. Also returns the point after the end.
     pub(crate) fn replay(
         &self,
         base: Option<Summary>,
-        until: Time,
+        until: Until,
     ) -> Result<(Replay, Option<Point>)> {
         let (mut replay, mut following) = (Replay::new(), None);
         if let Some(snapshot) = base {
             replay.apply(&self.read_snapshot(snapshot)?);
         }
+        let compare = |point: Point| until.compare(point.number, point.time);
         self.walk(base.map_or(1, |it| it.last.saturating_add(1)), |step| {
+            let is_reached = replay.intact_until.is_some_and(|it| compare(it).is_eq());
             match step {
-                _ if replay.intact_until == Some(until) => return Ok(ControlFlow::Break(())),
-                Step::Record(record, _) if record.point.time > until => {
+                Step::Damage(_) if is_reached => return Ok(ControlFlow::Break(())),
+                Step::Record(record, _) if compare(record.point).is_gt() => {
                     following = Some(record.point);
                     return Ok(ControlFlow::Break(()));
                 }
@@ -139,14 +189,14 @@ impl Archive {
 
     /// Replays to the newest point, from the newest snapshot that can be read.
     pub(crate) fn replay_all(&self) -> Result<Replay> {
-        for base in self.listing()?.bases(Time(u64::MAX)) {
-            match self.replay(base, Time(u64::MAX)) {
+        for base in self.listing()?.bases(|_| false) {
+            match self.replay(base, Until::Newest) {
                 Err(Error::Damaged(_)) => {}
                 replayed => return Ok(replayed?.0),
             }
         }
         // A full record may follow the lost snapshots.
-        Ok(self.replay(None, Time(u64::MAX))?.0)
+        Ok(self.replay(None, Until::Newest)?.0)
     }
 
     pub(crate) fn read_snapshot(&self, snapshot: Summary) -> Result<Record> {

@@ -113,10 +113,9 @@ impl Listing {
         self.snapshots.first().copied().filter(|_| !has_first)
     }
 
-    /// From where a point at or before `time` can be rebuilt, the nearest first. `None` stands for
-    /// the first record.
-    pub(crate) fn bases(&self, time: Time) -> Vec<Option<Summary>> {
-        let snapshots = self.snapshots.iter().rev().filter(|it| it.time <= time);
+    /// From where a point can be rebuilt, the nearest first. `None` stands for the first record.
+    pub(crate) fn bases(&self, is_after_point: impl Fn(&Summary) -> bool) -> Vec<Option<Summary>> {
+        let snapshots = self.snapshots.iter().rev().filter(|it| !is_after_point(it));
         let first = self.origin().is_none().then_some(None);
         snapshots.copied().map(Some).chain(first).collect()
     }

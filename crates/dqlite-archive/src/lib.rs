@@ -12,18 +12,23 @@
 //! alone give an *index* of all pages. With it, a new archiver continues the chain without an
 //! upload of everything, and a restore reads only the pages that it needs.
 //!
+//! Points are ordered by their numbers, because their times may jump; see `clock`. Only a log that
+//! has the commits of the last point may add the next; see `timeline`.
+//!
 //! Files are never changed, and are created only if their name is free. So two archivers cannot
 //! both continue the chain. Compaction creates the new files before it deletes the old ones.
 
 mod archive;
 mod archiver;
 mod capture;
+mod clock;
 mod compaction;
 mod envelope;
 mod error;
 mod history;
 mod index;
 mod layout;
+mod notes;
 mod pages;
 mod place;
 mod record;
@@ -33,11 +38,15 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod time;
+mod timeline;
 
 pub use crate::archive::Archive;
 pub use crate::archiver::{Archiver, Event};
 pub use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
+pub use crate::clock::Uptime;
 pub use crate::error::{Error, Result};
 pub use crate::remote::Remote;
+pub use crate::restore::Target;
 pub use crate::survey::{DatabaseSpan, Depth, Span, Survey};
 pub use crate::time::Time;
+pub use crate::timeline::{Lineage, Mark};

@@ -7,6 +7,8 @@ use dqlite_proto::encoding::{put_text, put_u64};
 use dqlite_proto::wire::Reader;
 
 use crate::capture::{Change, PAGE_BYTES, put_list, take_count, take_list, take_name};
+use crate::clock::Reading;
+use crate::notes::Notes;
 use crate::time::Time;
 
 /// If no archiver has seen the cluster for longer, that time is a gap.
@@ -26,6 +28,7 @@ pub(crate) struct Point {
     pub(crate) position: u64,
     /// Until then the cluster was seen in the state of the point before.
     pub(crate) since: Time,
+    /// The leader's time, as it was read. After a setback of the clock it is before `since`.
     pub(crate) time: Time,
 }
 
@@ -38,6 +41,7 @@ pub(crate) struct Record {
     pub(crate) changes: Vec<Change>,
     /// Where the pages of the changes are, in their order.
     pub(crate) extents: Vec<Extent>,
+    pub(crate) notes: Notes,
 }
 
 /// Consecutive pages in a file.
@@ -63,6 +67,18 @@ impl Point {
 }
 
 impl Record {
+    pub(crate) fn reading(&self) -> Reading {
+        Reading {
+            time: self.point.time,
+            steady: self.notes.steady.unwrap_or(self.point.time),
+            uptime: self.notes.uptime,
+        }
+    }
+
+    pub(crate) fn leadership(&self) -> Option<u64> {
+        self.notes.timeline.as_ref()?.leadership()
+    }
+
     pub(crate) fn page_count(&self) -> u64 {
         let counts = self.changes.iter().map(|change| change.pages.len() as u64);
         counts.sum()
@@ -85,7 +101,13 @@ impl Record {
         }
         put_u64(out, self.is_full.into());
         put_list(out, &self.changes, Change::put);
-        put_list(out, &self.extents, |extent, out| {
+        let notes = self.notes.encode().into_iter().map(|file| Extent {
+            file,
+            first: 0,
+            count: 0,
+        });
+        let extents: Vec<_> = self.extents.iter().cloned().chain(notes).collect();
+        put_list(out, &extents, |extent, out| {
             put_text(out, extent.file.as_bytes());
             put_u64(out, extent.first.into());
             put_u64(out, extent.count.into());
@@ -93,7 +115,7 @@ impl Record {
     }
 
     fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let record = Self {
+        let mut record = Self {
             point: Point {
                 number: input.u64()?,
                 id: input.u64()?,
@@ -112,7 +134,10 @@ impl Record {
                     count: take_count(input)?,
                 })
             })?,
+            notes: Notes::default(),
         };
+        let notes: Vec<_> = record.extents.extract_if(.., |it| it.count == 0).collect();
+        record.notes = Notes::decode(notes.iter().map(|note| note.file.as_str()));
         let located = record.extents.iter().map(|extent| u64::from(extent.count));
         if located.sum::<u64>() != record.page_count() {
             return Err(input.error("a location for each page"));

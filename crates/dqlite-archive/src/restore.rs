@@ -9,81 +9,159 @@ use std::time::{Duration, Instant};
 use crate::archive::Archive;
 use crate::archiver::HEARTBEAT;
 use crate::capture::PAGE_BYTES;
+use crate::clock::Stretch;
 use crate::error::{Error, Result};
+use crate::history::Until;
 use crate::index::{Database, Index};
 use crate::layout::{Summary, recent_name};
-use crate::record::{MAX_UNSEEN_TIME, Point};
+use crate::record::{MAX_UNSEEN_TIME, Point, Record};
 use crate::time::Time;
 
 /// A running archiver confirms a time within this time.
 const CONFIRMATION_TIMEOUT: Duration = HEARTBEAT.saturating_add(MAX_UNSEEN_TIME);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The point that a restore goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The point with the highest number.
+    Newest,
+    /// The last point at or before this time. A time that the clock has shown twice is an error.
+    Time(Time),
+    /// The point with this number.
+    Point(u64),
+}
+
 impl Archive {
-    /// Writes a database to `file` as it was at `at`, or at the newest point. Returns the time of
-    /// the point. `on_progress` gets the bytes that are written, and those of the database.
+    /// Writes a database to `file` as it was at the target. Returns the time of the point.
+    /// `on_progress` gets the bytes that are written, and those of the database.
     ///
     /// Every page is checked against its hash, and their sum against the leader's checksum.
     pub fn restore(
         &self,
-        (database, at): (&str, Option<Time>),
+        (database, target): (&str, Target),
         file: &File,
         on_progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Time> {
-        if let Some(time) = at {
-            self.wait_for(time)?;
+        let until = match target {
+            Target::Newest => Until::Newest,
+            Target::Point(number) => Until::Number(number),
+            Target::Time(time) => self.locate(time)?,
+        };
+        self.with_index(until, |index, Point { time, .. }| {
+            write(self, find(index, database, time)?, file, on_progress).map(|()| time)
+        })
+    }
+
+    /// Finds the only part of the chain that covers a time.
+    fn locate(&self, time: Time) -> Result<Until> {
+        self.wait_for(time)?;
+        let setbacks = self.replay_all()?.setbacks;
+        let stretches = Stretch::all(&setbacks).filter(|stretch| stretch.may_have(time));
+        let candidates: Vec<_> = stretches.map(|it| Until::Time(time, it)).collect();
+        if let [only] = candidates[..] {
+            return Ok(only);
         }
+        let found = candidates
+            .iter()
+            .map(|&until| self.with_index(until, |_, point| Ok(point)));
+        only_point(time, found).map(|point| Until::Number(point.number))
+    }
+
+    /// Calls `work` with the index of a point, and again if `work` meets damage.
+    fn with_index<T>(
+        &self,
+        until: Until,
+        mut work: impl FnMut(&Index, Point) -> Result<T>,
+    ) -> Result<T> {
         let listing = self.existing_listing()?;
-        let bases = listing.bases(at.unwrap_or(Time(u64::MAX)));
+        let bases = listing.bases(|snapshot| until.compare(snapshot.last, snapshot.time).is_gt());
         let mut first_damage = None;
         // Each base gets a second attempt, because compaction may move pages during the first. An
         // older base helps if a snapshot is damaged.
         for base in bases.into_iter().flat_map(|base| [base; 2]) {
-            let restored = self.index_at(base, at).and_then(|(index, time)| {
-                write(self, find(&index, database, time)?, file, on_progress).map(|()| time)
-            });
-            match restored {
+            let indexed = self.index_at(base, until);
+            match indexed.and_then(|(index, point)| work(&index, point)) {
                 Err(damage @ Error::Damaged(_)) => drop(first_damage.get_or_insert(damage)),
-                restored => return restored,
+                result => return result,
             }
         }
         let origin = listing.origin().map(|snapshot| snapshot.time);
         Err(first_damage.unwrap_or_else(|| begins_at(origin.unwrap_or_default())))
     }
 
-    /// The newest point, if its file can be read.
-    pub(crate) fn newest_point(&self) -> Result<Option<Point>> {
+    /// The newest record, if its file can be read.
+    pub(crate) fn newest_record(&self) -> Result<Option<Record>> {
         let Some(&first) = self.listing()?.recent.last() else {
             return Ok(None);
         };
         match self.read(&recent_name(first)) {
             Err(Error::Damaged(_)) => Ok(None),
-            read => Ok(read?.records.last().map(|record| record.point)),
+            read => Ok(read?.records.pop()),
         }
     }
 
     /// Waits while a running archiver may be about to reach this time.
     fn wait_for(&self, time: Time) -> Result<()> {
         let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
-        let is_near = |newest: Point| {
-            newest.time < time && Time::now().max(time).since(newest.time) < CONFIRMATION_TIMEOUT
+        let is_near = |record: Record| {
+            let newest = record.point.time;
+            newest < time && Time::now().max(time).since(newest) < CONFIRMATION_TIMEOUT
         };
-        while Instant::now() < deadline && self.newest_point()?.is_some_and(is_near) {
+        while Instant::now() < deadline && self.newest_record()?.is_some_and(is_near) {
             thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
-    fn index_at(&self, base: Option<Summary>, at: Option<Time>) -> Result<(Index, Time)> {
-        let (replay, following) = self.replay(base, at.unwrap_or(Time(u64::MAX)))?;
+    fn index_at(&self, base: Option<Summary>, until: Until) -> Result<(Index, Point)> {
+        let (replay, following) = self.replay(base, until)?;
         if let (None, Some(first)) = (replay.point, following)
             && first.number == 1
         {
             return Err(begins_at(first.time));
         }
-        let (index, time) = (replay.index?, replay.point.unwrap_or_default().time);
-        at.map_or(Ok(()), |at| check_covered(at, time, following))?;
-        Ok((index, time))
+        let (index, point) = (replay.index?, replay.point.unwrap_or_default());
+        match until {
+            Until::Time(at, _) => check_covered(at, point.time, following)?,
+            Until::Number(number) if number != point.number => {
+                let text = format!(
+                    "the archive ends at point {}, before {number}",
+                    point.number
+                );
+                return Err(Error::NotCovered(text));
+            }
+            Until::Number(_) | Until::Newest => {}
+        }
+        Ok((index, point))
+    }
+}
+
+/// Takes what each stretch has at a time. Damage may hide a point, so it counts as one.
+fn only_point(time: Time, found: impl Iterator<Item = Result<Point>>) -> Result<Point> {
+    let (mut choices, mut uncovered) = (Vec::new(), Vec::new());
+    for result in found {
+        match result {
+            Ok(_) | Err(Error::Damaged(_)) => choices.push(result),
+            Err(Error::NotCovered(why)) => uncovered.push(why),
+            Err(error) => return Err(error),
+        }
+    }
+    let describe = |choice: &Result<Point>| match choice {
+        Ok(point) => format!("\n  point {} at {}", point.number, point.time),
+        Err(damage) => format!("\n  a point that cannot be read: {damage}"),
+    };
+    match choices.as_slice() {
+        [] => Err(Error::NotCovered(
+            uncovered.join("; after the clock was set back, "),
+        )),
+        [only] => only.clone(),
+        _ => Err(Error::Ambiguous(format!(
+            "{time} names {} points, because the leader's clock was set back. Choose one with \
+             --point; a higher number was written later:{}",
+            choices.len(),
+            choices.iter().map(describe).collect::<String>()
+        ))),
     }
 }
 

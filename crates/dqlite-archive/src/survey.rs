@@ -49,9 +49,13 @@ pub struct Survey {
     pub cluster: u64,
     /// The number of points in the ranges.
     pub points: u64,
+    /// The number of the newest point in the ranges.
+    pub newest_point: u64,
+    /// The number and the time of each point that begins a new timeline.
+    pub new_timelines: Vec<(u64, Time)>,
     /// The pages that were read and checked.
     pub checked_pages: u64,
-    /// The times that the chain covers. Between two ranges is a gap.
+    /// The times that the chain covers, in its order. Between two ranges is a gap or a setback.
     pub ranges: Vec<Span>,
     /// The databases, in the order of their appearance.
     pub databases: Vec<DatabaseSpan>,
@@ -62,6 +66,15 @@ pub struct Survey {
 impl Survey {
     /// The times between the ranges.
     pub fn gaps(&self) -> impl Iterator<Item = Span> {
+        self.breaks().filter(|span| span.from <= span.to)
+    }
+
+    /// The places where the leader's clock went back.
+    pub fn setbacks(&self) -> impl Iterator<Item = Span> {
+        self.breaks().filter(|span| span.from > span.to)
+    }
+
+    fn breaks(&self) -> impl Iterator<Item = Span> {
         self.ranges.windows(2).map(|pair| Span {
             from: pair[0].to,
             to: pair[1].from,
@@ -161,6 +174,7 @@ impl Surveyor<'_> {
 
     fn advance(&mut self, record: &Record) {
         let (point, was_intact) = (record.point, self.replay.index.is_ok());
+        let timeline = self.replay.timeline.number;
         self.replay.apply(record);
         let index = match &self.replay.index {
             Ok(index) => index,
@@ -170,13 +184,17 @@ impl Surveyor<'_> {
             Err(_) => return,
         };
         let survey = &mut self.survey;
+        if survey.points > 0 && self.replay.timeline.number != timeline {
+            survey.new_timelines.push((point.number, point.time));
+        }
+        survey.newest_point = point.number;
         (survey.cluster, survey.points) = (point.cluster, survey.points + 1);
         let now = Span {
             from: point.time,
             to: point.time,
         };
         match survey.ranges.last_mut().filter(|_| was_intact) {
-            Some(range) if !point.ends_gap() => range.to = point.time,
+            Some(range) if !point.ends_gap() && point.since <= point.time => range.to = point.time,
             Some(range) => {
                 range.to = point.since;
                 survey.ranges.push(now);

@@ -31,6 +31,10 @@ impl Time {
         Self(self.0.saturating_sub(milliseconds(duration)))
     }
 
+    pub(crate) fn plus(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(milliseconds(duration)))
+    }
+
     /// Zero if `earlier` is not earlier.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))

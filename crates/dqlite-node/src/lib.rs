@@ -25,6 +25,7 @@ mod failure_detector;
 mod freshness;
 pub mod host;
 pub mod in_flight;
+mod internal_database;
 pub mod membership;
 mod memory_budget;
 mod memory_limit;

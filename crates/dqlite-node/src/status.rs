@@ -76,8 +76,10 @@ pub(crate) fn document(
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
     all.insert("disk".to_owned(), disk(state, replica));
-    let archived_ms = replica.map_or(0, |it| it.archived_ms.load(Ordering::Relaxed));
-    all.insert("archived_s".to_owned(), (archived_ms / 1000).into());
+    all.insert(
+        "archived_s".to_owned(),
+        replica.map_or(0, archived_s).into(),
+    );
     all
 }
 
@@ -93,6 +95,16 @@ pub(crate) fn public_part(document: &Map<String, Value>) -> Map<String, Value> {
         public.insert(name.to_owned(), part.map(|part| only(part, fields)).into());
     }
     public
+}
+
+/// A former leader may keep a time of a wrong clock. A future time would silence the alert.
+fn archived_s(replica: &Replica) -> u64 {
+    let archived_ms = replica.archived_ms.load(Ordering::Relaxed);
+    if archived_ms > unix_ms() {
+        0
+    } else {
+        archived_ms / 1000
+    }
 }
 
 fn disk(state: &NodeState, replica: Option<&Replica>) -> Value {

@@ -55,6 +55,8 @@ pub struct Archiver {
     on_event: Box<dyn Fn(Event) + Send + Sync>,
     /// The time of the last point that this archiver has stored.
     archived: AtomicU64,
+    /// The leadership of that point.
+    stored_leadership: Mutex<Option<u64>>,
     health: Mutex<Health>,
     stop: Signal,
 }
@@ -101,6 +103,7 @@ impl Archiver {
             interval: INTERVAL,
             on_event: Box::new(on_event),
             archived: AtomicU64::new(0),
+            stored_leadership: Mutex::default(),
             health: Mutex::new(Health::Starting),
             stop: Signal::default(),
         }
@@ -125,7 +128,9 @@ impl Archiver {
                 // The first one may be the last upload of the leader before.
                 Err(Error::Conflict) => {
                     let before = last_conflict.replace(Instant::now());
-                    if before.is_some_and(|time| time.elapsed() < CONFLICT_MEMORY) {
+                    if before.is_some_and(|time| time.elapsed() < CONFLICT_MEMORY)
+                        && !self.has_other_leader_written()
+                    {
                         self.stand_by();
                     }
                     trusts_archive = true;
@@ -180,6 +185,14 @@ impl Archiver {
         })
     }
 
+    /// The other archiver may then be that of a copy, to which this one must not yield.
+    fn has_other_leader_written(&self) -> bool {
+        let newest = self.archive.newest_record().ok().flatten();
+        let other = newest.and_then(|record| record.leadership());
+        let own = *self.stored_leadership.lock();
+        own.zip(other).is_some_and(|(own, other)| own != other)
+    }
+
     /// Waits until the other archiver has stopped.
     fn stand_by(&self) {
         self.warn(format!("{}; this one stands by", Error::Conflict));
@@ -193,7 +206,8 @@ impl Archiver {
         }
     }
 
-    fn note_archived(&self, time: Time) {
+    fn note_archived(&self, time: Time, leadership: Option<u64>) {
+        *self.stored_leadership.lock() = leadership;
         self.archived.store(time.0, Ordering::Relaxed);
         let before = std::mem::replace(&mut *self.health.lock(), Health::Archiving);
         if !matches!(before, Health::Archiving) {

@@ -16,7 +16,7 @@ pub(super) enum Item {
     Pages(u64, Vec<u8>),
     /// The record of the pages before it will not come.
     Cancel,
-    Record(Record),
+    Record(Box<Record>),
 }
 
 #[derive(Default)]

@@ -5,10 +5,12 @@ use std::time::Instant;
 use super::queue::Item;
 use super::{HEARTBEAT, RETRY_PAUSE, Session};
 use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
+use crate::clock::{Movement, Reading};
 use crate::error::{Error, Result};
 use crate::index::Index;
-use crate::record::{MAX_UNSEEN_TIME, Point, Record};
-use crate::time::Time;
+use crate::notes::Notes;
+use crate::record::{Point, Record};
+use crate::timeline::{Admission, Timeline};
 
 pub(super) struct Recorder<'a> {
     session: &'a Session<'a>,
@@ -16,12 +18,12 @@ pub(super) struct Recorder<'a> {
     last: Option<Point>,
     /// The index at that point. Without one, the next record is full.
     index: Option<Index>,
+    timeline: Timeline,
     next_number: u64,
     /// The last time at which the cluster was seen in the state of that point.
-    seen: Time,
+    seen: Reading,
     /// When this session has queued a record last.
     recorded: Option<Instant>,
-    is_clock_behind: bool,
 }
 
 impl<'a> Recorder<'a> {
@@ -43,9 +45,9 @@ impl<'a> Recorder<'a> {
             last: replay.point,
             index: replay.index.ok().filter(|_| is_usable),
             next_number: replayed.max(listed).saturating_add(1),
-            seen: replay.point.unwrap_or_default().time,
+            timeline: replay.timeline,
+            seen: replay.reading,
             recorded: None,
-            is_clock_behind: false,
         })
     }
 
@@ -72,58 +74,103 @@ impl<'a> Recorder<'a> {
     fn record(&mut self, source: &mut dyn Source, is_last: bool) -> Result<()> {
         let archiver = self.session.archiver;
         let mut capture = source.capture(archiver.archived().unwrap_or_default())?;
-        self.check(&capture)?;
+        let admission = self.admit(&capture)?;
+        let timeline = self.timeline.next(capture.lineage.as_ref(), admission);
+        let (now, movement) = match self.last {
+            Some(_) => self.seen.next(capture.time, capture.uptime),
+            None => (
+                Reading::first(capture.time, capture.uptime),
+                Movement::Regular,
+            ),
+        };
         let databases = std::mem::take(&mut capture.databases);
         let known = self.index.as_ref();
         let changes = known.unwrap_or(&Index::default()).changes_to(databases);
+        let is_unchanged = changes.is_empty()
+            && movement == Movement::Regular
+            && admission == Admission::Continues;
+        let point = self.point(&capture, is_unchanged);
+        let is_due = is_last || self.recorded.is_none_or(|it| it.elapsed() >= HEARTBEAT);
+        let is_same_leader = timeline.leadership() == self.timeline.leadership();
+        if is_unchanged && is_same_leader && !is_due && !point.ends_gap() {
+            self.seen = now;
+            return Ok(());
+        }
         let record = Record {
-            point: self.point(&capture, changes.is_empty()),
+            point,
             is_full: known.is_none(),
             changes,
             extents: Vec::new(),
+            notes: Notes {
+                steady: Some(now.steady),
+                uptime: now.uptime,
+                timeline: Some(timeline.clone()),
+                setbacks: Vec::new(),
+            },
         };
-        let point = record.point;
-        let is_due = is_last || self.recorded.is_none_or(|it| it.elapsed() >= HEARTBEAT);
-        if record.changes.is_empty() && !is_due && !point.ends_gap() {
-            self.seen = point.time;
-            return Ok(());
-        }
-        if let Err(error) = self.copy_pages(source, &record.changes) {
-            self.session.queue.push(Item::Cancel);
-            return Err(error);
-        }
-        self.index.get_or_insert_default().apply(&record)?;
-        self.push(Item::Record(record))?;
-        (self.last, self.seen) = (Some(point), point.time);
+        self.queue(source, record)?;
+        self.announce(point, movement, admission);
+        (self.last, self.seen, self.timeline) = (Some(point), now, timeline);
         (self.next_number, self.recorded) = (point.number + 1, Some(Instant::now()));
         Ok(())
     }
 
-    fn check(&mut self, capture: &Capture) -> Result<()> {
+    fn admit(&self, capture: &Capture) -> Result<Admission> {
         let archiver = self.session.archiver;
-        if let Some(last) = self.last.filter(|last| last.cluster != capture.cluster) {
+        let Some(last) = self.last else {
+            return Ok(Admission::Continues);
+        };
+        if last.cluster != capture.cluster {
             return Err(Error::Settings(format!(
                 "{} is the archive of the cluster {:016x}, and this is the cluster {:016x}; \
                  choose another place",
                 archiver.archive, last.cluster, capture.cluster
             )));
         }
-        let is_behind = self.seen.since(capture.time) > MAX_UNSEEN_TIME;
-        if is_behind && !self.is_clock_behind {
+        let (log, stored) = (capture.lineage.as_ref(), *archiver.stored_leadership.lock());
+        let admission = self
+            .timeline
+            .admit(log, capture.position < last.position, stored);
+        admission.ok_or_else(|| {
+            Error::Settings(format!(
+                "the leader's log does not continue the archive {}, which ends with entry {} at \
+                 {}: one of them comes from a copy of a data directory. Choose another place, or \
+                 begin a new timeline with `dqlite recover --force --apply`",
+                archiver.archive, last.position, last.time
+            ))
+        })
+    }
+
+    fn announce(&self, point: Point, movement: Movement, admission: Admission) {
+        let (
+            archiver,
+            Point {
+                number,
+                since,
+                time,
+                ..
+            },
+        ) = (self.session.archiver, point);
+        if movement == Movement::Jump {
             archiver.warn(format!(
-                "the leader's clock shows {}, and the archive is at {}; new points get that time \
-                 until the clock has reached it",
-                capture.time, self.seen
+                "the leader's clock has jumped from {since} to {time}, at point {number}; nothing \
+                 expires because of the jump"
             ));
         }
-        self.is_clock_behind = is_behind;
-        Ok(())
+        let cause = match admission {
+            Admission::Continues => return,
+            Admission::Recovered => "the cluster was recovered",
+            Admission::Original => "a copy of this cluster has written the last points",
+        };
+        archiver.warn(format!(
+            "{cause}; a new timeline begins with point {number} at {time}"
+        ));
     }
 
     fn point(&self, capture: &Capture, is_unchanged: bool) -> Point {
-        let time = capture.time.max(Time(self.seen.0.saturating_add(1)));
-        // Without a new entry in the log, nothing has happened while nobody looked.
-        let was_idle = |last: Point| is_unchanged && last.position == capture.position;
+        // Nothing has happened while nobody looked: a change and its reversal take two entries. The
+        // one entry may be the mark of the leader before.
+        let was_idle = |last: Point| is_unchanged && capture.position <= last.position + 1;
         Point {
             number: self.next_number,
             id: fastrand::u64(..),
@@ -131,12 +178,21 @@ impl<'a> Recorder<'a> {
             cluster: capture.cluster,
             position: capture.position,
             since: if self.last.is_none_or(was_idle) {
-                time
+                capture.time
             } else {
-                self.seen
+                self.seen.time
             },
-            time,
+            time: capture.time,
         }
+    }
+
+    fn queue(&mut self, source: &mut dyn Source, record: Record) -> Result<()> {
+        if let Err(error) = self.copy_pages(source, &record.changes) {
+            self.session.queue.push(Item::Cancel);
+            return Err(error);
+        }
+        self.index.get_or_insert_default().apply(&record)?;
+        self.push(Item::Record(Box::new(record)))
     }
 
     fn copy_pages(&self, source: &mut dyn Source, changes: &[Change]) -> Result<()> {

@@ -39,7 +39,7 @@ pub(super) fn run(session: &Session<'_>) -> Result<()> {
                     awaited = 1 + queue.records();
                 }
                 let extents = mem::take(&mut extents);
-                records.push(Record { extents, ..record });
+                records.push(Record { extents, ..*record });
                 if records.len() == awaited {
                     let before = last_upload.replace(Instant::now());
                     append(archiver, mem::take(&mut records), writer.take(), before)?;
@@ -59,6 +59,7 @@ fn append(
 ) -> Result<()> {
     let points: Vec<_> = records.iter().map(|record| record.point).collect();
     let (first, last) = (points[0], points[points.len() - 1]);
+    let leadership = records.last().and_then(Record::leadership);
     let (name, place) = (recent_name(first.number), &archiver.archive.place);
     let extents = records.iter_mut().flat_map(|record| &mut record.extents);
     for extent in extents.filter(|extent| extent.file == unstored) {
@@ -84,7 +85,7 @@ fn append(
             "gap: the times between {from} and {to} cannot be restored"
         ));
     }
-    archiver.note_archived(last.time);
+    archiver.note_archived(last.time, leadership);
     Ok(())
 }
 

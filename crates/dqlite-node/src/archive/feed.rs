@@ -5,14 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
-use dqlite_archive::{Capture, Change, Error, PAGE_BYTES, Result, Source, Time, page_hash};
+use dqlite_archive::{Capture, Change, Error, PAGE_BYTES, Result, Source, Time, Uptime, page_hash};
 use dqlite_store::State;
+use nix::sys::sysinfo::sysinfo;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use super::lineage;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 
@@ -53,6 +55,14 @@ impl Feed {
             .ok_or_else(|| refused("the cluster has no id yet"))?
             .number())
     }
+
+    /// Keeps the latest time of all archivers, unless the clock was set back since that time.
+    fn note_archived(&self, archived: Time) {
+        let known = &self.replica.archived_ms;
+        if known.fetch_max(archived.0, Ordering::Relaxed) > Time::now().0 {
+            known.store(archived.0, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Source for Feed {
@@ -62,17 +72,21 @@ impl Source for Feed {
     }
 
     fn capture(&mut self, archived: Time) -> Result<Capture> {
-        self.replica
-            .archived_ms
-            .fetch_max(archived.0, Ordering::Relaxed);
-        let (cluster, states, time) = loop {
+        self.note_archived(archived);
+        let (cluster, states, time, uptime) = loop {
             let begun = Instant::now();
-            let pinned = (self.confirm()?, self.replica.store.snapshot(), Time::now());
+            let pinned = (
+                self.confirm()?,
+                self.replica.store.snapshot(),
+                Time::now(),
+                uptime(),
+            );
             if begun.elapsed() < MAX_PIN_TIME {
                 break pinned;
             }
         };
-        let position = self.replica.raft.status().committed;
+        let (lineage, position) = lineage::mark(&self.replica, &self.replica.raft.status())
+            .map_err(|why| Error::Cluster(format!("cannot read the marks in the log: {why}")))?;
         let mut pinned = self.pinned.lock();
         let before = std::mem::take(&mut pinned.databases);
         let mut databases = Vec::new();
@@ -94,6 +108,8 @@ impl Source for Feed {
             cluster,
             position,
             time,
+            uptime: Some(uptime),
+            lineage: Some(lineage),
             databases,
         })
     }
@@ -113,6 +129,21 @@ impl Source for Feed {
     fn reset(&mut self) {
         self.pinned.lock().databases.clear();
     }
+}
+
+fn uptime() -> Uptime {
+    // Without the kernel's id, only the readings of this process are compared.
+    static BOOT: LazyLock<u64> = LazyLock::new(|| boot_id().unwrap_or_else(|| fastrand::u64(..)));
+    let system = sysinfo().expect("sysinfo fails only for an invalid address");
+    Uptime {
+        boot: *BOOT,
+        ms: system.uptime().as_secs() * 1000,
+    }
+}
+
+fn boot_id() -> Option<u64> {
+    let uuid = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    u64::from_str_radix(uuid.replace('-', "").get(..16)?, 16).ok()
 }
 
 /// Describes a state by its difference from an older one with this checksum.

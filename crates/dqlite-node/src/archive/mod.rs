@@ -1,6 +1,7 @@
 //! The option `archive`: this node writes the archive while it leads.
 
 pub(crate) mod feed;
+pub(crate) mod lineage;
 
 use std::sync::Arc;
 use std::thread;

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_raft::State;
-use dqlite_store::{Access, Connection, Interrupt, Store};
+use dqlite_store::Store;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::internal_database;
 use crate::membership::discovery::random_id;
 use crate::node_context::NodeContext;
 use crate::peer::cluster_id::{ClusterId, INTERNAL_DATABASE};
@@ -65,7 +66,7 @@ fn advance(node: &NodeContext) -> Result<bool, Box<dyn Error>> {
 /// The committed id.
 fn read(store: &Store) -> Option<ClusterId> {
     store.state(INTERNAL_DATABASE)?;
-    let connection = open(store, Access::ReadOnly).ok()?;
+    let connection = internal_database::reader(store).ok()?;
     let sqlite = connection.sqlite();
     let text = sqlite.query_row("SELECT id FROM cluster", [], |row| row.get::<_, String>(0));
     ClusterId::parse(&text.ok()?)
@@ -73,25 +74,6 @@ fn read(store: &Store) -> Option<ClusterId> {
 
 /// Commits the id, unless there is one.
 fn write(store: &Store, id: ClusterId) -> Result<(), dqlite_store::Error> {
-    let connection = open(store, Access::ReadWrite)?;
     let sql = format!("CREATE TABLE IF NOT EXISTS cluster AS SELECT '{id}' AS id");
-    let created = connection.sqlite().execute_batch(&sql);
-    connection.finish_statement(created.is_ok())?;
-    Ok(created?)
-}
-
-fn open(store: &Store, access: Access) -> Result<Connection, dqlite_store::Error> {
-    struct Never;
-    impl Interrupt for Never {
-        fn is_requested(&self) -> bool {
-            false
-        }
-    }
-    Connection::open(
-        store,
-        INTERNAL_DATABASE,
-        access,
-        Duration::ZERO,
-        Arc::new(Never),
-    )
+    internal_database::commit(store, &sql)
 }

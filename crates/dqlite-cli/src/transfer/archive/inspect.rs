@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Write as _};
 
-use dqlite_archive::{Archive, Depth, Span, Survey, Time};
+use dqlite_archive::{Archive, Depth, Span, Survey, Target, Time};
 use serde_json::{Value, json};
 
 use super::Key;
@@ -42,7 +42,7 @@ impl Inspect {
             .iter()
             .filter(|it| Some(it.span.to) == newest)
         {
-            match check_restored(&archive, &database.name, database.span.to) {
+            match check_restored(&archive, &database.name, survey.newest_point) {
                 Ok(()) => restored += 1,
                 Err(failure) if failure.status == ExitStatus::Damaged => {
                     survey.damage.push(failure.during(&database.name).message);
@@ -70,10 +70,14 @@ impl Inspect {
     }
 }
 
-fn check_restored(archive: &Archive, name: &str, time: Time) -> Result<()> {
+fn check_restored(archive: &Archive, name: &str, point: u64) -> Result<()> {
     let directory = PartialDirectory::temporary()?;
     let path = directory.path().join("restored.db");
-    archive.restore((name, Some(time)), &File::create(&path)?, &mut |_, _| {})?;
+    archive.restore(
+        (name, Target::Point(point)),
+        &File::create(&path)?,
+        &mut |_, _| {},
+    )?;
     check_copy(&path, None, &mut Progress::new(ProgressMode::None))
 }
 
@@ -94,6 +98,12 @@ fn print(survey: &Survey, restored: Option<u64>) -> anyhow::Result<()> {
     let mut lines = vec![String::new()];
     let gaps = survey.gaps();
     lines.extend(gaps.map(|Span { from, to }| format!("gap: nothing between {from} and {to}")));
+    for Span { from, to } in survey.setbacks() {
+        lines.push(format!("clock: set back from {from} to {to}"));
+    }
+    for (point, time) in &survey.new_timelines {
+        lines.push(format!("new timeline: from point {point} at {time}"));
+    }
     let points = counted(survey.points, "point");
     let gaps = counted(survey.gaps().count() as u64, "gap");
     if let Some(Span { to, .. }) = survey.ranges.last() {
@@ -120,12 +130,16 @@ fn document(survey: &Survey, restored: Option<u64>) -> Value {
         described["bytes"] = database.bytes.into();
         described
     });
+    let timeline =
+        |(point, time): &(u64, Time)| json!({ "point": point, "from": time.to_string() });
     json!({
         "cluster_id": format!("{:016x}", survey.cluster),
         "points": survey.points,
         "databases": databases.collect::<Value>(),
         "ranges": survey.ranges.iter().copied().map(span).collect::<Value>(),
         "gaps": survey.gaps().map(span).collect::<Value>(),
+        "clock_setbacks": survey.setbacks().map(span).collect::<Value>(),
+        "new_timelines": survey.new_timelines.iter().map(timeline).collect::<Value>(),
         "damage": survey.damage,
         "checked_pages": survey.checked_pages,
         "restored_databases": restored.unwrap_or(0),

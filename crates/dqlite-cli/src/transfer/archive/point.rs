@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use dqlite_archive::{Archive, Time};
+use dqlite_archive::{Archive, Target, Time};
 use serde_json::json;
 
 use super::{Key, period};
@@ -21,6 +21,9 @@ pub(in crate::transfer) struct PointOptions {
     /// it, the newest point.
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<Time>,
+    /// The number of a point, if a time names several.
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["at", "all"])]
+    point: Option<u64>,
     /// The database in the archive, if the target has another name.
     #[arg(long, value_name = "DATABASE")]
     from: Option<String>,
@@ -35,7 +38,10 @@ impl PointOptions {
     /// Returns true if the source is an archive, or if an option says that it should be one.
     pub(in crate::transfer) fn apply_to(&self, source: &Path) -> bool {
         let has_files = self.output.is_some() || self.key.key_file.is_some();
-        has_files || self.at.is_some() || self.from.is_some() || Archive::is_at(source)
+        has_files
+            || self.target() != Target::Newest
+            || self.from.is_some()
+            || Archive::is_at(source)
     }
 
     /// Rebuilds the database. Unless it goes to the output, `restore_file` gets it.
@@ -48,7 +54,9 @@ impl PointOptions {
     ) -> Result<Report> {
         if place.is_file() {
             let file = place.display();
-            let text = format!("--at, --from, --output and --key-file need an archive, not {file}");
+            let text = format!(
+                "--at, --point, --from, --output and --key-file need an archive, not {file}"
+            );
             return Err(Failure::usage(text));
         }
         let archive = self.key.open(&place.to_string_lossy())?;
@@ -57,7 +65,11 @@ impl PointOptions {
         let path = directory.path().join("restored.db");
         progress.begin("reading the archive", Unit::Bytes, 0, 0);
         let mut on_progress = |done, total| progress.set(done, total);
-        let time = archive.restore((name, self.at), &File::create(&path)?, &mut on_progress)?;
+        let time = archive.restore(
+            (name, self.target()),
+            &File::create(&path)?,
+            &mut on_progress,
+        )?;
         let mut report = match &self.output {
             Some(output) => publish(&path, output, progress)?,
             None => restore_file(&path, progress)?,
@@ -69,6 +81,11 @@ impl PointOptions {
         }
         report.json["time"] = time.to_string().into();
         Ok(report)
+    }
+
+    fn target(&self) -> Target {
+        let named = self.at.map(Target::Time).or(self.point.map(Target::Point));
+        named.unwrap_or(Target::Newest)
     }
 
     fn directory(&self, overwrites: bool) -> Result<PartialDirectory> {

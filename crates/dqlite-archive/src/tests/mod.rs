@@ -1,5 +1,8 @@
 //! Archives a model of a cluster into memory, with failures at every step, and restores each point.
 
+mod clocks;
+mod timelines;
+
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::sync::Arc;
@@ -13,8 +16,8 @@ use parking_lot::Mutex;
 use crate::envelope::Keys;
 use crate::place::Place;
 use crate::{
-    Archive, Archiver, Capture, Change, Depth, Error, Event, PAGE_BYTES, Result, Source, Span,
-    Survey, Time, page_hash,
+    Archive, Archiver, Capture, Change, Depth, Error, Event, Lineage, Mark, PAGE_BYTES, Result,
+    Source, Span, Survey, Target, Time, Uptime, page_hash,
 };
 
 type Databases = BTreeMap<String, Vec<[u8; PAGE_BYTES]>>;
@@ -43,7 +46,11 @@ impl Memory {
 
     fn archive(self: &Arc<Self>) -> Archive {
         let (place, keys) = (self.clone(), Arc::default());
-        Archive { place, keys }
+        Archive {
+            place,
+            keys,
+            steady_times: Arc::default(),
+        }
     }
 
     fn names(&self) -> Vec<String> {
@@ -101,6 +108,13 @@ struct Model {
     cluster: u64,
     random: fastrand::Rng,
     now: Time,
+    /// What the clock shows more than `now`, in milliseconds.
+    clock_error: i64,
+    boot: u64,
+    is_idle: bool,
+    position: u64,
+    /// `None` for an older version.
+    lineage: Option<Lineage>,
     databases: Databases,
     history: BTreeMap<Time, Databases>,
     sent_pages: usize,
@@ -115,6 +129,11 @@ impl Model {
             cluster: 1,
             random: fastrand::Rng::with_seed(7),
             now: Time(1_000_000),
+            clock_error: 0,
+            boot: 1,
+            is_idle: false,
+            position: 0,
+            lineage: None,
             databases: [("app".to_owned(), vec![[1; PAGE_BYTES]; 3])].into(),
             history: BTreeMap::new(),
             sent_pages: 0,
@@ -139,7 +158,23 @@ impl Model {
         Ok(warnings.lock().clone())
     }
 
+    fn shown(&self) -> Time {
+        Time(self.now.0.saturating_add_signed(self.clock_error))
+    }
+
+    fn elect(&mut self) {
+        let (leadership, position) = (fastrand::u64(..), self.position);
+        self.lineage.get_or_insert_default().marks.push(Mark {
+            leadership,
+            position,
+        });
+    }
+
     fn change(&mut self) {
+        self.position += 1;
+        if let Some(lineage) = &mut self.lineage {
+            lineage.marks.last_mut().unwrap().position = self.position;
+        }
         let (random, app) = (&mut self.random, self.databases.get_mut("app").unwrap());
         app[0][..8].copy_from_slice(&self.now.0.to_le_bytes());
         let length = (app.len() + random.usize(..3)).saturating_sub(1).max(1);
@@ -175,8 +210,10 @@ impl Source for Model {
         }
         (self.before_capture)(*left);
         self.now.0 += 1000;
-        self.change();
-        self.history.insert(self.now, self.databases.clone());
+        if !self.is_idle {
+            self.change();
+        }
+        self.history.insert(self.shown(), self.databases.clone());
         let describe = |(name, pages): (&String, &Vec<[u8; PAGE_BYTES]>)| {
             let hashes = (1..).zip(pages).map(|(at, page)| (at, page_hash(at, page)));
             Change {
@@ -188,8 +225,13 @@ impl Source for Model {
         };
         Ok(Capture {
             cluster: self.cluster,
-            position: self.now.0,
-            time: self.now,
+            position: self.position,
+            time: self.shown(),
+            uptime: Some(Uptime {
+                boot: self.boot,
+                ms: self.now.0,
+            }),
+            lineage: self.lineage.clone(),
             databases: self.databases.iter().map(describe).collect(),
         })
     }
@@ -204,8 +246,12 @@ impl Source for Model {
 }
 
 fn restore(archive: &Archive, name: &str, time: Time) -> Result<Vec<u8>> {
+    restore_to(archive, name, Target::Time(time))
+}
+
+fn restore_to(archive: &Archive, name: &str, target: Target) -> Result<Vec<u8>> {
     let (mut file, mut bytes) = (tempfile::tempfile().unwrap(), Vec::new());
-    archive.restore((name, Some(time)), &file, &mut |_, _| {})?;
+    archive.restore((name, target), &file, &mut |_, _| {})?;
     file.read_to_end(&mut bytes).unwrap();
     Ok(bytes)
 }
@@ -306,7 +352,7 @@ fn an_overtaken_archiver_does_not_fork_the_chain() {
     for compacts in [false, true] {
         let (mut model, memory) = mixed();
         let (archive, mut other) = (memory.archive(), Model::new());
-        other.now = model.now;
+        (other.now, other.position) = (model.now, model.position);
         let mut other = Some(other);
         model.before_capture = Box::new(move |_| {
             if let Some(mut other) = other.take() {

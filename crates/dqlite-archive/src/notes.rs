@@ -1,0 +1,76 @@
+//! What a record says about clocks and timelines. PURE.
+//!
+//! A note is a name and some numbers. A file has it as the name of an extent without pages. Older
+//! versions pass over such extents, so all nodes can use the archive during a rolling upgrade.
+
+use crate::clock::{Setback, Uptime};
+use crate::time::Time;
+use crate::timeline::{Mark, Timeline};
+
+/// The records of older versions have no notes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Notes {
+    pub(crate) steady: Option<Time>,
+    pub(crate) uptime: Option<Uptime>,
+    pub(crate) timeline: Option<Timeline>,
+    /// In a snapshot, the setbacks up to its point.
+    pub(crate) setbacks: Vec<Setback>,
+}
+
+impl Notes {
+    pub(crate) fn encode(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        notes.extend(self.steady.map(|time| format!("steady {}", time.0)));
+        notes.extend(
+            self.uptime
+                .map(|it| format!("uptime {} {}", it.boot, it.ms)),
+        );
+        if let Some(timeline) = &self.timeline {
+            notes.push(format!("timeline {}", timeline.number));
+            notes.extend(
+                timeline
+                    .mark
+                    .map(|it| format!("mark {} {}", it.leadership, it.position)),
+            );
+            notes.extend(
+                timeline
+                    .recoveries
+                    .iter()
+                    .map(|id| format!("recovery {id}")),
+            );
+            notes.extend(timeline.copies.iter().map(|id| format!("copy {id}")));
+        }
+        for Setback { number, from, to } in &self.setbacks {
+            notes.push(format!("setback {number} {} {}", from.0, to.0));
+        }
+        notes
+    }
+
+    /// Ignores the notes of newer versions.
+    pub(crate) fn decode<'a>(texts: impl Iterator<Item = &'a str>) -> Self {
+        let mut notes = Self::default();
+        for (name, numbers) in texts.filter_map(|text| text.split_once(' ')) {
+            let numbers: Vec<u64> = numbers.split(' ').map_while(|it| it.parse().ok()).collect();
+            let timeline = &mut notes.timeline;
+            match (name, numbers.as_slice()) {
+                ("steady", &[ms]) => notes.steady = Some(Time(ms)),
+                ("uptime", &[boot, ms]) => notes.uptime = Some(Uptime { boot, ms }),
+                ("timeline", &[number]) => timeline.get_or_insert_default().number = number,
+                ("mark", &[leadership, position]) => {
+                    timeline.get_or_insert_default().mark = Some(Mark {
+                        leadership,
+                        position,
+                    });
+                }
+                ("recovery", &[id]) => timeline.get_or_insert_default().recoveries.push(id),
+                ("copy", &[id]) => timeline.get_or_insert_default().copies.push(id),
+                ("setback", &[number, from, to]) => {
+                    let (from, to) = (Time(from), Time(to));
+                    notes.setbacks.push(Setback { number, from, to });
+                }
+                _ => {}
+            }
+        }
+        notes
+    }
+}

@@ -1,0 +1,96 @@
+//! Keeps the [`Lineage`] of the log in the internal database.
+
+use std::sync::LazyLock;
+
+use dqlite_archive::{Lineage, Mark};
+use dqlite_raft::Status;
+use dqlite_store::rusqlite::Row;
+use dqlite_store::{Connection, Error, Store, rusqlite};
+
+use crate::internal_database;
+use crate::peer::cluster_id::INTERNAL_DATABASE;
+use crate::replica::Replica;
+
+/// The log keeps the marks of so many leaderships.
+const MAX_MARKS: u32 = 1000;
+
+/// Lets the log begin a new timeline in its archives.
+pub(crate) fn record_recovery(store: &Store) -> Result<(), Error> {
+    // A cluster without an id has no archive.
+    if store.stored_state(INTERNAL_DATABASE).is_none() {
+        return Ok(());
+    }
+    let sql =
+        "CREATE TABLE IF NOT EXISTS recoveries (id); INSERT INTO recoveries VALUES (random())";
+    internal_database::commit(store, sql)
+}
+
+/// Marks the committed entries as captured. Returns the lineage, and the position of the capture.
+///
+/// The position does not count the entry of the last mark, so an idle cluster stays idle.
+pub(super) fn mark(replica: &Replica, status: &Status) -> Result<(Lineage, u64), Error> {
+    let new = Mark {
+        leadership: leadership(status.term),
+        position: status.committed,
+    };
+    let lineage = read(&replica.store)?;
+    if let Some(&last) = lineage.marks.last()
+        && last.leadership == new.leadership
+        && new.position <= last.position + 1
+    {
+        return Ok((lineage, new.position.min(last.position)));
+    }
+    // A cluster that cannot commit is still archived, under its last mark.
+    if replica.disk.recent_problem().is_none()
+        && let Err(reason) = write(&replica.store, new)
+    {
+        tracing::debug!("mark the log for the archive: {reason}");
+    }
+    Ok((read(&replica.store)?, new.position))
+}
+
+/// A number that differs for each term and each process.
+fn leadership(term: u64) -> u64 {
+    static PROCESS: LazyLock<u64> = LazyLock::new(|| fastrand::u64(..));
+    PROCESS.wrapping_add(term)
+}
+
+fn write(store: &Store, mark: Mark) -> Result<(), Error> {
+    let (leadership, position) = (mark.leadership.cast_signed(), mark.position);
+    let sql = format!(
+        "CREATE TABLE IF NOT EXISTS marks (leadership UNIQUE, position);
+         INSERT INTO marks VALUES ({leadership}, {position})
+             ON CONFLICT DO UPDATE SET position = {position} WHERE position < {position};
+         DELETE FROM marks WHERE rowid <= (SELECT max(rowid) FROM marks) - {MAX_MARKS}"
+    );
+    internal_database::commit(store, &sql)
+}
+
+fn read(store: &Store) -> Result<Lineage, Error> {
+    let connection = internal_database::reader(store)?;
+    let number = |row: &Row<'_>, column: &str| row.get(column).map(i64::cast_unsigned);
+    Ok(Lineage {
+        marks: rows(&connection, "marks", |row| {
+            Ok(Mark {
+                leadership: number(row, "leadership")?,
+                position: number(row, "position")?,
+            })
+        })?,
+        recoveries: rows(&connection, "recoveries", |row| number(row, "id"))?,
+    })
+}
+
+/// The rows of a table, the oldest first. A missing table has none.
+fn rows<T>(
+    connection: &Connection,
+    table: &str,
+    convert: impl Fn(&Row<'_>) -> rusqlite::Result<T>,
+) -> rusqlite::Result<Vec<T>> {
+    let sqlite = connection.sqlite();
+    let mut tables = sqlite.prepare("SELECT 1 FROM sqlite_schema WHERE name = ?")?;
+    if !tables.exists([table])? {
+        return Ok(Vec::new());
+    }
+    let mut query = sqlite.prepare(&format!("SELECT * FROM {table} ORDER BY rowid"))?;
+    query.query_map([], convert)?.collect()
+}

@@ -1,0 +1,40 @@
+//! Reads and writes the database in which nodes replicate facts about their cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlite_store::{Access, Connection, Error, Interrupt, Store};
+
+use crate::peer::cluster_id::INTERNAL_DATABASE;
+
+const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection that reads the committed state.
+pub(crate) fn reader(store: &Store) -> Result<Connection, Error> {
+    open(store, Access::ReadOnly)
+}
+
+/// Commits the statements as one entry of the log.
+pub(crate) fn commit(store: &Store, statements: &str) -> Result<(), Error> {
+    let connection = open(store, Access::ReadWrite)?;
+    let transaction = format!("BEGIN IMMEDIATE; {statements}; COMMIT");
+    let executed = connection.sqlite().execute_batch(&transaction);
+    connection.finish_statement(executed.is_ok())?;
+    Ok(executed?)
+}
+
+fn open(store: &Store, access: Access) -> Result<Connection, Error> {
+    struct Never;
+    impl Interrupt for Never {
+        fn is_requested(&self) -> bool {
+            false
+        }
+    }
+    Connection::open(
+        store,
+        INTERNAL_DATABASE,
+        access,
+        BUSY_TIMEOUT,
+        Arc::new(Never),
+    )
+}
