@@ -4,19 +4,14 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use dqlite_control::Options;
 use dqlite_proto::{NodeInfo, Role};
-use dqlite_raft::Peer;
 use dqlite_raft::file_names::is_of_raft;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
-use super::exchange;
-use crate::config::NodeConfig;
+use super::{exchange, trial};
 use crate::error::HostError;
 use crate::membership::discovery::random_id;
-use crate::replica::{Replica, Setup};
 use crate::storage::data_dir::{DataDir, is_bootstrap};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::inspection::{Inspection, claim, free};
@@ -25,8 +20,6 @@ use crate::time::unix_ms;
 /// Raft prepares segments of 24 MiB.
 const SPARE_BYTES: u64 = 32 << 20;
 const FORMAT: u64 = 1;
-/// The first start writes a few entries and no snapshot.
-const NO_SNAPSHOT: u32 = 1 << 30;
 
 /// A recovered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,8 +47,9 @@ pub fn apply(source: &Inspection, address: &str) -> Result<Outcome, HostError> {
     };
     let kept = replace(&source.path, |copy| {
         copy_data(source, copy).map_err(|reason| HostError::data_dir(copy, &reason))?;
-        replace_members(&info, copy)?;
+        let databases = trial::replace_members(&info, copy)?;
         let directory = DataDir::open(copy, address)?;
+        trial::check_restart(&info, &directory, &databases)?;
         directory.found(&info, std::slice::from_ref(&member), false)?;
         directory.formed()
     })?;
@@ -214,31 +208,4 @@ fn is_transient(name: &str) -> bool {
         "node.sock",
     ];
     ours.contains(&name) || name.starts_with("tmp-") || name.starts_with("corrupt-")
-}
-
-/// Replaces the members in the log, and starts raft once to see that it leads.
-fn replace_members(info: &StoredIdentity, directory: &Path) -> Result<(), HostError> {
-    let setup = || Setup {
-        config: NodeConfig {
-            snapshot_threshold: NO_SNAPSHOT,
-            ..NodeConfig::read_checked(&Options::new())
-        },
-        own: Peer {
-            id: info.id,
-            address: info.address.clone(),
-        },
-        directory: directory.to_owned(),
-        auto_recovery: false,
-        memory: Arc::default(),
-        network: None,
-    };
-    let recovered = Replica::recover_alone(setup()).and_then(|()| Replica::start(setup()));
-    // The replaced members are an entry of the term 1. Without one of the current term behind it,
-    // the log of a lost node would count as more advanced.
-    let leads = recovered.and_then(|replica| {
-        let confirmed = replica.barrier();
-        replica.raft.stop();
-        confirmed
-    });
-    leads.map_err(|reason| HostError::start(directory, &reason))
 }

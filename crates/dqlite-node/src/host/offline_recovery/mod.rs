@@ -3,16 +3,18 @@
 //! ```text
 //! inspect all directories ─► plan: the most advanced one, and what may be missing
 //!                              └─► apply: copy it ─► replace the members in the copy
-//!                                         ─► start it once ─► exchange it with the original
+//!                                         ─► start it twice ─► exchange it with the original
 //! ```
 //!
 //! The node gets a new id. So a lost node that comes back with its old data is no member, and the
 //! new cluster accepts nothing from it. The first start ends with an entry of a new term, which
-//! makes the recovered log the most advanced one.
+//! makes the recovered log the most advanced one. The second start proves that the files which the
+//! first start has left give the same databases.
 
 mod apply;
 mod exchange;
 mod plan;
+mod trial;
 
 pub(super) use apply::new_identity;
 pub use apply::{Outcome, SetAside, apply, prepare_to_join};

@@ -1,0 +1,138 @@
+//! Starts the copy of a directory without a network: once to recover it, and once to check it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use dqlite_archive::page_hash;
+use dqlite_control::Options;
+use dqlite_raft::Peer;
+use dqlite_store::{State, Store};
+
+use crate::archive::lineage;
+use crate::config::NodeConfig;
+use crate::error::HostError;
+use crate::host::recovery;
+use crate::replica::{Replica, Setup};
+use crate::storage::data_dir::DataDir;
+use crate::storage::info_yaml::StoredIdentity;
+
+/// The number of entries causes no snapshot. The size of the log still can.
+const SNAPSHOT_THRESHOLD: u32 = 1 << 30;
+
+/// A checksum of the pages of each database, by name.
+pub(super) type Checksums = BTreeMap<String, u64>;
+
+/// Replaces the members in the log, and starts raft to see that it leads.
+pub(super) fn replace_members(
+    info: &StoredIdentity,
+    directory: &Path,
+) -> Result<Checksums, HostError> {
+    Replica::recover_alone(setup(info, directory))
+        .map_err(|reason| HostError::start(directory, &reason))?;
+    as_leader(info, directory, |store| {
+        lineage::record_recovery(store)
+            .map_err(|reason| HostError::Start(format!("record the recovery: {reason}")))?;
+        Ok(checksums(store))
+    })
+}
+
+/// Fails unless the directory starts again, with the expected databases.
+pub(super) fn check_restart(
+    info: &StoredIdentity,
+    directory: &DataDir,
+    expected: &Checksums,
+) -> Result<(), HostError> {
+    let failed = |what: String| HostError::Damaged {
+        path: directory.path().to_owned(),
+        reason: format!("the recovered copy {what}; the original directory is unchanged"),
+    };
+    let found = recovery::check(directory, false)
+        .and_then(|()| as_leader(info, directory.path(), |store| Ok(checksums(store))))
+        .map_err(|reason| failed(format!("does not start a second time: {reason}")))?;
+    let mut names = expected.keys().chain(found.keys());
+    match names.find(|name| expected.get(*name) != found.get(*name)) {
+        Some(name) => Err(failed(format!("has other data in {name} after a restart"))),
+        None => Ok(()),
+    }
+}
+
+/// Starts raft, calls `work` when the whole log is applied, and stops raft.
+fn as_leader<T>(
+    info: &StoredIdentity,
+    directory: &Path,
+    work: impl FnOnce(&Store) -> Result<T, HostError>,
+) -> Result<T, HostError> {
+    let failed = |reason| HostError::start(directory, &reason);
+    let replica = Replica::start(setup(info, directory)).map_err(failed)?;
+    // The barrier is also an entry of the current term. Without such an entry, the log of a lost
+    // node would count as more advanced.
+    let leads = replica.barrier().map_err(failed);
+    let result = leads.and_then(|()| work(&replica.store));
+    replica.raft.stop();
+    result
+}
+
+fn setup(info: &StoredIdentity, directory: &Path) -> Setup {
+    Setup {
+        config: NodeConfig {
+            snapshot_threshold: SNAPSHOT_THRESHOLD,
+            ..NodeConfig::read_checked(&Options::new())
+        },
+        own: Peer {
+            id: info.id,
+            address: info.address.clone(),
+        },
+        directory: directory.to_owned(),
+        auto_recovery: false,
+        memory: Arc::default(),
+        network: None,
+    }
+}
+
+/// Reads pages and runs no SQL, so that one corrupt database does not prevent the recovery of all.
+fn checksums(store: &Store) -> Checksums {
+    let checksum = |state: State| {
+        let hashes = (1..)
+            .zip(state.pages())
+            .map(|(at, page)| page_hash(at, page));
+        hashes.fold(0, u64::wrapping_add)
+    };
+    let names = store.stored_sizes().into_iter().map(|(name, _)| name);
+    names
+        .filter_map(|name| store.stored_state(&name).map(|it| (name, checksum(it))))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use dqlite_raft::file_names::{closed_segments, names};
+
+    use super::*;
+    use crate::internal_database;
+
+    #[test]
+    fn copy_that_loses_data_after_its_first_start_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, address) = (folder.path(), "h1:1".to_owned());
+        let directory = DataDir::open(path, &address).unwrap();
+        let info = StoredIdentity { id: 1, address };
+        let commit = |sql| {
+            let work = |store: &Store| Ok(internal_database::commit(store, sql));
+            as_leader(&info, path, work).unwrap().unwrap();
+        };
+        commit("CREATE TABLE t AS SELECT 1 AS v");
+        let expected = replace_members(&info, path).unwrap();
+        let check = || check_restart(&info, &directory, &expected).map_err(|it| it.to_string());
+        assert_eq!(check(), Ok(()));
+
+        commit("UPDATE t SET v = 2");
+        assert!(check().unwrap_err().contains("has other data"));
+
+        let names = names(path).unwrap();
+        fs::remove_file(path.join(closed_segments(&names).next().unwrap().name)).unwrap();
+        assert!(check().unwrap_err().contains("does not start"));
+    }
+}
