@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import sqlite3
 import subprocess
+import threading
 from contextlib import closing, contextmanager
 from datetime import datetime, timezone
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -20,6 +23,7 @@ from dqlite.testing import Cluster
 pytestmark = pytest.mark.cluster
 
 TABLE = "CREATE TABLE IF NOT EXISTS t (v PRIMARY KEY)"
+STORED = Path(__file__).parent / "stored_data"
 
 
 @pytest.fixture(autouse=True)
@@ -199,3 +203,117 @@ def test_an_archiver_needs_administration_rights(addresses):
         refused = run("archive", address, "-o", "archive", *client, status=64)
     assert "administration rights" in refused.stderr
     assert not Path("archive").exists()
+
+
+def insert(node, *values):
+    with node.connect("app") as conn:
+        conn.execute(TABLE)
+        for value in values:
+            conn.execute("INSERT INTO t VALUES (?)", value)
+
+
+def copy_directory(name):
+    shutil.copytree("data", name, ignore=shutil.ignore_patterns("*.sock", "tmp-*"))
+
+
+def assert_refused(node):
+    command = [executable(), "archive", node.address, "-o", "archive"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert "does not continue the archive" in process.stderr.readline()
+            assert process.wait() == 64
+        finally:
+            process.kill()
+
+
+def new_timelines():
+    return len(json.loads(run("archive", "verify", "archive", "--json").stdout)["new_timelines"])
+
+
+def test_old_copy_is_refused_until_it_is_recovered(addresses, until):
+    address, other = addresses(2)
+    with dqlite.Node(address, "data", archive="archive") as node:
+        insert(node, -2)
+        time_of(until, [-2])
+        copy_directory("copy")
+        insert(node, -1)
+        before = time_of(until, [-2, -1])
+    with dqlite.Node(other, "copy") as copy:
+        # The copy lacks one commit, and its log becomes the longer one.
+        insert(copy, *range(30))
+        assert_refused(copy)
+    run("recover", "copy", "--force", "--apply")
+    with dqlite.Node(other, "copy", archive="archive"):
+        time_of(until, [-2, *range(30)])
+    with dqlite.Node(address, "data") as node:
+        assert_refused(node)
+    assert restored("--at", before) == (before, [-2, -1])
+    assert new_timelines() == 1
+
+
+@pytest.mark.parametrize("is_recovered", [False, True])
+def test_running_cluster_takes_its_archive_back_from_a_copy(addresses, until, is_recovered):
+    address, other = addresses(2)
+    with dqlite.Node(address, "data", archive="archive") as node:
+        insert(node, 1)
+        time_of(until, [1])
+        copy_directory("copy")
+        if is_recovered:
+            run("recover", "copy", "--force", "--apply")
+        with dqlite.Node(other, "copy", archive="archive") as copy:
+            until(lambda: copy.status()["archived_s"])
+            insert(node, 2)
+            time_of(until, [1, 2])
+            insert(copy, "test")
+            assert_refused(copy)
+        assert restored()[1] == [1, 2]
+    assert new_timelines() == 1 + is_recovered
+
+
+def test_archiver_adds_no_entries_to_an_idle_log(tmp_path):
+    with Cluster(tmp_path / "cluster", size=1) as cluster:
+        positions = []
+        for _ in range(2):
+            with archiver(cluster):
+                positions.append(cluster.nodes[0].status()["raft"]["committed"])
+    assert positions[0] == positions[1]
+
+
+def test_archive_of_a_released_commit_is_restored_and_continued(addresses, until):
+    """The pack has a node, its encrypted archive with all kinds of files, and the rows by time."""
+    unpack = ["tar", "--no-same-owner", "-xf", STORED / "8937a087-archive.tar.xz"]
+    subprocess.run(unpack, check=True)
+    history, key = json.loads(Path("facts.json").read_text()), ["--key-file", "key"]
+    assert restored(*key)[1] == [1, 2, 3]
+    with dqlite.Node(addresses(1)[0], "data", archive="archive", archive_key_file="key") as node:
+        insert(node, 4)
+        history[time_of(until, [1, 2, 3, 4], *key)] = [1, 2, 3, 4]
+    run("archive", "compact", "archive", "--keep", "7d", *key)
+    run("archive", "verify", "archive", *key)
+    for time, values in history.items():
+        assert restored("--at", time, *key) == (time, values)
+
+
+def test_errors_show_no_password_of_a_place(monkeypatch):
+    class Refusing(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_error(403)
+
+    with HTTPServer(("127.0.0.1", 0), Refusing) as server:
+        host = f"127.0.0.1:{server.server_port}"
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
+        monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"http://me:hunter2@{host}")
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            for place, status in [
+                ("s3://bucket/prod", 1),
+                (f"s3://bucket/prod?endpoint=http://me:a@/hunter2@{host}", 1),
+                (f"s3://bucket/prod?endpoint=http://{host}?password=hunter2", 64),
+                (f"s3://bucket/prod&endpoint=http://me:hunter2@{host}", 64),
+                ("s3://bucket/prod?password=hunter2", 64),
+                ("s3://me:hunter2@bucket/prod", 64),
+            ]:
+                assert "hunter2" not in run("archive", "list", place, status=status).stderr
+        finally:
+            server.shutdown()
