@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_proto::{AnyRequest, Capabilities, NodeInfo, Request, Response, Role};
+use dqlite_raft::boot_time;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -22,7 +23,6 @@ use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::peer::cluster_id::ClusterId;
 use crate::peer::report::Report;
-use crate::time::process_time;
 use crate::tls::Security;
 
 /// Pause between two questions while somebody wants to know.
@@ -59,7 +59,7 @@ type Peers = HashMap<String, PeerClient>;
 
 /// Returns a time before which everything that was committed is applied here.
 async fn confirm(node: &NodeContext, peers: &mut Peers) -> Option<Duration> {
-    let (started, raft) = (process_time(), &node.replica.raft);
+    let (started, raft) = (boot_time(), &node.replica.raft);
     let status = raft.status();
     let (at, log_end) = if status.is_elected() {
         let is_leader = ask_voters(node, peers, status.term, &node.replica.members()).await;

@@ -1,7 +1,7 @@
 //! The context of the running node, and the search for the leader for its own use.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlite_proto::{Code, Failure, Metadata, NodeInfo, Request, Role};
 use tokio::task::JoinSet;
@@ -81,6 +81,8 @@ impl NodeContext {
     /// This node, for a comparison with others.
     pub(crate) fn own(&self) -> Own {
         let status = self.replica.raft.status();
+        // An idle leader has no lease between some of its heartbeats.
+        let lately = dqlite_raft::boot_time().saturating_sub(self.replica.times.election * 3 / 4);
         Own {
             node: (self.id, self.config.address.clone()),
             report: Report {
@@ -94,7 +96,7 @@ impl NodeContext {
                 committed: status.committed,
                 end: status.log_end(),
             },
-            has_lease: status.has_lease(Instant::now()),
+            has_majority: status.has_lease(lately),
             listed: self.config.canonical_cluster(),
         }
     }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::follower_lease::FollowerLease;
+
 /// Raft drops larger messages between nodes.
 pub(crate) const MAX_MESSAGE_BYTES: u64 = 500 << 20;
 /// It also drops messages with more entries.
@@ -60,7 +62,7 @@ pub(crate) fn entries_to_send(
 }
 
 /// The time until which a majority has confirmed the leader, given that of each other voter.
-pub(crate) fn confirmed_by_majority(mut others: Vec<Option<Instant>>) -> Option<Instant> {
+pub(crate) fn confirmed_by_majority(mut others: Vec<Option<Duration>>) -> Option<Duration> {
     others.sort_unstable();
     others.get(others.len() / 2).copied().flatten()
 }
@@ -70,12 +72,7 @@ pub(crate) fn confirmed_by_majority(mut others: Vec<Option<Instant>>) -> Option<
 pub(crate) struct Follower {
     /// The flags of its last answer. `None` after a broken stream: another program may listen now.
     pub(crate) features: Option<u64>,
-    /// The first message since its last answer was sent then.
-    asked: Option<Instant>,
-    /// It has followed this leader until then, at least.
-    confirmed: Option<Instant>,
-    /// When it last got a stamp.
-    stamped: Option<Instant>,
+    pub(crate) lease: FollowerLease,
     /// The last entry that it has reported as stored, and the last commit notice that it got.
     pub(crate) stored: u64,
     noticed: u64,
@@ -97,9 +94,9 @@ struct LargeMessage {
 
 impl Follower {
     /// Forgets what belongs to an earlier term.
-    pub(crate) const fn begin_term(&mut self) {
-        (self.asked, self.confirmed, self.last_large) = (None, None, None);
-        (self.catch_up, self.features, self.stamped) = (None, None, None);
+    pub(crate) fn begin_term(&mut self) {
+        self.lease = FollowerLease::default();
+        (self.catch_up, self.features, self.last_large) = (None, None, None);
         (self.stored, self.noticed) = (0, 0);
     }
 
@@ -123,23 +120,15 @@ impl Follower {
         (now - since < CATCH_UP_TIMEOUT).then_some(index)
     }
 
-    pub(crate) const fn confirmed(&self) -> Option<Instant> {
-        self.confirmed
+    /// `None` if that is not known.
+    pub(crate) fn returns_stamps(&self) -> Option<bool> {
+        self.features.map(|it| it & features::STAMPS != 0)
     }
 
-    pub(crate) fn ask(&mut self, now: Instant) {
-        self.asked.get_or_insert(now);
-    }
-
-    /// Returns true if a stamp is due, and then counts it as sent.
-    pub(crate) fn take_stamp(&mut self, now: Instant, interval: Duration) -> bool {
-        let returns_stamps = self.features.is_none_or(|it| it & features::STAMPS != 0);
-        // A message that was lost may have been the first.
-        let is_due = self.confirmed.is_none() || self.stamped.is_none_or(|at| now - at >= interval);
-        if returns_stamps && is_due {
-            self.stamped = Some(now);
-        }
-        returns_stamps && is_due
+    /// From when on a read renews the lease from this follower. `None` if the follower cannot be
+    /// reached, or is an upstream node, whose long lease the heartbeats renew.
+    pub(crate) fn renewal_time(&self) -> Option<Duration> {
+        (self.returns_stamps()? && !self.is_congested()).then(|| self.lease.renewal_time())
     }
 
     /// Returns true if it should be told of this commit now, and then counts it as told. It can
@@ -151,18 +140,6 @@ impl Follower {
             self.noticed = committed;
         }
         is_due
-    }
-
-    /// It has answered a message that was sent at this time, or later.
-    pub(crate) fn confirm(&mut self, sent: Instant) {
-        (self.asked, self.confirmed) = (None, self.confirmed.max(Some(sent)));
-    }
-
-    /// An answer without a stamp is taken for that to the first message since the last answer.
-    pub(crate) fn confirm_question(&mut self) {
-        if let Some(asked) = self.asked {
-            self.confirm(asked);
-        }
     }
 
     pub(crate) fn is_unwritable(&self) -> bool {
@@ -248,8 +225,7 @@ mod tests {
 
     #[test]
     fn the_leader_counts_for_its_majority() {
-        let start = Instant::now();
-        let at = |seconds| Some(start + Duration::from_secs(seconds));
+        let at = |seconds| Some(Duration::from_secs(seconds));
         assert_eq!(confirmed_by_majority(vec![at(1)]), at(1));
         assert_eq!(confirmed_by_majority(vec![at(2), None]), at(2));
         assert_eq!(confirmed_by_majority(vec![at(3), None, at(1)]), at(1));
@@ -258,16 +234,6 @@ mod tests {
             at(3)
         );
         assert_eq!(confirmed_by_majority(vec![at(4), None, None, None]), None);
-    }
-
-    #[test]
-    fn a_late_answer_confirms_only_the_time_of_its_question() {
-        let (mut follower, start) = (Follower::default(), Instant::now());
-        follower.ask(start);
-        follower.ask(start + Duration::from_secs(9));
-        follower.confirm_question();
-        follower.confirm_question();
-        assert_eq!(follower.confirmed(), Some(start));
     }
 
     #[test]

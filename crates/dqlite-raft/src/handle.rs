@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -115,6 +115,17 @@ impl Raft {
     /// The progress of this node.
     pub fn status(&self) -> Status {
         self.shared.status()
+    }
+
+    /// Returns [`Status::has_lease`] for a read that arrives now. Asks for a renewal if the lease
+    /// has ended or will end soon.
+    pub fn use_lease(&self, now: Duration) -> bool {
+        let status = self.status();
+        let is_due = status.lease_renewal.is_some_and(|due| now >= due);
+        if is_due && !self.shared.wants_lease.swap(true, Ordering::Relaxed) {
+            self.wake();
+        }
+        status.has_lease(now)
     }
 
     /// The leader and the members.

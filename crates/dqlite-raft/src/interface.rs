@@ -24,7 +24,7 @@ pub struct Config {
     pub bootstrap: bool,
     /// A leader sends a message at least this often.
     pub heartbeat: Duration,
-    /// A follower waits between one and two of these for a message. Also the length of a lease.
+    /// A follower waits between one and two of these for a message. No lease is longer.
     pub election_timeout: Duration,
     /// Puts damaged segments of the log aside, instead of failing.
     pub auto_recovery: bool,
@@ -106,7 +106,11 @@ pub struct Ticket {
 pub trait Host: Send + Sync {
     /// The time for raft's timeouts. It never goes back.
     fn now(&self) -> Duration;
-    /// The time for the lease, and for all else. Only a simulation has another than the system's.
+    /// The time for the lease and for promises. Only a test has another than the system's.
+    fn boot_time(&self) -> Duration {
+        crate::boot_clock::boot_time()
+    }
+    /// The time for all else. Only a simulation has another than the system's.
     fn instant(&self) -> Instant {
         Instant::now()
     }

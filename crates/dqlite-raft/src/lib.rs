@@ -26,6 +26,8 @@
 //! The module `replacements` lists the few functions that no table gives access to. A
 //! [`Simulation`] takes the place of libdqlite's entries, so that a test decides what happens when.
 
+#[expect(unsafe_code, reason = "a call of the C library")]
+mod boot_clock;
 mod compaction;
 mod disk_writes;
 #[expect(unsafe_code, reason = "the C interface of raft")]
@@ -33,6 +35,7 @@ mod driver;
 mod error;
 pub mod file_formats;
 pub mod file_names;
+mod follower_lease;
 mod followers;
 mod handle;
 #[expect(unsafe_code, reason = "the C library's heap")]
@@ -44,6 +47,7 @@ mod memory;
 pub mod memory_advice;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
+mod promise;
 mod read_ahead;
 mod replaced_log;
 #[expect(unsafe_code, reason = "functions that raft calls instead of its own")]
@@ -55,6 +59,7 @@ mod snapshot_load;
 mod stamp;
 mod status;
 
+pub use boot_clock::boot_time;
 pub use compaction::Compaction;
 pub use disk_writes::{DiskFitness, DiskWrites, PendingWrite, WriteFailure};
 pub use dqlite_raft_sys::VERSION;

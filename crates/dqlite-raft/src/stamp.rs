@@ -1,7 +1,8 @@
 //! A leader's time, small enough for the spare bits of an answer. PURE.
 //!
-//! Raft's answers do not say which message they belong to. So a leader sends its time before some
-//! of its messages, and a follower returns the newest one with each answer.
+//! Raft's answers do not say which message they belong to. So a leader sends a stamp before some
+//! of its messages, and a follower returns the newest one with each answer. The stamp is the end of
+//! the lease that the leader asks for. Followers do not interpret it.
 
 use std::time::Duration;
 
@@ -10,7 +11,15 @@ const SHIFT: u32 = 40;
 /// Stamps repeat after so many milliseconds, 4.6 hours. 0 means that there is none.
 const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
 
-/// The stamp of a time since the leader's start, in the bits that it has in an answer.
+/// A leader's request for a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LeaseRequest {
+    pub(crate) stamp: u64,
+    /// How long the follower must support no candidate. An older leader does not tell.
+    pub(crate) promise: Option<Duration>,
+}
+
+/// The stamp of a time on the leader's clock, in the bits that it has in an answer.
 pub(crate) fn of(time: Duration) -> u64 {
     let number = u64::try_from(time.as_millis() % PERIOD_MS).expect("less than the period");
     (number + 1) << SHIFT
@@ -21,11 +30,11 @@ pub(crate) const fn within(word: u64) -> u64 {
     word >> SHIFT << SHIFT
 }
 
-/// The latest time until `now` that has the stamp in these features, if they have one.
-pub(crate) fn time(features: u64, now: Duration) -> Option<Duration> {
+/// The latest time until `limit` that has the stamp in these features, if they have one.
+pub(crate) fn time(features: u64, limit: Duration) -> Option<Duration> {
     let number = u128::from((features >> SHIFT).checked_sub(1)?);
-    let age = (now.as_millis() + PERIOD_MS - number) % PERIOD_MS;
-    let time = now.as_millis().checked_sub(age)?;
+    let age = (limit.as_millis() + PERIOD_MS - number) % PERIOD_MS;
+    let time = limit.as_millis().checked_sub(age)?;
     Some(Duration::from_millis(time.try_into().ok()?))
 }
 

@@ -1,6 +1,6 @@
 //! What raft knows on this node: its progress, the leader and the members.
 
-use std::time::Instant;
+use std::time::Duration;
 
 /// What a member does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,8 +73,10 @@ pub struct Status {
     pub stored: u64,
     /// True once the node has applied the log that it had at its start.
     pub is_restored: bool,
-    /// Until then no other leader is expected, because a majority has answered this one lately.
-    pub lease_end: Option<Instant>,
+    /// No other leader is elected before this [`boot_time`](crate::boot_time).
+    pub lease_end: Option<Duration>,
+    /// From this time on, [`Raft::use_lease`](crate::Raft::use_lease) asks for a renewal.
+    pub lease_renewal: Option<Duration>,
 }
 
 impl Status {
@@ -83,9 +85,12 @@ impl Status {
         matches!(self.state, State::Elected | State::Leader)
     }
 
-    /// Returns true if this node leads and its lease has not ended.
-    pub fn has_lease(&self, now: Instant) -> bool {
-        self.state == State::Leader && self.lease_end.is_some_and(|end| now < end)
+    /// Returns true if this node leads, and had no successor at this time.
+    ///
+    /// A read passes the time of its arrival, because it need not see later writes. So a renewal
+    /// serves the waiting reads even if its round trip is longer than the lease.
+    pub fn has_lease(&self, at: Duration) -> bool {
+        self.state == State::Leader && self.lease_end.is_some_and(|end| at < end)
     }
 
     /// Returns true if a read may begin whose client knows this position of the log.

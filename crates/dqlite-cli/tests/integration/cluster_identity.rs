@@ -273,13 +273,15 @@ fn new_member_drops_an_entry_that_was_never_committed() {
 
     let leader = cluster.wait_for_leader().unwrap();
     let mut writer = raw_client::RawClient::open(&cluster.address(leader), "app").unwrap();
+    // A transaction cannot begin without the lease.
+    assert!(writer.exec("BEGIN; INSERT INTO t VALUES (1)").is_success());
     let followers = [1, 2].map(|distance| (leader + distance) % 3);
     for follower in followers {
         cluster.kill(follower).unwrap();
     }
     let stored = |node: &Node| status(node)["raft"]["stored"].as_u64();
     let before = stored(cluster.node(leader));
-    let (sql, params) = ("INSERT INTO t VALUES (1)", dqlite_proto::ParamsRef::NONE);
+    let (sql, params) = ("COMMIT", dqlite_proto::ParamsRef::NONE);
     writer.send(&[Request::ExecSql { sql, params }]).unwrap();
     let has_entry = || (stored(&new) > before).then_some(()).ok_or(before);
     await_that("the entry on the new member", has_entry).unwrap();

@@ -13,7 +13,8 @@ const SUM: &str = "SELECT sum(n) FROM t";
 /// *SQLite*: a COMMIT that makes the log longer than 1000 pages begins a checkpoint.
 #[test]
 fn large_transaction_is_invisible_until_majority_has_it() {
-    let latency = Duration::from_millis(200);
+    // After a read, the lease lasts for at least nine tenths of this time.
+    let latency = Duration::from_millis(1250);
     let cluster = Cluster::start_with(Path::new(EXECUTABLE), 3, |node| {
         node.network_latency(latency)
     })
@@ -30,8 +31,8 @@ fn large_transaction_is_invisible_until_majority_has_it() {
     others.clone().for_each(|node| cluster.pause(node).unwrap());
     writer.send(&[exec("UPDATE t SET n = 2")]).unwrap();
     let (begun, mut reads) = (Instant::now(), 0);
-    while begun.elapsed() < 5 * latency {
-        // The leader steps down when it has heard of nobody for long.
+    while begun.elapsed() < latency * 4 / 5 {
+        // On a slow machine, the lease may have ended.
         let Answer::Rows(rows) = reader.query(SUM) else {
             break;
         };

@@ -3,7 +3,8 @@
 //! A voter supports a candidate only after its own timeout. A candidate first asks whether it would
 //! win (a pre-vote), and only then begins a new term. The question changes nothing, so the voters
 //! skip their timeouts again and again until a term begins. One skip is often not enough: raft
-//! ignores a timeout while it stores entries.
+//! ignores a timeout while it stores entries, and no voter asks or answers during the leader's
+//! lease.
 //!
 //! If the new term brings no leader, the votes were split. Then the voters try in turns.
 

@@ -234,8 +234,8 @@ impl Task {
     }
 }
 
-/// Returns true if the port at this address is closed, which only the machine itself can tell. An
-/// address that does not answer proves nothing.
+/// Returns true if the port at this address refuses connections. The process has then probably
+/// ended. An address that does not answer tells nothing.
 async fn has_ended(address: &str) -> bool {
     for pause in PORT_CHECKS {
         sleep(pause).await;

@@ -18,6 +18,9 @@
 //! do not wait for the timeout. They do the same for a leader that was silent for the mean
 //! timeout, because raft's random timeouts sometimes need several elections; see [`election`].
 //!
+//! A closed port is no proof: a firewall also refuses connections to a running leader. So the
+//! voters elect nobody before the leader's lease has ended, whatever this clock shows.
+//!
 //! An upstream node has no such link, so nothing explains its silence.
 
 pub(crate) mod detector;

@@ -44,7 +44,7 @@ pub(crate) async fn run(node: Arc<NodeContext>, mut views: watch::Receiver<Clust
         }
         // A new leader asks at once.
         let leads = |view: &ClusterView| view.leader.as_ref().is_some_and(|it| it.0 == node.id);
-        let was_elected = own.has_lease || leads(&views.borrow());
+        let was_elected = own.has_majority || leads(&views.borrow());
         let elected = views.wait_for(|view| !was_elected && leads(view));
         if timeout(SHORT_INTERVAL, elected)
             .await

@@ -28,7 +28,8 @@ pub(crate) struct Own {
     /// Its members are those of its log.
     pub(crate) report: Report,
     pub(crate) log: Log,
-    pub(crate) has_lease: bool,
+    /// True if this node leads, and a majority has answered lately.
+    pub(crate) has_majority: bool,
     /// The option `cluster`, canonical.
     pub(crate) listed: Vec<String>,
 }
@@ -145,7 +146,7 @@ impl Own {
 
     /// A node that lags is no old copy: raft brings it up to date, unless it leads.
     pub(crate) fn leads(&self) -> bool {
-        self.has_lease || self.is_lone_voter()
+        self.has_majority || self.is_lone_voter()
     }
 
     fn relation(&self, address: &str, peer: &Report) -> Relation {
@@ -223,7 +224,7 @@ mod tests {
         Own {
             node: node(1),
             log: report.log.unwrap(),
-            has_lease: voters[0] == 1,
+            has_majority: voters[0] == 1,
             listed: (1..=3).map(|id| node(id).1).collect(),
             report,
         }

@@ -9,7 +9,8 @@
 //! * runs slowly for the time in which a busy node explains the missing messages,
 //! * skips an election timeout when the leader's process has ended.
 //!
-//! Raft stays correct with any clock: time decides when an election starts, not who wins it.
+//! Raft stays correct with any clock: time decides when an election starts, not who wins it. The
+//! lease does not use this clock.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dqlite_raft::boot_time;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::time::{micros, process_time};
+use crate::time::micros;
 
 /// The questions end when nobody has wanted to know for so long.
 const INTEREST: Duration = Duration::from_secs(5);
@@ -14,7 +15,7 @@ const INTEREST: Duration = Duration::from_secs(5);
 /// How old the databases of this node may be.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
-    /// All that was committed before is applied here. In microseconds of the process; 0: unknown.
+    /// All that was committed before is applied here. In microseconds since the boot; 0: unknown.
     confirmed: AtomicU64,
     /// When somebody last wanted to know.
     wanted: AtomicU64,
@@ -25,7 +26,7 @@ pub(crate) struct Freshness {
 impl Freshness {
     /// The age; `None` if it is unknown.
     pub(crate) fn age(&self) -> Option<Duration> {
-        let now = process_time();
+        let now = boot_time();
         let wanted = self.wanted.swap(micros(now), Ordering::Relaxed);
         if wanted == 0 || now.saturating_sub(Duration::from_micros(wanted)) > INTEREST / 2 {
             // Perhaps nobody is asked at the moment.
@@ -51,7 +52,7 @@ impl Freshness {
 
     pub(crate) fn is_wanted(&self) -> bool {
         let wanted = Duration::from_micros(self.wanted.load(Ordering::Relaxed));
-        !wanted.is_zero() && process_time().saturating_sub(wanted) < INTEREST
+        !wanted.is_zero() && boot_time().saturating_sub(wanted) < INTEREST
     }
 
     pub(crate) fn confirm(&self, at: Duration) {

@@ -23,7 +23,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::{NodeInfo, Role};
-use dqlite_raft::{Change, Error, Peer, Raft, State};
+use dqlite_raft::{Change, Error, Peer, Raft, State, boot_time};
 use dqlite_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -183,25 +183,37 @@ impl Replica {
     /// The leader that clients are sent to. That is not this node if its lease has ended long ago.
     /// A node that does not agree with its peers names none.
     pub(crate) fn known_leader(&self) -> Option<(u64, String)> {
-        let has_expired = |end: Instant| end + LEASE_GRACE < Instant::now();
+        let has_expired = |end: Duration| end + self.lease_grace() < boot_time();
         self.view()
             .leader
             .filter(|_| self.affiliation.is_sound())
             .filter(|_| !self.raft.status().lease_end.is_some_and(has_expired))
     }
 
+    /// Returns true if a read may begin at once. Regular calls keep the lease from ending.
     pub(crate) fn has_lease(&self) -> bool {
-        self.raft.status().has_lease(Instant::now())
+        self.raft.use_lease(boot_time())
     }
 
-    /// Returns false if leadership ends, or if no majority answers in time.
+    /// Waits until the lease covers the time of this call. Returns false if leadership ends, or if
+    /// no majority answers in time.
     pub(crate) fn wait_for_lease(&self) -> bool {
-        let ended = self.raft.status().lease_end.unwrap_or_else(Instant::now);
+        let arrived = boot_time();
+        if self.raft.use_lease(arrived) {
+            return true;
+        }
+        let ended = self.raft.status().lease_end.unwrap_or(arrived);
+        let deadline = Instant::now() + (ended + self.lease_grace()).saturating_sub(arrived);
         let is_decided = |status: &dqlite_raft::Status| {
-            status.state != State::Leader || status.has_lease(Instant::now())
+            status.state != State::Leader || status.has_lease(arrived)
         };
-        let status = self.raft.wait_for(ended + LEASE_GRACE, is_decided);
+        let status = self.raft.wait_for(deadline, is_decided);
         status.is_some_and(|status| status.state == State::Leader)
+    }
+
+    /// An idle leader lets its lease end for some heartbeat intervals, which can be long.
+    fn lease_grace(&self) -> Duration {
+        LEASE_GRACE.max(self.times.election)
     }
 
     /// Waits until a majority has confirmed that this node leads.

@@ -14,6 +14,7 @@ use super::scenario::{SERVERS, pick};
 use super::{Event, Phase, Step, World};
 
 const MAX_PAUSE: Duration = Duration::from_millis(30);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS log (number INTEGER PRIMARY KEY, value, filler)";
 const APPEND: &str = "INSERT INTO log (value, filler) VALUES (?1, zeroblob(?1 % 200))";
 const LAST_ROW: &str = "SELECT number, value FROM log ORDER BY number DESC LIMIT 1";
@@ -24,6 +25,8 @@ pub(super) struct Request {
     operation: Operation,
     /// A read must see this row.
     least_row: i64,
+    /// Since when it waits for the lease, on the clock of its server.
+    arrived: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,10 +97,11 @@ impl World {
             database,
             operation,
             least_row,
+            arrived: None,
         }
     }
 
-    /// Begins a request. It is dropped where a real session would wait or refuse.
+    /// Begins a request. It is dropped where a real session would refuse, or wait for a position.
     pub(super) fn serve(&mut self, server: usize, request: Request) {
         let status = self.servers[server].status();
         if let Operation::LocalRead(_) = request.operation {
@@ -106,7 +110,7 @@ impl World {
         let may_begin = match request.operation {
             Operation::LocalRead(position) => status.has_applied(position),
             Operation::LinearizableRead => true,
-            _ => status.has_lease(self.servers[server].instant(self.now)),
+            _ => self.confirm_lease(server, request),
         };
         let Some(connection) = may_begin.then(|| self.connect(server, request)).flatten() else {
             return;
@@ -124,6 +128,22 @@ impl World {
         };
         let waiting = &mut self.sessions[server].waiting;
         waiting.push((request, connection, wait));
+    }
+
+    /// Returns true if the lease covers the request. Otherwise a leader serves the request later.
+    fn confirm_lease(&mut self, server: usize, mut request: Request) -> bool {
+        if self.phase == Phase::Quiet {
+            return false;
+        }
+        let arrived = *request
+            .arrived
+            .get_or_insert(self.servers[server].clock(self.now));
+        let raft = &self.servers[server].running().raft;
+        let is_covered = raft.use_lease(arrived);
+        if !is_covered && raft.status().is_elected() {
+            self.plan_step(LEASE_POLL_INTERVAL, server, Step::Serve(request));
+        }
+        is_covered
     }
 
     /// Ends the requests for which raft has decided.

@@ -52,6 +52,7 @@ impl World {
                 let lateness = self.draw_time(MAX_LATENESS);
                 self.break_links(server, other, |link| link.late = (until, lateness));
             }
+            Fault::Rejection => self.raise_firewall(server, until),
             Fault::FrozenProcess => stalls.process = stalls.process.max(until),
             Fault::BusyRaft => stalls.raft = stalls.raft.max(until),
             Fault::StalledDisk => stalls.disk = stalls.disk.max(until),
@@ -119,15 +120,40 @@ impl World {
         incoming.for_each(|from| change(self.network.link(from, server)));
     }
 
-    fn kill(&mut self, server: usize, time: Duration) {
-        let id = self.servers[server].process.as_ref().map(|it| it.own.id);
-        self.turn_off(server, time);
-        for other in 0..SERVERS {
-            let notices = self.network.connects(server, other, self.now);
-            if let (Some(id), true, Some(_)) = (id, notices, &self.servers[other].process) {
-                let delay = self.draw_time(self.scenario.latency * 3);
-                self.plan_step(delay, other, Step::LinkEnded(id));
+    /// Rejects most of the other servers. The firewall may also drop what the server sends.
+    fn raise_firewall(&mut self, server: usize, until: Duration) {
+        let drops_output = self.random.u8(..4) > 0;
+        for other in (0..SERVERS).filter(|other| *other != server) {
+            if self.random.u8(..8) > 0 {
+                self.reject(other, server, until);
             }
+            if drops_output {
+                self.network.link(server, other).cut = until;
+            }
+        }
+    }
+
+    /// Resets the connections of one server to another, and refuses new ones.
+    pub(super) fn reject(&mut self, from: usize, to: usize, until: Duration) {
+        self.network.link(from, to).refused = until;
+        self.reset_link(from, to);
+    }
+
+    fn kill(&mut self, server: usize, time: Duration) {
+        for other in (0..SERVERS).filter(|other| *other != server) {
+            if self.network.connects(server, other, self.now) {
+                self.reset_link(other, server);
+            }
+        }
+        self.turn_off(server, time);
+    }
+
+    /// Ends the failure detector's connection from one server to another.
+    fn reset_link(&mut self, from: usize, to: usize) {
+        let id = self.servers[to].process.as_ref().map(|it| it.own.id);
+        if let (Some(id), Some(_)) = (id, &self.servers[from].process) {
+            let delay = self.draw_time(self.scenario.latency * 3);
+            self.plan_step(delay, from, Step::LinkEnded(id));
         }
     }
 

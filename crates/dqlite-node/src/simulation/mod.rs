@@ -100,7 +100,7 @@ enum Step {
     Look(u64),
     /// A voter has explained its silence until this time.
     Excuse(u64, Duration),
-    /// The process of this node has ended.
+    /// The connection to this node was closed or reset.
     LinkEnded(u64),
     Membership,
     Serve(Request),

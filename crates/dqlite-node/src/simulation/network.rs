@@ -16,6 +16,8 @@ pub(super) struct Network {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Link {
     pub(super) cut: Duration,
+    /// Unlike a cut, the sender notices this fault.
+    pub(super) refused: Duration,
     pub(super) lossy: Duration,
     /// Also by how much messages are late.
     pub(super) late: (Duration, Duration),
@@ -40,7 +42,12 @@ impl Network {
 
     /// Returns true if a request gets an answer.
     pub(super) fn connects(&self, one: usize, other: usize, now: Duration) -> bool {
-        one == other || self.links[one][other].cut.max(self.links[other][one].cut) <= now
+        let (out, back) = (&self.links[one][other], &self.links[other][one]);
+        one == other || out.refused.max(out.cut).max(back.cut) <= now
+    }
+
+    pub(super) fn refuses(&self, from: usize, to: usize, now: Duration) -> bool {
+        now < self.links[from][to].refused
     }
 
     /// The time that a message needs; `None` if it is lost.

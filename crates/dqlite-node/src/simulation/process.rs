@@ -135,6 +135,10 @@ impl Host for SimulatedHost {
         state.clock.read(state.now)
     }
 
+    fn boot_time(&self) -> Duration {
+        self.state().now
+    }
+
     fn instant(&self) -> Instant {
         self.origin + self.state().now
     }

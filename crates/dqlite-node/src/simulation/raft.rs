@@ -99,7 +99,7 @@ impl World {
         }
         for other in &self.servers {
             let former = other.status();
-            let has_lease = former.term < status.term && former.has_lease(other.instant(self.now));
+            let has_lease = former.term < status.term && former.has_lease(other.clock(self.now));
             assert!(!has_lease, "a replaced leader has a lease: {other:?}");
         }
     }
@@ -109,7 +109,9 @@ impl World {
         let Peer { id, address } = &message.recipient;
         let to = self.server_at(address);
         let recipient = self.servers[to].process.as_ref();
-        if recipient.is_none_or(|process| process.own.id != *id) {
+        if recipient.is_none_or(|process| process.own.id != *id)
+            || self.network.refuses(from, to, self.now)
+        {
             return false;
         }
         if let Some(delay) = self.network.delay((from, to), self.now, &mut self.random) {
@@ -155,7 +157,11 @@ impl World {
 
     pub(super) fn link_ended(&mut self, server: usize, id: u64) {
         // The port of a process that was started again is open.
-        let is_closed = self.servers.iter().all(|it| it.id != Some(id) || !it.is_on);
+        let running = self
+            .servers
+            .iter()
+            .position(|it| it.id == Some(id) && it.is_on);
+        let is_closed = running.is_none_or(|to| self.network.refuses(server, to, self.now));
         let process = self.servers[server].running();
         let looks = process.looks;
         if is_closed && process.host.state().leader() == Some(id) {

@@ -35,6 +35,76 @@ const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
+/// Lets a read arrive at the leader. Returns its time, and true if the read need not wait.
+fn read(world: &mut World) -> (Duration, bool) {
+    let arrived = world.servers[LEADER].clock(world.now);
+    let is_covered = world.servers[LEADER].running().raft.use_lease(arrived);
+    world.settle(LEADER);
+    (arrived, is_covered)
+}
+
+/// Delays the answers to the leader, which then asks for longer promises.
+fn delay_answers(world: &mut World, delay: Duration) {
+    (1..3).for_each(|voter| world.network.link(voter, LEADER).late = (FOR_EVER, delay));
+}
+
+#[test]
+fn refused_connections_elect_nobody_during_the_lease() {
+    for (mut world, delay) in clusters().zip([0, 80].into_iter().cycle()) {
+        delay_answers(&mut world, ms(delay));
+        world.run_for(ms(600));
+        read(&mut world);
+        world.run_for(world.scenario.latency * 2);
+        for voter in 1..3 {
+            world.reject(voter, LEADER, FOR_EVER);
+            separate(&mut world, LEADER, voter);
+        }
+        world.run_until("no successor", has_successor);
+        world.run_for(ms(300));
+    }
+}
+
+#[test]
+fn restarted_voter_keeps_its_promise_when_connections_are_refused() {
+    for mut world in clusters() {
+        separate(&mut world, LEADER, 2);
+        delay_answers(&mut world, ms(80));
+        world.run_for(ms(450));
+        world.turn_off(1, Duration::ZERO);
+        world.run_for(ms(40));
+        world.reject(1, LEADER, FOR_EVER);
+        separate(&mut world, LEADER, 1);
+        world.run_until("no successor", has_successor);
+        world.run_for(ms(300));
+    }
+}
+
+#[test]
+fn regular_reads_never_wait_for_the_lease() {
+    for mut world in clusters().filter(|world| world.scenario.latency <= ms(2)) {
+        read(&mut world);
+        for _ in 0..50 {
+            world.run_for(ms(5));
+            assert!(read(&mut world).1);
+        }
+    }
+}
+
+#[test]
+fn read_waits_for_one_round_trip_that_is_longer_than_the_lease() {
+    for mut world in clusters() {
+        delay_answers(&mut world, ms(100));
+        world.run_for(ms(95));
+        let (arrived, _) = read(&mut world);
+        // No later request reaches a voter. A late message needs at most twice its delay.
+        (1..3).for_each(|voter| world.network.link(LEADER, voter).cut = FOR_EVER);
+        world.run_for(ms(200) + world.scenario.latency * 2);
+        let leader = &world.servers[LEADER];
+        assert!(leader.status().has_lease(arrived));
+        assert!(!leader.status().has_lease(leader.clock(world.now)));
+    }
+}
+
 #[test]
 fn restarted_voter_elects_nobody_during_the_lease() {
     for mut world in clusters() {

@@ -25,6 +25,8 @@ pub(super) enum Fault {
     Partition,
     LostMessages,
     LateMessages,
+    /// A firewall resets the connections to a running node, and refuses new ones.
+    Rejection,
     FrozenProcess,
     /// Raft's thread stands still, and the node explains that to the others.
     BusyRaft,
@@ -34,7 +36,7 @@ pub(super) enum Fault {
     Handover,
 }
 
-const FAULTS: [Fault; 14] = [
+const FAULTS: [Fault; 15] = [
     Fault::Kill,
     Fault::PowerLoss,
     Fault::Blackout,
@@ -49,6 +51,7 @@ const FAULTS: [Fault; 14] = [
     Fault::AddMember,
     Fault::RemoveMember,
     Fault::Handover,
+    Fault::Rejection,
 ];
 
 /// How a node with an empty directory gets its id.

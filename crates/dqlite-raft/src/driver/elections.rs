@@ -2,7 +2,7 @@
 //!
 //! | rule | without it |
 //! |---|---|
-//! | A node votes only an election timeout after its start. | The leader's lease can outlast it. |
+//! | A node neither votes nor stands during its promise. | A replaced leader still has a lease. |
 //! | A node votes once in a term. | A leader that hands over also votes for its successor. |
 //! | A member votes whatever its role. | A new voter that lacks its promotion blocks elections. |
 //! | A refusal tells a newer term. | One voter has the log, the other the term, and none wins. |
@@ -25,7 +25,8 @@ impl Driver {
         let request = unsafe { &mut message.body.request_vote };
         let (state, term, vote) = self.read(|raft| (raft.state, raft.current_term, raft.voted_for));
         let (now, timeout) = (self.host.now(), self.config.election_timeout);
-        let is_early = now < self.started + timeout && !request.disrupt_leader;
+        // A leader gives up its lease before it lets a successor disrupt it.
+        let is_early = self.has_promised() && !request.disrupt_leader;
         let is_second = request.term == term && ![0, request.candidate_id].contains(&vote);
         if is_early || (is_second && !request.pre_vote) {
             return;
@@ -44,6 +45,12 @@ impl Driver {
             self.deliver(message);
             (*own).role = role;
         }
+    }
+
+    /// Returns false for a late answer to a pre-vote, which would let this node vote for itself
+    /// during its promise. The first version of the message lacks the flag.
+    pub(super) fn may_count(&self, answer: &sys::raft_request_vote_result) -> bool {
+        !(answer.version > 1 && answer.pre_vote && self.has_promised())
     }
 
     /// Returns true if this node may follow a leader's request to become its successor.

@@ -61,8 +61,7 @@ impl Driver {
             leadership: Leadership::new(host.instant()),
             candidate_since: Cell::new(None),
             has_both_metadata: Cell::new(false),
-            lease: Lease::new(host.instant()),
-            started: host.now(),
+            lease: Lease::new(host.boot_time()),
             leader_heard: Cell::new(Duration::ZERO),
             wants_commits_until: Cell::new(None),
             followers: RefCell::default(),
@@ -162,6 +161,7 @@ impl Driver {
         }
         self.check(code)?;
         self.restore_until.set(self.last_index());
+        self.restore_promise();
         self.phase.set(Phase::Running);
         self.settle();
         Ok(())

@@ -71,8 +71,7 @@ struct Driver {
     phase: Cell<Phase>,
     leadership: Leadership,
     lease: Lease,
-    /// When raft has started, and when it has last got a message of a leader, by its own clock.
-    started: Duration,
+    /// When raft has last got a message of a leader, by its own clock.
     leader_heard: Cell<Duration>,
     /// When this node first asked for votes in the present election.
     candidate_since: Cell<Option<Instant>>,
@@ -162,7 +161,7 @@ impl Driver {
     fn settle(&self) {
         // Raft reads the clock only as a voter, and the host tells by it that this thread runs.
         self.host.now();
-        self.notice_pause(self.host.instant());
+        self.notice_pause(self.host.boot_time());
         self.publish_view();
         for call in self.shared.take_calls() {
             self.answer(call);
@@ -172,6 +171,7 @@ impl Driver {
             self.schedule_snapshot();
             self.lead();
             self.start_writes();
+            self.renew_lease();
             self.send_commit_notices();
             self.limit_promotion();
             self.expire_offers();
@@ -237,6 +237,7 @@ impl Driver {
             stored,
             is_restored: applied > 0 && applied >= restore_until,
             lease_end: self.lease_end(),
+            lease_renewal: self.lease_renewal(),
         };
         self.shared.update(|published| *published = status);
     }

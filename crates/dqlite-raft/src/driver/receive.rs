@@ -74,13 +74,15 @@ unsafe extern "C" fn receive(io: *mut sys::raft_io, message: *mut sys::raft_mess
             // The other messages own no memory.
             _ if driver.phase.get() != Phase::Running => {}
             sys::RAFT_IO_APPEND_ENTRIES_RESULT if message.body.append_entries_result.term == 0 => {
-                (driver.lease).receive_stamp(&message.body.append_entries_result);
+                (driver.lease).receive_request(&message.body.append_entries_result);
             }
             sys::RAFT_IO_APPEND_ENTRIES_RESULT => {
                 driver.note_answer(message.server_id, &message.body.append_entries_result);
                 driver.deliver(message);
             }
             sys::RAFT_IO_REQUEST_VOTE => driver.receive_candidate(message),
+            sys::RAFT_IO_REQUEST_VOTE_RESULT
+                if !driver.may_count(&message.body.request_vote_result) => {}
             sys::RAFT_IO_TIMEOUT_NOW if !driver.may_take_over() => {}
             _ => driver.deliver(message),
         }
@@ -161,7 +163,7 @@ impl Driver {
         if self.read(|raft| (raft.state, raft.current_term)) != (sys::RAFT_LEADER, answer.term) {
             return;
         }
-        self.renew_lease(id, answer.features);
+        self.confirm_lease(id, answer.features);
         self.notice_lost_log(id, answer);
         let is_back = self.with_follower(id, |it| it.features.replace(answer.features).is_none());
         if answer.rejected == 0 {
@@ -187,7 +189,7 @@ impl Driver {
             let term = message.body.append_entries.term;
             if term >= self.read(|raft| raft.current_term) {
                 self.leader_heard.set(self.host.now());
-                self.lease.follow(term);
+                self.extend_promise(term);
             }
             self.deliver(message);
         }

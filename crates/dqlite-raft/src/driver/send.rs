@@ -11,7 +11,7 @@ use dqlite_raft_sys as sys;
 use super::{Deferred, Driver, Phase};
 use crate::followers::{Follower, LARGE_BYTES, entries_to_send};
 use crate::memory;
-use crate::status::Peer;
+use crate::status::{Member, Peer};
 
 /// A message that libdqlite is sending. Its request comes first, so both have the same address.
 #[repr(C)]
@@ -44,7 +44,8 @@ pub(super) unsafe extern "C" fn send(
                 driver.defer(done);
             }
             sys::RAFT_IO_REQUEST_VOTE
-                if message.body.request_vote.pre_vote && !driver.may_stand() =>
+                if message.body.request_vote.pre_vote
+                    && (driver.has_promised() || !driver.may_stand()) =>
             {
                 driver.defer(done);
             }
@@ -78,7 +79,6 @@ impl Driver {
             .map(|entry| (entry.term, entry.buf.len as u64));
         let count = entries_to_send(body.term, body.prev_log_term, sizes.clone());
         let (is_congested, is_useless) = self.with_follower(id, |follower| {
-            follower.ask(now);
             (
                 follower.is_congested(),
                 follower.awaits(body.prev_log_index, now) || follower.is_unwritable(),
@@ -102,9 +102,34 @@ impl Driver {
         let bytes = sizes.take(count).map(|(_, bytes)| bytes).sum();
         // SAFETY: the caller's promise.
         unsafe {
-            self.send_stamp(&message, body.term);
+            self.request_lease_if_due(&message, body.term);
             self.transmit(&message, (body.prev_log_index, bytes), None, done);
         }
+    }
+
+    /// Gives `send` a heartbeat of an established leader. A heartbeat must name the end of the log;
+    /// see `entries_to_send`.
+    pub(super) fn with_heartbeat(&self, member: &Member, send: impl FnOnce(sys::raft_message)) {
+        let Ok(address) = memory::c_string(member.address.as_str()) else {
+            return;
+        };
+        let (term, leader_commit) = self.read(|raft| (raft.current_term, raft.commit_index));
+        let append_entries = sys::raft_append_entries {
+            version: 0,
+            term,
+            prev_log_index: self.last_index(),
+            // An established leader has appended an entry of its own.
+            prev_log_term: term,
+            leader_commit,
+            entries: ptr::null_mut(),
+            n_entries: 0,
+        };
+        send(sys::raft_message {
+            kind: sys::RAFT_IO_APPEND_ENTRIES,
+            server_id: member.id,
+            server_address: address.as_ptr(),
+            body: sys::raft_message_body { append_entries },
+        });
     }
 
     /// Hands a message with so many bytes after this index to libdqlite.

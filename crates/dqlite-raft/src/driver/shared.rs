@@ -53,6 +53,8 @@ pub(crate) struct Shared {
     pub(crate) disk_writes: Mutex<DiskWrites>,
     /// A client has waited for a commit since the last answer to the leader.
     pub(crate) wants_commits: AtomicBool,
+    /// A read has asked for a renewal of the lease.
+    pub(crate) wants_lease: AtomicBool,
     /// The snapshots that members may fetch, by their ids.
     pub(super) offers: Mutex<HashMap<u64, Offer>>,
 }

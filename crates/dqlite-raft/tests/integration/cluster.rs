@@ -26,6 +26,8 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 #[derive(Default)]
 pub(crate) struct Record {
     skipped: Duration,
+    /// Only the clock of the lease has run for this time.
+    pub(crate) suspended: Duration,
     pub(crate) fetches: usize,
     /// If this is `Some`, fetched snapshots wait in it.
     pub(crate) held: Option<Vec<Box<dyn FnOnce() + Send>>>,
@@ -97,6 +99,11 @@ impl Node {
 impl Host for Node {
     fn now(&self) -> Duration {
         ELECTION_TIMEOUT + self.begun.elapsed() + self.record.lock().skipped
+    }
+
+    fn boot_time(&self) -> Duration {
+        let record = self.record.lock();
+        dqlite_raft::boot_time() + record.skipped + record.suspended
     }
 
     fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {

@@ -1,15 +1,12 @@
 //! Elections, proposals, barriers, the lease and transfers.
 
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
-use dqlite_raft::{Change, Error, State};
+use dqlite_raft::{Change, Error, Host as _, State};
 
 use crate::cluster::{Cluster, ELECTION_TIMEOUT, until};
 use crate::machine::KEEP_ALL;
 use crate::network::peer;
-
-const LEASE: Duration = Duration::from_secs(ELECTION_TIMEOUT.as_secs() / 10 * 9);
 
 #[test]
 fn all_nodes_apply_the_proposals_in_order() {
@@ -41,7 +38,7 @@ fn a_new_leader_replaces_what_the_old_one_could_not_commit() {
     cluster.network.heal();
     assert_eq!(barrier.wait(), Err(Error::LeadershipLost));
     old.await_numbers(0..5);
-    assert!(!old.list().leads && !old.raft.status().has_lease(Instant::now()));
+    assert!(!old.list().leads && !old.raft.status().has_lease(old.boot_time()));
     assert_eq!(old.barrier().wait(), Err(Error::NotLeader));
 }
 
@@ -78,21 +75,27 @@ fn the_lease_grows_only_while_a_majority_answers() {
     let leader = cluster.node(1);
     let lease_end = || leader.raft.status().lease_end;
     cluster.network.isolate(3);
-    let one_lost = Instant::now();
-    until("lease", || lease_end() > Some(one_lost + LEASE));
+    // No request from before a suspend reaches beyond it.
+    let suspend = || {
+        leader.record.lock().suspended += ELECTION_TIMEOUT;
+        leader.boot_time()
+    };
+    let one_lost = suspend();
+    until("lease", || leader.raft.use_lease(one_lost));
 
     // The leader's messages are still sent and seen, but nobody answers them.
     let (sent, messages) = mpsc::channel();
     cluster.network.filter(move |message| {
         if (message.from, message.to) == (1, 2) {
             // The test may have ended.
-            let _ = sent.send(Instant::now());
+            let _ = sent.send(());
         }
         Vec::new()
     });
-    let tenth = messages.iter().nth(9).unwrap();
-    assert!(messages.iter().nth(9).is_some());
-    assert!(lease_end() < Some(tenth + LEASE));
+    let both_lost = suspend();
+    for () in messages.iter().take(20) {
+        assert!(!leader.raft.use_lease(both_lost));
+    }
     until("step down", || {
         leader.skip_timeout();
         leader.raft.status().state != State::Leader

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use dqlite_raft::Status;
+use dqlite_raft::{Raft, Status};
 use fastrand::Rng;
 
 use super::history::Counts;
@@ -29,6 +29,8 @@ use crate::replica::machine::Machine;
 /// The time to live of leases and claims.
 const TTL: Duration = Duration::from_millis(400);
 const HOLDERS: usize = 2;
+/// A healthy leader can be without a lease for so long, if no read needs one.
+const MAX_LEASE_GAP: Duration = Duration::from_millis(100);
 const WORKERS: usize = 2;
 
 /// A running program.
@@ -58,7 +60,8 @@ struct Node {
     start: u64,
     status: Status,
     is_frozen: bool,
-    has_lease: bool,
+    raft: Raft,
+    clock: Duration,
 }
 
 /// The program has lost its session, and may not know the outcome of its statement.
@@ -134,7 +137,8 @@ impl Environment {
                 start: server.starts,
                 status,
                 is_frozen: server.stalls.process > world.now,
-                has_lease: status.has_lease(server.instant(world.now)),
+                raft: server.process.as_ref()?.raft.clone(),
+                clock: server.clock(world.now),
             })
         };
         self.nodes.replace(world.servers.iter().map(node).collect());
@@ -213,8 +217,10 @@ enum Mishap {
 }
 
 impl Node {
-    const fn serves(&self) -> bool {
-        self.has_lease && !self.is_frozen
+    fn serves(&self) -> bool {
+        self.status
+            .has_lease(self.clock.saturating_sub(MAX_LEASE_GAP))
+            && !self.is_frozen
     }
 }
 

@@ -99,8 +99,7 @@ impl Session<'_> {
     pub(super) async fn query(&self, sql: &str, params: &[&dyn ToSql]) -> Result<Vec<Row>, Lost> {
         let environment = self.environment;
         loop {
-            self.until(|node| node.has_lease || self.access == Access::ReadOnly)
-                .await?;
+            self.confirm_lease().await?;
             let step = || rows(self.connection.sqlite(), sql, params).map_err(of_sqlite);
             let stepped = self.feed.run(&NoCalls, sql, step);
             let ending = self.connection.end_statement(stepped.is_ok());
@@ -119,6 +118,14 @@ impl Session<'_> {
                 Err(failure) => panic!("{sql}: {failure:?}"),
             }
         }
+    }
+
+    /// Waits until the leader's lease covers a statement that arrives now. A local read needs none.
+    async fn confirm_lease(&self) -> Result<(), Lost> {
+        let arrived = self.environment.node(self.server).ok_or(Lost)?.clock;
+        self.environment.used.set(Some(self.server));
+        self.until(|node| self.access == Access::ReadOnly || node.raft.use_lease(arrived))
+            .await
     }
 
     /// Runs a write, and returns true if it has changed a row.

@@ -1,0 +1,159 @@
+//! The lease that a leader has from one follower: its length, its end and its renewal. PURE.
+//!
+//! A failover waits for the followers' [promises](crate::promise), so they are as short as the
+//! network allows. All times are those of [`boot_time`](crate::boot_time).
+
+use std::time::Duration;
+
+use crate::stamp::{self, LeaseRequest};
+
+/// A lease is shorter than its promise by this part, for clocks of different speed.
+const MARGIN_PARTS: u32 = 10;
+/// A promise lasts at least so many round trips, so that a renewal arrives before the lease ends.
+const ROUND_TRIPS: u32 = 4;
+/// Without reads, a leader sends a request once in so many heartbeat intervals.
+const IDLE_INTERVALS: u32 = 2;
+
+#[derive(Debug, Default)]
+pub(crate) struct FollowerLease {
+    end: Option<Duration>,
+    last_request: Option<Sent>,
+    /// The latest end that any request has asked for.
+    requested_end: Duration,
+    /// The request whose round trip is being measured.
+    measured: Option<Sent>,
+    /// The last two round trips. The shorter one counts, so that a single delay has no effect.
+    round_trips: [Duration; 2],
+    /// When the first message since the follower's last answer was sent.
+    unanswered_since: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    at: Duration,
+    promise: Duration,
+}
+
+impl Sent {
+    /// In whole milliseconds, like a stamp.
+    fn lease_end(self) -> Duration {
+        whole_milliseconds(self.at + self.promise / MARGIN_PARTS * (MARGIN_PARTS - 1))
+    }
+}
+
+impl FollowerLease {
+    pub(crate) const fn end(&self) -> Option<Duration> {
+        self.end
+    }
+
+    /// From this time on, a read asks for a renewal. The last request covers all earlier reads.
+    pub(crate) fn renewal_time(&self) -> Duration {
+        (self.last_request).map_or(Duration::ZERO, |last| last.at + last.promise / 2)
+    }
+
+    /// Records a message of raft. Returns true if a request should go in front of the message.
+    pub(crate) fn note_message(&mut self, now: Duration, heartbeat: Duration) -> bool {
+        self.unanswered_since.get_or_insert(now);
+        let is_old = |last: Sent| now >= last.at + heartbeat * IDLE_INTERVALS;
+        // The first request may have been lost.
+        self.end.is_none() || self.last_request.is_none_or(is_old)
+    }
+
+    /// Returns the next request, and counts it as sent. No promise exceeds the election timeout,
+    /// because a restarted follower assumes that length.
+    pub(crate) fn request(
+        &mut self,
+        now: Duration,
+        heartbeat: Duration,
+        election_timeout: Duration,
+    ) -> LeaseRequest {
+        let round_trip = self.round_trips[0].min(self.round_trips[1]);
+        let wanted = (heartbeat * 3 / 2).max(round_trip * ROUND_TRIPS);
+        let promise = whole_milliseconds(wanted.min(election_timeout));
+        let sent = Sent { at: now, promise };
+        self.last_request = Some(sent);
+        self.measured.get_or_insert(sent);
+        self.requested_end = self.requested_end.max(sent.lease_end());
+        LeaseRequest {
+            stamp: stamp::of(sent.lease_end()),
+            promise: Some(promise),
+        }
+    }
+
+    /// The follower has returned the stamp in these features.
+    pub(crate) fn confirm(&mut self, features: u64, now: Duration) {
+        let Some(end) = stamp::time(features, self.requested_end) else {
+            return;
+        };
+        (self.unanswered_since, self.end) = (None, self.end.max(Some(end)));
+        if let Some(sent) = self.measured.take_if(|sent| sent.lease_end() <= end) {
+            self.round_trips = [self.round_trips[1], now.saturating_sub(sent.at)];
+        }
+    }
+
+    /// An upstream node returns no stamps, and always waits for its election timeout. Its answer
+    /// counts for the first message since its last answer.
+    pub(crate) fn confirm_without_stamp(&mut self, election_timeout: Duration) {
+        let sent = self.unanswered_since.take().map(|at| Sent {
+            at,
+            promise: election_timeout,
+        });
+        self.end = self.end.max(sent.map(Sent::lease_end));
+    }
+}
+
+const fn whole_milliseconds(time: Duration) -> Duration {
+    Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEARTBEAT: Duration = ms(30);
+    const TIMEOUT: Duration = ms(300);
+
+    const fn ms(milliseconds: u64) -> Duration {
+        Duration::from_millis(milliseconds)
+    }
+
+    #[test]
+    fn a_late_answer_confirms_only_its_own_request() {
+        let mut lease = FollowerLease::default();
+        let first = lease.request(ms(1000), HEARTBEAT, TIMEOUT);
+        lease.request(ms(9000), HEARTBEAT, TIMEOUT);
+        lease.confirm(first.stamp, ms(9001));
+        assert_eq!(lease.end(), Some(ms(1040)));
+    }
+
+    #[test]
+    fn a_late_answer_without_a_stamp_confirms_only_the_first_message() {
+        let mut lease = FollowerLease::default();
+        lease.note_message(ms(1000), HEARTBEAT);
+        lease.note_message(ms(9000), HEARTBEAT);
+        lease.confirm_without_stamp(TIMEOUT);
+        lease.confirm_without_stamp(TIMEOUT);
+        assert_eq!(lease.end(), Some(ms(1270)));
+    }
+
+    #[test]
+    fn promises_grow_with_lasting_delays_up_to_the_election_timeout() {
+        let (mut lease, mut now) = (FollowerLease::default(), ms(0));
+        let promises = [1, 200, 1, 50, 50, 200, 200, 1, 1].map(|round_trip| {
+            now += ms(1000);
+            let request = lease.request(now, HEARTBEAT, TIMEOUT);
+            lease.confirm(request.stamp, now + ms(round_trip));
+            request.promise.unwrap()
+        });
+        assert_eq!(promises, [45, 45, 45, 45, 45, 200, 200, 300, 45].map(ms));
+    }
+
+    #[test]
+    fn an_idle_leader_sends_a_request_with_every_second_heartbeat() {
+        let mut lease = FollowerLease::default();
+        let request = lease.request(ms(0), HEARTBEAT, TIMEOUT);
+        lease.confirm(request.stamp, ms(1));
+        assert!(!lease.note_message(HEARTBEAT, HEARTBEAT));
+        assert!(lease.note_message(HEARTBEAT * 2, HEARTBEAT));
+    }
+}
