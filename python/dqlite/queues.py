@@ -11,8 +11,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from dqlite._blocking.executor import finish
-from dqlite._core.job import JobCore
-from dqlite._core.queue import Caller, QueueCore
+from dqlite._core.job import Caller, JobCore
+from dqlite._core.queue import QueueCore
 from dqlite._job_record import JobRecord
 
 if TYPE_CHECKING:
@@ -155,14 +155,15 @@ class Job:
     def complete(self, result: Any = None, *, connection: Connection | None = None) -> None:
         """Complete the job with one statement, and store `result` in its history.
 
-        This takes part in the open transaction of `connection`, or of the connection that has made
-        the queue. Raises LeaseLostError if the claim has expired.
+        This is a write on `connection`, or on the connection that has made the queue: it takes part
+        in an open transaction, and begins an implicit one. Raises LeaseLostError if the claim has
+        expired.
         """
         if connection is not None:
-            finish(self._core.complete(connection._core, result))
+            finish(self._core.complete((connection._core, connection._implicit()), result))
             return
         with self._owner._any_connection() as own:
-            finish(self._core.complete(own._core, result))
+            finish(self._core.complete((own._core, own._implicit()), result))
 
     def fail(self, error: BaseException | str) -> None:
         """Fail this attempt: the job runs again after a pause, or becomes a dead letter."""
@@ -178,6 +179,7 @@ class Job:
 
     def __enter__(self) -> Job:
         """Return the job itself."""
+        self._core.adopt()
         return self
 
     def __exit__(
@@ -189,8 +191,10 @@ class Job:
         """Complete the job, or fail the attempt after an exception, unless it has ended."""
         if exc is not None:
             finish(self._core.leave_block(exc))
-        elif self._core.state == "held":
-            self.complete()
+        elif self._core.state == "held" and not self._core.is_inherited:
+            # No implicit transaction begins here, because the block's last commit has passed.
+            with self._owner._any_connection() as own:
+                finish(self._core.complete((own._core, None), None))
 
     def __repr__(self) -> str:
         """Return the id and the attempt."""

@@ -386,6 +386,9 @@ class ConnectionBase(ErrorAttributes):
             return "invalidated"
         return "unused" if self._core is None else "connected"
 
+    def _implicit(self) -> None:
+        """Return None, because no transaction begins implicitly. For `Job.complete`."""
+
     def __reduce__(self) -> NoReturn:
         """Raise TypeError: a socket cannot be pickled."""
         text = (

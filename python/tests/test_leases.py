@@ -37,6 +37,17 @@ with dqlite.connect(url) as conn, conn.lease("scheduler", ttl=0.4) as lease:
         print("lost")
 """
 
+FORKING_HOLDER = """
+import os, sys, dqlite
+with dqlite.connect(sys.argv[1]) as conn, conn.lease("a", ttl=3600) as lease:
+    if os.fork() == 0:
+        print("child", lease.is_held)
+        sys.exit()
+    os.wait()
+    with lease.transaction():
+        print("parent", lease.is_held)
+"""
+
 
 def test_tokens_rise_and_release_wakes_the_waiter(conn, url):
     def wait() -> int:
@@ -80,6 +91,11 @@ def test_frozen_holder_cannot_commit(tmp_path, pause):
                 finally:
                     holder.kill()
             assert [row[0] for row in conn.fetch("SELECT who FROM log")] == ["successor"]
+
+
+def test_forked_child_leaves_the_lease_to_its_parent(url):
+    printed = subprocess.check_output([sys.executable, "-c", FORKING_HOLDER, url], text=True)
+    assert printed == "child False\nparent True\n"
 
 
 def test_transaction_longer_than_the_ttl_keeps_the_lease(conn, relay, database, until):

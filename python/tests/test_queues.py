@@ -9,13 +9,16 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
+import sqlalchemy
 
 import dqlite
 import dqlite.aio
+import dqlite.aio.dbapi
 import dqlite.dbapi
+import dqlitedbapi
 
 HOUR = 3600
 
@@ -30,6 +33,21 @@ with dqlite.connect(sys.argv[1]) as conn:
             conn.execute("INSERT INTO log VALUES ('frozen')")
     except dqlite.LeaseLostError:
         print("lost")
+"""
+
+FORKING_WORKER = """
+import os, sys, dqlite
+url, owner, block, end = sys.argv[1:]
+queue = getattr(dqlite, owner)(url).queue("q")
+job = queue.get()
+try:
+    with job if block == "job" else job.transaction():
+        if os.fork() == 0:
+            exec(end)
+        else:
+            os.wait()
+finally:
+    job.release()
 """
 
 
@@ -61,6 +79,86 @@ def test_put_takes_part_in_the_transaction(conn, url):
     implicit.rollback()
     implicit.close()
     assert drain(queue) == []
+
+
+@pytest.mark.parametrize("kind", ["own", "legacy", "manual", "sqlalchemy", "dqlitedbapi"])
+def test_completion_as_first_write_takes_part_in_the_transaction(conn, url, database, kind):
+    job_id = conn.queue("q").put("x")
+    if kind == "sqlalchemy":
+        engine = sqlalchemy.create_engine(f"sqlite+{url}", poolclass=sqlalchemy.NullPool)
+        other = engine.raw_connection()
+    elif kind == "dqlitedbapi":
+        other = dqlitedbapi.connect(conn.address, database=database)
+    else:
+        other = dqlite.dbapi.connect(url, **({"autocommit": False} if kind == "manual" else {}))
+    with closing(other):
+        job = (other if kind == "own" else conn).queue("q").get()
+        for end, state in (other.rollback, "running"), (other.commit, "done"):
+            if kind == "dqlitedbapi":
+                other.execute("BEGIN")
+            job.complete(connection=None if kind == "own" else other)
+            end()
+            assert conn.queue("q").find(job_id).state == state
+
+
+async def test_completion_begins_an_implicit_transaction_of_asyncio(url):
+    async with dqlite.aio.connect(url) as conn, dqlite.aio.dbapi.connect(url) as other:
+        queue = conn.queue("q")
+        await queue.put("x")
+        job = await queue.get()
+        for end, state in (other.rollback, "running"), (other.commit, "done"):
+            await job.complete(connection=other)
+            await end()
+            assert (await queue.find(job.id)).state == state
+
+
+def test_completion_is_lost_with_its_implicit_transaction(conn, relay, database):
+    job_id = conn.queue("q").put("x")
+    job = conn.queue("q").get()
+    with closing(dqlite.connect(relay, database=database, autocommit=False)) as other:
+        relay.swallows_after = b"result = ?4"
+        with pytest.raises(dqlite.OperationalError):
+            job.complete(connection=other)
+    assert conn.queue("q").find(job_id).state == "running"
+
+
+def test_end_of_a_block_begins_no_implicit_transaction(conn, url):
+    job_id = conn.queue("q").put("x")
+    with closing(dqlite.dbapi.connect(url)) as worker:
+        assert drain(worker.queue("q")) == ["x"]
+    assert conn.queue("q").find(job_id).state == "done"
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("connect", "job", "sys.exit()"),
+        ("connect", "transaction", "sys.exit()"),
+        ("ConnectionPool", "job", "1 / 0"),
+        ("ConnectionPool", "job", "pass"),
+        ("ConnectionPool", "transaction", "pass"),
+    ],
+    ids="-".join,
+)
+def test_forked_child_leaves_the_job_to_its_parent(conn, url, case):
+    job_id = conn.queue("q").put("x")
+    subprocess.run([sys.executable, "-c", FORKING_WORKER, url, *case], check=True)
+    assert conn.queue("q").find(job_id)[1:5] == ("done", "x", 0, 1)
+
+
+def test_forked_child_can_run_the_block_of_a_job(url):
+    with dqlite.ConnectionPool(url) as pool:
+        queue = pool.queue("q")
+        queue.put("x")
+        job = queue.get()
+        if (child := os.fork()) == 0:
+            try:
+                with job:
+                    pass
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        assert queue.find(job.id).state == "done"
 
 
 def test_payloads_priorities_delays_and_keys(conn):

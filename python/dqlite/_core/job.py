@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from typing import Any, Final, Literal
 
@@ -9,9 +10,13 @@ from dqlite import _native, exceptions
 from dqlite._core.companions import RESULT, TRANSIENT, Companions, Hold, passes_guard
 from dqlite._core.executor import Executor
 from dqlite._core.transaction import is_in_own_transaction
+from dqlite._core.transaction_control import TransactionControl
 from dqlite._job_record import decoded, encoded
 
 SQL: Final = _native.JOB_SQL
+
+Caller = tuple[Executor, TransactionControl | None]
+"""The connection of the caller, and its rules for implicit transactions."""
 
 State = Literal["held", "in_block", "in_transaction", "ended"]
 """``in_block``: inside ``job.transaction()``. ``in_transaction``: completed in a transaction of the
@@ -40,12 +45,23 @@ class JobCore:
         self._companions = companions
         self._options = options
         self._hold = hold
+        self._process = os.getpid()
         companions.keep(hold)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child, whose clean-up must leave the job to its parent."""
+        return self._process != os.getpid()
+
+    def adopt(self) -> None:
+        """Let this process end the attempt: a worker may fork a child to run the job's block."""
+        self._process = os.getpid()
 
     async def enter_block(self, caller: Executor | None) -> None:
         """Prepare ``job.transaction()``."""
         self._check("job.transaction()")
         await refuse_transaction(caller, "job.transaction()")
+        self.adopt()
         self.state = "in_block"
 
     async def guard(self, core: Executor) -> None:
@@ -55,6 +71,8 @@ class JobCore:
 
     async def leave_block(self, error: BaseException | None) -> bool:
         """End the attempt after its transaction; return whether the job is completed."""
+        if self.is_inherited:
+            return False
         if error is None or self.state == "ended":
             self._end()
             return error is None
@@ -74,12 +92,15 @@ class JobCore:
             raise exceptions.OperationalError(text, outcome="refused") from error
         return ended == "before" and is_commit
 
-    async def complete(self, core: Executor, result: Any) -> None:
-        """Complete the job with one statement, which takes part in an open transaction."""
+    async def complete(self, caller: Caller, result: Any) -> None:
+        """Complete the job with one statement, which takes part in the caller's transaction."""
         self._check("job.complete()")
-        args, is_inside = self._completion(encoded(result)), await is_in_own_transaction(core)
+        core, control = caller
+        args = self._completion(encoded(result))
+        begin = control and control.implicit_begin(SQL["COMPLETE"], in_transaction=False)
+        is_inside = begin is not None or await is_in_own_transaction(core)
         try:
-            if (await core.perform(RESULT, SQL["COMPLETE"], args)).rowcount == 0:
+            if (await core.perform(RESULT, SQL["COMPLETE"], args, ..., control)).rowcount == 0:
                 raise self._lost()
         except TRANSIENT as error:
             if is_inside:
@@ -98,7 +119,7 @@ class JobCore:
 
     async def release(self, caller: Executor | None) -> None:
         """Put the job back without counting the attempt, unless it has ended."""
-        if self.state != "ended":
+        if self.state != "ended" and not self.is_inherited:
             self._check("job.release()")
             await refuse_transaction(caller, "job.release()")
             await self._finish(SQL["UNCLAIM"], self._hold.row)

@@ -6,6 +6,7 @@ The Rust client provides the statements, and decides when a waiter takes over.
 from __future__ import annotations
 
 import math
+import os
 from contextlib import suppress
 from time import monotonic
 from typing import Final
@@ -43,11 +44,15 @@ class LeaseCore:
         self._taken_at: float | None = None
         """When the last attempt to take it was sent. From then on the row may name this holder."""
         self._hold: Hold | None = None
+        self._process: int | None = None
+        """The process that has taken the lease. A forked child neither holds nor releases it."""
 
     @property
     def is_held(self) -> bool:
         """Whether the last renewal is more recent than the ttl."""
-        return self._hold is not None and monotonic() < (self._hold.until or -math.inf)
+        if self._hold is None or self._process != os.getpid():
+            return False
+        return monotonic() < (self._hold.until or -math.inf)
 
     async def acquire(self, caller: Executor | None, timeout: float | None) -> None:
         """Wait until this is the holder. `caller` is the caller's connection, if it has one."""
@@ -57,7 +62,7 @@ class LeaseCore:
         if caller is not None and await is_in_own_transaction(caller):
             text = "a lease cannot be taken inside a transaction: commit or roll back first"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
-        self._row = (self.name, new_holder())
+        self._row, self._process = (self.name, new_holder()), os.getpid()
         try:
             token = await self._wait(math.inf if timeout is None else monotonic() + timeout)
         except BaseException:
@@ -78,6 +83,8 @@ class LeaseCore:
         if self._taken_at is None:
             return
         self._taken_at = None
+        if self._process != os.getpid():
+            return
         seconds = min(self._ttl.seconds, _native.REPEAT_TIMEOUT)
         with self._companions.shielded(), suppress(exceptions.Error):
             await self._companions.repeat(

@@ -13,17 +13,13 @@ from typing import Any, Final
 from dqlite import _native, exceptions
 from dqlite._core.companions import RESULT, TRANSIENT, Companions, Hold, lacks_table, new_holder
 from dqlite._core.executor import Executor
-from dqlite._core.job import JobCore, refuse_transaction
+from dqlite._core.job import Caller, JobCore, refuse_transaction
 from dqlite._core.script import run_script
 from dqlite._core.transaction import Block
-from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.watch import wait_for_commit
 from dqlite._job_record import JobRecord, encoded, record_of
 
 SQL: Final = _native.JOB_SQL
-
-Caller = tuple[Executor, TransactionControl | None]
-"""The connection of the caller, and its rules for implicit transactions."""
 
 
 class QueueCore:

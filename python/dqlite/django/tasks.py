@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from contextlib import nullcontext
 from dataclasses import replace
@@ -110,12 +111,14 @@ class TaskBackend(BaseTaskBackend):
 
     def run(self, job: Job, queue_name: str) -> None:
         """Run the task of a job, and end the attempt. For workers."""
-        result = None
+        result, worker = None, os.getpid()
         try:
             result = self.get_result(f"{job.id}:{queue_name}")
             task_started.send(type(self), task_result=result)
             value = self._call(job, result)
         except (Exception, SystemExit) as error:
+            if os.getpid() != worker:  # a child that the task has forked is exiting
+                raise
             failure = _error_text(error)
             retries = self.options.get("retry_on_error", False) or _is_of_cluster(error)
             (job.fail if retries else job.reject)(failure)
@@ -132,7 +135,11 @@ class TaskBackend(BaseTaskBackend):
         block: Any = transaction.atomic(self.database) if is_atomic else nullcontext()
         with block:
             value = normalize_json(task.call(*context, *result.args, **result.kwargs))
-            job.complete(value, connection=self._driver(connections[self.database]))
+            driver = self._driver(connections[self.database])
+            is_alone = not is_atomic and not driver.in_transaction
+            job.complete(value, connection=driver)
+            if is_alone:  # without AUTOCOMMIT, the completion has begun a transaction
+                driver.commit()
         return value
 
     def _finished(self, result: TaskResult, status: Any, value: Any = None, **more: Any) -> None:

@@ -3,6 +3,7 @@
 
 import os
 import signal
+import sys
 
 import django
 from django.conf import settings
@@ -31,6 +32,13 @@ from django.tasks import task  # noqa: E402
 @task
 def add(first, second):
     return first + second
+
+
+@task
+def fork():
+    if os.fork() == 0:
+        sys.exit()
+    os.wait()
 
 
 @task(queue_name="mail")

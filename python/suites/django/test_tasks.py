@@ -8,7 +8,7 @@ import time
 import unittest
 from datetime import timedelta
 
-from task_project import add, greet, write
+from task_project import add, fork, greet, write
 
 # isort: split
 from django.db import connection, transaction
@@ -37,6 +37,14 @@ class Tasks(unittest.TestCase):
         self.assertEqual((low.return_value, greeted.return_value), (3, {"hello": "Ada"}))
         self.assertEqual((high.status, high.errors[0].exception_class), ("FAILED", TypeError))
         self.assertLessEqual(high.finished_at, low.started_at)
+
+    def test_exit_of_a_forked_child_does_not_fail_the_task(self):
+        result = fork.enqueue()
+        run = "backend.run(backend.queue('default', connection).get(), 'default')"
+        script = f"from task_project import *; backend = fork.get_backend(); {run}"
+        subprocess.run([sys.executable, "-c", script], check=True, timeout=WAIT_TIMEOUT_S)
+        result.refresh()
+        self.assertEqual(result.status, "SUCCESSFUL")
 
     def test_atomic_task_writes_once(self):
         connection.cursor().execute("CREATE TABLE log (fate, attempt)")

@@ -308,6 +308,10 @@ class Connection(Unsupported, ErrorAttributes, Coroutine[Any, Any, "Connection"]
         count = self._native.count_changes
         await self._in_turn(run_script, self._core, script, ..., self._control, count)
 
+    def _implicit(self) -> TransactionControl:
+        """Return the rules for implicit transactions. For `Job.complete`."""
+        return self._control
+
     async def _in_turn(self, work: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
         """Run `work` after earlier calls, and before later ones.
 

@@ -1,6 +1,7 @@
 //! Renews a lease, or the claims of a worker's jobs, in the background.
 
 use std::collections::VecDeque;
+use std::process;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,7 @@ pub(super) struct Renewer {
 #[derive(Debug)]
 pub(super) struct Hold {
     until: Arc<Until>,
+    process: u32,
     _renewer: Renewer,
 }
 
@@ -79,6 +81,7 @@ impl Renewer {
         });
         Hold {
             until,
+            process: process::id(),
             _renewer: self.clone(),
         }
     }
@@ -87,7 +90,12 @@ impl Renewer {
 impl Hold {
     /// Returns true if the last renewal is more recent than the ttl.
     pub(super) fn is_held(&self) -> bool {
-        lock(&self.until).is_some_and(|until| clock::now() < until)
+        !self.is_inherited() && lock(&self.until).is_some_and(|until| clock::now() < until)
+    }
+
+    /// Returns true in a forked child, which must leave the row to its parent.
+    pub(super) fn is_inherited(&self) -> bool {
+        self.process != process::id()
     }
 
     /// Takes note that the row has another holder.
@@ -171,7 +179,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the id of a new holder.
+/// Returns the id of a new holder. It depends on the process, because forked children inherit the
+/// same generator.
 pub(super) fn new_holder() -> i64 {
-    fastrand::i64(1..)
+    fastrand::Rng::with_seed(fastrand::u64(..) ^ u64::from(process::id())).i64(1..)
 }

@@ -122,7 +122,7 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        if self.hold.take().is_some() {
+        if self.hold.take().is_some_and(|hold| !hold.is_inherited()) {
             let text = "the worker dropped the job without completing it";
             let failure = self.attempt.clone().fail(text.to_owned());
             // If that fails, the claim expires.

@@ -109,6 +109,15 @@ impl Lease {
     );
 }
 
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if self.hold.is_inherited() {
+            // The holder is dropped next, and would release the parent's lease.
+            self.holder.taken_at = None;
+        }
+    }
+}
+
 /// One who wants a lease or holds it.
 #[derive(Debug)]
 struct Holder {
