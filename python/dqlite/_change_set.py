@@ -32,6 +32,6 @@ class ChangeSet:
     changes: list[Change]
     """Its changes of rows, in order."""
     altered: list[str]
-    """The tracked tables that it has altered, dropped, created or stopped tracking. Their rows may
+    """The feed's tables that it has altered, dropped, created, tracked or untracked. Their rows may
     have changed in ways that the feed does not show.
     """

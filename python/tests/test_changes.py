@@ -15,6 +15,7 @@ import pytest
 
 import dqlite
 import dqlite.aio
+import dqlite.transfer
 from dqlite._node.diagnostics import executable
 
 LONG = 30
@@ -102,11 +103,13 @@ def test_changes_function_survives_a_schema_change_of_another_client(conn, url):
 
 
 @pytest.mark.parametrize("foreign_keys", ["ON", "OFF"])
-def test_rebuild_gives_no_rows_and_keeps_the_tracking(db, foreign_keys):
+@pytest.mark.parametrize("analyze", ["", "ANALYZE;"])
+def test_rebuild_gives_no_rows_and_keeps_the_tracking(db, foreign_keys, analyze):
     db.executescript(f"""
         PRAGMA foreign_keys = {foreign_keys};
         CREATE TABLE child (parent REFERENCES t);
         INSERT INTO t VALUES (1, 'a');
+        {analyze}
         BEGIN;
         CREATE TABLE new__t (id INTEGER PRIMARY KEY, w DEFAULT 5, v);
         INSERT INTO new__t (id, v) SELECT id, v FROM t;
@@ -122,6 +125,48 @@ def test_untracked_table_is_reported_once_and_then_left_out(db):
     db.untrack_changes("t")
     db.execute("INSERT INTO t VALUES (1, 'a')")
     assert [(one.altered, one.changes) for one in db.changes()] == [(["t"], [])]
+
+
+def test_drop_gives_only_the_deletions_that_cascade(db):
+    db.executescript("""
+        PRAGMA foreign_keys = ON;
+        CREATE TABLE parent (id INTEGER PRIMARY KEY AUTOINCREMENT);
+        ALTER TABLE t ADD parent REFERENCES parent ON DELETE CASCADE;
+        INSERT INTO parent VALUES (7);
+        INSERT INTO t VALUES (1, 'a', 7);
+        ANALYZE""")
+    db.track_changes("parent")
+    cursor = db.change_cursor()
+    db.execute("DROP TABLE parent")
+    assert feed(db, cursor) == [[((1, "a", 7), None)]]
+
+
+@pytest.mark.parametrize("missed", ["INSERT INTO t VALUES (2, 'b')", "DELETE FROM t"])
+def test_table_that_is_tracked_again_is_reported_once(db, url, missed):
+    db.execute("INSERT INTO t VALUES (1, 'a')")
+    db.untrack_changes("t")
+    cursor = db.change_cursor()
+    db.execute(missed)
+    with dqlite.connect(url) as other:
+        other.track_changes("t")
+    db.track_changes("t")
+    assert [(one.altered, one.changes) for one in db.changes(cursor)] == [(["t"], [])]
+
+
+def test_new_feed_reports_only_tables_whose_rows_a_reader_may_lack(conn):
+    for table, rows in ("first", 1), ("empty", 0), ("filled", 1):
+        conn.execute(f"CREATE TABLE {table} AS SELECT 1 AS v LIMIT {rows}")
+        conn.track_changes(table)
+    assert [one.altered for one in conn.changes()] == [["filled"]]
+
+
+def test_feed_is_imported_row_by_row(db, url, tmp_path):
+    cursor = db.change_cursor()
+    db.execute("INSERT INTO t VALUES (1, 'a')")
+    (tmp_path / "dump.sql").write_text("\n".join(db.iterdump()))
+    assert dqlite.transfer.import_file(tmp_path / "dump.sql", f"{url}-copy").compared
+    with dqlite.connect(f"{url}-copy") as copy:
+        assert feed(copy, cursor) == [[(None, (1, "a"))], []]
 
 
 def test_transaction_whose_changes_cannot_be_stored_is_rolled_back(db):

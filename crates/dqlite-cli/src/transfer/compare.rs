@@ -2,6 +2,7 @@
 
 use dqlite_client::Row;
 use dqlite_client::blocking::Connection;
+use dqlite_client::changes::sql::LOG;
 use dqlite_proto::ValueRef;
 use rusqlite::types::ValueRef as LocalValue;
 
@@ -35,6 +36,11 @@ pub(super) fn tables(
             let theirs = theirs?;
             rows += 1;
             let Some(ours) = ours.next()? else {
+                // The node has added to the change feed that the copied tables are tracked again.
+                if table.name == LOG {
+                    rows -= 1;
+                    break;
+                }
                 return Err(different(table, rows, "the file has no more rows"));
             };
             if let Some(column) = (0..table.columns.len()).find(|at| !is_equal(ours, &theirs, *at))

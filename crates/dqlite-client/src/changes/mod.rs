@@ -41,7 +41,7 @@ pub struct ChangeSet {
     pub time: SystemTime,
     /// Its changes of rows, in order.
     pub changes: Vec<Change>,
-    /// The tracked tables that it has altered, dropped, created or stopped tracking. Their rows may
+    /// The feed's tables that it has altered, dropped, created, tracked or untracked. Their rows may
     /// have changed in ways that the feed does not show.
     pub altered: Vec<String>,
 }

@@ -29,7 +29,7 @@ pub(super) struct Capture {
 /// deletions are left out. Those that cascade to other tables are real.
 enum Dropped {
     Nothing,
-    /// The table of the first change.
+    /// The first table of the user that changes.
     Unknown,
     Table(Vec<u8>),
 }
@@ -76,7 +76,8 @@ impl Capture {
     }
 
     pub(super) fn add(&mut self, change: &Preupdate<'_>) {
-        if matches!(self.dropped, Dropped::Unknown) {
+        // DROP TABLE begins with SQLite's own tables, from which it deletes the statistics.
+        if matches!(self.dropped, Dropped::Unknown) && !change.table.starts_with(b"sqlite_") {
             self.dropped = Dropped::Table(change.table.to_owned());
         }
         let is_changed = |table: &&Arc<Table>| table.name.as_bytes() == change.table;

@@ -174,11 +174,25 @@ impl<'a> Feed<'a> {
                 for table in before.altered_in(&self.tracking.borrow()) {
                     format::put_altered(data, table);
                 }
+                self.log_gaps(&before)?;
             }
             Verb::Rollback if transaction.has_changed_schema => drop(self.read_schema()?),
             Verb::Rollback | Verb::Other => {}
         }
         Ok(())
+    }
+
+    /// Reports newly tracked tables as altered, because the log lacks their earlier changes.
+    fn log_gaps(&self, before: &Tracking) -> rusqlite::Result<()> {
+        let mut data = Vec::new();
+        for table in before.gaps_in(&self.tracking.borrow(), self.connection.sqlite())? {
+            format::put_altered(&mut data, table);
+        }
+        if data.is_empty() {
+            return Ok(());
+        }
+        // Nothing is pruned: an import may create the view of the retention after this one.
+        self.append(&data, i64::MAX)
     }
 
     /// Learns which tables are tracked, and returns what was known before.

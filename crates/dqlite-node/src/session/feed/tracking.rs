@@ -71,6 +71,34 @@ impl Tracking {
         let altered = altered.filter(|(name, table)| later.tables.get(*name) != Some(table));
         altered.map(|(name, _)| name.as_str())
     }
+
+    /// The names that only `later` tracks, if a reader may have missed changes of their rows.
+    pub(super) fn gaps_in<'a>(&self, later: &'a Self, sqlite: &Connection) -> Result<Vec<&'a str>> {
+        let mut gaps = Vec::new();
+        for (name, table) in &later.tables {
+            if !self.tables.contains_key(name) && self.may_have_missed(table.as_deref(), sqlite)? {
+                gaps.push(name.as_str());
+            }
+        }
+        Ok(gaps)
+    }
+
+    /// While the log has only its first row, no table was ever untracked. A reader then lacks
+    /// nothing of an empty table, and no reader exists before the first tracked table.
+    fn may_have_missed(&self, table: Option<&Table>, sqlite: &Connection) -> Result<bool> {
+        let has_rows = |rows: &str| {
+            sqlite
+                .prepare(&format!("SELECT 1 FROM main.{rows}"))?
+                .exists([])
+        };
+        if has_rows(&format!("{LOG} WHERE id > 0"))? {
+            return Ok(true);
+        }
+        match table {
+            Some(table) if !self.tables.is_empty() => has_rows(&quote_identifier(&table.name)),
+            _ => Ok(false),
+        }
+    }
 }
 
 impl Table {
