@@ -87,6 +87,21 @@ def test_backup_is_on_the_disk_before_older_ones_are_deleted(url, database, tmp_
     assert len(list(directory.glob("*.db"))) == 2
 
 
+@pytest.mark.parametrize("suffix", ["-wal", "-journal"])
+def test_backup_beside_the_journal_of_another_database_is_refused(conn, url, tmp_path, suffix):
+    conn.execute("create table t as select 1")
+    file, journal = tmp_path / "app.db", tmp_path / f"app.db{suffix}"
+    for save in conn.backup, lambda file: transfer.backup(url, file, force=True):
+        file.write_bytes(b"old")
+        journal.write_bytes(b"pages")
+        with pytest.raises(dqlite.OperationalError, match=f"{suffix} belongs to another database"):
+            save(file)
+        assert (file.read_bytes(), journal.read_bytes()) == (b"old", b"pages")
+        journal.write_bytes(b"")
+        save(file)
+        assert rows_in(file) == 1
+
+
 def test_metric_has_the_time_of_the_last_complete_backup(tmp_path, until):
     address, admin = free_addresses(2)
 

@@ -57,6 +57,7 @@ def backup(
         new.touch(mode=0o600)
         with _opened(connection, name, folder) as source, closing(sqlite3.connect(new)) as copy:
             source.backup(copy, pages=pages, progress=progress, sleep=sleep)
+        _refuse_journal(place)
         # SQLite has synced the content.
         new.replace(place)
         _sync(place.parent)
@@ -148,6 +149,17 @@ def _dump_to(connection: HasFiles, folder: Path) -> None:
             if error.retry == "no" or time.monotonic() > deadline:
                 raise
             time.sleep(_RETRY_PAUSE_S)
+
+
+def _refuse_journal(file: Path) -> None:
+    """Raise if a WAL or a journal is beside `file`. It may hold commits, so it is not removed."""
+    for journal in _log(file), file.with_name(f"{file.name}-journal"):
+        if journal.exists() and journal.stat().st_size:
+            text = (
+                f"{journal} belongs to another database, and SQLite would apply it to the new "
+                "file; choose another name, or remove it"
+            )
+            raise exceptions.OperationalError(text, outcome="refused")
 
 
 def _sync(directory: Path) -> None:

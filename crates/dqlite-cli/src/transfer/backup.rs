@@ -157,11 +157,29 @@ fn refuse_existing(path: &Path, options: &BackupOptions) -> Result<()> {
         let text = format!("{} is a directory; name a file in it", path.display());
         return Err(Failure::usage(text));
     }
+    refuse_journal(path)?;
     if options.overwrites || !path.exists() {
         return Ok(());
     }
     let text = format!("{} exists already; --force replaces it", path.display());
     Err(Failure::unsafe_without_force(text))
+}
+
+/// Refuses a path with a WAL or a journal beside it, which SQLite would apply to a new file. They
+/// are never removed, because they may hold commits of a database that is still open.
+pub(super) fn refuse_journal(path: &Path) -> Result<()> {
+    for suffix in ["-wal", "-journal"] {
+        let mut journal = path.as_os_str().to_owned();
+        journal.push(suffix);
+        if fs::metadata(&journal).is_ok_and(|file| file.len() > 0) {
+            return Err(Failure::unsafe_without_force(format!(
+                "{} belongs to another database, and SQLite would apply it to the new file; \
+                 choose another name, or remove it",
+                journal.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Copies the database. A follower that lags behind is copied again, if that matters.
