@@ -19,11 +19,21 @@ class Row(Sequence[Any]):
 
     __slots__ = ("_names", "_values")
 
-    def __init__(self, cursor: object, row: Sequence[Any]) -> None:
-        """Take the names from the `description` of the cursor."""
+    def __init__(
+        self,
+        cursor: object,
+        row: Sequence[Any] | None = None,
+        *,
+        values: Sequence[Any] | None = None,
+    ) -> None:
+        """Take the names from the cursor's `description`. `values` is another name for `row`."""
+        given = [one for one in (row, values) if one is not None]
+        if len(given) != 1:
+            text = "Row() takes either row or values"
+            raise TypeError(text)
         columns: Sequence[Sequence[Any]] = getattr(cursor, "description", None) or ()
         self._names: tuple[str, ...] = tuple(column[0] for column in columns)
-        self._values = tuple(row)
+        self._values = tuple(given[0])
 
     def keys(self) -> list[str]:
         """Return the column names in order."""

@@ -174,6 +174,14 @@ def test_row_name_means_the_first_column_in_any_ascii_case() -> None:
         row["Ä"]
 
 
+def test_row_takes_its_values_under_either_name() -> None:
+    cursor = SimpleNamespace(description=[("a",)])
+    assert dqlitedbapi.Row(cursor, values=[1]) == dqlitedbapi.Row(cursor, row=[1]) == row_of(a=1)
+    for wrong in {}, {"row": [1], "values": [1]}:
+        with pytest.raises(TypeError, match="either row or values"):
+            dqlitedbapi.Row(cursor, **wrong)
+
+
 def test_rows_are_equal_with_equal_names_and_values() -> None:
     assert row_of(a=1) == row_of(a=1) == pickle.loads(pickle.dumps(row_of(a=1))) == (1,)
     assert len({row_of(a=1), row_of(a=1), row_of(b=1), row_of(a=2)}) == 3
