@@ -27,8 +27,10 @@ BUILD_EXECUTABLE := cargo build $(TESTED) --profile $(PROFILE) --bin dqlite --ex
 # Prints one line with the time of a command. Its output goes to target/logs, and is shown if it fails.
 STAGE := tools/stage
 # The last commit that counts as released.
-RELEASED := c9ceebe
-# Its executable and its engine, for the tests of upgrades. They are built unless these name them.
+RELEASED := 8937a087
+# The one before it, which only `make test-all` checks. Its nodes load a separate engine.
+RELEASED_BEFORE := c9ceebe
+# The executable and the engine for the tests of upgrades. They are built unless these name them.
 export DQLITE_RELEASED_EXECUTABLE ?= $(CURDIR)/target/released/$(RELEASED)/dqlite
 export DQLITE_RELEASED_ENGINE ?= $(CURDIR)/target/released/$(RELEASED)/engine
 
@@ -62,6 +64,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 test-all: test-tools build-tests build test-upgrade ## every check: those of `make ci`, and the slow ones
 	tools/run-tests --all $(TESTED)
 	$(MAKE) verify test-valgrind test-io-errors test-s3 test-containers test-wheel test-install chaos simulate simulate-cluster bench-counts
+	env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$(RELEASED_BEFORE)
 	$(MAKE) test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
@@ -128,7 +131,8 @@ test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots an
 	cargo nextest run $(TESTED) --status-level pass -E 'test(/^versions::mixed::/)'
 
 .PHONY: test-upgrade
-test-upgrade: build-tests $(DQLITE_RELEASED_ENGINE) ## upgrades clusters of the released commit one node at a time, under writes
+test-upgrade: $(if $(filter $(RELEASED_BEFORE),$(RELEASED)),$(DQLITE_RELEASED_ENGINE))
+test-upgrade: build-tests $(DQLITE_RELEASED_EXECUTABLE) ## upgrades clusters of the released commit one node at a time, under writes
 	cargo nextest run $(TESTED) --status-level pass --run-ignored all -E 'test(/^versions::upgrade::/)'
 
 $(DQLITE_RELEASED_EXECUTABLE):

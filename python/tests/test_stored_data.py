@@ -2,7 +2,8 @@
 
 Each archive in `stored_data` has the name of the commit that wrote it. `closed` is one node with
 compressed snapshots. `killed` is three nodes that were killed at once while four clients were
-writing; `facts.json` has the number of acknowledged writes of each client.
+writing; `facts.json` has the number of acknowledged writes of each client. Since 8937a087, the
+database `work` has jobs, leases and a change feed, and `facts.json` has a cursor of that feed.
 """
 
 import hashlib
@@ -69,8 +70,29 @@ def check_writes(rows, acknowledged):
     ]
 
 
+def check_work(work):
+    assert [(job.state, job.payload, job.result, job.error) for job in work["jobs"]] == [
+        ("done", {"to": "Zoë"}, [1, None], None),
+        ("dead", b"\0\xff", None, "useless"),
+        ("running", "claimed", None, None),
+        ("waiting", "due", None, None),
+        ("waiting", "delayed", None, None),
+    ]
+    assert work["ran"] == {"claimed": 2, "due": 1}
+    assert (work["duplicate"], work["has_schedule"]) == (None, True)
+    assert work["tokens"] == {"released": 3, "held": 2}
+    inserted, updated = {"id": 1, "v": b"\0"}, {"id": 1, "v": 0.1}
+    assert [(one.altered, [(it.old, it.new) for it in one.changes]) for one in work["feed"]] == [
+        ([], [(None, inserted), (inserted, updated)]),
+        (["items"], []),
+        ([], [({**updated, "w": None}, None)]),
+    ]
+
+
 @pytest.mark.cluster
-@pytest.mark.parametrize("name", ["2f010bc-closed", "2f010bc-killed", "c9ceebe-killed"])
+@pytest.mark.parametrize(
+    "name", ["2f010bc-closed", "2f010bc-killed", "c9ceebe-killed", "8937a087-killed"]
+)
 def test_stored_directory_opens_whole(name, tmp_path):
     # The Python of `make test-musl` has no lzma.
     unpack = ["tar", "--no-same-owner", "-xf", HERE / f"{name}.tar.xz"]
@@ -78,9 +100,11 @@ def test_stored_directory_opens_whole(name, tmp_path):
     facts, expected = json.loads((tmp_path / "facts.json").read_text()), stored_rows()
     reader = [LOOPBACK_ONLY, sys.executable, HERE / "read_cluster.py", tmp_path]
     printed = subprocess.check_output([*reader, *expected, "writes"])
-    copies, knows_token = pickle.loads(printed)
+    copies, knows_token, work = pickle.loads(printed)
 
     assert knows_token
+    if "cursor" in facts:
+        check_work(work)
     assert len(copies) == len(facts["addresses"])
     for copy in copies:
         assert {database["integrity"] for database in copy.values()} == {"ok"}

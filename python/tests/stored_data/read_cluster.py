@@ -44,9 +44,28 @@ def knows_token(addresses):
         return connection.run_transaction(lambda _: False, token=USED_TOKEN, if_applied=True)
 
 
+def continue_work(addresses, cursor):
+    """Read the feed after `cursor`, take over the leases, and run the jobs that are left."""
+    with dqlite.connect(addresses, database="work") as connection:
+        queue = connection.queue("mail", backoff=0)
+        found = {"jobs": [queue.find(job_id) for job_id in range(1, 6)], "tokens": {}, "ran": {}}
+        for name in "released", "held":
+            with connection.lease(name, timeout=TIMEOUT_S) as lease:
+                found["tokens"][name] = lease.token
+        for _ in range(2):
+            with queue.get(TIMEOUT_S) as job:
+                found["ran"][job.payload] = job.attempt
+        found["duplicate"] = queue.put("again", key="once")
+        found["has_schedule"] = connection.queue("timers").unschedule("digest")
+        connection.execute("DELETE FROM items")
+        found["feed"] = list(connection.changes(cursor))
+        return found
+
+
 def main():
     top, databases = Path(sys.argv[1]), sys.argv[2:]
-    addresses = json.loads((top / "facts.json").read_text())["addresses"]
+    facts = json.loads((top / "facts.json").read_text())
+    addresses = facts["addresses"]
     with ExitStack() as stack:
         nodes = [
             dqlite.Node(address, top / f"n{n}", cluster=addresses, on_damage="fail", ready_grace=0)
@@ -59,7 +78,8 @@ def main():
             # The leader answers from its own copy.
             make_leader(addresses, node)
             copies.append({name: read_database(addresses, name) for name in databases})
-        pickle.dump((copies, knows_token(addresses)), sys.stdout.buffer)
+        work = continue_work(addresses, facts["cursor"]) if "cursor" in facts else None
+        pickle.dump((copies, knows_token(addresses), work), sys.stdout.buffer)
 
 
 if __name__ == "__main__":
