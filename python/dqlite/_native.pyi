@@ -372,6 +372,9 @@ class Config:
         leader_fallback: bool = False,
     ) -> Config:
         """`redirect_policy` is called before a connection to an address that a server has named."""
+    @staticmethod
+    def split_secret(target: str) -> tuple[str, str | None]:
+        """A target for a command line, and the secret that it had."""
     def with_consistency(
         self,
         consistency: str,

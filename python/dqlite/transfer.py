@@ -18,7 +18,7 @@ import subprocess
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
 from dqlite._node.diagnostics import executable
 
 Path: TypeAlias = str | os.PathLike[str]
@@ -111,7 +111,7 @@ def import_file(
     An interrupted import can be repeated. `options` are those of ``dqlite import``, for
     example ``table="people"``, ``on_bad_row="skip"`` or ``no_header=True``.
     """
-    return _result(Imported, _run(["import", file, target], options, progress))
+    return _result(Imported, _run(["import", file], target, options, progress))
 
 
 def restore(
@@ -124,7 +124,7 @@ def restore(
 ) -> Imported:
     """Fill an empty database with a backup. With `force`, saves and replaces what it contains."""
     options["force"] = force
-    return _result(Imported, _run(["restore", file, target], options, progress))
+    return _result(Imported, _run(["restore", file], target, options, progress))
 
 
 def create_node(
@@ -141,7 +141,7 @@ def create_node(
     dqlite.Node("h1:9001", "data/n1").start()
     """
     options: dict[str, object] = {"into": os.fspath(directory), "address": address}
-    return _result(CreatedNode, _run(["restore", file, database], options, progress))
+    return _result(CreatedNode, _run(["restore", file], database, options, progress))
 
 
 def backup(
@@ -154,7 +154,7 @@ def backup(
     """
     if "source" in options:
         options["from"] = options.pop("source")
-    return _result(BackedUp, _run(["backup", target, "--output", file], options, progress))
+    return _result(BackedUp, _run(["backup", "--output", file], target, options, progress))
 
 
 def export(
@@ -165,7 +165,7 @@ def export(
     `options` are those of ``dqlite export``: ``table`` or ``query``, ``format``, ``force``,
     ``keep_formulas``.
     """
-    return _result(Exported, _run(["export", target, "--output", file], options, progress))
+    return _result(Exported, _run(["export", "--output", file], target, options, progress))
 
 
 def _result(kind: Any, report: dict[str, Any]) -> Any:
@@ -173,9 +173,12 @@ def _result(kind: Any, report: dict[str, Any]) -> Any:
 
 
 def _run(
-    arguments: list[Path], options: dict[str, object], progress: OnProgress | None
+    arguments: list[Path], target: str, options: dict[str, object], progress: OnProgress | None
 ) -> dict[str, Any]:
-    command = [executable(), *arguments, "--json", "--progress", "json"]
+    # Other users can read a command line, but not the environment.
+    target, secret = _native.Config.split_secret(os.fspath(target))
+    env = None if secret is None else {**os.environ, "DQLITE_SECRET": secret}
+    command = [executable(), *arguments, target, "--json", "--progress", "json"]
     for name, value in options.items():
         flag = "--" + name.replace("_", "-")
         if value is True:
@@ -185,7 +188,7 @@ def _run(
     message: list[str] = []
     pipe = subprocess.PIPE
     process = subprocess.Popen(  # noqa: S603 - our own executable
-        command, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, encoding="utf-8"
+        command, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, encoding="utf-8", env=env
     )
     with process, contextlib.ExitStack() as at_error:
         # An exception of the callback, or Ctrl-C, ends the transfer.

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 import dqlite
+from dqlite import transfer
+from dqlite._node.diagnostics import executable
+from dqlite.django.client import DatabaseClient
 
 SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
 OTHER = "5a0c93e17b264fd8a1e03bd2c6f94857"
@@ -72,3 +76,67 @@ def test_weak_secret_is_refused_and_not_shown(tmp_path):
     with pytest.raises(dqlite.Error, match="dqlite secret new") as caught:
         dqlite.Node("127.0.0.1:9001", Path(tmp_path) / "n1", secret="hunter2")
     assert "hunter2" not in str(caught.value)
+
+
+def test_transfers_keep_the_secret_off_the_command_line(node, tmp_path, monkeypatch):
+    commands, start = [], subprocess.Popen
+    monkeypatch.setattr(
+        subprocess, "Popen", lambda it, **rest: commands.append(it) or start(it, **rest)
+    )
+    monkeypatch.setenv("DQLITE_SECRET", OTHER)
+    url = f"{node.address}/saved?secret={SECRET}&secret_file=/missing&timeout=60"
+    with dqlite.connect(url) as conn:
+        conn.execute("CREATE TABLE t AS SELECT 1")
+    transfer.backup(url, tmp_path / "app.db")
+    assert transfer.restore(tmp_path / "app.db", node.url).rows == 1
+    assert [SECRET in str(command) for command in commands] == [False, False]
+
+
+def test_shell_keeps_the_secret_off_the_command_line(node, tmp_path):
+    trace = ["strace", "-fqq", "-s", "999", "-e", "execve", "-o", tmp_path / "trace"]
+    script = f".connect {node.address}/shell?secret={SECRET}\nCREATE TABLE t (v);\n.backup app.db\n"
+    shell = [*trace, executable(), "shell", node.data_dir]
+    subprocess.run(shell, input=script, text=True, cwd=tmp_path, check=True)
+    assert (tmp_path / "app.db").exists()
+    assert SECRET not in (tmp_path / "trace").read_text()
+
+
+def test_dbshell_keeps_the_secret_off_the_command_line(node):
+    options = {"tls": node.connection_tls()}
+    settings = {"HOST": node.address, "PORT": "", "NAME": "app", "OPTIONS": options}
+    command, env = DatabaseClient.settings_to_cmd_args_env(settings, ["-e", "SELECT 6 * 7"])
+    assert SECRET not in str(command)
+    assert b"42" in subprocess.check_output(command, env=env)
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "dqlite://user:{}@127.0.0.1/app",
+        "dqlite://user:{}/x@127.0.0.1/app",
+        "postgres://user:{}@127.0.0.1/app",
+        "dqlite://127.0.0.1/app?password={}",
+        "dqlite://127.0.0.1/app?secret=a&secret={}&colour=red",
+        "dqlite://127.0.0.1/app?timeout=5?secret={}",
+        "127.0.0.1:1&secret={}",
+        "./missing?secret={}",
+    ],
+)
+def test_error_of_a_wrong_url_hides_its_secret(template, tmp_path):
+    url = template.format(SECRET)
+    for call in (
+        lambda: dqlite.connect(url),
+        lambda: dqlite.connect([url]),
+        lambda: dqlite.Client([url]).leader(),
+        lambda: dqlite.Node(url, tmp_path, cluster=[url]),
+        lambda: transfer.backup(url, tmp_path / "app.db"),
+    ):
+        with pytest.raises(dqlite.Error) as caught:
+            call()
+        assert SECRET not in str(caught.value)
+
+
+def test_error_of_a_misspelled_option_hides_its_secret(tmp_path):
+    with pytest.raises(dqlite.Error, match="secrets") as caught:
+        dqlite.Node("127.0.0.1:1", tmp_path, secrets=SECRET)
+    assert SECRET not in str(caught.value)

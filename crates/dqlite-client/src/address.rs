@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::error::{Error, Result};
+use crate::secrets::redacted;
 
 /// The port of an address that has none.
 pub const DEFAULT_PORT: u16 = 9001;
@@ -150,6 +151,11 @@ impl Address {
     }
 
     fn tcp(text: &str, default_port: Option<u16>) -> Result<Self> {
+        let shown = redacted(text);
+        if shown != text {
+            let why = "has a user or options; write HOST:PORT";
+            return Err(Error::config(format!("address {shown:?}: {why}")));
+        }
         let wrong = |why: String| Error::config(format!("address {text:?}: {why}"));
         let (host, port) = split(text, default_port).map_err(wrong)?;
         let host = check_host(host).map_err(wrong)?;

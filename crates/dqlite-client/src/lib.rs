@@ -88,6 +88,8 @@ mod mode;
 #[doc(hidden)]
 pub mod platform;
 pub mod pool;
+#[doc(hidden)]
+pub mod secrets;
 mod statement;
 pub mod transaction;
 mod transaction_state;

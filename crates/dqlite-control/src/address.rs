@@ -1,6 +1,7 @@
 //! Checks addresses, `HOST:PORT`, and brings them into the form in which they are compared.
 
 use dqlite_client::Address;
+use dqlite_client::secrets::redacted;
 
 /// Checks an address that others connect to. The result can be compared.
 pub fn advertised(text: &str) -> Result<String, String> {
@@ -32,7 +33,7 @@ pub fn host(text: &str) -> String {
 /// Returns the message of `error` without the address, which the caller's message contains.
 fn reason(text: &str, error: &dqlite_client::Error) -> String {
     let message = error.to_string();
-    let prefix = format!("address {text:?}: ");
+    let prefix = format!("address {:?}: ", redacted(text));
     let reason = message.strip_prefix(&prefix).unwrap_or(&message);
     if reason.contains("HOST:PORT") {
         return reason.to_owned();

@@ -108,6 +108,12 @@ impl Config {
         })
     }
 
+    /// Returns a target for a command line, and the secret that it had.
+    #[staticmethod]
+    fn split_secret(py: Python<'_>, target: &str) -> PyResult<(String, Option<String>)> {
+        ClientConfig::split_secret(target).map_err(|error| errors::client(py, &error))
+    }
+
     /// Returns the same with another read level. Both share the position of the last write.
     #[pyo3(signature = (consistency, *, max_staleness = None, leader_fallback = false))]
     fn with_consistency(

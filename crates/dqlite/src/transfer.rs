@@ -23,6 +23,8 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use dqlite_client::Config;
+use dqlite_client::secrets::redacted;
 use serde::Deserialize;
 
 use crate::executable::{self, REMOVED, install_command};
@@ -30,7 +32,10 @@ use crate::executable::{self, REMOVED, install_command};
 /// An import, restore, backup or export that has not started.
 #[must_use = "call `run` to start it"]
 pub struct Transfer {
-    arguments: Vec<OsString>,
+    /// The words before the target.
+    command: Vec<OsString>,
+    target: String,
+    options: Vec<OsString>,
     executable: Option<PathBuf>,
     progress: Option<ProgressFn>,
 }
@@ -117,42 +122,31 @@ impl Transfer {
     /// Copies a file into a database of a cluster: SQLite, SQL text, CSV or JSON lines. An
     /// interrupted import of the same file continues.
     pub fn import(file: impl AsRef<Path>, target: &str) -> Self {
-        Self::new(&["import".as_ref(), file.as_ref(), target.as_ref()])
+        Self::new(&["import".as_ref(), file.as_ref()], target)
     }
 
     /// Fills an empty database with a backup.
     pub fn restore(file: impl AsRef<Path>, target: &str) -> Self {
-        Self::new(&["restore".as_ref(), file.as_ref(), target.as_ref()])
+        Self::new(&["restore".as_ref(), file.as_ref()], target)
     }
 
     /// Copies a database to a file.
     pub fn backup(target: &str, file: impl AsRef<Path>) -> Self {
-        let output = [
-            "backup".as_ref(),
-            target.as_ref(),
-            "--output".as_ref(),
-            file.as_ref(),
-        ];
-        Self::new(&output)
+        Self::new(&["backup".as_ref()], target).option("--output", file.as_ref())
     }
 
     /// Writes a table to a CSV file or to JSON lines; the name of the file decides.
     pub fn export(target: &str, table: &str, file: impl AsRef<Path>) -> Self {
-        let output = [
-            "export".as_ref(),
-            target.as_ref(),
-            "--output".as_ref(),
-            file.as_ref(),
-        ];
-        Self::new(&output).option("--table", table)
+        Self::new(&["export".as_ref()], target)
+            .option("--output", file.as_ref())
+            .option("--table", table)
     }
 
-    fn new(arguments: &[&Path]) -> Self {
+    fn new(command: &[&Path], target: &str) -> Self {
         Self {
-            arguments: arguments
-                .iter()
-                .map(|argument| argument.as_os_str().into())
-                .collect(),
+            command: command.iter().map(|word| word.as_os_str().into()).collect(),
+            target: target.to_owned(),
+            options: Vec::new(),
             executable: None,
             progress: None,
         }
@@ -161,13 +155,13 @@ impl Transfer {
     /// Adds an option of the command, such as `--on-bad-row` with `skip`. `dqlite import --help`
     /// lists them.
     pub fn option(mut self, name: &str, value: impl Into<OsString>) -> Self {
-        self.arguments.extend([name.into(), value.into()]);
+        self.options.extend([name.into(), value.into()]);
         self
     }
 
     /// Replaces existing files or data.
     pub fn force(mut self) -> Self {
-        self.arguments.push("--force".into());
+        self.options.push("--force".into());
         self
     }
 
@@ -192,19 +186,8 @@ impl Transfer {
         };
         let executable = executable::find(self.executable.as_deref())
             .map_err(|_| launch(format!("no executable dqlite found; {}", install_command())))?;
-        let mut command = Command::new(&executable);
-        command
-            .args(&self.arguments)
-            .args(["--json", "--progress", "json"]);
-        for name in REMOVED {
-            command.env_remove(name);
-        }
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
         let unusable = |error| launch(format!("{}: {error}", executable.display()));
-        let mut child = command.spawn().map_err(unusable)?;
+        let mut child = self.process(&executable)?.spawn().map_err(unusable)?;
         let mut message = String::new();
         for line in child
             .stderr
@@ -242,12 +225,52 @@ impl Transfer {
         let message = message.trim_end().to_owned();
         Err(TransferError { kind, message })
     }
+
+    fn process(&self, executable: &Path) -> Result<Command, TransferError> {
+        let (target, secret) =
+            Config::split_secret(&self.target).map_err(|error| TransferError {
+                kind: TransferErrorKind::Usage,
+                message: error.to_string(),
+            })?;
+        let mut process = Command::new(executable);
+        process
+            .args(&self.command)
+            .arg(target)
+            .args(&self.options)
+            .args(["--json", "--progress", "json"])
+            .envs(secret.map(|secret| ("DQLITE_SECRET", secret)))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        for name in REMOVED {
+            process.env_remove(name);
+        }
+        Ok(process)
+    }
 }
 
 impl fmt::Debug for Transfer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Transfer")
-            .field("arguments", &self.arguments)
+            .field("command", &self.command)
+            .field("target", &redacted(&self.target))
+            .field("options", &self.options)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_is_passed_in_the_environment() {
+        const SECRET: &str = "7f3c1be09a5d4e2288c46f0b1d9e3a57";
+        let transfer = Transfer::backup(&format!("h:1/app?secret={SECRET}&timeout=5"), "app.db");
+        let process = transfer.process(Path::new("dqlite")).unwrap();
+        assert_eq!(process.get_args().nth(1).unwrap(), "h:1/app?timeout=5");
+        let variable = process.get_envs().find(|it| it.0 == "DQLITE_SECRET");
+        assert_eq!(variable.unwrap().1.unwrap(), SECRET);
+        assert!(!format!("{transfer:?}").contains(SECRET));
     }
 }

@@ -10,6 +10,8 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.client import BaseDatabaseClient
 
+from dqlite._connect_options import SecretTLS
+
 
 class DatabaseClient(BaseDatabaseClient):
     """Starts ``dqlite shell`` for a database of the settings."""
@@ -27,6 +29,10 @@ class DatabaseClient(BaseDatabaseClient):
             # With `True`, the certificates come from the environment or the system.
             args.append(f"{'dqlites' if tls is True else 'dqlite'}://{hosts}")
         args.append(str(settings_dict["NAME"]))
+        if isinstance(tls, SecretTLS):
+            secret, file = tls
+            env = {"DQLITE_SECRET": secret or "", "DQLITE_SECRET_FILE": file or ""}
+            return [*args, *parameters], env
         return [*args, *_tls(tls), *parameters], None
 
 

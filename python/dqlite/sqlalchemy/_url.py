@@ -45,7 +45,7 @@ def url(target: str | Sequence[str], *, aio: bool = False, sqlite: bool = False)
     if not separator:
         scheme, rest = "dqlite", text
     if scheme not in {"dqlite", "dqlites", "sqlite+dqlite"}:
-        text = f"an SQLAlchemy URL cannot be made of {target!r}"
+        text = f"an SQLAlchemy URL cannot be made of one with the scheme {scheme!r}"
         raise exc.ArgumentError(text)
     parts = urlsplit(f"//{rest}")
     hosts = parts.netloc.split(",")

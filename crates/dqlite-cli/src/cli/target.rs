@@ -17,6 +17,7 @@ use anyhow::{Context as _, Result};
 use clap::Args;
 use dqlite_client::info_yaml::StoredIdentity;
 use dqlite_client::node_store::YamlFile;
+use dqlite_client::secrets::redacted;
 use dqlite_client::tls::{Files, Identity, Tls};
 use dqlite_client::{Address, Config};
 
@@ -74,6 +75,7 @@ impl<'a> Words<'a> {
                 database: Some(database),
             }),
             [_, _, surplus, ..] => {
+                let surplus = redacted(surplus);
                 let text = format!("unexpected argument {surplus:?} after the database");
                 Err(ExitStatus::Usage.error(text))
             }
@@ -210,6 +212,7 @@ fn of_servers(servers: &[String]) -> Result<Config> {
         [] => without_hosts()?,
         [file] => of_target(file)?,
         [_, second, ..] => {
+            let second = redacted(second);
             let text = format!("-s takes one URL or file, and {second:?} is a second one");
             return Err(ExitStatus::Usage.error(text));
         }
@@ -234,7 +237,8 @@ fn of_target(target: &str) -> Result<Config> {
         Ok(found) if found.is_dir() => of_data_directory(path),
         Ok(_) => of_file(path),
         Err(error) if file.is_some() || target.starts_with(['/', '.']) => {
-            let text = format!("cannot read the node store {}: {error}", path.display());
+            let path = redacted(file.unwrap_or(target));
+            let text = format!("cannot read the node store {path}: {error}");
             Err(ExitStatus::Usage.error(text))
         }
         Err(_) => Ok(Config::parse(target)?),

@@ -36,6 +36,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use dqlite_client::Config;
+use dqlite_client::secrets::redacted;
 use serde_json::Value;
 
 use self::failure::{Failure, Result};
@@ -77,7 +78,8 @@ impl Common {
     /// Refuses the servers of a command that needs none. A database may be named.
     fn refuse_target(&self, reason: &str) -> Result<()> {
         let target = Words::read(&self.words)?.target;
-        match target.or(self.cluster.servers.first().map(String::as_str)) {
+        let target = target.or(self.cluster.servers.first().map(String::as_str));
+        match target.map(redacted) {
             Some(target) => Err(Failure::usage(format!("{reason}: leave out {target}"))),
             None => Ok(()),
         }

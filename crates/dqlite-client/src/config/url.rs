@@ -12,13 +12,14 @@ use crate::discovery::node_store::YamlFile;
 #[cfg(feature = "tls")]
 use crate::environment::variable;
 use crate::error::{Error, Result};
+use crate::secrets::redacted;
 #[cfg(feature = "tls")]
 use crate::transport::tls::{Options, SecretOptions};
 
 impl Config {
     /// Parses a URL, a node-store file or a list of hosts; see the [module page](super).
     pub fn parse(target: &str) -> Result<Self> {
-        let wrong = |why: String| Error::config(format!("{why} in {:?}", without_secret(target)));
+        let wrong = |why: String| invalid(target, &why);
         let (scheme, rest) = split_scheme(target);
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (mut save, mut consistency) = (false, Consistency::default());
@@ -87,6 +88,23 @@ impl Config {
         config.with_consistency(consistency).check()
     }
 
+    /// Takes the secret out of a target for a child process, whose command line other users can
+    /// read. With the secret in `DQLITE_SECRET`, the returned target has the same meaning.
+    #[doc(hidden)]
+    pub fn split_secret(target: &str) -> Result<(String, Option<String>)> {
+        let (place, query) = target.split_once('?').unwrap_or((target, ""));
+        let secret = query.rsplit('&').find_map(|it| it.strip_prefix("secret="));
+        let Some(secret) = secret.filter(|secret| !secret.is_empty()) else {
+            return Ok((target.to_owned(), None));
+        };
+        // The child would not see options that contradict the secret.
+        Self::parse(target)?;
+        let secret = decode(secret).map_err(|why| invalid(target, &why))?;
+        let is_kept = |it: &&str| !matches!(it.split('=').next(), Some("secret" | "secret_file"));
+        let options: Vec<_> = query.split('&').filter(is_kept).collect();
+        Ok((format!("{place}?{}", options.join("&")), Some(secret)))
+    }
+
     #[cfg(feature = "tls")]
     pub(super) fn with_secret(
         self,
@@ -117,15 +135,14 @@ fn file(path: &str, _save: bool) -> Result<Arc<dyn NodeStore>> {
     )))
 }
 
-/// Returns a URL for error messages.
-fn without_secret(target: &str) -> String {
-    match target.split_once("secret=") {
-        None => target.to_owned(),
-        Some((before, after)) => {
-            let rest = after.find('&').map_or("", |end| &after[end..]);
-            format!("{before}secret=...{rest}")
-        }
-    }
+/// The error for an invalid target, without its secrets.
+fn invalid(target: &str, why: &str) -> Error {
+    // After a wrong separator, `why` quotes the secret as a part of another value.
+    let why = match why.split_once("secret=") {
+        Some((before, _)) => &format!("{before}secret=...: options are separated by &"),
+        None => why,
+    };
+    Error::config(format!("{why} in {:?}", redacted(target)))
 }
 
 /// Splits the scheme (`dqlite://`, `file:`) from the rest.
@@ -139,15 +156,17 @@ fn split_scheme(target: &str) -> (&str, &str) {
 }
 
 fn hosts_and_database(text: &str, target: &str) -> Result<Config> {
-    let wrong = |why: String| Error::config(format!("{why} in {:?}", without_secret(target)));
+    let wrong = |why: String| invalid(target, &why);
     let (hosts, database) = text.split_once('/').unwrap_or((text, ""));
-    if hosts.contains('@') {
-        return Err(wrong(
-            "dqlite has no users and passwords; remove the part before @".into(),
-        ));
-    }
     let hosts = hosts.split(',').map(|host| Address::parse(host.trim()));
-    let config = Config::new(hosts.collect::<Result<Vec<_>>>()?);
+    let config = match hosts.collect::<Result<Vec<_>>>() {
+        // The error of an address could quote a part of a password.
+        Err(_) if target.contains('@') => {
+            let why = "dqlite has no users and passwords; write HOST:PORT without a part before @";
+            return Err(invalid(target, why));
+        }
+        hosts => Config::new(hosts?),
+    };
     if database.is_empty() {
         return Ok(config);
     }
@@ -161,8 +180,9 @@ fn refuse_file_name(text: &str) -> Result<()> {
         .any(|end| text.ends_with(end));
     if text == ":memory:" || (file && !text.contains(['/', ','])) || text.starts_with(['/', '.']) {
         return Err(Error::config(format!(
-            "{text:?} looks like a file; dqlite connects to servers: \
-             give HOST:PORT, a list of them, or dqlite://HOST:PORT/DATABASE"
+            "{:?} looks like a file; dqlite connects to servers: \
+             give HOST:PORT, a list of them, or dqlite://HOST:PORT/DATABASE",
+            redacted(text)
         )));
     }
     Ok(())

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::Value;
 
+use super::value_type::without_secrets;
 use super::{ExtraConfig, InitialState, NodeConfig, OptionSpec, ValueType, find, is_given};
 use crate::{Options, address};
 
@@ -24,13 +25,17 @@ pub struct Complaint {
 impl Complaint {
     /// Describes what is wrong with the value of an option.
     pub fn new(option: &str, value: &Value, reason: impl Into<String>) -> Self {
-        let is_secret = find(option).is_some_and(|spec| spec.value_type == ValueType::Secret);
+        let is_secret = match find(option) {
+            Some(spec) => spec.value_type == ValueType::Secret,
+            // The name of a secret may be misspelled.
+            None => value.as_str().is_some_and(|it| it.len() >= MIN_TOKEN_BYTES),
+        };
         Self {
             option: option.into(),
             value: if is_secret {
                 String::new()
             } else {
-                value.to_string()
+                without_secrets(value).to_string()
             },
             reason: reason.into(),
         }

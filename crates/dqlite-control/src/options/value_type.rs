@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use dqlite_client::secrets::redacted;
 use serde_json::Value;
 
 use crate::address;
@@ -168,6 +169,15 @@ fn text(value: &Value) -> Result<&str, String> {
     value.as_str().ok_or_else(|| "must be HOST:PORT".into())
 }
 
+/// A wrong value may be a URL with a secret, such as that of a node in place of its address.
+pub(super) fn without_secrets(value: &Value) -> Value {
+    match value {
+        Value::String(text) => redacted(text).into(),
+        Value::Array(values) => values.iter().map(without_secrets).collect(),
+        other => other.clone(),
+    }
+}
+
 fn check_address_list(value: &Value) -> Result<(), String> {
     let entries = value.as_array().ok_or("must be a list of HOST:PORT")?;
     if entries.len() > MAX_ADDRESSES {
@@ -177,7 +187,7 @@ fn check_address_list(value: &Value) -> Result<(), String> {
     for (index, entry) in entries.iter().enumerate() {
         let address = text(entry)
             .and_then(address::advertised)
-            .map_err(|reason| format!("entry {index}, {entry}: {reason}"))?;
+            .map_err(|reason| format!("entry {index}, {}: {reason}", without_secrets(entry)))?;
         if known.contains(&address) {
             return Err(format!(
                 "must name each once: entry {index}, {entry}, is listed before"

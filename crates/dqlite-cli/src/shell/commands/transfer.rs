@@ -3,11 +3,11 @@
 //! They run in a process of their own. Those that copy data load an SQLite library.
 
 use std::env::current_exe;
-use std::ffi::OsString;
 use std::io;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
+use dqlite_client::Config;
 
 use super::super::Shell;
 use super::super::session::Transaction;
@@ -82,7 +82,7 @@ pub(super) fn status(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         return Err(call.usage());
     }
     let mut command = Command::new(current_exe().context("find the executable")?);
-    command.args(["cluster", "status"]).args(&shell.target);
+    add_target(command.args(["cluster", "status"]), shell)?;
     let output = command
         .args(shell.cluster.to_arguments())
         .stderr(Stdio::inherit());
@@ -115,7 +115,9 @@ fn run(shell: &mut Shell, call: &Call<'_>, args: Vec<String>) -> Result<Flow> {
     }
     let name = call.command.name;
     let mut command = Command::new(current_exe().context("find the executable")?);
-    command.arg(name).args(args).args(cluster(shell));
+    add_target(command.arg(name).args(args), shell)?;
+    command.arg(&shell.session.config().database);
+    command.args(shell.cluster.to_arguments());
     // The report is a message, and stdout belongs to results.
     command.stdout(io::stderr());
     if !shell.session.options().is_interactive {
@@ -137,11 +139,12 @@ fn run(shell: &mut Shell, call: &Call<'_>, args: Vec<String>) -> Result<Flow> {
     Err(known.error(format!("{name} ended with an error")))
 }
 
-/// The arguments that name the cluster and the database of the shell.
-fn cluster(shell: &Shell) -> Vec<OsString> {
-    let database = &shell.session.config().database;
-    let words = shell.target.iter().chain([database]);
-    let mut args: Vec<OsString> = words.map(OsString::from).collect();
-    args.extend(shell.cluster.to_arguments());
-    args
+/// Adds the target of the shell, if it has one.
+fn add_target(command: &mut Command, shell: &Shell) -> Result<()> {
+    if let Some(target) = &shell.target {
+        let (target, secret) = Config::split_secret(target)?;
+        command.arg(target);
+        command.envs(secret.map(|secret| ("DQLITE_SECRET", secret)));
+    }
+    Ok(())
 }

@@ -61,5 +61,6 @@ fn path() -> Option<PathBuf> {
 fn has_secret(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let pragma = text.contains("pragma") && text.contains("key") && !text.contains("foreign_key");
-    pragma || (text.contains("attach") && text.contains("key"))
+    let url = text.contains("?secret=") || text.contains("&secret=");
+    pragma || url || (text.contains("attach") && text.contains("key"))
 }
