@@ -225,6 +225,9 @@ def statement_kind(sql: str) -> _Kind:
 def statement_verb(sql: str) -> str:
     """Its verb in lower case: ``"insert"``, ``"rollback to"``, ``"other"``, ``"empty"``."""
 
+def proves_open(message: str) -> bool:
+    """Return whether this text of a failed BEGIN proves that a transaction is open."""
+
 def begins_transaction(sql: str) -> bool:
     """Return True if ``sqlite3`` begins a transaction before this statement.
 
@@ -627,6 +630,9 @@ class Connection:
     @property
     def doubtful(self) -> bool:
         """The transaction may have been rolled back; only a ROLLBACK settles it."""
+    @property
+    def aborted(self) -> bool | None:
+        """Whether the last failure has aborted the transaction; None if the server did not say."""
     @property
     def draining(self) -> bool: ...
     def attach(self, event_loop: _loop.Loop, selector: _loop.Selector) -> None:

@@ -98,11 +98,11 @@ def test_block_after_conflict_rollback(conn, returning):
     sets = [(1,), (-1,), (2,)]
     with pytest.raises(dqlite.Error, match="rolled back"), conn.transaction():
         conn.execute("insert into s values (3)")
-        with pytest.raises(dqlite.OutcomeUnknownError):
+        with pytest.raises(dqlite.IntegrityError):
             conn.executemany(f"insert into s values (?){returning}", sets)
         conn.execute("insert into s values (4)")
     assert not conn.in_transaction
-    assert conn.fetchval("select count(*) from s where b in (1, 3, 4)") == 0
+    assert conn.fetchval("select count(*) from s where b > 0") == 0
 
 
 def test_triggers_run_for_each_row(conn):

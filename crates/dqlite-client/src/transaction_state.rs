@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use dqlite_proto::outcome::{self, After, Call, Effect};
-use dqlite_proto::{FailureKind, Outcome, Retry};
+use dqlite_proto::{FailureKind, Outcome, Retry, TransactionStatus};
 
 use crate::backoff::Backoff;
 use crate::clock;
@@ -42,12 +42,11 @@ pub(crate) enum TransactionState {
     None,
     /// Open.
     Open,
-    /// Open, but the last conflict may have rolled it back (`ON CONFLICT ROLLBACK`). Later
-    /// statements then take effect on their own.
+    /// The server has not said whether the last statement has rolled it back. The next statement
+    /// checks that first.
     MaybeRolledBack,
-    /// Like `MaybeRolledBack`, and a write has succeeded since. It may have taken effect on its
-    /// own.
-    MaybeWroteOutside,
+    /// The server has rolled it back. The caller must end it.
+    Aborted,
     /// It must be rolled back before the next statement.
     MustRollBack,
     /// The caller has dropped it. The next statement rolls it back first.
@@ -57,32 +56,22 @@ pub(crate) enum TransactionState {
 impl TransactionState {
     /// Returns an error if the transaction cannot continue.
     pub(crate) fn check(self) -> Result<()> {
-        if self == Self::MustRollBack {
-            let text = "the transaction cannot continue after an earlier error; roll it back";
-            return Err(Error::usage(text));
-        }
-        Ok(())
-    }
-
-    /// Returns true if the server may have ended the transaction.
-    pub(crate) const fn may_be_rolled_back(self) -> bool {
-        matches!(self, Self::MaybeRolledBack | Self::MaybeWroteOutside)
-    }
-
-    /// The state after a successful statement.
-    pub(crate) const fn after_success(self, effect: Effect) -> Self {
-        match (self, effect) {
-            (Self::MaybeRolledBack, Effect::Write) => Self::MaybeWroteOutside,
-            _ => self,
+        match self {
+            Self::MustRollBack => Err(Error::usage(
+                "the transaction cannot continue after an earlier error; roll it back",
+            )),
+            Self::Aborted => {
+                let text = "an earlier error has rolled back the transaction; nothing of it was \
+                            committed";
+                Err(Error::new(ErrorKind::Rejected, text).with_outcome(Outcome::Refused, Retry::No))
+            }
+            _ => Ok(()),
         }
     }
 
-    /// Changes the error of a COMMIT if earlier writes took effect on their own.
-    pub(crate) fn explain_commit_error(self, error: Error) -> Error {
-        if self == Self::MaybeWroteOutside && is_rolled_back(&error) {
-            return error.already_rolled_back();
-        }
-        error
+    /// Returns true if the next statement belongs to a transaction.
+    pub(crate) const fn is_open(self) -> bool {
+        matches!(self, Self::Open | Self::MaybeRolledBack)
     }
 
     /// The state if the call is dropped while its statement runs.
@@ -111,8 +100,8 @@ impl TransactionState {
         }
     }
 
-    /// The state after a failed statement. `rolls_back` is true for statements with OR ROLLBACK.
-    pub(crate) fn after(self, error: &Error, rolls_back: bool) -> Self {
+    /// The state after a failed statement. `reported` came with the server's last failure.
+    pub(crate) fn after(self, error: &Error, reported: Option<TransactionStatus>) -> Self {
         if self == Self::None {
             return self;
         }
@@ -129,13 +118,11 @@ impl TransactionState {
             in_transaction: true,
             one_query: false,
         };
-        let verdict = outcome::of_failure(failure, call);
-        if rolls_back || verdict.after != After::Ok {
-            Self::MustRollBack
-        } else if verdict.kind == FailureKind::Constraint && self == Self::Open {
-            Self::MaybeRolledBack
-        } else {
-            self
+        match (outcome::of_failure(failure, call).after, reported) {
+            (After::Lost, _) | (After::TransactionUnknown, None) => Self::MustRollBack,
+            (After::Ok, None) => Self::MaybeRolledBack,
+            (_, Some(TransactionStatus::Open)) => Self::Open,
+            (_, Some(TransactionStatus::Idle | TransactionStatus::Aborted)) => Self::Aborted,
         }
     }
 }
@@ -153,13 +140,6 @@ pub(crate) fn release(number: u32) -> String {
 /// SQL that undoes and removes a savepoint.
 pub(crate) fn undo(number: u32) -> [String; 2] {
     [format!("ROLLBACK TO dqlite_{number}"), release(number)]
-}
-
-/// The error of a rollback if a conflict had ended the transaction and later writes took effect.
-pub(crate) fn already_rolled_back() -> Error {
-    let text = "a conflict had already rolled the transaction back, and later writes may have \
-                taken effect on their own";
-    Error::new(ErrorKind::Rejected, text).with_outcome(Outcome::Unknown, Retry::No)
 }
 
 /// The pauses between attempts to COMMIT while the database is locked.
@@ -207,74 +187,31 @@ mod tests {
 
     #[test]
     fn errors_update_transaction_state() {
-        let constraint = failed(Code::CONSTRAINT_UNIQUE, "UNIQUE constraint failed: t.id");
-        assert_eq!(
-            TransactionState::Open.after(&constraint, false),
-            TransactionState::MaybeRolledBack
-        );
-        assert_eq!(
-            TransactionState::Open.after(&constraint, true),
-            TransactionState::MustRollBack
-        );
-        assert_eq!(
-            TransactionState::Open.after(&failed(Code::ERROR, "no such table"), false),
-            TransactionState::Open
-        );
-        assert_eq!(
-            TransactionState::Open.after(&failed(Code::FULL, "full"), false),
-            TransactionState::MustRollBack
-        );
-        assert_eq!(
-            TransactionState::Open.after(&failed(Code::NOT_LEADER, "not leader"), false),
-            TransactionState::MustRollBack
-        );
-        assert_eq!(
-            TransactionState::None.after(&constraint, true),
-            TransactionState::None
-        );
-        assert_eq!(
-            TransactionState::MaybeWroteOutside.after(&constraint, false),
-            TransactionState::MaybeWroteOutside
-        );
-        assert_eq!(
-            TransactionState::MaybeRolledBack.after_success(Effect::Read),
-            TransactionState::MaybeRolledBack
-        );
-        assert_eq!(
-            TransactionState::MaybeRolledBack.after_success(Effect::Write),
-            TransactionState::MaybeWroteOutside
-        );
-        assert_eq!(
-            TransactionState::Open.after_success(Effect::Write),
-            TransactionState::Open
-        );
-    }
-
-    #[test]
-    fn commit_after_rollback_reports_remaining_writes() {
-        let none = || failed(Code::ERROR, "cannot commit - no transaction is active");
-        for (state, outcome) in [
-            (TransactionState::Open, Outcome::Refused),
-            (TransactionState::MaybeRolledBack, Outcome::Refused),
-            (TransactionState::MaybeWroteOutside, Outcome::Unknown),
+        use TransactionState::{Aborted, MaybeRolledBack, MustRollBack, Open};
+        for (code, reported, state) in [
+            (Code::CONSTRAINT_UNIQUE, None, MaybeRolledBack),
+            (Code::ERROR, None, MaybeRolledBack),
+            (Code::FULL, None, MustRollBack),
+            (Code::BUSY_STALE, None, MustRollBack),
+            (Code::FULL, Some(TransactionStatus::Open), Open),
+            (Code::FULL, Some(TransactionStatus::Idle), Aborted),
+            (Code::ERROR, Some(TransactionStatus::Aborted), Aborted),
+            (
+                Code::NOT_LEADER,
+                Some(TransactionStatus::Open),
+                MustRollBack,
+            ),
         ] {
-            let error = state.explain_commit_error(none());
-            assert_eq!(error.outcome(), outcome, "{state:?}");
-            assert!(!error.is_commit_ambiguous(), "no token can tell");
+            let (error, none) = (failed(code, "failed"), TransactionState::None);
+            assert_eq!(Open.after(&error, reported), state, "{code}, {reported:?}");
+            assert_eq!(none.after(&error, reported), none);
         }
-        let busy = failed(Code::BUSY, "database is locked");
-        assert_eq!(
-            TransactionState::MaybeWroteOutside
-                .explain_commit_error(busy)
-                .outcome(),
-            Outcome::Refused
-        );
     }
 
     #[test]
     fn unsent_statement_keeps_transaction_state() {
         assert_eq!(
-            TransactionState::Open.after(&Error::usage("two parameters"), false),
+            TransactionState::Open.after(&Error::usage("two parameters"), None),
             TransactionState::Open
         );
         assert!(TransactionState::MustRollBack.check().is_err());

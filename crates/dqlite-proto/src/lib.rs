@@ -125,6 +125,7 @@ pub mod server_class;
 pub mod session;
 pub mod sql;
 pub mod status_reply;
+pub mod transaction_status;
 pub mod value;
 mod violation;
 pub mod wait;
@@ -145,6 +146,7 @@ pub use result_code::Code;
 pub use rows::{Columns, Row, RowCursor, RowsFrame};
 pub use server_class::ServerClass;
 pub use session::{Abandoned, Event, Progress, Session, Ticket};
+pub use transaction_status::TransactionStatus;
 pub use value::{Value, ValueRef};
 
 // The former names of modules stay, so that programs written against them keep compiling.

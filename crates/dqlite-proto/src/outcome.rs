@@ -259,7 +259,8 @@ pub enum Effect {
 /// The state of the session after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SessionAfter {
-    /// It continues, and an open transaction is still open.
+    /// It continues. The [`TransactionStatus`](crate::TransactionStatus) tells whether an open
+    /// transaction does, too.
     Ok,
     /// It continues, but the transaction may have been rolled back. A ROLLBACK makes its state
     /// known again.
@@ -329,6 +330,7 @@ fn after(kind: FailureKind, call: RequestContext) -> SessionAfter {
         | FailureKind::Storage
         | FailureKind::Corrupt
         | FailureKind::Full
+        | FailureKind::Stale
             if call.in_transaction =>
         {
             SessionAfter::TransactionUnknown

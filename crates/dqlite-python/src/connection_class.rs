@@ -79,6 +79,12 @@ impl Connection {
     }
 
     #[getter]
+    fn aborted(&self) -> Option<bool> {
+        let reported = self.state().transaction.reported();
+        reported.map(|status| status == dqlite_proto::TransactionStatus::Aborted)
+    }
+
+    #[getter]
     fn draining(&self) -> bool {
         self.state().drain_until.is_some()
     }

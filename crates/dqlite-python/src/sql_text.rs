@@ -14,6 +14,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("FENCE_WRITE", fence::WRITE)?;
     module.add("FENCE_CREATE", fence::CREATE)?;
     module.add_function(wrap_pyfunction!(begins_transaction, module)?)?;
+    module.add_function(wrap_pyfunction!(proves_open, module)?)?;
     module.add_function(wrap_pyfunction!(is_complete, module)?)?;
     module.add_function(wrap_pyfunction!(needs_fence, module)?)?;
     module.add_function(wrap_pyfunction!(parameters, module)?)?;
@@ -129,4 +130,10 @@ fn split_lines(script: &Bound<'_, PyString>) -> PyResult<Vec<(usize, String)>> {
             Some((line, statement.sql()?.to_owned()))
         })
         .collect())
+}
+
+/// Returns true if this text of a failed BEGIN proves that a transaction is open.
+#[pyfunction]
+fn proves_open(message: &str) -> bool {
+    dqlite_proto::transaction_status::proves_open(message)
 }

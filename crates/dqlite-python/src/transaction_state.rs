@@ -2,21 +2,24 @@
 
 use dqlite_proto::outcome::{self, After};
 use dqlite_proto::sql::StatementKind;
+use dqlite_proto::{Event, Session, TransactionStatus};
 
 use crate::statement::Statement;
 
 /// The transaction of one session.
 #[derive(Debug, Default)]
 pub(crate) struct TransactionState {
-    status: TransactionStatus,
+    status: Status,
     /// The names of the savepoints, the outermost first.
     savepoints: Vec<String>,
     /// True if the outermost savepoint began the transaction.
     by_savepoint: bool,
+    /// What the server has reported with its last failure.
+    reported: Option<TransactionStatus>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum TransactionStatus {
+enum Status {
     #[default]
     Closed,
     Open,
@@ -27,12 +30,12 @@ enum TransactionStatus {
 impl TransactionState {
     /// Returns true if a transaction is open or may be open.
     pub(crate) fn is_open(&self) -> bool {
-        self.status != TransactionStatus::Closed
+        self.status != Status::Closed
     }
 
     /// Returns true if the transaction may have been rolled back.
     pub(crate) fn is_doubtful(&self) -> bool {
-        self.status == TransactionStatus::Unknown
+        self.status == Status::Unknown
     }
 
     /// Returns what decides the outcome of a failure of this statement.
@@ -55,7 +58,7 @@ impl TransactionState {
         match statement.kind() {
             Some(StatementKind::Begin) => {
                 *self = Self {
-                    status: TransactionStatus::Open,
+                    status: Status::Open,
                     ..Self::default()
                 };
             }
@@ -63,7 +66,7 @@ impl TransactionState {
             Some(StatementKind::Savepoint) => {
                 if !self.is_open() {
                     *self = Self {
-                        status: TransactionStatus::Open,
+                        status: Status::Open,
                         by_savepoint: true,
                         ..Self::default()
                     };
@@ -87,20 +90,35 @@ impl TransactionState {
         }
     }
 
-    /// Records that a statement failed, and the state of the session after it. A ROLLBACK that
-    /// fails because there is no transaction makes the state known again.
+    /// Keeps the status that has arrived with an event, for [`failed`](Self::failed).
+    pub(crate) const fn observe(&mut self, event: &Event, session: &Session) {
+        if matches!(event, Event::Failed { .. }) {
+            self.reported = session.status_after_failure();
+        }
+    }
+
+    /// What the server has reported with its last failure.
+    pub(crate) const fn reported(&self) -> Option<TransactionStatus> {
+        self.reported
+    }
+
+    /// Records that a statement failed, and the state of the session after it.
     pub(crate) fn failed(&mut self, statement: &Statement, after: After) {
-        match (after, statement.kind()) {
-            (After::Ok, Some(StatementKind::Rollback)) => *self = Self::default(),
-            (After::TransactionUnknown, _) => self.doubt(),
-            _ => {}
+        let is_rollback = statement.kind() == Some(StatementKind::Rollback);
+        match (after, self.reported) {
+            // A ROLLBACK fails if there is no transaction.
+            (After::Ok, None) if is_rollback => *self = Self::default(),
+            (After::Lost, _) | (After::Ok, None) | (_, Some(TransactionStatus::Open)) => {}
+            (_, Some(TransactionStatus::Idle)) => *self = Self::default(),
+            (_, Some(TransactionStatus::Aborted)) => self.status = Status::Unknown,
+            (After::TransactionUnknown, None) => self.doubt(),
         }
     }
 
     /// Records a statement whose reply will not be read.
     pub(crate) fn doubt(&mut self) {
         if self.is_open() {
-            self.status = TransactionStatus::Unknown;
+            self.status = Status::Unknown;
         }
     }
 

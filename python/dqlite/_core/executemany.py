@@ -31,7 +31,9 @@ async def all_or_nothing(
     try:
         done = await send()
     except BaseException as error:
-        await block.undo(error)
+        await block.undo()
+        if block.is_savepoint:
+            await core.end_if_aborted(error, timeout)
         if has_begun and control is not None and control.withdraws_begin(error):
             await core.rollback()
         raise

@@ -45,6 +45,8 @@ class Executor(SessionState, ABC):
         super().__init__(options, callee)
         self.readonly = 0
         """The number of read-only blocks around the running code."""
+        self.is_managed = False
+        """Whether a framework has blocks of its own around the transactions."""
         self.lease = 0
         """The number of times that the executor was returned to a pool."""
         self.loggers: list[Logger] = []
@@ -165,8 +167,19 @@ class Executor(SessionState, ABC):
             if self.in_transaction:
                 await self.perform(RUN, "ROLLBACK", ())
         except exceptions.OperationalError:
-            if self.in_transaction:  # a statement with OR ROLLBACK may have ended it
+            if self.in_transaction:  # otherwise the server had ended it
                 raise
+
+    async def end_if_aborted(self, error: BaseException, timeout: Timeout) -> None:
+        """Handle a transaction that the server has rolled back in `perform_sets`, if it has."""
+        if self.broken and self.session is not None and self.session.aborted:
+            seconds = self.seconds(timeout)
+            turn = await self.take_turn(seconds)
+            try:
+                if self.broken:  # another caller may have rolled back meanwhile
+                    await self._end_aborted(error, deadline_after(seconds))
+            finally:
+                self.give_turn(turn)
 
     async def reset(self) -> None:
         """Roll back within a second, or close the session. For pools."""
@@ -263,8 +276,10 @@ class Executor(SessionState, ABC):
         deadline: float | None,
     ) -> StatementAttempts:
         """Wait before the next attempt of `sql`; raise `error` if there is none."""
-        if self.session is not None and _may_have_rolled_back(self.session, error):
-            await self._check_transaction(self.session, deadline)
+        if await self._is_aborted_by(error, deadline):
+            self.note(error, sql)
+            await self._end_aborted(error, deadline)
+            raise error
         attempts, pause = self.failed(error, sql, attempts)
         if deadline is not None and monotonic() + pause >= deadline:
             raise error
@@ -319,24 +334,41 @@ class Executor(SessionState, ABC):
         timer.over(self.loggers, self.address, answer)
         return answer
 
-    async def _check_transaction(self, session: _native.Connection, deadline: float | None) -> None:
-        """Check whether a constraint error has ended the transaction.
+    async def _is_aborted_by(self, error: exceptions.Error, deadline: float | None) -> bool:
+        """Return whether the server has rolled the transaction back with this failure."""
+        session = self.session
+        if error.code is None or isinstance(error, exceptions.StatementTimeoutError):
+            return False  # the error is not a reply
+        if session is None or session.closed or not session.in_transaction:
+            return False
+        if session.aborted is not None:
+            return session.aborted
+        return not session.doubtful and await self._probe(session, deadline)
 
-        If it has not, BEGIN fails without effect. If it has, a block around the statement can only
-        roll back.
+    async def _probe(self, session: _native.Connection, deadline: float | None) -> bool:
+        """Ask a server that reports no status whether it has rolled back: then BEGIN succeeds.
+
+        The transaction is broken, unless the reply proves that it is open.
         """
+        self.mark(broken=True)
         try:
-            for question in ("BEGIN", "ROLLBACK"):
-                if await self._send(session, RUN, question, (), deadline) is UNSENT:
-                    return
-        except exceptions.StatementTimeoutError:
-            self.abandoned("BEGIN")
-        except exceptions.Error:
-            return  # the transaction is open, or the session is lost
-        except BaseException:
-            self.abandoned("BEGIN")
-            raise
-        if self._is_inside_transaction_block():
+            await self._drain(session, deadline)
+            return await self._send(session, RUN, "BEGIN", (), deadline) is not UNSENT
+        except exceptions.Error as error:
+            if _native.proves_open(error.raw_message) and not session.closed:
+                self.mark(broken=False)
+            return False
+
+    async def _end_aborted(self, error: BaseException, deadline: float | None) -> None:
+        """Handle a transaction that the server has rolled back because of `error`.
+
+        A conflict ends it as in ``sqlite3``, because the SQL has asked for the rollback. After any
+        other error, and in a block, later statements fail until the caller rolls back.
+        """
+        is_in_block = self.is_managed or self._is_inside_transaction_block()
+        if isinstance(error, exceptions.IntegrityError) and not is_in_block:
+            await self._end_broken(deadline)
+        else:
             self.mark(broken=True)
 
     async def _end_broken(self, deadline: float | None) -> None:
@@ -466,13 +498,3 @@ class Executor(SessionState, ABC):
 
     def _check_interrupt(self, error: exceptions.Error) -> None:
         """Raise if an interrupt forbids a retry after `error`."""
-
-
-def _may_have_rolled_back(session: _native.Connection, error: exceptions.Error) -> bool:
-    """Return whether `error` may have rolled the transaction back.
-
-    The answer to ``ON CONFLICT ROLLBACK`` looks like that of any other constraint error.
-    """
-    if not isinstance(error, exceptions.IntegrityError) or error.code is None:
-        return False
-    return session.in_transaction and not session.closed

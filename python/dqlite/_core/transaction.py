@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -115,18 +116,17 @@ class Block:
                 elif not self._core.broken:
                     await self._send(f"ROLLBACK TO {self._savepoint}")
                     await self._send(f"RELEASE {self._savepoint}")
+        except BaseException:
+            if self.is_savepoint and self._in_transaction():
+                self._core.mark(broken=True)  # a commit could keep changes of this block
+            raise
         finally:
             self._leave()
 
-    async def undo(self, error: BaseException) -> None:
-        """Roll back after `error`; OutcomeUnknownError if later statements may stay in effect."""
-        try:
+    async def undo(self) -> None:
+        """Roll back after an error, which a failure of the rollback must not replace."""
+        with suppress(exceptions.Error):
             await self.rollback()
-        except exceptions.Error as failed:
-            if ran_alone(error, failed):
-                if self.is_savepoint:  # it is gone, and so is the transaction around it
-                    self._core.mark(broken=True)
-                raise in_doubt(error) from error
 
     async def __aenter__(self) -> Self:
         """Begin the transaction."""
@@ -194,16 +194,3 @@ async def is_in_own_transaction(core: Executor) -> bool:
     if block is not None:
         core.leave_block(block)
     return is_open
-
-
-def ran_alone(error: BaseException, failed: exceptions.Error) -> bool:
-    """Return whether statements ran outside the transaction, because the server had ended it."""
-    gone = ("no transaction is active", "no such savepoint")
-    later = isinstance(error, exceptions.Error) and error.later_sets
-    return later and any(text in failed.raw_message for text in gone)
-
-
-def in_doubt(error: BaseException) -> exceptions.OutcomeUnknownError:
-    """Return the error of `executemany` in this case."""
-    text = f"the server rolled back on its own; later parameter sets may have stayed: {error}"
-    return exceptions.OutcomeUnknownError(text)

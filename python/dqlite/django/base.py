@@ -152,6 +152,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         )
         control = WriteTransactionControl(LEGACY_TRANSACTION_CONTROL, None)
         connection = dbapi.Connection(checked, control)
+        connection._core.is_managed = True  # noqa: SLF001 - of this package
         self._set_up_sessions(connection)
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()

@@ -40,7 +40,9 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def at_level(self) -> AbstractContextManager[None]:
         """Return the block in which the statement runs, with the BEGIN that may precede it."""
-        return confirming(self._session_state(), self._read_level())
+        core = self._session_state()
+        core.is_managed = True
+        return confirming(core, self._read_level())
 
     def post_exec(self) -> None:
         """Run after each successful statement."""

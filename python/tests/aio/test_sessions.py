@@ -161,10 +161,10 @@ async def test_block_after_conflict_rollback(url):
         with pytest.raises(dqlite.Error, match="rolled back"):
             async with conn.transaction():
                 await conn.execute("insert into s values (3)")
-                with pytest.raises(dqlite.OutcomeUnknownError):
+                with pytest.raises(dqlite.IntegrityError):
                     await conn.executemany("insert into s values (?) returning b", sets)
                 await conn.execute("insert into s values (4)")
-        assert await conn.fetchval("select count(*) from s where b in (1, 3, 4)") == 0
+        assert await conn.fetchval("select count(*) from s where b > 0") == 0
 
 
 async def test_crashing_statement_in_pool(relay, database):

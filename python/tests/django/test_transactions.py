@@ -64,6 +64,10 @@ def test_deferred_atomic_refuses_the_write_after_a_stale_read(check: Check) -> N
     check(*RACES, transaction_mode="DEFERRED")
 
 
+def test_atomic_cannot_continue_after_a_conflict_has_rolled_it_back(check: Check) -> None:
+    check("ignored_rollback")
+
+
 def test_first_write_mode_lets_readers_pass_a_writer(check: Check) -> None:
     check("lock_at_first_write", "update_or_create", transaction_mode="FIRST_WRITE")
 

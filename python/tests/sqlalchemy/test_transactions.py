@@ -156,3 +156,15 @@ def test_time_keeps_its_offset(engine: sa.Engine, minutes: int | None) -> None:
         c.execute(table.insert().values(at=value))
         found = c.execute(sa.select(table.c.at).where(table.c.at == value)).scalar_one()
     assert (found, found.tzinfo) == (value, zone)
+
+
+def test_block_cannot_continue_after_a_conflict_has_rolled_it_back(engines: Any) -> None:
+    engine = engines()
+    Base.metadata.create_all(engine)
+    insert = "INSERT OR ROLLBACK INTO account VALUES (?, 10)"
+    with pytest.raises(exc.OperationalError, match="rolled back"), engine.begin() as c:
+        c.exec_driver_sql(insert, (1,))
+        with pytest.raises(exc.IntegrityError):
+            c.exec_driver_sql(insert, (1,))
+        c.exec_driver_sql(insert, (2,))
+    assert total(engine) is None

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use dqlite_client::proto::sql::{self, Statement, StatementKind, TokenKind, Tokens};
+use dqlite_client::proto::transaction_status::{PROBE, proves_open};
 use dqlite_client::{Config, Connection, Error, ErrorKind, Outcome, Retry, Row, connect};
 use tokio::runtime::Runtime;
 
@@ -462,13 +463,13 @@ impl Session {
             return false;
         };
         self.runtime.block_on(async {
-            match connection.execute("BEGIN", ()).await {
-                Ok(_) => {
+            match connection.execute(PROBE, ()).await {
+                Err(error) if error.failure().is_some_and(|it| proves_open(&it.message)) => true,
+                _ => {
                     // After an error the connection is lost, and the transaction with it.
                     let _ = connection.execute("ROLLBACK", ()).await;
                     false
                 }
-                Err(error) => error.outcome() == Outcome::Refused && !connection.is_lost(),
             }
         })
     }

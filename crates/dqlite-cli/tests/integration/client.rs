@@ -213,7 +213,7 @@ fn token_is_used_only_once() {
 }
 
 /// With `ON CONFLICT ROLLBACK` in the schema a conflict ends the transaction. The statements after
-/// it are then committed one by one, without an error.
+/// it fail.
 #[test]
 fn outcome_after_conflict_rollback_is_accurate() {
     let (_cluster, mut connection) = one();
@@ -235,8 +235,7 @@ fn outcome_after_conflict_rollback_is_accurate() {
     assert_eq!((runs, error.outcome()), (1, Outcome::Refused), "{error}");
     assert_eq!(count(&mut connection), 0);
 
-    // The caller ignores the error: the statements after the conflict are stored. So the commit
-    // must not report that nothing happened, and must not be retried.
+    // The caller ignores the error: the next statement fails, and nothing is retried.
     let mut runs = 0;
     let result = connection.with_transaction(|transaction| {
         runs += 1;
@@ -245,8 +244,8 @@ fn outcome_after_conflict_rollback_is_accurate() {
         transaction.execute("INSERT INTO t VALUES (3, 'behind')", ())
     });
     let error = result.unwrap_err();
-    assert_eq!((runs, error.outcome()), (1, Outcome::Unknown), "{error}");
-    assert_eq!(count(&mut connection), 1, "what came behind");
+    assert_eq!((runs, error.outcome()), (1, Outcome::Refused), "{error}");
+    assert_eq!(count(&mut connection), 0);
 
     // Without `with_transaction`, and with a conflict that does not roll back.
     let mut transaction = connection.transaction().unwrap();
@@ -264,7 +263,7 @@ fn outcome_after_conflict_rollback_is_accurate() {
     transaction.execute(conflict, ()).unwrap_err();
     let error = transaction.commit().unwrap_err();
     assert_eq!(error.outcome(), Outcome::Refused, "{error}");
-    assert_eq!(count(&mut connection), 2);
+    assert_eq!(count(&mut connection), 1);
 }
 
 /// A frozen leader is replaced and later continues in the middle of a commit.

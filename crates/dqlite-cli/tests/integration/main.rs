@@ -16,6 +16,7 @@ mod damage;
 mod decode_capture;
 mod deferred_transactions;
 mod disk;
+mod failed_transactions;
 mod failover;
 mod failover_downtime;
 mod failover_large_transactions;

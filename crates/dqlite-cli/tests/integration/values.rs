@@ -143,8 +143,8 @@ fn wide_rows_fit_into_reply() {
 fn transaction_that_grows_inside_sqlite_is_limited() {
     let mut served = Served::start();
     served.run("CREATE TABLE t (a)");
-    let error = served
-        .connection
+    let mut transaction = served.connection.transaction().unwrap();
+    let error = transaction
         .execute(
             "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 430)
              INSERT INTO t SELECT zeroblob(1000000) FROM n",
@@ -154,6 +154,10 @@ fn transaction_that_grows_inside_sqlite_is_limited() {
     assert!(error.to_string().contains("400 MiB at most"), "{error}");
     assert!(error.to_string().contains("bulk_load"), "{error}");
     assert_eq!(error.outcome(), Outcome::Refused);
+    transaction
+        .execute("INSERT INTO t VALUES (2)", ())
+        .unwrap_err();
+    transaction.rollback().unwrap();
     served.run("INSERT INTO t VALUES (1)");
     assert_eq!(served.cells("SELECT count(*) FROM t"), [Value::Integer(1)]);
 }

@@ -218,16 +218,6 @@ impl Error {
         error.with_outcome(Outcome::Unknown, Retry::No)
     }
 
-    /// The error of a COMMIT after a conflict had already rolled the transaction back. Later writes
-    /// took effect on their own.
-    pub(crate) fn already_rolled_back(mut self) -> Self {
-        self.0.commit = false;
-        let text = "; a conflict had already rolled the transaction back, and later writes took \
-                    effect on their own";
-        self.with_suffix(text)
-            .with_outcome(Outcome::Unknown, Retry::No)
-    }
-
     /// Returns true if the server reports a missing table.
     pub(crate) fn is_no_table(&self) -> bool {
         let failure = self.failure();

@@ -11,9 +11,7 @@
 
 use dqlite_proto::outcome::{self, Call};
 use dqlite_proto::sql::Parameters;
-use dqlite_proto::{
-    Event, FailureKind, Outcome, Request, Response, Retry, Session, Ticket, Violation,
-};
+use dqlite_proto::{Event, FailureKind, Request, Response, Session, Ticket, Violation};
 
 use crate::error::{Error, Result};
 use crate::statement::execution::check_server_support;
@@ -39,9 +37,6 @@ pub(crate) struct BatchExecution<'s, I> {
     sets: I,
     call: Call,
     address: String,
-    /// True if an error rolls the transaction back (`OR ROLLBACK`). Then each execution waits for
-    /// the previous one, because later ones would take effect on their own.
-    one_by_one: bool,
     known: Option<u32>,
     stage: BatchStage,
     /// A parameter set for which the send window had no room.
@@ -52,7 +47,6 @@ pub(crate) struct BatchExecution<'s, I> {
     result: BatchResult,
     /// The first error.
     error: Option<(ErrorOrigin, Error)>,
-    applied_after: Vec<u64>,
 }
 
 /// The parameter sets that are left.
@@ -71,55 +65,8 @@ enum ErrorOrigin {
     Caller,
     /// The session ended, so later executions did not run.
     Session,
-    /// The statement failed. This may have ended the transaction; later executions then took effect
-    /// on their own.
+    /// The statement failed.
     Statement,
-}
-
-/// The failure of a batch.
-pub(crate) struct BatchError {
-    pub(crate) error: Error,
-    /// The successful executions after the failed one. They stay in effect if the server had ended
-    /// the transaction.
-    pub(crate) applied_after: Vec<u64>,
-    /// True if there are further executions whose result is unknown.
-    pub(crate) is_in_doubt: bool,
-}
-
-impl BatchError {
-    /// An error without later executions.
-    pub(crate) const fn alone(error: Error) -> Self {
-        Self {
-            error,
-            applied_after: Vec::new(),
-            is_in_doubt: false,
-        }
-    }
-
-    /// Returns true if executions after the failed one may have taken effect.
-    pub(crate) const fn may_leave_traces(&self) -> bool {
-        self.is_in_doubt || !self.applied_after.is_empty()
-    }
-
-    /// The error if the server had already ended the transaction.
-    pub(crate) fn applied(self) -> Error {
-        match (self.is_in_doubt, self.applied_after.is_empty()) {
-            (false, true) => self.error,
-            (true, true) => self.in_doubt(),
-            _ => partly_applied(self.error, &self.applied_after),
-        }
-    }
-
-    /// The error if the state of the transaction is unknown.
-    pub(crate) fn in_doubt(self) -> Error {
-        if !self.may_leave_traces() {
-            return self.error;
-        }
-        let text = "; if this error made the server roll the transaction back, later executions \
-                    may have taken effect on their own";
-        let error = self.error.with_suffix(text);
-        error.with_outcome(Outcome::Unknown, Retry::No)
-    }
 }
 
 #[derive(Clone, Copy)]
@@ -162,7 +109,6 @@ where
         };
         Ok(Self {
             sql,
-            one_by_one: statement.or_rollback,
             parameters: statement.parameters,
             sets,
             call,
@@ -175,13 +121,7 @@ where
             answered: 0,
             result: BatchResult::default(),
             error: None,
-            applied_after: Vec::new(),
         })
-    }
-
-    /// Returns true if a conflict rolls the transaction back.
-    pub(crate) const fn rolls_back(&self) -> bool {
-        self.one_by_one
     }
 
     /// Queues the first requests. Returns the result if there are no parameter sets.
@@ -203,14 +143,11 @@ where
         }
     }
 
-    /// Combines the error of the transport with the first failed execution.
-    pub(crate) fn batch_error(mut self, error: Error) -> BatchError {
-        // A failed execution says more than the lost connection after it.
-        let refused = self.error.take_if(|(of, _)| *of == ErrorOrigin::Statement);
-        BatchError {
-            is_in_doubt: refused.is_some() && self.sent > self.answered,
-            error: refused.map_or(error, |(_, refused)| refused),
-            applied_after: self.applied_after,
+    /// Returns the error of a failed execution, which says more than the `last` error after it.
+    pub(crate) fn first_error(self, last: Error) -> Error {
+        match self.error {
+            Some((ErrorOrigin::Statement, refused)) => refused,
+            _ => last,
         }
     }
 
@@ -220,9 +157,6 @@ where
             return;
         };
         while self.error.is_none() && self.remaining == RemainingSets::More {
-            if self.one_by_one && self.sent > self.answered {
-                return;
-            }
             let params = match self.waiting.take() {
                 Some(params) => params,
                 None => match self.sets.next() {
@@ -244,7 +178,7 @@ where
                 statement: *id,
                 params: params.as_ref(),
             };
-            match session.queue(&request) {
+            match session.queue_in_transaction(&request) {
                 Ok(ticket) => {
                     next.get_or_insert(ticket);
                     self.sent += 1;
@@ -309,9 +243,6 @@ where
                 response: Response::Result { rows_affected, .. },
                 ..
             } => {
-                if matches!(self.error, Some((ErrorOrigin::Statement, _))) {
-                    self.applied_after.push(self.answered);
-                }
                 self.result.executions += 1;
                 self.result.rows_affected += rows_affected;
                 self.count(session);
@@ -348,23 +279,9 @@ where
         self.call
     }
 
-    /// Requests after an INTERRUPT would take effect on their own.
+    /// An INTERRUPT may roll the transaction back, so no execution follows it.
     fn stop(&mut self) -> bool {
         self.remaining = RemainingSets::Stopped;
         true
     }
-}
-
-/// The error if executions after the failed one took effect on their own.
-fn partly_applied(error: Error, applied_after: &[u64]) -> Error {
-    let list: Vec<String> = applied_after.iter().take(8).map(u64::to_string).collect();
-    let more = if applied_after.len() > 8 { ", .." } else { "" };
-    let text = format!(
-        "; the error made the server roll the transaction back, and the later executions \
-         {}{more} took effect on their own",
-        list.join(", ")
-    );
-    error
-        .with_suffix(&text)
-        .with_outcome(Outcome::Unknown, Retry::No)
 }

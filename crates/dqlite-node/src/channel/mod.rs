@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{Code, Failure, RequestKind, Response};
+use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus};
 use parking_lot::Mutex;
 
 use self::busy_poll::{BusyPoll, LastActive};
@@ -222,6 +222,17 @@ impl Channel {
         let mut state = self.0.lock();
         add(&state.settings.counters.replies, 1);
         response.encode(&mut state.output);
+    }
+
+    /// Replies, and reports the status of the transaction if the client is one of ours.
+    pub(crate) fn reply_with_status(&self, response: &Response, status: TransactionStatus) {
+        let mut state = self.0.lock();
+        add(&state.settings.counters.replies, 1);
+        let start = state.output.len();
+        response.encode(&mut state.output);
+        if state.has_sized_text {
+            status.add_to(&mut state.output[start..]);
+        }
     }
 
     /// Counts a refused request, and answers it.

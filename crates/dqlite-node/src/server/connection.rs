@@ -12,7 +12,8 @@ use dqlite_client::tls::{Peer, TlsError};
 use dqlite_proto::frame::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::wire::Reader;
 use dqlite_proto::{
-    Code, Failure, LOCAL_SESSION, RequestKind, Response, SIZED_TEXT_CLIENT, outcome,
+    Code, Failure, LOCAL_SESSION, RequestKind, Response, SIZED_TEXT_CLIENT, TransactionStatus,
+    outcome,
 };
 use dqlite_store::Access;
 
@@ -155,7 +156,8 @@ impl Client<'_> {
         let Ok((connection, replica)) = opened.map_err(|why| self.fail(why)) else {
             return Ok(());
         };
-        self.channel.reply(&Response::Db { id: 0 });
+        self.channel
+            .reply_with_status(&Response::Db { id: 0 }, TransactionStatus::Idle);
         let mut session = Session::new(settings, (&replica, &self.channel, &connection), database);
         loop {
             self.channel.receive(request, session.client_state())?;

@@ -58,6 +58,8 @@ impl<'a> Batch<'a> {
             Code::INTERRUPT,
         ];
         let rolled_back = executor.roll_back();
+        // The client has sent nothing else for this transaction.
+        executor.transaction.end();
         if is_final.contains(&failure.code) {
             return Err(failure);
         }

@@ -14,6 +14,7 @@ use super::feed::Feed;
 use super::functions::Functions;
 use super::history::{History, Learnt};
 use super::rows::{RowFormat, encode_rows};
+use super::transaction::Transaction;
 use super::upgrade::upgrade;
 use crate::channel::{Cancellation, Channel};
 use crate::replica::Replica;
@@ -35,6 +36,7 @@ pub(super) struct Executor<'a> {
     pub(super) channel: &'a Channel,
     pub(super) connection: &'a Connection,
     pub(super) functions: Functions<'a>,
+    pub(super) transaction: Transaction,
     feed: Feed<'a>,
     is_read_only: bool,
     format: RowFormat,
@@ -55,6 +57,7 @@ impl<'a> Executor<'a> {
             channel,
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
+            transaction: Transaction::new(),
             feed: Feed::new(connection, SystemTime::now),
             is_read_only,
             format: RowFormat {
@@ -84,6 +87,8 @@ impl<'a> Executor<'a> {
 
     /// Prepares a text of one statement; `None` if it has none.
     pub(super) fn prepare(&self, sql: &str) -> Result<Option<Statement<'a>>, Failure> {
+        // A PRAGMA acts when it is prepared.
+        self.admit(sql)?;
         if mentions_data_version(sql) {
             self.connection.keep_data_version();
         }
@@ -115,11 +120,35 @@ impl<'a> Executor<'a> {
         }
         // SQLite cannot tell whether a statement that it has not understood would write.
         self.finish(prepared, true)
+            .inspect_err(|_| self.transaction.failed(sql, self.in_transaction()))
     }
 
     /// Runs a statement. If this returns an error other than a lost leadership, the statement has
     /// committed nothing, except for the rows that `OR FAIL` keeps.
     pub(super) fn run(
+        &self,
+        (statement, sql): (&mut Statement<'_>, &str),
+        params: ParamsRef<'_>,
+        output: Output<'_>,
+    ) -> Result<(), Failure> {
+        self.admit(sql)?;
+        if self.transaction.end_aborted(sql)? && matches!(output, Output::None) {
+            return Ok(());
+        }
+        self.run_admitted((statement, sql), params, output)
+            .inspect(|()| self.transaction.succeeded(self.in_transaction()))
+            .inspect_err(|_| self.transaction.failed(sql, self.in_transaction()))
+    }
+
+    /// Refuses a statement of an aborted transaction. A cancelled one fails as cancelled.
+    fn admit(&self, sql: &str) -> Result<(), Failure> {
+        self.transaction.admit(sql).map_err(|aborted| {
+            let cancellation = self.channel.cancellation();
+            cancellation.map_or(aborted, failures::cancelled)
+        })
+    }
+
+    fn run_admitted(
         &self,
         (statement, sql): (&mut Statement<'_>, &str),
         params: ParamsRef<'_>,

@@ -79,6 +79,10 @@ pub(super) fn dropped() -> Failure {
     }
 }
 
+pub(super) fn aborted() -> Failure {
+    refused("an earlier error has rolled back the transaction; end it with ROLLBACK")
+}
+
 pub(super) fn empty_statement() -> Failure {
     failure(Code::OK, "empty statement")
 }
@@ -128,11 +132,14 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
     match error {
         Error::NotLeader => not_leader(),
         Error::LeadershipLost => failure(Code::LEADERSHIP_LOST, "leadership lost"),
-        Error::TransactionTooLarge => refused(format_args!(
-            "a transaction may write {} MiB at most; \
-             use several smaller transactions, or bulk_load",
-            MAX_TRANSACTION_BYTES >> 20
-        )),
+        Error::TransactionTooLarge => failure(
+            Code::FULL,
+            format!(
+                "refused: a transaction may write {} MiB at most; \
+                 use several smaller transactions, or bulk_load",
+                MAX_TRANSACTION_BYTES >> 20
+            ),
+        ),
         Error::LacksMemory => memory_full(
             "and has too little left to commit this transaction; use smaller transactions",
         ),

@@ -16,6 +16,7 @@ mod history;
 mod rows;
 mod statement_log;
 mod statements;
+mod transaction;
 mod upgrade;
 mod wait;
 
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_proto::wire::Reader;
-use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, outcome};
+use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, TransactionStatus, outcome};
 use dqlite_store::{Access, Connection};
 use tokio::runtime::Handle;
 
@@ -150,7 +151,7 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) fn client_state(&self) -> ClientState {
-        if !self.executor.in_transaction() {
+        if self.executor.transaction.status() == TransactionStatus::Idle {
             ClientState::Database
         } else if self.executor.connection.is_writing() {
             ClientState::Writer
@@ -166,7 +167,10 @@ impl<'a> Session<'a> {
         let Err(failure) = result else { return true };
         let is_over = failures::ends_session(&failure);
         let failure = failures::blame_disk(failure, self.executor.replica);
-        self.executor.channel.reply(&Response::Failure(failure));
+        let status = self.executor.transaction.status();
+        self.executor
+            .channel
+            .reply_with_status(&Response::Failure(failure), status);
         !is_over
     }
 
@@ -317,6 +321,9 @@ impl<'a> Session<'a> {
     fn batch(&mut self, tuple: ParamsRef<'_>) -> Result<(), Failure> {
         self.refuse_if_local()?;
         self.confirm()?;
+        if self.executor.transaction.is_aborted() {
+            return Err(failures::aborted());
+        }
         let functions = &self.executor.functions;
         let may_run = !self.executor.in_transaction() && !functions.has_authorizer();
         let Some(batch) = batch::Batch::of(tuple).filter(|_| may_run) else {

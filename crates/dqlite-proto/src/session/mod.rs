@@ -41,6 +41,7 @@ use crate::result_code::Code;
 use crate::rows::{Columns, RowsFrame};
 use crate::send_buffer::SendBuffer;
 use crate::server_class::ServerClass;
+use crate::transaction_status::{PROBE, TransactionStatus};
 
 pub use crate::outcome::Progress;
 use calls::Calls;
@@ -136,6 +137,9 @@ pub struct Session {
     held: Option<Event>,
     last_position: Option<LogPosition>,
     calls: Calls,
+    /// True if the server refuses the statements of a transaction that it has rolled back.
+    aborts_transactions: bool,
+    status_after_failure: Option<TransactionStatus>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,6 +216,8 @@ impl Session {
             held: None,
             last_position: None,
             calls: Calls::default(),
+            aborts_transactions: false,
+            status_after_failure: None,
         }
     }
 
@@ -256,6 +262,36 @@ impl Session {
         self.enqueue(&AnyRequest::Barrier, 0, Purpose::Precondition)?;
         self.queue_any(request)
             .inspect_err(|_| self.take_back_last())
+    }
+
+    /// Queues a statement of the open transaction. The statement does not commit on its own, even
+    /// if an outstanding one rolls the transaction back.
+    ///
+    /// Our nodes refuse the statement then. Other servers get a [`PROBE`] in front of it, without
+    /// a round trip. So after a failure the caller must roll back: the whole transaction, or to an
+    /// earlier savepoint, which fails if the transaction is a new one.
+    pub fn queue_in_transaction(&mut self, request: &Request<'_>) -> Result<Ticket, Violation> {
+        if self.aborts_transactions || (self.first_wanted().is_none() && self.held.is_none()) {
+            return self.queue(request);
+        }
+        let probe = AnyRequest::ExecSql {
+            sql: PROBE,
+            params: ParamsRef::NONE,
+        };
+        self.check(&probe)?;
+        self.send_definitions(request.kind())?;
+        self.enqueue(&probe, 0, Purpose::Unwanted)?;
+        self.queue(request).inspect_err(|_| self.take_back_last())
+    }
+
+    /// Returns true if the server refuses the statements of a transaction that it has rolled back.
+    pub const fn aborts_transactions(&self) -> bool {
+        self.aborts_transactions
+    }
+
+    /// The status that the server has reported with its last failure, if it has reported one.
+    pub const fn status_after_failure(&self) -> Option<TransactionStatus> {
+        self.status_after_failure
     }
 
     /// Queues two probes for the class of the server. Their replies are handled internally; before

@@ -15,6 +15,7 @@ use crate::outcome::FailureKind;
 use crate::reply_matching;
 use crate::result_code::Code;
 use crate::server_class::ServerClass;
+use crate::transaction_status::TransactionStatus;
 use crate::wait::Waited;
 
 impl Session {
@@ -39,10 +40,10 @@ impl Session {
     }
 
     fn frame(&mut self) -> Result<Option<(Header, Bytes)>, ProtocolError> {
-        let Some(word) = self.inbox.first_chunk::<WORD>() else {
+        let Some(&word) = self.inbox.first_chunk::<WORD>() else {
             return Ok(None);
         };
-        let header = Header::decode(*word);
+        let header = Header::decode(word);
         self.check_header(header)?;
         let request = self.queue.front().map(|head| head.kind);
         let max = match (request, ResponseKind(header.kind)) {
@@ -57,7 +58,18 @@ impl Session {
         }
         let mut frame = self.inbox.split_to(whole).freeze();
         frame.advance(WORD);
+        self.record_status(ResponseKind(header.kind), word);
         Ok(Some((header, frame)))
+    }
+
+    fn record_status(&mut self, kind: ResponseKind, header: [u8; WORD]) {
+        // The byte has no meaning in the replies of other servers.
+        let status = || TransactionStatus::of_header(header).filter(|_| self.has_sized_text());
+        match kind {
+            ResponseKind::DB => self.aborts_transactions = status().is_some(),
+            ResponseKind::FAILURE => self.status_after_failure = status(),
+            _ => {}
+        }
     }
 
     /// Checks a reply before its body has arrived and is stored.

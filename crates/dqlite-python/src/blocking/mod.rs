@@ -397,6 +397,7 @@ impl<'a> BorrowedSocket<'a> {
                     | Event::Reply { ticket, .. }
                     | Event::Failed { ticket, .. }) = event;
                     let mut home = self.home.state();
+                    home.transaction.observe(&event, link.session());
                     let event = home.prepared.event(ticket, event, link.session_mut());
                     drop(home);
                     let Some(event) = event else { continue };

@@ -109,6 +109,13 @@ impl ConnectionState {
         }
     }
 
+    /// Keeps the status of the transaction that has arrived with an event.
+    pub(crate) fn observe(&mut self, event: &Event) {
+        if let SocketState::Available(link) = &self.link {
+            self.transaction.observe(event, link.session());
+        }
+    }
+
     /// Handles the reply to a PREPARE request of the statement cache. Returns any other event.
     pub(crate) fn prepared_event(&mut self, ticket: Ticket, event: Event) -> Option<Event> {
         if !self.prepared.is_due() {

@@ -18,7 +18,7 @@ pub(crate) enum StreamEvent {
     Handled,
     /// The connection cannot be used any more.
     ConnectionBroken(Loss),
-    /// The server has ended the session.
+    /// The server has ended the session, or may have ended its transaction.
     SessionOver,
 }
 
@@ -73,6 +73,10 @@ pub(crate) fn stream_event(
             };
             let verdict = call.verdict(&failure);
             state.transaction.failed(&call.statement, verdict.after);
+            // No call is under way that could mark the transaction as broken, and a server that
+            // reports no status would run the next statement outside of the transaction.
+            let is_unprotected = verdict.after == After::TransactionUnknown
+                && state.transaction.reported().is_none();
             let callee = state.callee.as_ref().map(|it| it.clone_ref(py));
             drop(state);
             let error = call.failure(py, &failure, verdict, &connection.address);
@@ -81,7 +85,7 @@ pub(crate) fn stream_event(
                 let _ = callee.call_method1(py, "add_cause", (error.value(py),));
             }
             stream.fail(py, error);
-            if verdict.after == After::Lost {
+            if verdict.after == After::Lost || is_unprotected {
                 StreamEvent::SessionOver
             } else {
                 StreamEvent::Handled

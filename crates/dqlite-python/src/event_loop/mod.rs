@@ -230,6 +230,7 @@ fn act(slf: PyConnection<'_, '_>, event: Event) {
     let (Event::Rows { ticket, .. } | Event::Reply { ticket, .. } | Event::Failed { ticket, .. }) =
         event;
     let mut state = connection.state();
+    state.observe(&event);
     let Some(event) = state.prepared_event(ticket, event) else {
         return;
     };

@@ -2,9 +2,9 @@
 //! executions at a time. Many rows of a plain INSERT go into one execution ([`MultiRowInsert`]).
 //! There is no I/O here: `event_loop::executemany` and `blocking` send and receive.
 //!
-//! The server goes on after an error, with the executions that are queued behind it. So nothing
-//! more is sent after the first error, all outstanding replies are read, and then the error is
-//! raised; the caller rolls back.
+//! The executions that are queued behind an error may still run, but only in a transaction. So
+//! nothing more is sent after the first error, all outstanding replies are read, and then the error
+//! is raised; the caller rolls back.
 
 mod multi_row_insert;
 
@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use dqlite_proto::outcome::{self, After, FailureKind, Retry};
 use dqlite_proto::sql::StatementKind;
+use dqlite_proto::transaction_status::proves_open;
 use dqlite_proto::{
     DecodeError, Failure, Params, Progress, Request, Response, RowsFrame, Session, Ticket,
     Violation,
@@ -23,7 +24,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyIterator, PyList};
 
-use self::multi_row_insert::{MultiRowInsert, RetrySavepoint, RowByRowRetry};
+use self::multi_row_insert::{MultiRowInsert, RetryProbe, RowByRowRetry};
 use crate::arrow::RetainedFrames;
 use crate::encode;
 use crate::errors::{self, Loss};
@@ -60,7 +61,6 @@ pub(crate) struct Batch {
     changed: i64,
     rows: Option<PendingStatement>,
     error: Option<PyErr>,
-    window: usize,
 }
 
 /// The next step of the caller.
@@ -85,11 +85,6 @@ impl Batch {
             let text = "executemany is for INSERT, REPLACE, UPDATE and DELETE";
             return Err(errors::programming(py, text));
         }
-        let window = if statement.rolls_back() {
-            1
-        } else {
-            MAX_OUTSTANDING
-        };
         Ok(Self {
             sets: sets.try_iter()?.unbind(),
             statement,
@@ -108,7 +103,6 @@ impl Batch {
             changed: 0,
             rows: None,
             error: None,
-            window,
         })
     }
 
@@ -211,11 +205,7 @@ impl Batch {
             }
             return;
         }
-        if self
-            .retry
-            .as_mut()
-            .is_some_and(|retry| retry.takes_savepoint_reply(ticket))
-        {
+        if self.takes_probe_reply(ticket) {
             return;
         }
         self.later_sets_ran |= self.error.is_some();
@@ -277,6 +267,9 @@ impl Batch {
             self.multi_row = None;
             return verdict.after;
         }
+        if proves_open(&failure.message) && self.takes_probe_reply(ticket) {
+            return verdict.after;
+        }
         transaction.failed(&self.statement, verdict.after);
         let error = call.failure(py, failure, verdict, address);
         if let Some(multi_row) = &mut self.multi_row
@@ -285,16 +278,15 @@ impl Batch {
             let first = self.index.saturating_sub(multi_row.rows());
             let is_its_own = verdict.retry == Retry::No && verdict.kind != FailureKind::Interrupted;
             if goes_on && is_its_own {
-                self.retry_row_by_row(error, first);
+                let aborted_by = transaction.is_doubtful().then(|| failure.clone());
+                self.retry_row_by_row(error, first, aborted_by);
             } else {
                 self.fail(py, error, first);
             }
             return verdict.after;
         }
-        let failed_savepoint = self
-            .retry
-            .take_if(|retry| retry.takes_savepoint_reply(ticket));
-        if let Some(RowByRowRetry { error, first, .. }) = failed_savepoint {
+        let failed_probe = self.retry.take_if(|retry| retry.takes_probe_reply(ticket));
+        if let Some(RowByRowRetry { error, first, .. }) = failed_probe {
             self.fail(py, error, first);
             return verdict.after;
         }
@@ -303,7 +295,10 @@ impl Batch {
         } else {
             self.due.pop_front().map(|(_, index)| index)
         };
-        self.fail(py, error, index.unwrap_or_default());
+        match self.retry.take_if(|retry| retry.is_misled_by(failure)) {
+            Some(RowByRowRetry { error, first, .. }) => self.fail(py, error, first),
+            None => self.fail(py, error, index.unwrap_or_default()),
+        }
         verdict.after
     }
 
@@ -384,6 +379,11 @@ impl Batch {
         }
     }
 
+    fn takes_probe_reply(&mut self, ticket: Ticket) -> bool {
+        let retry = self.retry.as_mut();
+        retry.is_some_and(|retry| retry.takes_probe_reply(ticket))
+    }
+
     fn call(&self) -> PendingStatement {
         PendingStatement::new(Arc::clone(&self.statement), self.projection, self.context)
     }
@@ -413,7 +413,11 @@ impl Batch {
     }
 
     fn window(&self) -> usize {
-        if self.retry.is_some() { 1 } else { self.window }
+        if self.retry.is_some() {
+            1
+        } else {
+            MAX_OUTSTANDING
+        }
     }
 
     /// Queues a multi-row insert. Nothing is sent behind it before it is answered.
@@ -436,7 +440,7 @@ impl Batch {
             return Ok(false);
         }
         if let Some(retry) = &mut self.retry {
-            retry.set_savepoint(session)?;
+            retry.queue_probe(session)?;
         }
         let size = params.values_size();
         let params = params.as_ref();
@@ -445,7 +449,7 @@ impl Batch {
         } else {
             Request::Exec { statement, params }
         };
-        let ticket = session.queue(&request)?;
+        let ticket = session.queue_in_transaction(&request)?;
         self.due.push_back((ticket, self.index));
         self.index += 1;
         self.encoded_sets.pop_front();
@@ -455,7 +459,7 @@ impl Batch {
 
     /// Sends the rows of a refused multi-row insert again, one by one. The refusal has undone all
     /// of them.
-    fn retry_row_by_row(&mut self, error: PyErr, first: usize) {
+    fn retry_row_by_row(&mut self, error: PyErr, first: usize, aborted_by: Option<Failure>) {
         let sets = self
             .multi_row
             .as_mut()
@@ -465,8 +469,9 @@ impl Batch {
         self.retry = Some(RowByRowRetry {
             error,
             first,
+            aborted_by,
             left: sets.len(),
-            savepoint: RetrySavepoint::NotSent,
+            probe: RetryProbe::NotSent,
         });
         for set in sets.into_iter().rev() {
             self.encoded_bytes += set.values_size();

@@ -8,7 +8,8 @@
 use std::collections::VecDeque;
 
 use dqlite_proto::sql::{Token, TokenKind, Tokens};
-use dqlite_proto::{Params, ParamsRef, Request, ServerClass, Session, Ticket, Violation};
+use dqlite_proto::transaction_status::PROBE;
+use dqlite_proto::{Failure, Params, ParamsRef, Request, ServerClass, Session, Ticket, Violation};
 use pyo3::PyErr;
 
 use crate::statement::Statement;
@@ -22,8 +23,6 @@ const MAX_VALUES_OLD_SERVERS: usize = 255;
 const MIN_ROWS: usize = 8;
 /// Rows with more bytes than this go one by one, because their size dominates the cost.
 pub(crate) const MAX_BYTES: usize = 256 << 10;
-/// The savepoint undoes the retried rows if the server has ended the transaction in the meantime.
-const SAVEPOINT: &str = "SAVEPOINT dqlite_lot";
 
 /// A statement that inserts many rows at once.
 pub(crate) struct MultiRowInsert {
@@ -44,43 +43,53 @@ pub(crate) struct RowByRowRetry {
     pub(crate) error: PyErr,
     /// The index of the first of its sets.
     pub(crate) first: usize,
+    /// The failure of the multi-row insert, if the node has aborted the transaction for it.
+    pub(crate) aborted_by: Option<Failure>,
     /// The number of sets that are not answered yet.
     pub(crate) left: usize,
-    pub(crate) savepoint: RetrySavepoint,
+    pub(crate) probe: RetryProbe,
 }
 
-/// The savepoint around these rows.
-pub(crate) enum RetrySavepoint {
+/// The [`PROBE`] in front of these rows. It gives them a new transaction, which the caller rolls
+/// back, if the refusal has ended the old one.
+pub(crate) enum RetryProbe {
     NotSent,
     Pending(Ticket),
-    Set,
+    Answered,
 }
 
 impl RowByRowRetry {
-    /// Queues the savepoint, unless that has been done.
-    pub(crate) fn set_savepoint(&mut self, session: &mut Session) -> Result<(), Violation> {
-        if matches!(self.savepoint, RetrySavepoint::NotSent) {
-            let (sql, params) = (SAVEPOINT, ParamsRef::NONE);
-            self.savepoint =
-                RetrySavepoint::Pending(session.queue(&Request::ExecSql { sql, params })?);
+    /// Queues the probe, unless that has been done.
+    pub(crate) fn queue_probe(&mut self, session: &mut Session) -> Result<(), Violation> {
+        if matches!(self.probe, RetryProbe::NotSent) {
+            let (sql, params) = (PROBE, ParamsRef::NONE);
+            self.probe = RetryProbe::Pending(session.queue(&Request::ExecSql { sql, params })?);
         }
         Ok(())
     }
 
-    /// Returns true if this ticket belongs to the savepoint, which is set then.
-    pub(crate) fn takes_savepoint_reply(&mut self, ticket: Ticket) -> bool {
+    /// Returns true if a row may have failed only because the earlier changes of the transaction
+    /// are gone.
+    pub(crate) fn is_misled_by(&self, failure: &Failure) -> bool {
+        self.aborted_by
+            .as_ref()
+            .is_some_and(|first| first != failure)
+    }
+
+    /// Returns true if this ticket belongs to the probe, which is answered then.
+    pub(crate) fn takes_probe_reply(&mut self, ticket: Ticket) -> bool {
         let answers = self.ticket() == Some(ticket);
         if answers {
-            self.savepoint = RetrySavepoint::Set;
+            self.probe = RetryProbe::Answered;
         }
         answers
     }
 
-    /// The ticket of the savepoint, if it is outstanding.
+    /// The ticket of the probe, if it is outstanding.
     pub(crate) const fn ticket(&self) -> Option<Ticket> {
-        match self.savepoint {
-            RetrySavepoint::Pending(ticket) => Some(ticket),
-            RetrySavepoint::NotSent | RetrySavepoint::Set => None,
+        match self.probe {
+            RetryProbe::Pending(ticket) => Some(ticket),
+            RetryProbe::NotSent | RetryProbe::Answered => None,
         }
     }
 }

@@ -228,6 +228,16 @@ def lost_transaction() -> None:
     assert list(Item.objects.values_list("name", "n")) == [("first", 0)]
 
 
+def ignored_rollback() -> None:
+    """A block that ignores a conflict, which has rolled it back, commits nothing."""
+    with contextlib.suppress(OperationalError), transaction.atomic():
+        add_one(Item.objects)
+        with contextlib.suppress(django.db.IntegrityError), connection.cursor() as cursor:
+            cursor.execute("INSERT OR ROLLBACK INTO shop_item SELECT * FROM shop_item")
+        Item.objects.create(name="second")
+    assert list(Item.objects.values_list("name", "n")) == [("first", 0)]
+
+
 def read_and_change_nothing() -> None:
     """Send four statements or transactions that commit nothing."""
     Item.objects.get()

@@ -88,9 +88,7 @@ impl Transaction<'_> {
         /// Commits the transaction, or releases the savepoint.
         ///
         /// After an error of kind `CommitUnknown` the transaction may have taken effect. After
-        /// other errors it has not, with one exception: if a conflict rolled the transaction back
-        /// (`ON CONFLICT ROLLBACK`), later writes took effect on their own. The outcome is then
-        /// Unknown.
+        /// other errors it has not.
         pub async fn commit(mut self) -> Result<()> {
             match self.number {
                 0 => self.core().commit().await,
@@ -99,9 +97,6 @@ impl Transaction<'_> {
         }
 
         /// Rolls the transaction or the savepoint back.
-        ///
-        /// If the outcome of an error is Unknown, a conflict had rolled the transaction back
-        /// earlier (`ON CONFLICT ROLLBACK`), and later writes may have taken effect on their own.
         pub async fn rollback(mut self) -> Result<()> {
             match self.number {
                 0 => self.roll_back_all().await,

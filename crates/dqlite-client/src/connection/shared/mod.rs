@@ -39,7 +39,6 @@ use driver::Driver;
 pub(crate) use connect_hook::{ConnectHook, PreparedConnection};
 pub(crate) use handle::{ConnectionHandle, OwnedConnection};
 pub(crate) use retry::TransactionAttempts;
-use transaction::RollbackOutcome;
 
 /// A session with one database, its transaction and its prepared statements.
 #[derive(Debug)]
@@ -341,7 +340,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Updates the transaction state and the circuit breaker after a statement.
     fn settle(&mut self, call: PendingStatement, error: Option<&Error>) {
         let Some(error) = error else {
-            self.state = call.before.after_success(call.effect);
+            self.state = call.before;
             if let Some(statement) = call.statement {
                 self.config.leader_cache.record_success(statement);
             }
@@ -354,7 +353,8 @@ impl<D: Driver> ConnectionCore<D> {
             // SQLite rolls a transaction back only if the interrupted statement writes.
             call.before.after_part_of_read()
         } else {
-            call.before.after(error, call.rolls_back)
+            let reported = self.driver.session().status_after_failure();
+            call.before.after(error, reported)
         };
         if call.before != TransactionState::None {
             self.last_error = Some(self.describe_error(error, call));
@@ -461,7 +461,6 @@ impl<D: Driver> ConnectionCore<D> {
 struct PendingStatement {
     before: TransactionState,
     effect: Effect,
-    rolls_back: bool,
     statement: Option<Fingerprint>,
 }
 
@@ -473,7 +472,6 @@ impl PendingStatement {
         Self {
             before,
             effect: plan.effect(),
-            rolls_back: plan.rolls_back(),
             statement: plan.fingerprint(),
         }
     }

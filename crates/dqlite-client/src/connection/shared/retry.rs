@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::{Outcome, Retry};
 
-use super::{ConnectionCore, RollbackOutcome};
+use super::ConnectionCore;
 use crate::clock;
 use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Result};
@@ -192,19 +192,10 @@ impl<D: Driver> ConnectionCore<D> {
 
     /// Rolls back a failed attempt and returns the reason of the failure.
     async fn undo(&mut self, last_error: Option<(Outcome, Retry)>) -> AttemptError {
-        let may_run_on_its_own = self.state.may_be_rolled_back();
-        let (mut outcome, mut retry) = last_error.unwrap_or((Outcome::Refused, Retry::No));
-        let deadline = self.deadline();
-        match self.roll_back(deadline).await {
-            // Statements after a conflict that rolled back have taken effect on their own.
-            Ok(RollbackOutcome::AlreadyEnded | RollbackOutcome::SessionLost)
-                if may_run_on_its_own =>
-            {
-                (outcome, retry) = (Outcome::Unknown, Retry::No);
-            }
-            Ok(_) => {}
+        let (outcome, retry) = last_error.unwrap_or((Outcome::Refused, Retry::No));
+        if self.rollback().await.is_err() {
             // The next attempt uses a new session. The server rolls back when this one ends.
-            Err(_) => drop(self.driver.session_mut().lose()),
+            self.driver.session_mut().lose();
         }
         AttemptError {
             outcome,

@@ -2,6 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use dqlite_proto::outcome::Effect;
+use dqlite_proto::transaction_status::{PROBE, proves_open};
+
 use super::ConnectionCore;
 use crate::connection::shared::driver::Driver;
 use crate::error::Result;
@@ -10,17 +13,6 @@ use crate::statement::params::Params;
 use crate::transaction_state::{
     self as state, Behavior, TransactionState, commit_backoff, must_retry_commit,
 };
-
-/// The result of a rollback.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RollbackOutcome {
-    /// The server rolled the transaction back.
-    RolledBack,
-    /// The server had already ended the transaction.
-    AlreadyEnded,
-    /// The session was lost, which also ends the transaction.
-    SessionLost,
-}
 
 impl<D: Driver> ConnectionCore<D> {
     /// Begins a transaction.
@@ -44,12 +36,12 @@ impl<D: Driver> ConnectionCore<D> {
         self.roll_back_dropped(deadline).await?;
         let mut pauses = commit_backoff();
         loop {
-            let (plan, state) = (self.internal_plan("COMMIT", ())?, self.state);
+            let plan = self.internal_plan("COMMIT", ())?;
             match self.send(plan, deadline).await {
                 Err(error) if must_retry_commit(&error, deadline) => {
                     D::sleep(pauses.next(Duration::MAX)).await;
                 }
-                Err(error) => return Err(state.explain_commit_error(error)),
+                Err(error) => return Err(error),
                 Ok(_) => {
                     self.clear_transaction();
                     return Ok(());
@@ -61,13 +53,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Rolls the transaction back.
     pub(crate) async fn rollback(&mut self) -> Result<()> {
         let deadline = self.deadline();
-        let wrote_outside = self.state == TransactionState::MaybeWroteOutside;
-        match self.roll_back(deadline).await? {
-            RollbackOutcome::AlreadyEnded | RollbackOutcome::SessionLost if wrote_outside => {
-                Err(state::already_rolled_back())
-            }
-            _ => Ok(()),
-        }
+        self.roll_back(deadline).await
     }
 
     /// Creates a savepoint and returns its number.
@@ -133,11 +119,15 @@ impl<D: Driver> ConnectionCore<D> {
         self.driver.flush();
     }
 
-    /// Rolls back transactions and savepoints that were dropped.
+    /// Rolls back transactions and savepoints that were dropped, and checks a transaction that the
+    /// server may have rolled back.
     pub(super) async fn roll_back_dropped(&mut self, deadline: Instant) -> Result<()> {
         if self.state == TransactionState::Dropped {
             tracing::debug!(target: "dqlite", "rolling back a transaction that was dropped");
             self.roll_back(deadline).await?;
+        }
+        if self.state == TransactionState::MaybeRolledBack {
+            self.check_transaction(deadline).await?;
         }
         if self.savepoints > self.wanted_savepoints && self.state.check().is_ok() {
             let number = self.wanted_savepoints + 1;
@@ -150,8 +140,29 @@ impl<D: Driver> ConnectionCore<D> {
         Ok(())
     }
 
+    /// Returns an error if the next statement could run outside of the transaction.
+    async fn check_transaction(&mut self, deadline: Instant) -> Result<()> {
+        if self.driver.session().aborts_transactions() {
+            self.state = TransactionState::Open;
+            return Ok(());
+        }
+        let plan = self.internal_plan(PROBE, ())?;
+        let meanwhile = self.state_if_dropped(Effect::Write);
+        self.state = match self.send_as(plan, meanwhile, deadline).await {
+            Ok(_) => TransactionState::Aborted,
+            Err(error) if error.failure().is_some_and(|it| proves_open(&it.message)) => {
+                TransactionState::Open
+            }
+            Err(error) => {
+                self.last_error = Some((error.outcome(), error.retry()));
+                return Err(error);
+            }
+        };
+        self.state.check()
+    }
+
     /// Rolls the transaction back.
-    pub(super) async fn roll_back(&mut self, deadline: Instant) -> Result<RollbackOutcome> {
+    pub(super) async fn roll_back(&mut self, deadline: Instant) -> Result<()> {
         let sent = if let Some(mut running) = self.sent_rollback.take() {
             self.driver.run(&mut running, deadline).await
         } else {
@@ -159,17 +170,16 @@ impl<D: Driver> ConnectionCore<D> {
             self.send_as(plan, TransactionState::Dropped, deadline)
                 .await
         };
-        let ended = match sent {
-            Ok(_) => RollbackOutcome::RolledBack,
-            Err(error) if state::is_rolled_back(&error) => RollbackOutcome::AlreadyEnded,
-            Err(_) if self.is_lost() => RollbackOutcome::SessionLost,
-            Err(error) => {
-                self.state = TransactionState::Dropped;
-                return Err(error);
-            }
-        };
+        // The loss of the session also ends the transaction.
+        if let Err(error) = sent
+            && !state::is_rolled_back(&error)
+            && !self.is_lost()
+        {
+            self.state = TransactionState::Dropped;
+            return Err(error);
+        }
         self.clear_transaction();
-        Ok(ended)
+        Ok(())
     }
 
     /// Sends a statement that begins or ends a transaction. If the call is dropped, the state
@@ -189,13 +199,6 @@ impl<D: Driver> ConnectionCore<D> {
             self.config.forget(self.driver.address());
         }
         result
-    }
-
-    /// Sends an internal statement in any transaction state.
-    pub(super) async fn send_in_any_state(&mut self, sql: &str, deadline: Instant) -> Result<()> {
-        let class = self.driver.session().class();
-        let plan = Plan::new(sql, (), TransactionState::None, class)?;
-        self.send_as(plan, self.state, deadline).await.map(drop)
     }
 
     /// Plans an internal statement.

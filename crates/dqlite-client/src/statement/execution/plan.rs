@@ -23,7 +23,6 @@ pub(crate) struct Plan<'s> {
     pub(super) route: Route,
     pub(super) kind: StatementKind,
     pub(super) call: Call,
-    rolls_back: bool,
     /// True for `ON CONFLICT .. DO UPDATE`, which may update a row instead of inserting one.
     is_upsert: bool,
     is_cacheable: bool,
@@ -86,10 +85,9 @@ impl<'s> Plan<'s> {
                 // RELEASE of the outermost savepoint commits. Only transactions of this crate are
                 // known here, so a savepoint without one counts as the outermost.
                 effect: statement.effect(state != TransactionState::None),
-                in_transaction: state == TransactionState::Open,
+                in_transaction: state.is_open(),
                 one_query: route == Route::Query,
             },
-            rolls_back: statement.or_rollback,
             is_upsert: statement.kind == StatementKind::Insert && is_upsert(text),
             is_cacheable: statement.is_preparable(),
             consistency: Consistency::Leader,
@@ -109,7 +107,6 @@ impl<'s> Plan<'s> {
                 in_transaction: false,
                 one_query: false,
             },
-            rolls_back: false,
             is_upsert: false,
             is_cacheable: false,
             consistency: Consistency::Leader,
@@ -155,11 +152,6 @@ impl<'s> Plan<'s> {
         (!harmless).then(|| Fingerprint::of(&self.sql, self.params.len()))
     }
 
-    /// Returns true if a conflict rolls the transaction back.
-    pub(crate) const fn rolls_back(&self) -> bool {
-        self.rolls_back
-    }
-
     /// Returns true if the statement may update a row instead of inserting one.
     pub(crate) const fn is_upsert(&self) -> bool {
         self.is_upsert
@@ -187,14 +179,7 @@ impl<'s> Plan<'s> {
             self.kind,
             StatementKind::Begin | StatementKind::Commit | StatementKind::Rollback
         );
-        if controls
-            && matches!(
-                state,
-                TransactionState::Open
-                    | TransactionState::MaybeRolledBack
-                    | TransactionState::MaybeWroteOutside
-            )
-        {
+        if controls && state.is_open() {
             let text = "end this transaction with commit() or rollback(), not with SQL";
             return Err(Error::usage(text));
         }

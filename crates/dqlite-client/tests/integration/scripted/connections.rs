@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::support::{LONG, TIMEOUT, config, modern, runtime};
+use super::support::{LONG, TIMEOUT, config, modern, runtime, still_open};
 use dqlite_client::blocking::Connection;
 use dqlite_client::proto::{Capabilities, Request, RequestKind, Response};
 use dqlite_client::{
@@ -294,29 +294,15 @@ fn failed_batch_reports_index_and_rolls_back() {
 }
 
 #[test]
-fn server_rollback_leaves_later_batch_rows() {
-    let executions = AtomicUsize::new(0);
-    let server = server(move |call| match call.request {
-        Request::Exec { .. } if executions.fetch_add(1, Ordering::Relaxed) == 2 => {
-            Some(Act::failure(Code::FULL, "database or disk is full"))
-        }
-        Request::ExecSql {
-            sql: "ROLLBACK", ..
-        } => Some(Act::failure(
-            Code::ERROR,
-            "cannot rollback - no transaction is active",
-        )),
-        _ => None,
-    });
-    let mut connection = open(&server);
-    let error = connection
-        .execute_many(INSERT, (0..6).map(|n| (n,)))
-        .unwrap_err();
+fn pipelined_executions_follow_a_begin_if_the_server_reports_no_status() {
+    let server = server(|call| reply_to(call, "BEGIN", still_open));
+    let done = open(&server).execute_many(INSERT, (0..3).map(|n| (n,)));
+    assert_eq!(done.unwrap().rows_affected, 3);
+    let (requests, exec) = (requests(&server), &*RequestKind::EXEC.to_string());
     assert_eq!(
-        (error.index(), error.outcome()),
-        (Some(2), Outcome::Unknown)
+        requests[requests.len() - 7..],
+        [INSERT, exec, "BEGIN", exec, "BEGIN", exec, "COMMIT"]
     );
-    assert!(error.to_string().contains("3, 4, 5"), "{error}");
 }
 
 #[test]
@@ -571,7 +557,7 @@ fn missing_token_table_is_created() {
         {
             Some(Act::failure(Code::ERROR, "no such table: _dqlite_tokens"))
         }
-        _ => None,
+        _ => reply_to(call, "BEGIN", still_open),
     });
     let (result, _) = run_with_retries(&config(&[server.address()]), Some(&Token::from("a")));
     result.unwrap();

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use super::support::{LONG, TIMEOUT, config, modern, runtime, until};
+use super::support::{LONG, TIMEOUT, config, modern, runtime, still_open, until};
 use dqlite_client::blocking::Connection;
 use dqlite_client::pool::Options;
 use dqlite_client::proto::{Request, RequestKind, Response};
@@ -117,6 +117,7 @@ fn cancelled_read_keeps_transaction() {
         Request::QuerySql {
             sql: "SELECT slow", ..
         } => Some(Act::reply(&rows(&["n"], &[&[1]], true)).behind(&held)),
+        Request::ExecSql { sql: "BEGIN", .. } => Some(still_open()),
         _ => None,
     });
     runtime().block_on(async {

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::client::Client;
-use super::support::{LONG, TIMEOUT, config, modern, runtime};
+use super::support::{LONG, TIMEOUT, config, modern, runtime, still_open};
 use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::proto::{Capabilities, Request, RequestKind, Response, Value};
-use dqlite_client::{Code, Error, ErrorKind, Outcome, Policy, Result, Retry, connect};
+use dqlite_client::{Code, Error, ErrorKind, Outcome, Policy, Retry, connect};
 use dqlite_testkit::fake_server::{Act, Call, FakeServer, Gate};
 
 const INSERT: &str = "INSERT INTO t VALUES (?)";
@@ -34,11 +34,6 @@ fn open(server: &FakeServer) -> Connection {
 
 fn is(call: &Call<'_>, text: &str) -> bool {
     matches!(call.request, Request::ExecSql { sql, .. } if sql == text)
-}
-
-fn no_transaction() -> Act {
-    let text = "cannot rollback - no transaction is active";
-    Act::failure(Code::ERROR, text)
 }
 
 /// A server that stops reading after `DELETE FROM t` until the gate opens. Counts the inserts.
@@ -174,20 +169,19 @@ fn run_batch(rest: impl Fn(&Call<'_>, usize) -> Option<Act> + Send + 'static) ->
 }
 
 #[test]
-fn batch_with_lost_replies_is_unknown() {
-    // The server closes the connection after two successful executions. The result of the last one
-    // is unknown.
+fn failed_batch_is_refused_even_if_replies_are_lost() {
+    // The server closes the connection after two successful executions.
     let error = run_batch(|_, at| (at == 5).then(Act::close));
     assert_eq!((error.index(), error.code()), (Some(2), Some(Code::FULL)));
     assert_eq!(
         (error.outcome(), error.retry()),
-        (Outcome::Unknown, Retry::No)
+        (Outcome::Refused, Retry::No)
     );
     // All executions are answered, but the ROLLBACK is not.
     let error = run_batch(|call, _| is(call, "ROLLBACK").then(Act::close));
     assert_eq!(
         (error.index(), error.outcome()),
-        (Some(2), Outcome::Unknown)
+        (Some(2), Outcome::Refused)
     );
     // The server confirms the rollback.
     let error = run_batch(|_, _| None);
@@ -208,90 +202,26 @@ fn batch_with_lost_replies_is_unknown() {
 }
 
 #[test]
-fn batch_in_savepoint_reports_remaining_rows() {
-    for (answer, outcome) in [
-        (None, Outcome::Refused),
-        (
-            Some(Act::failure(Code::ERROR, "no such savepoint: dqlite_1")),
-            Outcome::Unknown,
-        ),
-        (Some(Act::close()), Outcome::Unknown),
+fn transaction_continues_after_a_failure_only_if_it_is_proven_open() {
+    for (probe, continues) in [
+        (Some(still_open()), true),
+        (None, false),
+        (Some(Act::failure(Code::AUTH, "not authorized")), false),
+        (Some(Act::failure(Code::ERROR, "something else")), false),
+        (Some(Act::close()), false),
     ] {
-        let executions = AtomicUsize::new(0);
         let server = server(move |call| match call.request {
-            Request::Exec { .. } if executions.fetch_add(1, Ordering::Relaxed) == 2 => {
-                Some(Act::failure(Code::FULL, "database or disk is full"))
-            }
-            _ if is(call, "ROLLBACK TO dqlite_1") => answer.clone(),
+            _ if is(call, INSERT) => Some(Act::failure(Code::ERROR, "too large")),
+            _ if is(call, "BEGIN") => probe.clone(),
             _ => None,
         });
         let mut connection = open(&server);
         let mut transaction = connection.transaction().unwrap();
-        let sets = (0..6).map(|n| (n,));
-        let error = transaction.execute_many(INSERT, sets).unwrap_err();
-        assert_eq!(
-            (error.index(), error.outcome()),
-            (Some(2), outcome),
-            "{error}"
-        );
-        let next = transaction.execute("DELETE FROM t", ()).unwrap_err();
-        assert_eq!(next.outcome(), Outcome::NotSent);
-    }
-}
-
-/// A transaction that a conflict has ended, with a later write.
-fn write_after_conflict(transaction: &mut Transaction<'_>) -> Result<()> {
-    let conflict = transaction.execute("INSERT INTO unique_t VALUES (1)", ());
-    assert!(conflict.is_err());
-    transaction.execute("DELETE FROM t", ()).map(drop)
-}
-
-fn conflicting_server(rollback: Option<Act>) -> FakeServer {
-    server(move |call| match call.request {
-        _ if is(call, "INSERT INTO unique_t VALUES (1)") => Some(Act::failure(
-            Code::CONSTRAINT_UNIQUE,
-            "UNIQUE constraint failed",
-        )),
-        _ if is(call, "DELETE FROM server_that_stops_reading") => {
-            Some(Act::failure(Code::BUSY, "database is locked"))
-        }
-        _ if is(call, "ROLLBACK") => rollback.clone(),
-        _ => None,
-    })
-}
-
-#[test]
-fn failed_rollback_reports_remaining_writes() {
-    for (rollback, undone) in [
-        (None, true),
-        (Some(no_transaction()), false),
-        (Some(Act::close()), false),
-    ] {
-        let server = conflicting_server(rollback);
-        let mut connection = open(&server);
-        let mut transaction = connection.transaction().unwrap();
-        write_after_conflict(&mut transaction).unwrap();
-        let rolled_back = transaction.rollback();
-        assert_eq!(rolled_back.is_ok(), undone, "{rolled_back:?}");
-        if let Err(error) = rolled_back {
-            assert_eq!(error.outcome(), Outcome::Unknown);
-        }
-    }
-}
-
-#[test]
-fn possibly_applied_attempt_is_not_retried() {
-    for rollback in [no_transaction(), Act::close()] {
-        let server = conflicting_server(Some(rollback));
-        let mut connection = open(&server);
-        let mut runs = 0;
-        let result = connection.with_transaction(|transaction| {
-            runs += 1;
-            write_after_conflict(transaction)?;
-            transaction.execute("DELETE FROM server_that_stops_reading", ())
-        });
-        result.unwrap_err();
-        assert_eq!(runs, 1);
+        transaction.execute(INSERT, (1,)).unwrap_err();
+        assert_eq!(transaction.execute("DELETE FROM t", ()).is_ok(), continues);
+        assert_eq!(transaction.commit().is_ok(), continues);
+        let mut texts = server.seen().into_iter().filter_map(|seen| seen.sql);
+        assert_eq!(texts.any(|sql| sql == "DELETE FROM t"), continues);
     }
 }
 

@@ -51,3 +51,11 @@ pub(crate) fn modern(call: &Call<'_>) -> Act {
         _ => call.usual(),
     }
 }
+
+/// The reply to a BEGIN while a transaction is open.
+pub(crate) fn still_open() -> Act {
+    Act::failure(
+        Code::ERROR,
+        "cannot start a transaction within a transaction",
+    )
+}

@@ -209,6 +209,12 @@ async fn statement(
     };
     let verb = sql.split(' ').next().unwrap_or_default();
     match verb {
+        "BEGIN" if session.transaction.is_some() => {
+            return Some(fail(
+                Code::ERROR,
+                "cannot start a transaction within a transaction",
+            ));
+        }
         "BEGIN" => session.transaction = Some(Vec::new()),
         "ROLLBACK" if session.transaction.take().is_none() => {
             return Some(fail(

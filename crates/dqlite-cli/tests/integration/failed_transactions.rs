@@ -1,0 +1,199 @@
+//! Each kind of error at each position: a failed transaction is never committed in part.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
+
+use dqlite::blocking::Connection;
+use dqlite::{Batch, Config, Error, Outcome};
+use dqlite_proto::{Code, ParamsRef, Request};
+use dqlite_testkit::Cluster;
+use dqlite_testkit::raw_client::RawClient;
+use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
+
+const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
+const SCHEMA: &str = "
+    CREATE TABLE t (id, fault CHECK (fault <> 'check'));
+    CREATE TABLE side (id INTEGER PRIMARY KEY ON CONFLICT ROLLBACK, data);
+    INSERT INTO side VALUES (1, NULL);
+    CREATE VIEW endless AS WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c)
+        SELECT n FROM c;
+    CREATE TRIGGER inject BEFORE INSERT ON t WHEN new.fault <> '' BEGIN
+        SELECT CASE new.fault
+            WHEN 'fail' THEN RAISE(FAIL, 'failed')
+            WHEN 'raise' THEN RAISE(ROLLBACK, 'raised')
+            WHEN 'json' THEN json(new.fault)
+            WHEN 'big' THEN zeroblob(new.id + 2000000000)
+        END;
+        INSERT INTO side SELECT 1, NULL WHERE new.fault = 'conflict';
+        INSERT INTO side SELECT 'text', NULL WHERE new.fault = 'mismatch';
+        INSERT INTO side SELECT NULL, zeroblob(100000) FROM endless WHERE new.fault = 'memory';
+    END;";
+const INSERT: &str = "INSERT INTO t VALUES (?, ?)";
+const ROWS: u32 = 3;
+
+/// The faults that every server has, and their codes.
+const FAULTS: [(&str, Code); 7] = [
+    ("check", Code::CONSTRAINT),
+    ("fail", Code::CONSTRAINT),
+    ("mismatch", Code::MISMATCH),
+    ("json", Code::ERROR),
+    ("big", Code::TOOBIG),
+    ("raise", Code::CONSTRAINT),
+    ("conflict", Code::CONSTRAINT),
+];
+const ROLLING_BACK: [&str; 3] = ["raise", "conflict", "memory"];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Call {
+    Execute,
+    Many,
+    Batch,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    call: Call,
+    fault: &'static str,
+    code: Code,
+    position: u32,
+}
+
+impl Case {
+    fn sets(self) -> impl Iterator<Item = (u32, &'static str)> {
+        (0..ROWS).map(move |n| (n, if n == self.position { self.fault } else { "" }))
+    }
+
+    fn batch(self) -> Batch {
+        let add = |batch: Batch, set| batch.statement(INSERT, set);
+        self.sets().try_fold(Batch::new(), add).unwrap()
+    }
+
+    fn check_error(self, error: &Error) {
+        let index = (self.call != Call::Execute).then_some(self.position.into());
+        assert_eq!(
+            (
+                error.code().map(Code::primary),
+                error.outcome(),
+                error.index()
+            ),
+            (Some(self.code), Outcome::Refused, index),
+            "{self:?}: {error}"
+        );
+    }
+
+    fn run_alone(self, connection: &mut Connection) {
+        self.check_error(&match self.call {
+            Call::Execute => connection.execute(INSERT, (0, self.fault)).unwrap_err(),
+            Call::Many => connection.execute_many(INSERT, self.sets()).unwrap_err(),
+            Call::Batch => connection.run_batch(&self.batch()).unwrap_err(),
+        });
+        assert_eq!(take_rows(connection), [0; 0], "{self:?}");
+    }
+
+    /// The caller ignores all errors.
+    fn run_in_transaction(self, connection: &mut Connection) {
+        let survives = !ROLLING_BACK.contains(&self.fault);
+        let mut transaction = connection.transaction().unwrap();
+        for n in 0..self.position {
+            transaction.execute(INSERT, (10 + n, "")).unwrap();
+        }
+        self.check_error(&match self.call {
+            Call::Execute => transaction.execute(INSERT, (0, self.fault)).unwrap_err(),
+            Call::Many => transaction.execute_many(INSERT, self.sets()).unwrap_err(),
+            Call::Batch => transaction.run_batch(&self.batch()).unwrap_err(),
+        });
+        for n in self.position..ROWS - 1 {
+            let later = transaction.execute(INSERT, (10 + n, ""));
+            assert_eq!(later.is_ok(), survives, "{self:?}: {later:?}");
+        }
+        let outcome = transaction.commit().map_err(|error| error.outcome());
+        let expected = if survives {
+            (Ok(()), vec![10, 11])
+        } else {
+            (Err(Outcome::Refused), vec![])
+        };
+        assert_eq!((outcome, take_rows(connection)), expected, "{self:?}");
+    }
+}
+
+fn open(address: &str) -> Connection {
+    let config = Config::parse(address).unwrap().with_database("app");
+    let mut connection = Connection::open(&config).unwrap();
+    connection.execute_batch(SCHEMA).unwrap();
+    connection
+}
+
+fn take_rows(connection: &mut Connection) -> Vec<u32> {
+    let rows = connection
+        .query("SELECT id FROM t ORDER BY id", ())
+        .unwrap();
+    connection.execute("DELETE FROM t", ()).unwrap();
+    rows.iter().map(|row| row.get(0).unwrap()).collect()
+}
+
+fn inject(connection: &mut Connection, faults: &[(&'static str, Code)]) {
+    for &(fault, code) in faults {
+        for call in [Call::Execute, Call::Many, Call::Batch] {
+            for position in 0..ROWS {
+                let case = Case {
+                    call,
+                    fault,
+                    code,
+                    position,
+                };
+                case.run_alone(connection);
+                case.run_in_transaction(connection);
+            }
+        }
+    }
+}
+
+#[test]
+fn any_error_at_any_position_commits_all_or_nothing() {
+    let cluster = Cluster::start_with(EXECUTABLE.as_ref(), 1, |node| {
+        node.memory_limit_bytes(100 << 20)
+    })
+    .unwrap();
+    let mut connection = open(&cluster.address(0));
+    inject(&mut connection, &FAULTS);
+    inject(&mut connection, &[("memory", Code::FULL)]);
+}
+
+#[test]
+fn any_error_at_any_position_commits_all_or_nothing_on_an_upstream_node() {
+    let node = StockNode::start(&StockOptions::default()).unwrap();
+    inject(&mut open(&node.address), &FAULTS);
+}
+
+#[test]
+fn node_runs_nothing_of_an_aborted_transaction_until_its_client_ends_it() {
+    let cluster = Cluster::start(EXECUTABLE.as_ref(), 1).unwrap();
+    let mut connection = open(&cluster.address(0));
+    let mut client = RawClient::open(&cluster.address(0), "app").unwrap();
+    for end in [
+        ("ROLLBACK", true),
+        ("COMMIT", false),
+        ("BEGIN; COMMIT", true),
+    ] {
+        let script = [
+            ("INSERT INTO t VALUES (1, '')", true),
+            ("BEGIN; INSERT INTO t VALUES (2, 'raise')", false),
+            ("INSERT INTO t VALUES (1, '')", false),
+            ("SAVEPOINT a", false),
+            ("ROLLBACK TO a", false),
+            ("BEGIN nonsense", false),
+            ("PRAGMA query_only = 1", false),
+            ("INSERT INTO t VALUES (3, '')", false),
+            end,
+            ("INSERT INTO t VALUES (4, '')", true),
+        ];
+        let params = ParamsRef::NONE;
+        client
+            .send(&script.map(|(sql, _)| Request::ExecSql { sql, params }))
+            .unwrap();
+        assert_eq!(
+            script.map(|(sql, _)| (sql, client.answer().is_success())),
+            script
+        );
+        assert_eq!(take_rows(&mut connection), [1, 4]);
+    }
+}

@@ -1,0 +1,183 @@
+"""Each kind of error at each position: a failed transaction is never committed in part."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import itertools
+
+import pytest
+
+import dqlite
+import dqlite.aio
+import dqlite.dbapi
+from dqlite.testing import free_addresses
+
+SCHEMA = """
+    CREATE TABLE t (id, fault CHECK (fault <> 'check'));
+    CREATE TABLE side (id INTEGER PRIMARY KEY ON CONFLICT ROLLBACK, data);
+    INSERT INTO side VALUES (1, NULL);
+    CREATE VIEW endless AS WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c)
+        SELECT n FROM c;
+    CREATE TRIGGER inject BEFORE INSERT ON t WHEN new.fault <> '' BEGIN
+        SELECT CASE new.fault
+            WHEN 'fail' THEN RAISE(FAIL, 'failed')
+            WHEN 'raise' THEN RAISE(ROLLBACK, 'raised')
+            WHEN 'json' THEN json(new.fault)
+            WHEN 'big' THEN zeroblob(new.id + 2000000000)
+            WHEN 'timeout' THEN (SELECT count(*) FROM endless)
+        END;
+        INSERT INTO side SELECT 1, NULL WHERE new.fault = 'conflict';
+        INSERT INTO side SELECT 'text', NULL WHERE new.fault = 'mismatch';
+        INSERT INTO side SELECT NULL, zeroblob(100000) FROM endless WHERE new.fault = 'memory';
+    END;
+"""
+INSERT = "INSERT INTO t VALUES (?, ?)"
+
+FAULTS = {
+    "check": dqlite.IntegrityError,
+    "fail": dqlite.IntegrityError,
+    "mismatch": dqlite.IntegrityError,
+    "json": dqlite.OperationalError,
+    "big": dqlite.DataError,
+    "raise": dqlite.IntegrityError,
+    "conflict": dqlite.IntegrityError,
+    "memory": dqlite.OperationalError,
+    "timeout": dqlite.StatementTimeoutError,
+}
+ROLLING_BACK = {"raise", "conflict", "memory", "timeout"}
+CLIENTS = ["sync", "aio", "sync, no status", "aio, no status"]
+
+# A client waits long for a server that it cannot interrupt, and filling the memory is slow.
+each_fault = pytest.mark.parametrize(
+    ("client", "fault"),
+    [
+        (client, fault)
+        for client, fault in itertools.product(CLIENTS, FAULTS)
+        if "no status" not in client or fault not in {"memory", "timeout"}
+    ],
+    indirect=["client"],
+)
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("server")
+    with dqlite.Node(free_addresses(1)[0], folder, memory_limit_bytes=100 << 20) as node:
+        yield node
+
+
+@pytest.fixture(autouse=True)
+def _schema(conn):
+    conn.executescript(SCHEMA)
+
+
+@pytest.fixture
+async def client(request, relay, database):
+    relay.hides_capabilities = "no status" in request.param
+    module = dqlite.aio if "aio" in request.param else dqlite
+    client = await done(module.connect(relay, database=database))
+    yield client
+    await done(client.close())
+
+
+async def done(result):
+    return await result if inspect.isawaitable(result) else result
+
+
+def sets(fault, position, count=3):
+    return [(n, fault if n == position else "") for n in range(count)]
+
+
+def take_rows(conn):
+    return sorted(row[0] for row in conn.fetch("DELETE FROM t RETURNING id"))
+
+
+async def run_failing(client, call, fault, position):
+    """Make one call that fails, and check its error."""
+    arguments = {
+        "execute": (INSERT, (position, fault)),
+        "executemany": (INSERT, sets(fault, position)),
+        "execute_batch": ([(INSERT, one) for one in sets(fault, position)],),
+    }
+    with pytest.raises(FAULTS[fault]) as caught:
+        timeout = 0.03 if fault == "timeout" else ...
+        await done(getattr(client, call)(*arguments[call], timeout=timeout))
+    if fault != "timeout":  # the node may not have answered by then
+        assert caught.value.outcome == "refused"
+        assert caught.value.index == (None if call == "execute" else position)
+
+
+@each_fault
+async def test_failed_call_changes_nothing(conn, client, fault):
+    for call, position in itertools.product(["executemany", "execute_batch"], range(3)):
+        await run_failing(client, call, fault, position)
+        await done(client.execute(INSERT, (9, "")))
+        assert take_rows(conn) == [9], (call, position)
+
+
+@each_fault
+async def test_block_that_ignores_errors_commits_all_or_nothing(conn, client, fault):
+    for call, position in itertools.product(["execute", "executemany", "execute_batch"], range(3)):
+        block = client.transaction()
+        await done(block.start())
+        for n in range(3):
+            if n == position:
+                await run_failing(client, call, fault, position)
+            else:
+                with contextlib.suppress(dqlite.OperationalError):
+                    await done(client.execute(INSERT, (10 + n, "")))
+        if fault in ROLLING_BACK:
+            with pytest.raises(dqlite.OperationalError) as caught:
+                await done(block.commit())
+            assert (caught.value.outcome, take_rows(conn)) == ("not_sent", []), (call, position)
+        else:
+            await done(block.commit())
+            assert take_rows(conn) == [10 + n for n in range(3) if n != position], call
+
+
+@pytest.mark.parametrize("returning", ["", " RETURNING id"])
+@pytest.mark.parametrize("client", CLIENTS, indirect=True)
+async def test_long_executemany_names_the_set_that_rolled_back(conn, client, returning):
+    for position in (0, 5, 520):
+        with pytest.raises(dqlite.IntegrityError, match="raised") as caught:
+            await done(client.executemany(INSERT + returning, sets("raise", position, 1100)))
+        assert (caught.value.index, take_rows(conn)) == (position, [])
+
+
+def test_executemany_reports_the_conflict_that_removed_its_table(conn):
+    with pytest.raises(dqlite.IntegrityError), conn.transaction():
+        conn.execute("CREATE TABLE new (a UNIQUE ON CONFLICT ROLLBACK)")
+        conn.executemany("INSERT INTO new VALUES (?)", [(1,)] * 1100)
+
+
+def test_conflict_in_executemany_ends_an_implicit_transaction_as_in_sqlite3(conn, url):
+    with contextlib.closing(dqlite.dbapi.connect(url)) as client:
+        client.execute(INSERT, (8, ""))
+        with pytest.raises(dqlite.IntegrityError):
+            client.executemany(INSERT, sets("raise", 1))
+        assert not client.in_transaction
+        client.execute(INSERT, (9, ""))
+        client.commit()
+    assert take_rows(conn) == [9]
+
+
+def test_error_in_a_transaction_costs_no_request(relay, database):
+    with dqlite.connect(relay, database=database) as client, client.transaction():
+        before = len(relay.requests())
+        with pytest.raises(dqlite.IntegrityError):
+            client.execute(INSERT, (1, "check"))
+        assert relay.requests()[before:] == ["EXEC_SQL"]
+
+
+def test_unanswered_probe_does_not_prove_an_open_transaction(conn, relay, database):
+    relay.hides_capabilities = True
+    with dqlite.connect(relay, database=database) as client:
+        client.execute("BEGIN")
+        relay.poison_once = b"BEGIN"
+        with pytest.raises(dqlite.IntegrityError):
+            client.execute(INSERT, (1, "raise"))
+        with pytest.raises(dqlite.OperationalError, match="must be rolled back"):
+            client.execute(INSERT, (2, ""))
+        client.rollback()
+    assert take_rows(conn) == []
