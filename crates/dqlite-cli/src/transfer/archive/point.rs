@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::{Key, period};
 use crate::transfer::Report;
+use crate::transfer::backup::refuse_journal;
 use crate::transfer::failure::{Failure, Result};
 use crate::transfer::integrity::check_copy;
 use crate::transfer::partial::{self, PartialDirectory};
@@ -96,13 +97,7 @@ impl PointOptions {
             let text = format!("{} exists; --force replaces it", output.display());
             return Err(Failure::unsafe_without_force(text));
         }
-        // SQLite would apply it to the new file.
-        let journals = ["-wal", "-journal"].map(|end| format!("{}{end}", output.display()));
-        let has_pages = |path: &&String| std::fs::metadata(path).is_ok_and(|it| it.len() > 0);
-        if let Some(journal) = journals.iter().find(has_pages) {
-            let text = format!("{journal} belongs to another database; choose another name");
-            return Err(Failure::unsafe_without_force(text));
-        }
+        refuse_journal(output)?;
         PartialDirectory::beside(output).map_err(|error| Failure::unwritten(output, &error))
     }
 }
@@ -110,6 +105,8 @@ impl PointOptions {
 fn publish(restored: &Path, output: &Path, progress: &mut Progress) -> Result<Report> {
     check_copy(restored, Some(output), progress)?;
     let bytes = restored.metadata()?.len();
+    // Another process may have opened the old file meanwhile.
+    refuse_journal(output)?;
     partial::publish(restored, output).map_err(|error| Failure::unwritten(output, &error))?;
     let (from, to) = (restored.display(), output.display());
     Ok(Report {
