@@ -21,6 +21,7 @@ DEFAULT_MAX_MESSAGE_SIZE: Final = 64 * 2**20
 _ADDRESS_CHARS_MAX: Final = 256
 _PORT_MAX: Final = 65535
 _LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_CREDENTIALS: Final = re.compile(r".@|=")
 _HOSTNAME: Final = re.compile(rf"(?=.{{1,254}}$){_LABEL}(?:\.{_LABEL})*\.?", re.IGNORECASE)
 
 
@@ -54,6 +55,9 @@ def parse_address(address: str) -> tuple[str, int]:
     if "\0" in address:
         text = f"Invalid address: contains NUL byte at offset {address.index(chr(0))}"
         raise ValueError(text)
+    if _CREDENTIALS.search(address):
+        text = "Invalid host in address: a user or an option is not a valid hostname or IP literal"
+        raise ValueError(text)
     if address.startswith("["):
         host, bracket, port = address[1:].rpartition("]:")
         if not bracket:
@@ -64,7 +68,7 @@ def parse_address(address: str) -> tuple[str, int]:
     if not colon:
         text = f"Invalid address format: expected 'host:port', got {address!r}"
         raise ValueError(text)
-    if ":" in host and "@" not in host:
+    if ":" in host:
         text = f"IPv6 addresses must be bracketed: got {address!r}, expected '[host]:port'"
         raise ValueError(text)
     number = _port(port, address)
@@ -130,6 +134,11 @@ def _dialable(ip: ipaddress.IPv4Address | ipaddress.IPv6Address, address: str) -
     return str(inner)
 
 
+def shown(address: object) -> str:
+    """Return an address for a message, unless it may have a password or a secret."""
+    return "'...'" if _CREDENTIALS.search(str(address)) else repr(address)
+
+
 def check_address(method: str, address: str | None) -> None:
     """Raise ValueError with the name of the method for an invalid address."""
     if address is None:
@@ -137,7 +146,7 @@ def check_address(method: str, address: str | None) -> None:
     try:
         parse_address(address)
     except ValueError as error:
-        text = f"{method}: invalid address {address!r}: {error}"
+        text = f"{method}: invalid address {shown(address)}: {error}"
         raise ValueError(text) from error
 
 

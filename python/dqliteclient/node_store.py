@@ -13,7 +13,7 @@ from dqlite import Role
 from dqlite._discovery import cluster_yaml
 from dqliteclient._errors import no_raw_message
 from dqliteclient._guards import after_fork
-from dqliteclient._validate import get_current_pid, is_int, is_str, parse_address
+from dqliteclient._validate import get_current_pid, is_int, is_str, parse_address, shown
 from dqliteclient.exceptions import InterfaceError
 
 __all__ = ["MemoryNodeStore", "NodeInfo", "NodeStore", "YamlNodeStore"]
@@ -169,7 +169,7 @@ def _unique(nodes: Iterable[NodeInfo]) -> tuple[NodeInfo, ...]:
         try:
             canonical = parse_address(address)
         except ValueError as error:
-            text = f"NodeInfo.address {address!r} is not a valid 'host:port': {error}"
+            text = f"NodeInfo.address {shown(address)} is not a valid 'host:port': {error}"
             raise ValueError(text) from error
         unique.setdefault(canonical, NodeInfo(node.node_id, address, node.role))
     if len(unique) > _MAX_NODES:

@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 import dqlite
+import dqliteclient
+import dqlitedbapi
 from dqlite import transfer
 from dqlite._node.diagnostics import executable
 from dqlite.django.client import DatabaseClient
@@ -133,6 +135,14 @@ def test_error_of_a_wrong_url_hides_its_secret(template, tmp_path):
     ):
         with pytest.raises(dqlite.Error) as caught:
             call()
+        assert SECRET not in str(caught.value)
+    for drop_in, error in (
+        (dqliteclient.DqliteConnection, ValueError),
+        (lambda it: dqliteclient.MemoryNodeStore([it]), ValueError),
+        (dqlitedbapi.connect, dqlitedbapi.ProgrammingError),
+    ):
+        with pytest.raises(error) as caught:
+            drop_in(url)
         assert SECRET not in str(caught.value)
 
 
