@@ -186,7 +186,7 @@ impl fmt::Display for Bucket {
     }
 }
 
-/// Removes `USER:PASSWORD@`. No request sends them, but `object_store` quotes the URL in its errors.
+/// Removes `USER:PASSWORD@`. No request sends them, but `object_store` quotes the URL in errors.
 fn without_user(url: &str) -> String {
     match (url.split_once("://"), url.rsplit_once('@')) {
         (Some((scheme, _)), Some((_, server))) => format!("{scheme}://{server}"),

@@ -41,8 +41,8 @@ pub struct ChangeSet {
     pub time: SystemTime,
     /// Its changes of rows, in order.
     pub changes: Vec<Change>,
-    /// The feed's tables that it has altered, dropped, created, tracked or untracked. Their rows may
-    /// have changed in ways that the feed does not show.
+    /// The feed's tables that it has altered, dropped, created, tracked or untracked. Their rows
+    /// may have changed in ways that the feed does not show.
     pub altered: Vec<String>,
 }
 
