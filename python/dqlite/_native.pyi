@@ -61,6 +61,7 @@ __all__ = [
     "parse_cluster_yaml",
     "period_millis",
     "pragma_substitute",
+    "proves_open",
     "quote_identifier",
     "split",
     "split_lines",
