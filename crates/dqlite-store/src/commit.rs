@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::error::Error;
+use crate::invariant::invariant;
 
 /// Each batch has its own, so that only its waiters wake.
 #[derive(Clone, Default)]
@@ -34,6 +35,6 @@ impl Commit {
 
     pub(crate) fn end(&self, outcome: Outcome) {
         let is_first = self.0.set(outcome).is_ok();
-        debug_assert!(is_first, "a batch has one outcome");
+        invariant(is_first, "a batch has one outcome");
     }
 }

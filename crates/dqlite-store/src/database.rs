@@ -19,6 +19,7 @@ use crate::format::FormatError;
 use crate::format::entry::{Entry, Frames};
 use crate::header;
 use crate::host::Host;
+use crate::invariant::invariant;
 use crate::read_set::ReadSet;
 use crate::readers::Readers;
 use crate::state::{PAGE_BYTES, State};
@@ -88,7 +89,7 @@ struct History {
     proposed: Option<Arc<Batch>>,
     proposed_at: Instant,
     queued: VecDeque<Batch>,
-    /// That of the present leadership, once a connection has asked for it.
+    /// The write lock of the current term; created by the first writer.
     write_lock: Option<Arc<WriteLock>>,
     /// `None` until a connection waits for a commit.
     watchers: Option<Watchers>,
@@ -109,6 +110,7 @@ impl History {
             last.changes.numbers.len() + changes.numbers.len() <= MAX_BATCH_PAGES
         };
         if let Some(last) = self.queued.back_mut().filter(fits) {
+            invariant(last.source.is_none(), "a reference is never grouped");
             last.changes.merge(changes);
             last.number = number;
             last.transactions += 1;
@@ -188,7 +190,8 @@ impl Database {
         (history.presence >= presence).then(|| history.committed.clone())
     }
 
-    /// How often the database was deleted. Read it after a version, to know whose that is.
+    /// How often the database was deleted. Read the count after taking a version, to detect a drop
+    /// in between.
     pub(crate) fn deletions(&self) -> u64 {
         self.deletions.load(Ordering::Acquire)
     }
@@ -196,6 +199,10 @@ impl Database {
     /// What readers see.
     pub(crate) fn committed(&self) -> Version {
         lock(&self.history).version(None)
+    }
+
+    pub(crate) fn committed_number(&self) -> u64 {
+        lock(&self.history).committed_number
     }
 
     /// What the writer sees.
@@ -219,7 +226,8 @@ impl Database {
         })
     }
 
-    /// Returns the write lock of the present leadership, and makes the database so present.
+    /// Returns the write lock of the present leadership, and raises the database's presence to at
+    /// least `presence`.
     pub(crate) fn open_for_writing(&self, presence: Presence) -> Arc<WriteLock> {
         let mut history = lock(&self.history);
         history.presence = history.presence.max(presence);
@@ -236,6 +244,11 @@ impl Database {
         if write_lock.is_closed() {
             return Err(Error::NotLeader);
         }
+        let is_current = history
+            .write_lock
+            .as_deref()
+            .is_some_and(|it| std::ptr::eq(it, write_lock));
+        invariant(is_current, "only a writer of this leadership moves the tip");
         let was_ready = history.is_ready();
         let number = history.next_number();
         let commit = history.enqueue(changes, number).commit.clone();
@@ -251,7 +264,7 @@ impl Database {
         })
     }
 
-    /// Queues an entry that shares itself with no other: the caller holds `write_lock` from a
+    /// Queues an entry that is never grouped: the caller holds `write_lock` from a
     /// committed tip until the outcome.
     pub(crate) fn publish_alone(
         &self,
@@ -262,7 +275,7 @@ impl Database {
         if write_lock.is_closed() {
             return Err(Error::NotLeader);
         }
-        assert!(history.batches().next().is_none(), "the tip is committed");
+        invariant(history.batches().next().is_none(), "the tip is committed");
         let number = history.next_number();
         let batch = history.enqueue(changes, number);
         batch.source = source;
@@ -395,6 +408,10 @@ impl Database {
 
     /// Sets the committed state; `None` deletes the database.
     fn commit(&self, history: &mut History, state: Option<State>, number: u64) -> Change {
+        invariant(
+            number > history.committed_number,
+            "commits keep their order",
+        );
         let is_deleted = state.is_none() && history.presence == Presence::Stored;
         if is_deleted {
             self.deletions.fetch_add(1, Ordering::Release);

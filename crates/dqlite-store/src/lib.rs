@@ -28,6 +28,7 @@ mod format;
 mod functions;
 mod header;
 mod host;
+mod invariant;
 mod page_cache;
 mod page_pool;
 mod read_set;

@@ -12,6 +12,7 @@ use crate::format::entry::{Command, Entry, Frames};
 use crate::format::snapshot::Snapshot;
 use crate::header;
 use crate::host::Host;
+use crate::invariant::invariant;
 use crate::readers::Access;
 use crate::state::State;
 use crate::sync::lock;
@@ -136,13 +137,18 @@ impl Store {
     /// Accepts writers. All entries of earlier leaderships must have been applied.
     pub fn lead(&self) {
         let mut catalog = lock(&self.shared.catalog);
+        let mut tips = catalog.databases.values().map(|it| it.tip());
+        invariant(
+            catalog.is_leader || tips.all(|tip| tip.commit.is_none()),
+            "the end of a leadership discards the tip",
+        );
         // A restore does not outlive its leader.
         let left = catalog.databases.get(STAGING).cloned();
         let left = left.filter(|staging| staging.state(Presence::Stored).is_some());
         if let Some(staging) = &left {
             let write_lock = staging.open_for_writing(Presence::Absent);
             let published = staging.publish_alone((Changes::deletion(), None), &write_lock);
-            debug_assert!(published.is_ok(), "a new write lock is open");
+            invariant(published.is_ok(), "a new write lock is open");
         }
         catalog.is_leader = true;
         drop(catalog);

@@ -21,6 +21,7 @@ use crate::database::{Database, Watch};
 use crate::error::Error;
 use crate::header;
 use crate::host::Interrupt;
+use crate::invariant::invariant;
 use crate::page_cache::{PageCache, Purpose};
 use crate::readers::{Access, Reader};
 use crate::schema_guard::SchemaGuard;
@@ -73,6 +74,8 @@ pub(crate) struct View {
     returns_to: Option<Origin>,
     /// Present while the view holds the write lock.
     ticket: Option<Ticket>,
+    /// The number of the tip on which the view has begun to write.
+    base: u64,
     /// What SQLite has committed during the present statement.
     staged: Option<Changes>,
     /// The newest uncommitted state that the client may know of.
@@ -140,6 +143,7 @@ impl View {
             purpose: Purpose::Statement,
             returns_to: None,
             ticket: None,
+            base: 0,
             staged: None,
             seen: None,
             failure: None,
@@ -199,6 +203,10 @@ impl View {
 
     /// Waits for raft, and returns the result of the statement.
     pub(crate) fn wait(&mut self, Ending(awaited): Ending) -> Result<(), Error> {
+        invariant(
+            self.seen.is_none() || self.is_writing() || self.is_over(),
+            "a transaction waits for all that it has seen",
+        );
         match awaited {
             Awaited::Published { commit, _ticket } => {
                 commit.wait().inspect_err(|_| self.cache.forget())
@@ -241,6 +249,12 @@ impl View {
             }
             (None, None) => self.newest_state()?,
         };
+        invariant(
+            self.is_writing()
+                || self.cache.number <= Some(self.database.committed_number())
+                || self.is_over(),
+            "only the holder of the write lock sees uncommitted states",
+        );
         self.reader.set(Some(state));
         self.activity = Activity::Reading;
         Ok(())
@@ -417,6 +431,7 @@ impl View {
         // A refused client waits for the tip, too. Its next attempt would else read the same state.
         self.seen = tip.commit.or(self.seen.take());
         if self.cache.number == Some(tip.number) {
+            self.base = tip.number;
             Ok(tip.state)
         } else {
             Err(self.fail(Error::BusySnapshot))
@@ -433,6 +448,14 @@ impl View {
 
     /// Moves the tip, and passes the write lock on if another writer may follow at once.
     fn publish(&mut self, changes: Changes) -> Result<Awaited, Error> {
+        invariant(
+            self.is_writing() || self.is_over(),
+            "only the holder of the write lock moves the tip",
+        );
+        invariant(
+            self.database.tip().number == self.base || self.is_over(),
+            "a transaction continues the tip",
+        );
         let is_open = matches!(self.activity, Activity::Writing(_));
         let ticket = self.ticket.take_if(|_| !is_open);
         let write_lock = self.write_lock.as_deref().ok_or(Error::NotLeader);
@@ -441,7 +464,7 @@ impl View {
         let next_writers = write_lock.as_ref().map_or(0, |lock| lock.waiters());
         let published = write_lock.and_then(|lock| self.database.publish(changes, lock));
         let published = published.inspect_err(|_| self.cache.forget())?;
-        self.cache.number = Some(published.number);
+        (self.cache.number, self.base) = (Some(published.number), published.number);
         self.schema_guard.follow(schema_version);
         self.seen = None;
         let ticket = ticket.filter(|_| !group_commit || published.has_backlog);
