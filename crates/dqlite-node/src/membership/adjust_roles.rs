@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_control::{Missing, RoleChange};
+use dqlite_control::{Missing, RoleChange, State};
 use dqlite_proto::{FailureKind, NodeInfo, Request, Role};
 use tokio::task::JoinSet;
 
@@ -14,7 +14,7 @@ use crate::membership::member_health::MemberProbes;
 use crate::membership::roles::{ProposedChange, RuleFinding};
 use crate::membership::vacancy::Vacancy;
 use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
-use crate::peer::client::PeerError;
+use crate::peer::client::{PeerClient, PeerError};
 
 /// Timeout of a change that does not wait for a node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -152,6 +152,13 @@ async fn apply(
         let Some(member) = members.iter().find(|member| member.id == *id) else {
             continue;
         };
+        if member.role == Role::Spare && is_stopping(node, member).await.unwrap_or(true) {
+            round.failed.push(Missing::new(
+                &member.address,
+                "is currently unreachable, or stops",
+            ));
+            continue;
+        }
         let made = RoleChange {
             id: *id,
             from: member.role.into(),
@@ -189,6 +196,13 @@ async fn apply(
         }
     }
     ApplyResult::Declined
+}
+
+/// A member that has given its role away for a stop still answers probes for a moment.
+async fn is_stopping(node: &NodeContext, member: &NodeInfo) -> Result<bool, PeerError> {
+    let mut peer = PeerClient::connect(&node.security, &member.address, REQUEST_TIMEOUT).await?;
+    let status = peer.status(Duration::ZERO).await?;
+    Ok(status.is_some_and(|it| it["node"]["state"] == State::Draining.name()))
 }
 
 /// Returns true if the member has answered within the last two seconds, or answers now.
