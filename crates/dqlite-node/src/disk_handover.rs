@@ -36,7 +36,7 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
             .filter(|_| replica.raft.status().is_elected())
     };
     loop {
-        sleep(INTERVAL).await;
+        sleep(replica.disk.interval()).await;
         let Some(found) = problem() else { continue };
         let Some(next) = find_successor(&node, &found).await else {
             sleep(RETRY_DELAY).await;

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use crate::config::NodeConfig;
 use crate::memory_budget::{MemoryBudget, release_free_memory, resident_bytes};
 use crate::node_state::NodeState;
+use crate::time::until_next;
 
 /// The share of the machine's or container's memory that a node uses by default, in percent. The
 /// rest is for transactions, which need several times their size.
@@ -24,6 +25,9 @@ const CALM_PERCENT: u64 = 95;
 
 /// How often the memory is compared with the limit. A load can add 15 MB meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The same while the limit is further away than any load gets meanwhile.
+const FAR_CHECK_INTERVAL: Duration = Duration::from_millis(400);
+const FAR_BYTES: u64 = 1 << 30;
 /// How often free memory is returned to the system.
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 /// The same while databases may not grow, because the limit may be exceeded by free memory only.
@@ -48,7 +52,11 @@ pub(crate) async fn run(budget: &MemoryBudget, state: &NodeState) {
             trim().await;
             trimmed = Instant::now();
         }
+        let mut interval = FAR_CHECK_INTERVAL;
         if let (Some(limit), Some(used)) = (budget.limit(), resident_bytes()) {
+            if used + FAR_BYTES > limit {
+                interval = CHECK_INTERVAL;
+            }
             let before = level;
             level = next(before, used, limit);
             if level != before {
@@ -56,7 +64,7 @@ pub(crate) async fn run(budget: &MemoryBudget, state: &NodeState) {
                 report(state, (before, level), used, limit);
             }
         }
-        sleep(CHECK_INTERVAL).await;
+        sleep(until_next(interval)).await;
     }
 }
 

@@ -21,3 +21,10 @@ pub(crate) fn process_time() -> Duration {
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
+
+/// The time until the next multiple of `interval`. Periodic tasks that sleep for this time share
+/// their wake-ups.
+pub(crate) fn until_next(interval: Duration) -> Duration {
+    let interval = micros(interval);
+    Duration::from_micros(interval - micros(process_time()) % interval)
+}

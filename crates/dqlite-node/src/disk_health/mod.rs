@@ -24,9 +24,13 @@ use tokio::time::sleep;
 
 use self::assessment::{Evidence, Problem, Test, TestResult};
 use crate::node_state::NodeState;
+use crate::time::until_next;
 
 /// How often the disk is looked at.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
+/// The same after a second without writes and problems.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// A disk counts as sound only after so long without a problem. Many stall again and again.
 const PROBATION: Duration = Duration::from_secs(3);
 
@@ -46,6 +50,21 @@ struct Known {
     wants_test: bool,
     /// The last problem, and when it was last seen.
     last_problem: Option<(Problem, Instant)>,
+    /// When a write was last seen.
+    last_write: Option<Instant>,
+}
+
+impl Known {
+    fn interval(&self) -> Duration {
+        let last_event = self
+            .last_write
+            .max(self.last_problem.as_ref().map(|(_, seen)| *seen));
+        if last_event.is_some_and(|at| at.elapsed() < IDLE_AFTER) {
+            INTERVAL
+        } else {
+            until_next(IDLE_INTERVAL)
+        }
+    }
 }
 
 impl DiskHealth {
@@ -72,6 +91,11 @@ impl DiskHealth {
             tracing::error!("the disk cannot be tested: start a thread: {reason}");
         }
         self.report(&state).await;
+    }
+
+    /// The time until the next look at the disk.
+    pub(crate) fn interval(&self) -> Duration {
+        self.current().interval()
     }
 
     /// The problem at this moment.
@@ -125,7 +149,7 @@ impl DiskHealth {
     async fn report(&self, state: &NodeState) {
         let mut reported = Vec::new();
         loop {
-            sleep(INTERVAL).await;
+            sleep(self.interval()).await;
             let Some(problem) = self.recent_problem() else {
                 if !mem::take(&mut reported).is_empty() {
                     tracing::info!("the disk works again");
@@ -146,7 +170,11 @@ impl DiskHealth {
 
     fn current(&self) -> MutexGuard<'_, Known> {
         let mut known = self.known.lock();
-        known.evidence.writes = self.raft.disk_writes();
+        let writes = self.raft.disk_writes();
+        if writes.pending.is_some() || writes != known.evidence.writes {
+            known.last_write = Some(Instant::now());
+        }
+        known.evidence.writes = writes;
         known
     }
 
@@ -163,7 +191,8 @@ impl DiskHealth {
             known.evidence.record(TestResult { test, began, took });
             self.test_changed.notify_all();
         }
+        let interval = known.interval();
         self.test_changed
-            .wait_while_for(&mut known, |known| !known.wants_test, INTERVAL);
+            .wait_while_for(&mut known, |known| !known.wants_test, interval);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::election::{Election, Step};
-use super::evidence::{Observation, assess};
+use super::evidence::{Observation, assess, earliest_silence};
 use super::followed_leader::FollowedLeader;
 use crate::replica::clock::RaftClock;
 
@@ -41,8 +41,9 @@ impl Detector {
         }
         let step = self.election.as_mut().map(|it| it.step(observed));
         self.election.take_if(|_| step == Some(Step::End));
-        let next = now + times.heartbeat.max(MIN_INTERVAL);
         let silence = assess(observed);
+        let calm_until = earliest_silence(observed).filter(|_| silence.is_none());
+        let next = calm_until.unwrap_or(now) + times.heartbeat.max(MIN_INTERVAL);
         Decision {
             excused: (silence.as_ref())
                 .map(|silence| (silence.since, silence.explained_until))

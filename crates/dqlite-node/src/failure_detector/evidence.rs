@@ -46,17 +46,7 @@ pub(crate) struct Silence {
 /// A follower needs messages of the leader, a leader those of a majority, itself included. A node
 /// without a leader excuses nobody.
 pub(crate) fn assess(observed: &Observation<'_>) -> Option<Silence> {
-    let leads = observed.leader == Some(observed.own);
-    let needed: Vec<&VoterEvidence> = observed
-        .voters
-        .iter()
-        .filter(|voter| leads || observed.leader == Some(voter.id))
-        .collect();
-    let count = if leads {
-        observed.voters.len().div_ceil(2)
-    } else {
-        1
-    };
+    let (needed, count) = needed_voters(observed);
     let heard = nth_latest(needed.iter().map(|voter| voter.message), count)?;
     let silent = observed.now.saturating_sub(heard) > observed.times.heartbeat * SILENT_INTERVALS;
     let since = match observed.busy_since {
@@ -70,6 +60,29 @@ pub(crate) fn assess(observed: &Observation<'_>) -> Option<Silence> {
         explained_until: nth_latest(alive, count)?,
         ask: needed.iter().map(|voter| voter.id).collect(),
     })
+}
+
+/// When a silence begins if no further message arrives.
+pub(crate) fn earliest_silence(observed: &Observation<'_>) -> Option<Duration> {
+    let (needed, count) = needed_voters(observed);
+    let heard = nth_latest(needed.iter().map(|voter| voter.message), count)?;
+    Some(heard + observed.times.heartbeat * SILENT_INTERVALS)
+}
+
+/// The voters whose messages count, and how many of them must be heard.
+fn needed_voters<'a>(observed: &Observation<'a>) -> (Vec<&'a VoterEvidence>, usize) {
+    let leads = observed.leader == Some(observed.own);
+    let needed: Vec<&VoterEvidence> = observed
+        .voters
+        .iter()
+        .filter(|voter| leads || observed.leader == Some(voter.id))
+        .collect();
+    let count = if leads {
+        observed.voters.len().div_ceil(2)
+    } else {
+        1
+    };
+    (needed, count)
 }
 
 /// The time until which `count` of these were heard; `None` if fewer ever were.

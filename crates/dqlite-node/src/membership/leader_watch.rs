@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::node_context::NodeContext;
 use crate::peer::ClusterView;
-use crate::time::process_time;
+use crate::time::{process_time, until_next};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
@@ -29,6 +29,10 @@ pub(crate) async fn run(node: Arc<NodeContext>, views: watch::Sender<ClusterView
         node.local.remember_members(&state.members());
         views.send_if_modified(|known| std::mem::replace(known, view) != *known);
         // Either way it is time to look again.
-        let _ = timeout(INTERVAL, replica.signals.view_changed.notified()).await;
+        let _ = timeout(
+            until_next(INTERVAL),
+            replica.signals.view_changed.notified(),
+        )
+        .await;
     }
 }

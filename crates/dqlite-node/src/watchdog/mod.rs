@@ -66,7 +66,7 @@ fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostErr
     // Raft runs at each heartbeat interval, which may be long.
     let silence = timeout(node.config.watchdog_timeout).map(|it| it.max(replica.times.election));
     let (mut monitor, mut read_at) = (silence.map(ResponseMonitor::new), clock.read_at());
-    let warned = Once::new();
+    let (warned, mut has_run) = (Once::new(), true);
     while wait(INTERVAL) {
         if replica.raft.status().state == dqlite_raft::State::Unavailable {
             match stopped(node) {
@@ -78,10 +78,13 @@ fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostErr
         let Some(monitor) = &mut monitor else {
             continue;
         };
-        let (answered, (cpu, at_work)) = (
-            std::mem::replace(&mut read_at, clock.read_at()) != read_at,
-            clock.activity(),
-        );
+        // A sample reads a file in /proc, so sampling begins only with a silence.
+        let answered = has_run;
+        has_run = std::mem::replace(&mut read_at, clock.read_at()) != read_at;
+        if has_run {
+            continue;
+        }
+        let (cpu, at_work) = clock.activity();
         if let Some(verdict) = monitor.look(Sample {
             at: Instant::now(),
             answered,
