@@ -96,7 +96,7 @@ ci-suites:
 
 .PHONY: test-valgrind
 VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \
-  --show-leak-kinds=definite --errors-for-leak-kinds=definite --suppressions=tests/valgrind.supp
+  --show-leak-kinds=definite --errors-for-leak-kinds=definite
 test-valgrind: ## the tests of the raft crates under valgrind: no errors, no leaks
 	command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) valgrind; }
 	$(STAGE) valgrind cargo test --locked -p dqlite-raft --tests \

@@ -1,4 +1,4 @@
-//! Links libdqlite and libuv statically. The linker takes only raft from libdqlite.
+//! Links libdqlite statically. The linker takes only raft from libdqlite.
 
 use std::env;
 
@@ -6,7 +6,6 @@ use dqlite_build::{Library, link};
 
 fn main() {
     let version = link(Library::Dqlite);
-    link(Library::Uv);
     if env::var("CARGO_CFG_TARGET_ENV").is_ok_and(|library| library == "musl") {
         println!("cargo::rerun-if-changed=src/musl.c");
         cc::Build::new().file("src/musl.c").compile("dqlite-musl");

@@ -67,8 +67,7 @@ class NodeOptions(TypedDict, total=False):
     snapshot_compression: true or false
         Compresses new snapshots, which is the default. Both formats are read.
     block_size_bytes: power of two, 512 to 262144
-        The size of writes to the log. By default the node measures which size the disk
-        supports.
+        Writes to the log are multiples of this size; by default 4 KiB.
     auto_recovery: true or false
         Lets raft move corrupt log segments aside. By default only a single voter does so.
     worker_threads: integer, 4 to 128; default 16

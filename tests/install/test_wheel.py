@@ -19,9 +19,9 @@ def test_wheel_contents(wheel):
     assert modes["dqlite/_bin/dqlite"] == 0o755
     assert "dqlite/_bin/THIRD-PARTY.txt" in modes
     licences = {Path(name).stem for name in modes if ".dist-info/licenses/" in name}
-    assert {"NOTICE", "libdqlite", "LGPL-3.0", "GPL-3.0", "libuv", "sqlite"} <= licences
+    assert {"NOTICE", "libdqlite", "LGPL-3.0", "GPL-3.0", "sqlite"} <= licences
     packages = {one["name"] for one in bill["components"]}
-    assert packages == {"libdqlite-dev", "libsqlite3-dev", "libuv1-dev"}
+    assert packages == {"libdqlite-dev", "libsqlite3-dev"}
     assert "manylinux_2_17_x86_64" in wheel.name
 
 

@@ -13,7 +13,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/syscall.h>
 #include <unistd.h>
 
 static long setting(const char *name) { return atol(getenv(name)); }
@@ -58,22 +57,15 @@ static bool file_fails(const char *call, int file)
 
 BY_PATH(open, -1)
 BY_PATH(open64, -1)
-BY_PATH(__open64_2, -1)
 BY_PATH(opendir, 0)
-BY_PATH(scandir64, -1)
 BY_PATH(rename, -1)
 BY_PATH(unlink, -1)
 BY_FILE(read, -1)
 BY_FILE(pread64, -1)
 BY_FILE(write, -1)
 BY_FILE(writev, -1)
-BY_FILE(pwrite, -1)
 BY_FILE(pwrite64, -1)
-BY_FILE(pwritev, -1)
 BY_FILE(fsync, -1)
 BY_FILE(fdatasync, -1)
 BY_FILE(ftruncate64, -1)
-BY_FILE(posix_fallocate, errno)
-
-/* Without asynchronous I/O, the log is written with the functions above. */
-REPLACE(syscall, a == SYS_io_setup, (errno = ENOSYS, -1))
+BY_FILE(fallocate, -1)

@@ -29,37 +29,20 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 /// The result of a step of the build.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// The functions of libdqlite that the crate `dqlite-raft` replaces. It says why.
-const REPLACED: [&str; 11] = [
-    "byteCrc32",
-    "dqlite_crash_trace",
-    "UvOsIoSetup",
-    "UvOsIoSubmit",
-    "UvOsIoGetevents",
-    "UvOsIoDestroy",
-    "UvList",
-    "UvFsAllocateFile",
-    "UvFsTruncateAndRenameFile",
-    "UvFsMakeCompressedFile",
-    "UvFsReadCompressedFile",
-];
-
 /// An argument for each linker that reads the libraries.
 ///
 /// Debian's assembler marks `push symbol@GOTPCREL(%rip)` as an instruction that the linker may
 /// rewrite. GNU ld 2.40 takes it for a call, without a warning, and SQLite then crashes.
 pub const NO_RELAXATION: &str = "-Wl,--no-relax";
 
-/// Makes the linker send libdqlite's calls of a few functions to the crate `dqlite-raft`.
+/// Makes the linker send libdqlite's calls of `dqlite_crash_trace` to the crate `dqlite-raft`.
 ///
 /// Cargo does not pass link arguments on to dependents. So each package whose executables or tests
 /// contain `dqlite-raft` calls this in its build script. It also gets [`NO_RELAXATION`].
 pub fn wrap_replaced_functions() {
     instruct("rerun-if-changed=build.rs");
     instruct(&format!("rustc-link-arg={NO_RELAXATION}"));
-    for function in REPLACED {
-        instruct(&format!("rustc-link-arg=-Wl,--wrap={function}"));
-    }
+    instruct("rustc-link-arg=-Wl,--wrap=dqlite_crash_trace");
 }
 
 /// Links `library` statically and returns its upstream version, such as `1.18.7`.

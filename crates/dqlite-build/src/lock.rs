@@ -11,7 +11,7 @@ const LOCK: &str = include_str!("../packages.lock");
 pub enum Library {
     /// Canonical's libdqlite. A node links its raft.
     Dqlite,
-    /// libuv, the event loop of raft.
+    /// libuv. Only the upstream node of the tests links it.
     Uv,
     /// SQLite.
     Sqlite,
@@ -23,7 +23,7 @@ pub enum Library {
 
 impl Library {
     /// The libraries in a node.
-    pub const OF_A_NODE: [Self; 3] = [Self::Dqlite, Self::Uv, Self::Sqlite];
+    pub const OF_A_NODE: [Self; 2] = [Self::Dqlite, Self::Sqlite];
 
     /// The name for the linker: the archive is `libNAME.a`.
     pub fn name(self) -> &'static str {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlite_raft::file_names;
+use dqlite_log::{SystemDirectory, names};
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::statvfs::statvfs;
 use nix::sys::time::{TimeVal, TimeValLike as _};
@@ -193,17 +193,15 @@ pub(crate) async fn watch_disk_usage(data_dir: Arc<Path>, state: Arc<NodeState>)
 
 /// Measures the data directory. This waits for the disk.
 pub(crate) fn disk_usage(data_dir: &Path) -> Value {
-    let names = file_names::names(data_dir).unwrap_or_default();
+    let names = SystemDirectory::names(data_dir).unwrap_or_default();
     let size = |name| fs::symlink_metadata(data_dir.join(name)).map_or(0, |found| found.len());
     let bytes: u64 = names.iter().map(size).sum();
-    let segments =
-        file_names::closed_segments(&names).count() + file_names::open_segments(&names).count();
     let free = statvfs(data_dir).map(|found| found.blocks_available() * found.fragment_size());
     json!({
         "data_dir_bytes": bytes,
         "free_bytes": free.ok(),
-        "segments": segments,
-        "snapshots": file_names::snapshots(&names).len(),
+        "segments": names::segments(&names).len(),
+        "snapshots": names::snapshots(&names).len(),
     })
 }
 

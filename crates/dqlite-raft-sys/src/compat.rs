@@ -2,9 +2,8 @@
 //!
 //! | name | since | stand-in |
 //! | --- | --- | --- |
-//! | `__isoc23_strtol`, `_strtoull`, `_sscanf`, `_fscanf` | 2.38 | the same without `0b` numbers |
+//! | `__isoc23_strtol` | 2.38 | the same without `0b` numbers |
 //! | `fcntl64` | 2.28 | `fcntl`, which is the same on 64-bit processors |
-//! | `getrandom` | 2.25 | the system call |
 //! | `backtrace_create_state`, `backtrace_print` | libbacktrace | no trace of a failed assertion |
 //! | `open64`, `stat64` and the like | not in musl | the same without `64` |
 //! | `__memcpy_chk` and the like | not in musl | `musl.c` |
@@ -16,7 +15,7 @@
 
 #![expect(unsafe_code, reason = "defines C symbols")]
 
-use std::ffi::{c_char, c_long, c_uint, c_void};
+use std::ffi::{c_char, c_uint, c_void};
 
 #[cfg(target_arch = "x86_64")]
 macro_rules! jump {
@@ -52,33 +51,20 @@ macro_rules! stand_in {
 }
 
 stand_in!("__isoc23_strtol", "strtol");
-stand_in!("__isoc23_strtoull", "strtoull");
-stand_in!("__isoc23_sscanf", "__isoc99_sscanf");
-stand_in!("__isoc23_fscanf", "__isoc99_fscanf");
 stand_in!("fcntl64", "fcntl");
-stand_in!("getrandom", "{}", getrandom);
 stand_in!("backtrace_create_state", "{}", nothing);
 stand_in!("backtrace_print", "{}", nothing);
 
 #[cfg(target_env = "musl")]
 mod musl {
     stand_in!("fstat64", "fstat");
-    stand_in!("fstatfs64", "fstatfs");
     stand_in!("ftruncate64", "ftruncate");
-    stand_in!("getrlimit64", "getrlimit");
     stand_in!("lstat64", "lstat");
-    stand_in!("mkstemp64", "mkstemp");
     stand_in!("mmap64", "mmap");
     stand_in!("open64", "open");
     stand_in!("pread64", "pread");
     stand_in!("pwrite64", "pwrite");
-    stand_in!("readdir64", "readdir");
-    stand_in!("scandir64", "scandir");
-    stand_in!("sendfile64", "sendfile");
     stand_in!("stat64", "stat");
-    stand_in!("statfs64", "statfs");
-    stand_in!("__open64_2", "open");
-    stand_in!("__sysconf", "sysconf");
 }
 
 unsafe extern "C" {
@@ -94,14 +80,6 @@ static REPORTS_ASSERTIONS: unsafe extern "C" fn(
     c_uint,
     *const c_char,
 ) = dqlite_fail;
-
-/// # Safety
-///
-/// `buffer` has room for `length` bytes.
-unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> c_long {
-    // SAFETY: the kernel writes at most `length` bytes, for which the caller has room.
-    unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) }
-}
 
 extern "C" fn nothing() -> *mut c_void {
     std::ptr::null_mut()

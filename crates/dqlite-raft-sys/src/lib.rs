@@ -6,10 +6,8 @@
 
 mod compat;
 mod libdqlite;
-mod libuv;
 
 pub use self::libdqlite::*;
-pub use self::libuv::*;
 
 /// The version of libdqlite that is linked.
 pub const VERSION: &str = env!("DQLITE_LIBDQLITE_VERSION");

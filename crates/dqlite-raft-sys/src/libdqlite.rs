@@ -9,29 +9,22 @@
 
 use std::ffi::{c_char, c_int, c_uint, c_void};
 
-use crate::libuv::{uv_handle_t, uv_loop_t};
-
 pub const RAFT_MALFORMED: c_int = 6;
 pub const RAFT_NOTLEADER: c_int = 7;
 pub const RAFT_LEADERSHIPLOST: c_int = 8;
-pub const RAFT_CANTBOOTSTRAP: c_int = 10;
 pub const RAFT_CANTCHANGE: c_int = 11;
 pub const RAFT_CANCELED: c_int = 13;
 pub const RAFT_NOCONNECTION: c_int = 16;
 pub const RAFT_IOERR: c_int = 18;
-pub const RAFT_NOSPACE: c_int = 22;
 
 pub const RAFT_UNAVAILABLE: u16 = 0;
 pub const RAFT_FOLLOWER: u16 = 1;
 pub const RAFT_CANDIDATE: u16 = 2;
 pub const RAFT_LEADER: u16 = 3;
 
-pub const RAFT_STANDBY: c_int = 0;
 pub const RAFT_VOTER: c_int = 1;
-pub const RAFT_SPARE: c_int = 2;
 
 pub const RAFT_COMMAND: u16 = 1;
-pub const RAFT_CHANGE: u16 = 3;
 
 pub const RAFT_IO_APPEND_ENTRIES: u16 = 1;
 pub const RAFT_IO_APPEND_ENTRIES_RESULT: u16 = 2;
@@ -40,23 +33,20 @@ pub const RAFT_IO_REQUEST_VOTE_RESULT: u16 = 4;
 pub const RAFT_IO_INSTALL_SNAPSHOT: u16 = 5;
 pub const RAFT_IO_TIMEOUT_NOW: u16 = 6;
 
-pub const RAFT_IO_VERSION: c_int = 3;
+/// Later versions add functions that only the server of libdqlite uses.
+pub const RAFT_IO_VERSION: c_int = 1;
 pub const RAFT_ERRMSG_BUF_SIZE: usize = 256;
 
-/// A function that only raft calls.
+/// A function that is never called.
 type Unused = *const c_void;
 
-pub type raft_io_send_cb = unsafe extern "C" fn(*mut raft_io_send, c_int);
-pub type raft_io_append_cb = unsafe extern "C" fn(*mut raft_io_append, c_int);
+/// Takes a request of `raft_io` back, with its result.
+pub type raft_io_cb = unsafe extern "C" fn(*mut c_void, c_int);
 pub type raft_io_close_cb = unsafe extern "C" fn(*mut raft_io);
 pub type raft_io_recv_cb = unsafe extern "C" fn(*mut raft_io, *mut raft_message);
 pub type raft_io_tick_cb = unsafe extern "C" fn(*mut raft_io);
-pub type raft_io_snapshot_put_cb = unsafe extern "C" fn(*mut raft_io_snapshot_put, c_int);
 pub type raft_io_snapshot_get_cb = unsafe extern "C" fn(*mut c_void, *mut raft_snapshot, c_int);
 pub type raft_request_cb = unsafe extern "C" fn(*mut raft_request, c_int);
-pub type raft_uv_connect_cb = unsafe extern "C" fn(*mut c_void, *mut uv_handle_t, c_int);
-pub type raft_uv_accept_cb =
-    unsafe extern "C" fn(*mut raft_uv_transport, u64, *const c_char, *mut uv_handle_t);
 
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -145,6 +135,15 @@ pub struct raft_request_vote_result {
     pub pre_vote: bool,
 }
 
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct raft_timeout_now {
+    pub version: c_int,
+    pub term: u64,
+    pub last_log_index: u64,
+    pub last_log_term: u64,
+}
+
 /// `install_snapshot` is the largest of all kinds.
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -154,6 +153,7 @@ pub union raft_message_body {
     pub request_vote: raft_request_vote,
     pub request_vote_result: raft_request_vote_result,
     pub install_snapshot: raft_install_snapshot,
+    pub timeout_now: raft_timeout_now,
 }
 
 #[repr(C)]
@@ -176,12 +176,6 @@ pub struct raft_snapshot {
     pub n_bufs: c_uint,
 }
 
-#[repr(C)]
-pub struct raft_io_send {
-    pub data: *mut c_void,
-    pub cb: Option<raft_io_send_cb>,
-}
-
 /// Only the beginning. Raft traces the name in a request as soon as it has passed that on.
 #[repr(C)]
 #[derive(Default)]
@@ -196,29 +190,6 @@ pub struct sm {
 pub struct raft_io_append {
     pub data: *mut c_void,
     pub sm: sm,
-}
-
-/// Waits for the earlier changes of the log. Its function calls `UvUnblock`.
-#[repr(C)]
-pub struct UvBarrierReq {
-    pub blocking: bool,
-    pub data: *mut c_void,
-    pub cb: unsafe extern "C" fn(*mut Self),
-    pub queue: [*mut c_void; 2],
-}
-
-#[repr(C)]
-pub struct uvSegmentInfo {
-    pub is_open: bool,
-    pub first_index: u64,
-    pub end_index: u64,
-    pub filename: [u8; 34],
-}
-
-#[repr(C)]
-pub struct raft_io_snapshot_put {
-    pub data: *mut c_void,
-    pub cb: Option<raft_io_snapshot_put_cb>,
 }
 
 /// Room for a `raft_apply`, `raft_barrier`, `raft_change` or `raft_transfer`.
@@ -248,39 +219,32 @@ pub struct raft_io {
         *mut usize,
     ) -> c_int,
     pub start: unsafe extern "C" fn(*mut Self, c_uint, raft_io_tick_cb, raft_io_recv_cb) -> c_int,
-    pub bootstrap: unsafe extern "C" fn(*mut Self, *const raft_configuration) -> c_int,
+    pub bootstrap: Unused,
     pub recover: Unused,
     pub set_term: unsafe extern "C" fn(*mut Self, u64) -> c_int,
     pub set_vote: unsafe extern "C" fn(*mut Self, u64) -> c_int,
-    pub send: unsafe extern "C" fn(
-        *mut Self,
-        *mut raft_io_send,
-        *const raft_message,
-        raft_io_send_cb,
-    ) -> c_int,
+    pub send:
+        unsafe extern "C" fn(*mut Self, *mut c_void, *const raft_message, raft_io_cb) -> c_int,
     pub append: unsafe extern "C" fn(
         *mut Self,
         *mut raft_io_append,
         *const raft_entry,
         c_uint,
-        raft_io_append_cb,
+        raft_io_cb,
     ) -> c_int,
-    /// Takes the request, which is an [`sm`], and frees it later.
-    pub truncate: unsafe extern "C" fn(*mut Self, *mut c_void, u64) -> c_int,
+    /// Takes the request, and frees it later.
+    pub truncate: unsafe extern "C" fn(*mut Self, *mut sm, u64) -> c_int,
     pub snapshot_put: unsafe extern "C" fn(
         *mut Self,
         c_uint,
-        *mut raft_io_snapshot_put,
+        *mut c_void,
         *const raft_snapshot,
-        raft_io_snapshot_put_cb,
+        raft_io_cb,
     ) -> c_int,
     pub snapshot_get:
         unsafe extern "C" fn(*mut Self, *mut c_void, raft_io_snapshot_get_cb) -> c_int,
     pub time: unsafe extern "C" fn(*mut Self) -> u64,
     pub random: unsafe extern "C" fn(*mut Self, c_int, c_int) -> c_int,
-    pub async_work: Unused,
-    pub timer_start: Unused,
-    pub timer_stop: Unused,
 }
 
 #[repr(C)]
@@ -292,24 +256,6 @@ pub struct raft_fsm {
     pub restore: unsafe extern "C" fn(*mut Self, *mut raft_buffer) -> c_int,
     pub snapshot_finalize: Unused,
     pub snapshot_async: Unused,
-}
-
-#[repr(C)]
-pub struct raft_uv_transport {
-    pub version: c_int,
-    pub data: *mut c_void,
-    pub implementation: *mut c_void,
-    pub errmsg: [c_char; RAFT_ERRMSG_BUF_SIZE],
-    pub init: unsafe extern "C" fn(*mut Self, u64, *const c_char) -> c_int,
-    pub listen: unsafe extern "C" fn(*mut Self, raft_uv_accept_cb) -> c_int,
-    pub connect: unsafe extern "C" fn(
-        *mut Self,
-        *mut c_void,
-        u64,
-        *const c_char,
-        raft_uv_connect_cb,
-    ) -> c_int,
-    pub close: unsafe extern "C" fn(*mut Self, unsafe extern "C" fn(*mut Self)),
 }
 
 #[repr(C)]
@@ -344,7 +290,7 @@ pub struct raft_heap {
     pub free: *const c_void,
     pub calloc: *const c_void,
     pub realloc: *const c_void,
-    pub aligned_alloc: unsafe extern "C" fn(*mut c_void, usize, usize) -> *mut c_void,
+    pub aligned_alloc: *const c_void,
     pub aligned_free: *const c_void,
 }
 
@@ -352,7 +298,6 @@ unsafe extern "C" {
     pub fn raft_heap_get() -> *const raft_heap;
     pub fn raft_heap_set(heap: *mut raft_heap);
     pub fn raft_malloc(size: usize) -> *mut c_void;
-    pub fn raft_calloc(count: usize, size: usize) -> *mut c_void;
     pub fn raft_free(block: *mut c_void);
     pub fn raft_strerror(code: c_int) -> *const c_char;
 
@@ -362,23 +307,7 @@ unsafe extern "C" {
         address: *const c_char,
         role: c_int,
     ) -> c_int;
-    pub fn raft_configuration_encode(
-        configuration: *const raft_configuration,
-        entry: *mut raft_buffer,
-    ) -> c_int;
     pub fn raft_configuration_close(configuration: *mut raft_configuration);
-
-    pub fn raft_uv_init(
-        io: *mut raft_io,
-        events: *mut uv_loop_t,
-        directory: *const c_char,
-        transport: *mut raft_uv_transport,
-    ) -> c_int;
-    pub fn raft_uv_close(io: *mut raft_io);
-    pub fn raft_uv_set_auto_recovery(io: *mut raft_io, on: bool);
-    pub fn raft_uv_set_block_size(io: *mut raft_io, bytes: usize);
-    pub fn raft_uv_set_connect_retry_delay(io: *mut raft_io, milliseconds: c_uint);
-    pub fn raft_uv_set_snapshot_compression(io: *mut raft_io, on: bool) -> c_int;
 
     pub fn raft_init(
         raft: *mut raft,
@@ -387,8 +316,6 @@ unsafe extern "C" {
         id: u64,
         address: *const c_char,
     ) -> c_int;
-    pub fn raft_bootstrap(raft: *mut raft, configuration: *const raft_configuration) -> c_int;
-    pub fn raft_recover(raft: *mut raft, configuration: *const raft_configuration) -> c_int;
     pub fn raft_start(raft: *mut raft) -> c_int;
     pub fn raft_close(raft: *mut raft, done: unsafe extern "C" fn(*mut raft));
     pub fn raft_register_state_cb(raft: *mut raft, call: unsafe extern "C" fn(*mut raft, u16, u16));
@@ -449,8 +376,6 @@ unsafe extern "C" {
     ) -> c_int;
 
     // The rest is not in raft's header.
-    pub fn configurationDecode(entry: *const raft_buffer, into: *mut raft_configuration) -> c_int;
-    pub fn logClose(log: *mut c_void);
     pub fn logTermOf(log: *mut c_void, index: u64) -> u64;
     pub fn membershipFetchLastCommittedConfiguration(
         raft: *mut raft,
@@ -458,20 +383,10 @@ unsafe extern "C" {
     ) -> c_int;
     pub fn progressMatchIndex(raft: *mut raft, position: c_uint) -> u64;
     pub fn progressRebuildArray(raft: *mut raft, members: *const raft_configuration) -> c_int;
-    pub fn UvBarrier(uv: *mut c_void, next_index: u64, request: *mut UvBarrierReq) -> c_int;
-    pub fn UvUnblock(uv: *mut c_void);
-    pub fn uvSegmentTruncate(uv: *mut c_void, segment: *mut uvSegmentInfo, index: u64) -> c_int;
     pub fn uvDecodeMessage(
         kind: u16,
         header: *const raft_buffer,
         into: *mut raft_message,
         data_bytes: *mut usize,
     ) -> c_int;
-
-    // Entries of `raft_io`. Only their addresses are used.
-    pub fn UvSend();
-    pub fn UvAppend();
-    pub fn UvSnapshotPut();
-    pub fn UvSnapshotGet();
-    pub fn UvTimerStop();
 }

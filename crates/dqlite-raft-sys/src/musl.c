@@ -46,12 +46,6 @@ STAND_IN char *__strcat_chk(char *to, const char *from, size_t room)
 	return strcat(to, from);
 }
 
-STAND_IN char *__realpath_chk(const char *path, char *to, size_t room)
-{
-	check_room(PATH_MAX, room);
-	return realpath(path, to);
-}
-
 STAND_IN int __vsnprintf_chk(char *to, size_t size, int level, size_t room, const char *format,
 			     va_list arguments)
 {
@@ -89,10 +83,4 @@ STAND_IN int __fprintf_chk(FILE *file, int level, const char *format, ...)
 	int length = vfprintf(file, format, arguments);
 	va_end(arguments);
 	return length;
-}
-
-/* libuv asks this to avoid the semaphores of glibc before 2.21. */
-STAND_IN const char *gnu_get_libc_version(void)
-{
-	return "musl";
 }

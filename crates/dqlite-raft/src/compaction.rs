@@ -86,7 +86,7 @@ impl AppliedLog {
         };
         Trailing {
             memory,
-            // To raft, no entry on the disk means that a snapshot replaces the whole log.
+            // Libdqlite's loader counts the open segment from the closed one before it.
             disk: at_most(since_snapshot).max(memory).max(1),
         }
     }

@@ -36,9 +36,9 @@ pub struct WriteFailure {
     pub at: Instant,
     /// Its size.
     pub bytes: u64,
-    /// True if raft says that the disk is full. It does not always know.
+    /// True if the disk or the quota is full.
     pub lacks_space: bool,
-    /// The reason, in the words of raft.
+    /// The operation, the file and the reason.
     pub reason: String,
 }
 

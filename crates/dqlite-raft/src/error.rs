@@ -18,10 +18,16 @@ pub enum Error {
     /// No other voter has become leader in time.
     #[error("leadership transfer failed")]
     NotTransferred,
-    /// The state machine refuses an entry or a snapshot on the disk.
+    /// A file is damaged, or the state machine refuses its content.
     #[error("{0}")]
     Damaged(String),
-    /// Any other reason, in the words of raft.
+    /// Any other reason, in the words of raft or of the system.
     #[error("{0}")]
     Other(String),
+}
+
+impl From<std::io::Error> for Error {
+    fn from(reason: std::io::Error) -> Self {
+        Self::Other(reason.to_string())
+    }
 }

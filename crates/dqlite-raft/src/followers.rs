@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
+use dqlite_log::message::MAX_DATA_BYTES;
+
 use crate::follower_lease::FollowerLease;
 
-/// Raft drops larger messages between nodes.
-pub(crate) const MAX_MESSAGE_BYTES: u64 = 500 << 20;
-/// It also drops messages with more entries.
+/// A node drops messages with more entries.
 const MAX_MESSAGE_ENTRIES: usize = 250_000;
 /// A follower that lacks more gets it in several messages.
-pub(crate) const PART_BYTES: u64 = 64 << 20;
+pub const PART_BYTES: u64 = 64 << 20;
 const PART_ENTRIES: usize = 1 << 16;
 /// Copies of smaller messages do no harm, and heartbeats hardly wait behind them.
 pub(crate) const LARGE_BYTES: u64 = 1 << 20;
 /// More is not queued for a follower that does not read.
-const MAX_QUEUED_BYTES: u64 = MAX_MESSAGE_BYTES;
+const MAX_QUEUED_BYTES: u64 = MAX_DATA_BYTES;
 const MAX_QUEUED_MESSAGES: u32 = 4096;
 /// The least time that a follower gets to store a large message and to answer.
 const MIN_ANSWER_TIME: Duration = Duration::from_secs(1);
@@ -37,28 +37,30 @@ pub(crate) mod features {
     pub(crate) const UNWRITABLE: u64 = 1 << 35;
     /// Its clients wait for commits.
     pub(crate) const WANTS_COMMITS: u64 = 1 << 36;
+    /// It acknowledges and commits only what it has compared with the leader's log.
+    pub(crate) const MATCHED_INDEX: u64 = 1 << 37;
 }
 
 /// How many of the missing entries, given by term and size, form the next message. `None` if they
 /// cannot be sent, so that the follower needs a snapshot.
 ///
-/// Raft's followers take all that they have stored for the leader's once a message fits. So a
+/// Upstream followers take all that they have stored for the leader's once a message fits. So their
 /// message must not end before it has replaced all entries of former leaders: it reaches at least
-/// an entry of the current term.
+/// an entry of `least_term`, the current term. For our followers that is 0.
 pub(crate) fn entries_to_send(
-    term: u64,
-    previous_term: u64,
+    least_term: u64,
+    part_bytes: u64,
     entries: impl Iterator<Item = (u64, u64)>,
 ) -> Option<usize> {
-    let (mut count, mut bytes, mut last_term) = (0, 0, previous_term);
+    let (mut count, mut bytes, mut last_term) = (0, 0, 0);
     for (entry_term, size) in entries {
-        let is_full = count > 0 && (bytes + size > PART_BYTES || count >= PART_ENTRIES);
-        if is_full && last_term == term {
+        let is_full = count > 0 && (bytes + size > part_bytes || count >= PART_ENTRIES);
+        if is_full && last_term >= least_term {
             break;
         }
         (count, bytes, last_term) = (count + 1, bytes + size, entry_term);
     }
-    (bytes <= MAX_MESSAGE_BYTES && count <= MAX_MESSAGE_ENTRIES).then_some(count)
+    (bytes <= MAX_DATA_BYTES && count <= MAX_MESSAGE_ENTRIES).then_some(count)
 }
 
 /// The time until which a majority has confirmed the leader, given that of each other voter.
@@ -142,6 +144,12 @@ impl Follower {
         is_due
     }
 
+    /// Returns true if a message may end at any entry; see [`entries_to_send`].
+    pub(crate) fn takes_any_part(&self) -> bool {
+        self.features
+            .is_some_and(|it| it & features::MATCHED_INDEX != 0)
+    }
+
     pub(crate) fn is_unwritable(&self) -> bool {
         self.features
             .is_some_and(|it| it & features::UNWRITABLE != 0)
@@ -185,14 +193,17 @@ impl Follower {
         }
     }
 
+    /// Its stream has ended. Messages may be lost, and another program may listen now.
+    pub(crate) const fn forget_stream(&mut self) {
+        (self.last_large, self.features) = (None, None);
+    }
+
     /// Records that such a message was written, or lost.
-    pub(crate) fn dequeue(&mut self, bytes: u64, is_lost: bool, now: Instant) {
+    pub(crate) fn dequeue(&mut self, bytes: u64, now: Instant) {
         self.queued_messages -= 1;
         self.queued_bytes -= bytes;
         self.queued_large_messages -= u32::from(bytes >= LARGE_BYTES);
-        if is_lost {
-            (self.last_large, self.features) = (None, None);
-        } else if let (Some(last), 0) = (&mut self.last_large, self.queued_large_messages) {
+        if let (Some(last), 0) = (&mut self.last_large, self.queued_large_messages) {
             last.written.get_or_insert(now);
         }
     }
@@ -207,20 +218,21 @@ mod tests {
     #[test]
     fn a_long_backlog_is_sent_in_parts() {
         let entries = [(5, 40 * MIB), (5, 20 * MIB), (5, 20 * MIB)];
-        assert_eq!(entries_to_send(5, 5, entries.into_iter()), Some(2));
+        assert_eq!(entries_to_send(5, PART_BYTES, entries.into_iter()), Some(2));
         assert_eq!(
-            entries_to_send(5, 5, [(5, 400 * MIB), (5, 8)].into_iter()),
+            entries_to_send(5, PART_BYTES, [(5, 400 * MIB), (5, 8)].into_iter()),
             Some(1)
         );
-        assert_eq!(entries_to_send(5, 5, [].into_iter()), Some(0));
+        assert_eq!(entries_to_send(5, PART_BYTES, [].into_iter()), Some(0));
     }
 
     #[test]
-    fn a_part_reaches_an_entry_of_the_current_term() {
+    fn only_a_part_for_upstream_must_reach_an_entry_of_the_current_term() {
         let entries = [(3, 60 * MIB), (4, 60 * MIB), (5, 8), (5, 8)];
-        assert_eq!(entries_to_send(5, 3, entries.into_iter()), Some(3));
+        assert_eq!(entries_to_send(5, PART_BYTES, entries.into_iter()), Some(3));
         let entries = [(4, 300 * MIB), (4, 300 * MIB), (5, 8)];
-        assert_eq!(entries_to_send(5, 4, entries.into_iter()), None);
+        assert_eq!(entries_to_send(5, PART_BYTES, entries.into_iter()), None);
+        assert_eq!(entries_to_send(0, PART_BYTES, entries.into_iter()), Some(1));
     }
 
     #[test]
@@ -257,10 +269,11 @@ mod tests {
         let after = |seconds| start + Duration::from_secs(seconds);
         follower.queue(7, 2 * MIB, start);
         assert!(follower.awaits(7, after(100)) && !follower.awaits(6, start));
-        follower.dequeue(2 * MIB, false, after(1));
+        follower.dequeue(2 * MIB, after(1));
         assert!(follower.awaits(7, after(4)) && !follower.awaits(7, after(5)));
         follower.queue(7, 2 * MIB, after(5));
-        follower.dequeue(2 * MIB, true, after(5));
+        follower.dequeue(2 * MIB, after(5));
+        follower.forget_stream();
         assert!(!follower.awaits(7, after(5)));
     }
 }

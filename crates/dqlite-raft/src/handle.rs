@@ -6,13 +6,15 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use dqlite_log::SimulatedDirectory;
 use parking_lot::Mutex;
 
 use crate::disk_writes::DiskWrites;
-use crate::driver::simulation::{Disk, Random, Simulation};
 use crate::driver::{self, Parts, Shared};
 use crate::error::Error;
+use crate::event_loop;
 use crate::interface::{Change, Config, Done, Host, Snapshot, StateMachine, Ticket};
+use crate::simulation::Simulation;
 use crate::status::{Peer, Status, View};
 
 /// One node of raft. It does nothing before [`start`](Self::start) and after [`stop`](Self::stop),
@@ -46,11 +48,9 @@ impl Raft {
         let (started, result) = mpsc::channel();
         let thread = thread::Builder::new()
             .name("dqlite-raft".to_owned())
-            .spawn(move || driver::run(parts, &started))
+            .spawn(move || event_loop::run(parts, &started))
             .map_err(|reason| Error::Other(format!("start raft's thread: {reason}")))?;
-        let result = result
-            .recv()
-            .unwrap_or_else(|_| Err(Error::Other("raft panicked".into())));
+        let result = result.recv().expect("a panic ends the process");
         match result {
             Ok(()) => *life = Life::Running(thread),
             Err(_) => drop(thread.join()),
@@ -64,8 +64,8 @@ impl Raft {
         config: Config,
         machine: Arc<dyn StateMachine>,
         host: Arc<dyn Host>,
-        disk: Disk,
-        random: Random,
+        disk: SimulatedDirectory,
+        random: fastrand::Rng,
     ) -> Result<Simulation, Error> {
         let parts = self.begin(&mut self.life.lock(), config, machine, host);
         Simulation::start(parts, disk, random)
@@ -88,27 +88,12 @@ impl Raft {
         }
     }
 
-    /// Makes this node the only member in the log of a directory that no node uses.
-    pub fn recover_alone(
-        config: Config,
-        machine: Arc<dyn StateMachine>,
-        host: Arc<dyn Host>,
-    ) -> Result<(), Error> {
-        driver::recover_alone(Parts {
-            config,
-            machine,
-            host,
-            shared: Arc::default(),
-        })
-    }
-
     /// Stops raft, and waits for its writes to the disk.
     pub fn stop(&self) {
         let mut life = self.life.lock();
         if let Life::Running(thread) = std::mem::replace(&mut *life, Life::Ended) {
             self.shared.post(driver::Call::Stop);
-            // The panic has been printed, and nothing is left to stop.
-            let _ = thread.join();
+            thread.join().expect("a panic ends the process");
         }
     }
 
@@ -152,7 +137,7 @@ impl Raft {
 
     /// Lets raft ask the state machine for entries.
     pub fn wake(&self) {
-        self.shared.wake();
+        self.shared.waker.wake();
     }
 
     /// Asks the leader to tell this node of each commit at once, for the next seconds.
@@ -173,7 +158,8 @@ impl Raft {
 
     /// Reads raft's messages from a stream that this node has opened.
     pub fn accept(&self, sender: Peer, stream: OwnedFd) {
-        self.shared.post(driver::Call::Accept(sender, stream));
+        self.shared
+            .add_stream(driver::NewStream::From(sender, stream));
     }
 
     /// The snapshot of a ticket that a member has got from this node.

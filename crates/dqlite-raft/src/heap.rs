@@ -17,20 +17,33 @@ pub(crate) fn install() {
     INSTALL.call_once(|| unsafe {
         sys::raft_heap_set(Box::leak(Box::new(sys::raft_heap {
             malloc,
-            aligned_alloc,
             ..*sys::raft_heap_get()
         })));
     });
 }
 
-extern "C" fn malloc(_: *mut c_void, bytes: usize) -> *mut c_void {
-    // SAFETY: any size may be asked for.
-    with_huge_pages(unsafe { libc::malloc(bytes) }, bytes)
+/// Zeros for the data of a message.
+pub(crate) fn zeros(bytes: usize) -> Vec<u8> {
+    let mut zeros = vec![0_u8; bytes];
+    with_huge_pages(zeros.as_mut_ptr().cast(), bytes);
+    zeros
 }
 
-extern "C" fn aligned_alloc(_: *mut c_void, alignment: usize, bytes: usize) -> *mut c_void {
-    // SAFETY: any size may be asked for, and a wrong alignment gives null.
-    with_huge_pages(unsafe { libc::aligned_alloc(alignment, bytes) }, bytes)
+/// *Engine*: it does not fill the padding at the end of a list of members, and the padding goes to
+/// the disk and to other nodes. So the last word of each block is zeroed.
+extern "C" fn malloc(_: *mut c_void, bytes: usize) -> *mut c_void {
+    let padding = bytes.min(size_of::<u64>());
+    // SAFETY: any size may be asked for, and the zeros lie within the new block.
+    unsafe {
+        let block = with_huge_pages(libc::malloc(bytes), bytes);
+        if !block.is_null() {
+            block
+                .cast::<u8>()
+                .add(bytes - padding)
+                .write_bytes(0, padding);
+        }
+        block
+    }
 }
 
 fn with_huge_pages(block: *mut c_void, bytes: usize) -> *mut c_void {

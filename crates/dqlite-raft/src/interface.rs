@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use dqlite_log::snapshot::Content;
+
 use crate::compaction::Compaction;
 use crate::disk_writes::DiskFitness;
 use crate::status::{Peer, Role, View};
@@ -26,12 +28,16 @@ pub struct Config {
     pub heartbeat: Duration,
     /// A follower waits between one and two of these for a message. No lease is longer.
     pub election_timeout: Duration,
-    /// Puts damaged segments of the log aside, instead of failing.
+    /// Sets a damaged end of the log aside, instead of failing.
     pub auto_recovery: bool,
-    /// The size of writes to the log; `None` asks the file system.
+    /// The size of writes to the log; `None` is 4 KiB.
     pub block_bytes: Option<usize>,
     /// Compresses new snapshots. Both formats are read.
     pub compress_snapshots: bool,
+    /// The size of a segment of the log, usually [`dqlite_log::SEGMENT_BYTES`].
+    pub segment_bytes: u64,
+    /// A follower that lacks more gets several messages; usually [`PART_BYTES`](crate::PART_BYTES).
+    pub message_bytes: u64,
 }
 
 /// A change of the members or of the leader.
@@ -45,14 +51,6 @@ pub enum Change {
     Remove(u64),
     /// Makes another voter the leader; 0 lets raft choose one.
     Transfer(u64),
-}
-
-/// The bytes of an entry or of a snapshot, in the parts in which they lie in memory.
-pub trait Content: Send + Sync {
-    /// The size of all parts.
-    fn size(&self) -> u64;
-    /// The parts, in order.
-    fn parts(&self) -> Box<dyn Iterator<Item = &[u8]> + '_>;
 }
 
 /// The whole state of a state machine after some entry. It never changes.
@@ -69,7 +67,7 @@ pub trait StateMachine: Send + Sync {
     /// more are taken before the next `lead`.
     fn follow(&self);
     /// Makes the next entries wait. Raft asks again at this time, or after
-    /// [`Raft::wake`](crate::Raft::wake). A simulation never asks.
+    /// [`Raft::wake`](crate::Raft::wake).
     fn delay_until(&self) -> Option<Instant> {
         None
     }
@@ -132,8 +130,8 @@ pub trait Host: Send + Sync {
     fn sending_large_message(&self, id: u64, is_sending: bool);
     /// A member that knows no tickets needs a snapshot of this size, which cannot be sent.
     fn cannot_catch_up(&self, member: &Peer, bytes: u64);
-    /// A snapshot is about to be written. The writing thread calls this, so it may block.
-    fn writing_snapshot(&self);
+    /// The data of a snapshot is about to be written. Tests hold the writing thread here.
+    fn writing_snapshot(&self) {}
     /// Raft has stopped for good, after an error of the disk or of the state machine.
     fn failed(&self, reason: crate::Error);
 }

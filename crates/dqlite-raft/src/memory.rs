@@ -15,10 +15,17 @@ use crate::status::{Member, Role};
 pub(crate) const ENTRY_ALIGNMENT: usize = 8;
 const GUARD: [u64; 8] = [0xa55a_c33c_0ff0_9669; 8];
 
-/// Zeroed memory that raft may free.
-pub(crate) fn allocate<T>(bytes: usize) -> *mut T {
-    // SAFETY: any size may be asked for.
-    checked(unsafe { sys::raft_calloc(1, bytes.max(1)) }.cast())
+/// A copy of these values for raft to free; null if there are none.
+pub(crate) fn give<T: Copy>(values: &[T]) -> *mut T {
+    if values.is_empty() {
+        return ptr::null_mut();
+    }
+    // SAFETY: the new block has the size of the values, and is aligned for any structure of C.
+    unsafe {
+        let block = checked(sys::raft_malloc(size_of_val(values)).cast::<T>());
+        block.copy_from_nonoverlapping(values.as_ptr(), values.len());
+        block
+    }
 }
 
 fn checked<T>(block: *mut T) -> *mut T {
@@ -55,7 +62,7 @@ pub(crate) unsafe fn string(text: *const c_char) -> String {
 }
 
 pub(crate) fn c_string(text: impl Into<Vec<u8>>) -> Result<CString, Error> {
-    CString::new(text).map_err(|_| Error::Other("an address or a path has a NUL byte".to_owned()))
+    CString::new(text).map_err(|_| Error::Other("an address has a NUL byte".to_owned()))
 }
 
 /// The result for a status code of raft.
@@ -74,29 +81,18 @@ pub(crate) fn result(code: c_int) -> Result<(), Error> {
 /// Bytes that raft may free.
 pub(crate) struct Buffer(sys::raft_buffer);
 
-// SAFETY: the only owner of its bytes, which any thread may free.
-unsafe impl Send for Buffer {}
-
 impl Buffer {
     pub(crate) const EMPTY: Self = Self(sys::raft_buffer {
         base: ptr::null_mut(),
         len: 0,
     });
 
-    pub(crate) fn copy_of(bytes: &[u8]) -> Self {
-        Self::join(bytes.len(), [bytes].into_iter())
-    }
-
     pub(crate) fn of(content: &dyn Content) -> Self {
         let len = usize::try_from(content.size()).unwrap_or(usize::MAX);
-        Self::join(len, content.parts())
-    }
-
-    pub(crate) fn join<'a>(len: usize, parts: impl Iterator<Item = &'a [u8]>) -> Self {
         // SAFETY: any size may be asked for.
         let base = checked(unsafe { sys::raft_malloc(len.max(1)) }.cast::<u8>());
         let mut filled = 0;
-        for part in parts {
+        for part in content.parts() {
             assert!(
                 part.len() <= len - filled,
                 "the parts are larger than their size"
@@ -112,12 +108,6 @@ impl Buffer {
         Self(sys::raft_buffer { base, len })
     }
 
-    /// # Safety
-    /// Raft has allocated and filled the buffer, and does not use it any more.
-    pub(crate) const unsafe fn from_raw(raw: sys::raft_buffer) -> Self {
-        Self(raw)
-    }
-
     /// The buffer for a call that only reads it.
     pub(crate) const fn as_raw(&self) -> sys::raft_buffer {
         self.0
@@ -126,11 +116,6 @@ impl Buffer {
     /// The buffer for a call that frees it.
     pub(crate) fn into_raw(self) -> sys::raft_buffer {
         ManuallyDrop::new(self).0
-    }
-
-    pub(crate) const fn bytes(&self) -> &[u8] {
-        // SAFETY: all its bytes are filled, and nobody else has them.
-        unsafe { items(self.0.base, self.0.len) }
     }
 }
 
@@ -150,26 +135,18 @@ impl Configuration {
         n: 0,
     });
 
-    pub(crate) fn of(members: &[Member]) -> Result<Self, Error> {
+    /// The members come from raft, or `dqlite_log::members::decode` has accepted them.
+    pub(crate) fn of(members: &[Member]) -> Self {
         let mut list = Self::EMPTY;
         for Member { id, address, role } in members {
-            let (address, role) = (c_string(address.as_str())?, role_number(*role));
+            let address = c_string(address.as_str()).expect("the address was a text of C");
             // SAFETY: a valid list. Raft copies the address.
-            result(unsafe {
-                sys::raft_configuration_add(&raw mut list.0, *id, address.as_ptr(), role)
-            })?;
+            let code = unsafe {
+                sys::raft_configuration_add(&raw mut list.0, *id, address.as_ptr(), *role as c_int)
+            };
+            assert_eq!(result(code), Ok(()), "raft refuses the members {members:?}");
         }
-        Ok(list)
-    }
-
-    /// The members in an entry of the log.
-    pub(crate) fn decode(entry: &[u8]) -> Result<Self, Error> {
-        let (entry, mut list) = (Buffer::copy_of(entry), Self::EMPTY.into_raw());
-        // SAFETY: a buffer that is only read. Raft fills the list if it succeeds.
-        unsafe {
-            result(sys::configurationDecode(&entry.as_raw(), &raw mut list))?;
-            Ok(Self::from_raw(list))
-        }
+        list
     }
 
     /// # Safety
@@ -210,25 +187,13 @@ pub(crate) unsafe fn members(list: sys::raft_configuration) -> Vec<Member> {
         id: server.id,
         // SAFETY: each server of a valid list has an address.
         address: unsafe { string(server.address) },
-        role: match server.role {
-            sys::RAFT_VOTER => Role::Voter,
-            sys::RAFT_STANDBY => Role::StandBy,
-            _ => Role::Spare,
-        },
+        role: Role::from_number(server.role).expect("raft has no other roles"),
     };
     // SAFETY: the caller's promise.
     unsafe { items(list.servers, list.n as usize) }
         .iter()
         .map(member)
         .collect()
-}
-
-pub(crate) const fn role_number(role: Role) -> c_int {
-    match role {
-        Role::Voter => sys::RAFT_VOTER,
-        Role::StandBy => sys::RAFT_STANDBY,
-        Role::Spare => sys::RAFT_SPARE,
-    }
 }
 
 /// A zeroed structure for raft to fill, with known bytes behind it. They change if the library's

@@ -1,6 +1,6 @@
 //! Functions of the C library that a process with raft in it needs.
 
-/// Ends the process at once. A normal exit waits for libuv's threads, which may wait for a disk.
+/// Ends the process at once. A normal exit runs handlers of C while other threads still work.
 /// The log makes this safe.
 pub fn exit_now(status: i32) -> ! {
     // SAFETY: the call does not return, and runs no code of the process.

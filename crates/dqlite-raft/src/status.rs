@@ -2,19 +2,10 @@
 
 use std::time::Duration;
 
-/// What a member does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// It receives the log and votes.
-    Voter,
-    /// It receives the log.
-    StandBy,
-    /// It receives nothing.
-    Spare,
-}
+pub use dqlite_log::{Member, Role};
 
 /// A node of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     /// Its id.
     pub id: u64,
@@ -22,15 +13,11 @@ pub struct Peer {
     pub address: String,
 }
 
-/// A node with its role.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// Its id.
-    pub id: u64,
-    /// Its address.
-    pub address: String,
-    /// Its role.
-    pub role: Role,
+impl From<&Member> for Peer {
+    fn from(member: &Member) -> Self {
+        let (id, address) = (member.id, member.address.clone());
+        Self { id, address }
+    }
 }
 
 /// The cluster as this node sees it. It may be out of date.

@@ -14,9 +14,8 @@ const NAME: &str = if cfg!(windows) {
 };
 const VARIABLE: &str = "DQLITE_EXECUTABLE";
 
-/// Variables that would change the child behind our back: libraries put in front of the C library,
-/// and the size of a thread pool that an option sets.
-pub(crate) const REMOVED: [&str; 3] = ["LD_PRELOAD", "LD_LIBRARY_PATH", "UV_THREADPOOL_SIZE"];
+/// Variables that would change the child behind our back: libraries put in front of the C library.
+pub(crate) const REMOVED: [&str; 2] = ["LD_PRELOAD", "LD_LIBRARY_PATH"];
 
 /// How to start one node, again and again.
 #[derive(Clone, Debug)]

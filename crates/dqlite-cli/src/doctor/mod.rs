@@ -73,7 +73,7 @@ pub(crate) fn describe(found: &Inspection) -> Value {
         "id": info.map(|info| info.id.to_string()),
         "address": info.map(|info| &info.address),
         "log_end": end,
-        "snapshot": found.log.snapshot.as_ref().map(|snapshot| &snapshot.file),
+        "snapshot": found.log.snapshot,
         "members": members.collect::<Vec<_>>(),
         "bytes": found.bytes,
         "free_bytes": found.free_bytes,

@@ -321,8 +321,9 @@ fn as_root_leader_with_stalling_disk_hands_over() {
     let mut connection = nodes.connect();
     let frozen = Frozen::new(nodes.directory(0));
     let begun = Instant::now();
-    let error = connection.execute(SMALL_WRITE, ()).unwrap_err().to_string();
-    assert!(error.contains("has stalled"), "{error}");
+    // The other two voters commit the write.
+    connection.execute(SMALL_WRITE, ()).unwrap();
+    await_that("successor", || (nodes.leader() != 0).then_some(()).ok_or(0)).unwrap();
     write_eventually(&nodes);
     println!("writes resumed after {:?}", begun.elapsed());
     nodes.wait_for_disk(0, "stalled");

@@ -131,8 +131,7 @@ fn voter_with_unavailable_raft_is_restarted() {
     connection.execute("CREATE TABLE t (a)", ()).unwrap();
     // The leader's raft stream is open now.
     cluster.wait_until_caught_up(DATABASE).unwrap();
-    // The engine gets no file descriptor for its next log segment, so its raft becomes unavailable
-    // and the node finds no leader again.
+    // Linux polls no sockets beyond this limit, so raft stops, and the node finds no leader again.
     let usual = limit_descriptors(node.pid().unwrap(), 0);
     let deadline = Instant::now() + TIMEOUT;
     let mut missed: Option<Instant> = None;

@@ -12,8 +12,8 @@ use std::path::Path;
 use dqlite::blocking::Connection;
 use dqlite_client::admin::IfExists;
 use dqlite_client::blocking::Admin;
+use dqlite_log::{SystemDirectory, names, snapshot};
 use dqlite_proto::Code;
-use dqlite_raft::{file_names, snapshot_file};
 use dqlite_store::{Snapshot, rusqlite};
 use dqlite_testkit::cluster::await_that;
 
@@ -39,9 +39,13 @@ fn await_names(trio: &Trio, index: usize, expected: &[&str]) {
 
 /// The size of a database in the newest snapshot of a node.
 fn bytes_in_snapshot(directory: &Path, database: &str) -> Result<Option<u64>, Box<dyn Error>> {
-    let names = file_names::names(directory)?;
-    let (_, newest) = file_names::snapshots(&names).pop().ok_or("no snapshot")?;
-    let snapshot = Snapshot::read(&mut snapshot_file::open(&directory.join(newest))?)?;
+    let newest = names::snapshots(&SystemDirectory::names(directory)?)
+        .pop_last()
+        .ok_or("no snapshot")?;
+    let read = snapshot::read(&SystemDirectory::at(directory)?, newest, &|input, _| {
+        Snapshot::read(input).map_err(std::io::Error::other)
+    });
+    let (_, snapshot) = read?.map_err(|damage| damage.to_string())?;
     let found = (snapshot.databases()).find(|(name, _)| *name == database.as_bytes());
     Ok(found.map(|(_, state)| state.bytes()))
 }

@@ -144,8 +144,7 @@ options! {
         memory_limit_bytes: Option<u64> = None, Integer(0, 1 << 50);
         /// Compresses new snapshots, which is the default. Both formats are read.
         snapshot_compression: Option<bool> = None, Bool;
-        /// The size of writes to the log. By default the node measures which size the disk
-        /// supports.
+        /// Writes to the log are multiples of this size; by default 4 KiB.
         block_size_bytes: Option<u32> = None, PowerOfTwo(512, 256 * KIB);
         /// Lets raft move corrupt log segments aside. By default only a single voter does so.
         auto_recovery: Option<bool> = None, Bool;

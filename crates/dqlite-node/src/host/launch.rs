@@ -14,8 +14,8 @@ use crate::membership::discovery::NodeIdentity;
 use crate::memory_limit;
 use crate::replica::{Network, Replica, Setup};
 use crate::server::Server;
+use crate::storage::aside;
 use crate::storage::data_dir::DataDir;
-use crate::storage::integrity;
 
 /// Starts the replica. If its data is damaged, reports which files were put aside, or lets the node
 /// join again with a new identity.
@@ -25,14 +25,10 @@ pub(super) async fn launch_or_rejoin(
     (handler, server): (&CommandHandler, &Server),
 ) -> Result<Replica, HostError> {
     let (state, security) = (&*handler.state, &handler.security);
-    let aside = || integrity::aside(dir.path()).unwrap_or_default();
+    let aside = || aside::names(dir.path()).unwrap_or_default();
     let before = aside();
-    let launched = match recovery::check(dir, recovery::may_auto_recover(config, &identity.members))
-    {
-        Ok(()) => launch(config, dir, identity, handler).await,
-        Err(damaged) => Err(damaged),
-    };
-    if let Some(text) = integrity::report(&aside().difference(&before).cloned().collect()) {
+    let launched = launch(config, dir, identity, handler).await;
+    if let Some(text) = aside::report(&aside().difference(&before).cloned().collect()) {
         state.warn("data_put_aside", text);
     }
     let refused = match launched {
@@ -66,6 +62,7 @@ async fn launch(
     identity: &NodeIdentity,
     handler: &CommandHandler,
 ) -> Result<Replica, HostError> {
+    recovery::check(dir)?;
     let network = Some(Network {
         security: handler.security.clone(),
         state: Arc::clone(&handler.state),

@@ -18,6 +18,7 @@ use crate::membership::discovery::NodeIdentity;
 use crate::replica::Replica;
 use crate::storage::data_dir::DataDir;
 use crate::storage::info_yaml::StoredIdentity;
+use crate::storage::raft_log::force_only_member;
 
 /// Replaces the address in the log and in the directory by that of `config`. Fails without a change
 /// if the cluster has other members.
@@ -31,17 +32,17 @@ pub(super) async fn change(
         ..config.clone()
     };
     let (id, mut identity) = (info.id, NodeIdentity::known(info.id, members));
-    recovery::check(dir, recovery::may_auto_recover(&former, &identity.members))?;
-    let (old, new) = (
-        offline(&former, dir, &identity),
-        offline(config, dir, &identity),
-    );
+    recovery::check(dir)?;
+    let old = offline(&former, dir, &identity);
+    let (path, address) = (dir.path().to_owned(), config.address.clone());
     let changed = spawn_blocking(move || {
         let replica = Replica::start(old)?;
         let members = replica.members();
         replica.raft.stop();
         let is_alone = matches!(&*members, [only] if only.id == id && only.role == Role::Voter);
-        is_alone.then(|| Replica::recover_alone(new)).transpose()
+        is_alone
+            .then(|| Ok(force_only_member(&path, id, &address)?))
+            .transpose()
     });
     let changed = changed
         .await

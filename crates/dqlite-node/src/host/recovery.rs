@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dqlite_proto::{NodeInfo, Role};
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::config::{NodeConfig, OnDamage};
@@ -21,8 +21,6 @@ use crate::node_state::NodeState;
 use crate::server::Backend;
 use crate::storage::damaged_data;
 use crate::storage::data_dir::DataDir;
-use crate::storage::integrity::{self, Damage};
-use crate::time::unix_ms;
 use crate::tls::Security;
 
 /// Timeout for finding the other members again.
@@ -37,28 +35,12 @@ pub(crate) fn may_auto_recover(config: &NodeConfig, members: &[NodeInfo]) -> boo
     config.auto_recovery.unwrap_or_else(alone)
 }
 
-/// Refuses data that raft would accept although it is incomplete: a log without its metadata,
-/// an incomplete snapshot, a log with a gap. If raft may cut the log at the gap, the segment
-/// is copied instead.
-pub(crate) fn check(dir: &DataDir, may_auto_recover: bool) -> Result<(), HostError> {
-    let fail = |reason| HostError::data_dir(dir.path(), &reason);
-    let mut found = integrity::of_metadata(dir.path()).map_err(fail)?;
-    found.extend(damaged_data::interrupted(dir.path()));
-    found.extend(integrity::of_snapshots(dir.path()).map_err(fail)?);
-    let cut = integrity::of_open_segments(dir.path()).map_err(fail)?;
-    if may_auto_recover && found.is_empty() {
-        for Damage { file, what } in cut {
-            tracing::warn!("{file}: {what}");
-            integrity::keep(dir.path(), &file, unix_ms()).map_err(fail)?;
-        }
-        return Ok(());
-    }
-    found.extend(cut);
-    if found.is_empty() {
-        Ok(())
-    } else {
-        Err(damaged(dir, &found, ""))
-    }
+/// Refuses a directory from which a part of the files was moved away. The rest may look intact.
+pub(crate) fn check(dir: &DataDir) -> Result<(), HostError> {
+    damaged_data::interrupted(dir.path()).map_or(Ok(()), |damage| {
+        let reason = dqlite_raft::Error::Damaged(damage.to_string());
+        Err(HostError::start(dir.path(), &reason))
+    })
 }
 
 /// Replaces the data that raft has refused by a new identity. Returns it with the configuration
@@ -69,22 +51,6 @@ pub(crate) async fn rejoin(
     (config, dir, state): (&NodeConfig, &DataDir, &NodeState),
     reach: (&watch::Sender<Backend>, &Security),
 ) -> Result<(NodeIdentity, NodeConfig), HostError> {
-    let mut refused = refused;
-    if let HostError::Start(words) = &refused {
-        let path = dir.path().to_owned();
-        let examined = spawn_blocking(move || integrity::examine(&path)).await;
-        let found = examined.map_err(|panic| HostError::Bug(panic.to_string()))?;
-        match found {
-            Ok(found) if !found.damage.is_empty() => refused = damaged(dir, &found.damage, words),
-            _ if words.contains("snapshot") || words.contains("segment") => {
-                refused = HostError::Damaged {
-                    path: dir.path().to_owned(),
-                    reason: format!("raft refuses the data: {words}"),
-                };
-            }
-            _ => {}
-        }
-    }
     let HostError::Damaged { path, reason } = refused else {
         return Err(refused);
     };
@@ -160,18 +126,6 @@ async fn wait_for_leader(security: &Security, addresses: &[String]) {
         });
     }
     tasks.join_next().await;
-}
-
-fn damaged(dir: &DataDir, found: &[Damage], words: &str) -> HostError {
-    let list: Vec<String> = found.iter().map(ToString::to_string).collect();
-    let raft = match words {
-        "" => String::new(),
-        words => format!(" (raft says: {words})"),
-    };
-    HostError::Damaged {
-        path: dir.path().to_owned(),
-        reason: format!("the data is corrupt: {}{raft}", list.join("; ")),
-    }
 }
 
 fn own(config: &NodeConfig) -> String {

@@ -12,8 +12,7 @@
 //! Raft stays correct with any clock: time decides when an election starts, not who wins it. The
 //! lease does not use this clock.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -65,7 +64,7 @@ pub(crate) struct Clock {
     busy: Mutex<BusyPeriod>,
     /// When raft last read the clock, in microseconds of the process, and its thread.
     read_at: AtomicU64,
-    thread: OnceLock<u32>,
+    thread: AtomicU32,
 }
 
 impl Default for Clock {
@@ -74,17 +73,18 @@ impl Default for Clock {
             time: Mutex::new(RaftClock::new()),
             busy: Mutex::new(BusyPeriod::new()),
             read_at: AtomicU64::new(0),
-            thread: OnceLock::new(),
+            thread: AtomicU32::new(0),
         }
     }
 }
 
 impl Clock {
-    /// The time for raft. Only its thread calls this.
+    /// The time for raft. Only the thread that runs the event loop calls this.
     pub(super) fn read(&self) -> Duration {
         let now = process_time();
         self.read_at.store(micros(now), Ordering::Relaxed);
-        self.thread.get_or_init(thread_activity::current_thread);
+        self.thread
+            .store(thread_activity::current_thread(), Ordering::Relaxed);
         self.time.lock().read(now)
     }
 
@@ -105,11 +105,7 @@ impl Clock {
 
     /// The CPU time of raft's thread, and whether it wants a CPU or waits for the disk.
     pub(crate) fn activity(&self) -> (Duration, bool) {
-        self.thread
-            .get()
-            .copied()
-            .map(thread_activity::activity)
-            .unwrap_or_default()
+        thread_activity::activity(self.thread.load(Ordering::Relaxed))
     }
 
     /// Returns since when raft's thread has been busy with one thing, if it is and if that can

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,13 +13,11 @@ use super::machine::Machine;
 use super::snapshot_transfer;
 use crate::disk_health::DiskHealth;
 use crate::memory_budget::Need;
-use crate::storage::older_snapshot;
 
 pub(super) struct Environment {
     pub(super) raft: Raft,
     pub(super) machine: Arc<Machine>,
     pub(super) signals: Arc<Signals>,
-    pub(super) directory: PathBuf,
     pub(super) disk: Arc<DiskHealth>,
     pub(super) dialer: Option<Arc<Dialer>>,
 }
@@ -89,12 +86,6 @@ impl Host for Environment {
         );
         if let Some(dialer) = &self.dialer {
             dialer.network.state.warn("cannot_catch_up", text);
-        }
-    }
-
-    fn writing_snapshot(&self) {
-        if let Err(reason) = older_snapshot::remove_if_large(&self.directory) {
-            tracing::debug!("the older snapshot stays: {reason}");
         }
     }
 

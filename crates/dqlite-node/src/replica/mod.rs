@@ -42,6 +42,7 @@ use crate::peer::comparison::is_lone_voter;
 use crate::peer::first_stream::FirstStream;
 use crate::peer::link_protocol::Activity;
 use crate::storage::data_dir::is_bootstrap;
+use crate::storage::raft_log::node_info;
 
 pub(crate) use self::dialer::Network;
 
@@ -111,12 +112,6 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Makes this node the only member in the log of its directory.
-    pub(crate) fn recover_alone(setup: Setup) -> Result<(), Error> {
-        let (_, config, machine, environment) = Self::assemble(setup);
-        Raft::recover_alone(config, machine, environment)
-    }
-
     fn assemble(setup: Setup) -> (Self, dqlite_raft::Config, Arc<Machine>, Arc<Environment>) {
         let Setup {
             config,
@@ -153,7 +148,6 @@ impl Replica {
             raft: replica.raft.clone(),
             machine: Arc::clone(&machine),
             signals: Arc::clone(&replica.signals),
-            directory: raft_config.directory.clone(),
             disk: Arc::clone(&replica.disk),
             dialer: network.map(|network| dialer::Dialer::new(network, &config, own)),
         };
@@ -292,26 +286,7 @@ pub(crate) fn raft_config(
         auto_recovery,
         block_bytes: config.block_size_bytes.map(|bytes| bytes as usize),
         compress_snapshots: config.snapshot_compression.unwrap_or(true),
-    }
-}
-
-pub(crate) const fn raft_role(role: Role) -> dqlite_raft::Role {
-    match role {
-        Role::Voter => dqlite_raft::Role::Voter,
-        Role::StandBy => dqlite_raft::Role::StandBy,
-        Role::Spare => dqlite_raft::Role::Spare,
-    }
-}
-
-pub(crate) fn node_info(member: dqlite_raft::Member) -> NodeInfo {
-    let role = match member.role {
-        dqlite_raft::Role::Voter => Role::Voter,
-        dqlite_raft::Role::StandBy => Role::StandBy,
-        dqlite_raft::Role::Spare => Role::Spare,
-    };
-    NodeInfo {
-        id: member.id,
-        address: member.address,
-        role,
+        segment_bytes: dqlite_log::SEGMENT_BYTES,
+        message_bytes: dqlite_raft::PART_BYTES,
     }
 }

@@ -8,7 +8,8 @@ const TICKS: u64 = 100;
 
 /// The id of the current thread.
 pub(crate) fn current_thread() -> u32 {
-    u32::try_from(nix::unistd::gettid().as_raw()).unwrap_or_default()
+    thread_local!(static ID: u32 = nix::unistd::gettid().as_raw().cast_unsigned());
+    ID.with(|id| *id)
 }
 
 /// The CPU time of a thread of this process, and whether it wants a CPU or waits for the disk.

@@ -180,7 +180,7 @@ impl Client<'_> {
 
     fn administrate(&self, request: &AnyRequest<'_>, replica: &Replica) -> Response {
         use dqlite_raft::{Change, Peer};
-        let assign = |id, role| Change::Assign(id, crate::replica::raft_role(role));
+        let assign = |id, role| Change::Assign(id, crate::storage::raft_log::raft_role(role));
         let change = match *request {
             AnyRequest::Weight { weight } => {
                 replica.weight.store(weight, Ordering::Relaxed);

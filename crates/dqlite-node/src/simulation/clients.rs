@@ -68,6 +68,12 @@ impl World {
         }
         let pause = self.draw_time(MAX_PAUSE).mul_f64(self.random.f64() * 2.0);
         self.plan(pause, Event::Request);
+        if self.scenario.splits_messages
+            && self.phase != Phase::Faults
+            && self.history.has_new_writes()
+        {
+            return;
+        }
         let request = self.draw_request();
         // A client may also find a leader that was replaced and does not know it.
         let is_local = matches!(request.operation, Operation::LocalRead(_));

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use dqlite_proto::Role;
-use dqlite_raft::{Change, Disk};
+use dqlite_raft::Change;
 
+use super::disk::Disk;
 use super::network::Link;
 use super::scenario::{Fault, SERVERS, pick};
 use super::server::{Duty, Server, Stalls};
@@ -56,16 +57,26 @@ impl World {
             Fault::FrozenProcess => stalls.process = stalls.process.max(until),
             Fault::BusyRaft => stalls.raft = stalls.raft.max(until),
             Fault::StalledDisk => stalls.disk = stalls.disk.max(until),
+            Fault::FailingDisk => self.servers[server].disk.fail_some_calls(&mut self.random),
+            Fault::FullDisk => {
+                self.servers[server].disk.fill(&mut self.random);
+                self.plan(time, Event::FreeSpace(server));
+            }
+            Fault::FlippedBit => self.flip_bit(server, time),
+            Fault::OldCopy => self.copy_directory(server, time),
             Fault::AddMember => self.add_member(),
             Fault::RemoveMember => self.remove_member(server),
             Fault::Handover => self.hand_over(server, other),
         }
     }
 
-    /// Ends the faults of the network, and starts all servers. Stalls end by themselves.
+    /// Ends the faults of network and disks, and starts all servers. Stalls end by themselves.
     pub(super) fn repair_all(&mut self) {
         self.network.repair();
-        (0..SERVERS).for_each(|server| self.turn_on(server));
+        for server in 0..SERVERS {
+            self.servers[server].disk.directory.heal();
+            self.turn_on(server);
+        }
     }
 
     /// Starts a server that is used and off.
@@ -83,14 +94,18 @@ impl World {
         self.begin_membership(number);
     }
 
+    /// Cuts the power of a server for some time.
+    pub(super) fn turn_off(&mut self, server: usize, time: Duration) {
+        self.end_process(server, time);
+        self.servers[server].disk.directory.lose_power();
+    }
+
     /// Ends the process with any part of its pending writes, and plans the next start.
-    pub(super) fn turn_off(&mut self, number: usize, time: Duration) {
+    fn end_process(&mut self, number: usize, time: Duration) {
         let server = &mut self.servers[number];
         if let Some(process) = server.process.take() {
-            let pending = u32::try_from(process.simulation.pending_writes()).expect("a few");
-            server.disk = process
-                .simulation
-                .crash(self.random.u32(..=pending) as usize);
+            server.disk.stored = process.raft.status().stored;
+            process.simulation.crash(&server.disk.directory);
         }
         (server.is_on, server.stalls) = (false, Stalls::default());
         server.starts += 1;
@@ -101,7 +116,7 @@ impl World {
 
     pub(super) fn erase(&mut self, server: usize) {
         let server = &mut self.servers[server];
-        (server.id, server.disk) = (None, Disk::default());
+        (server.id, server.disk) = (None, Disk::new(&mut self.random));
     }
 
     /// Changes the link to the other server, or all links from the server, to it, or both.
@@ -139,13 +154,13 @@ impl World {
         self.reset_link(from, to);
     }
 
-    fn kill(&mut self, server: usize, time: Duration) {
+    pub(super) fn kill(&mut self, server: usize, time: Duration) {
         for other in (0..SERVERS).filter(|other| *other != server) {
             if self.network.connects(server, other, self.now) {
                 self.reset_link(other, server);
             }
         }
-        self.turn_off(server, time);
+        self.end_process(server, time);
     }
 
     /// Ends the failure detector's connection from one server to another.
@@ -159,13 +174,46 @@ impl World {
 
     fn lose_disk(&mut self, server: usize, time: Duration) {
         if self.survives_loss_of(server) {
-            self.trace(format_args!("loses the disk of {:?}", self.servers[server]));
-            self.history.counts.lost_disks += 1;
-            self.lost_id = self.servers[server].id;
-            let votes = self.servers[server].role_among(&self.history.members) == Some(Role::Voter);
-            self.history.lost_voter = self.lost_id.filter(|_| votes);
             self.turn_off(server, time);
-            self.erase(server);
+            self.discard_data(server);
+        }
+    }
+
+    /// A node whose data the loader refuses moves the data aside, and joins again.
+    fn flip_bit(&mut self, server: usize, time: Duration) {
+        if self.survives_loss_of(server) {
+            self.turn_off(server, time);
+            if self.servers[server].disk.flip_bit(&mut self.random) {
+                self.discard_data(server);
+            }
+        }
+    }
+
+    fn discard_data(&mut self, server: usize) {
+        self.trace(format_args!("loses the disk of {:?}", self.servers[server]));
+        self.history.counts.lost_disks += 1;
+        self.lost_id = self.servers[server].id;
+        let votes = self.servers[server].role_among(&self.history.members) == Some(Role::Voter);
+        self.history.lost_voter = self.lost_id.filter(|_| votes);
+        self.erase(server);
+    }
+
+    /// Takes the first copy or the second. The first has only committed entries, because the loader
+    /// refuses a directory with two versions of an entry.
+    fn copy_directory(&mut self, number: usize, time: Duration) {
+        let server = &mut self.servers[number];
+        let is_idle = server
+            .process
+            .as_ref()
+            .is_some_and(|it| !it.simulation.is_writing());
+        if server.disk.old_copy.is_some() {
+            self.turn_off(number, time);
+            self.servers[number].disk.merge_old_copy();
+        } else if is_idle
+            && !server.disk.is_faulty
+            && server.status().stored == server.status().committed
+        {
+            server.disk.old_copy = Some(server.disk.directory.files());
         }
     }
 

@@ -8,7 +8,7 @@ use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::State;
 
 use super::process::Process;
-use crate::replica::node_info;
+use crate::storage::raft_log::node_info;
 
 pub(super) const DATABASES: [&str; 2] = ["first", "second"];
 
@@ -81,6 +81,11 @@ impl History {
             self.lost_voter.take_if(|_| !votes && status.is_elected());
         }
         let index = status.applied;
+        let is_idle = !process.simulation.is_writing() && index == status.stored;
+        if status.state == State::Leader && is_idle && index > self.members_index {
+            let members = process.raft.view().members.into_iter();
+            (self.members, self.members_index) = (members.map(node_info).collect(), index);
+        }
         if std::mem::replace(&mut process.compared, index) == index {
             return;
         }
@@ -93,12 +98,6 @@ impl History {
             first, checksum,
             "node {id} has other pages after entry {index}"
         );
-
-        let is_idle = process.simulation.pending_writes() == 0 && index == status.stored;
-        if status.state == State::Leader && is_idle && index > self.members_index {
-            let members = process.raft.view().members.into_iter();
-            (self.members, self.members_index) = (members.map(node_info).collect(), index);
-        }
     }
 
     pub(super) fn voters(&self) -> usize {

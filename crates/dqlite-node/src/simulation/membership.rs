@@ -14,8 +14,8 @@ use crate::membership::member_health::MemberProbes;
 use crate::membership::roles::{RuleFinding, Targets};
 use crate::membership::vacancy::Vacancy;
 use crate::peer::first_stream::{Verdict, judge};
-use crate::replica::raft_role;
 use crate::storage::data_dir::BOOTSTRAP_IDS;
+use crate::storage::raft_log::raft_role;
 
 /// The longest pause between two rounds, while the cluster forms and afterwards.
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);

@@ -2,7 +2,8 @@
 //!
 //! | real | simulated |
 //! |---|---|
-//! | raft and its driver: lease, barriers, tickets, compaction | files and streams |
+//! | raft and its driver: lease, barriers, tickets, compaction | threads and timers |
+//! | the writer and the loader of the log, and the encoding of messages | files and streams |
 //! | SQLite and the store | sessions, and the requests of clients |
 //! | the failure detector and raft's clock | its links |
 //! | the decisions about ids, joining and roles | the loops that act on them |
@@ -15,10 +16,12 @@
 
 mod applications;
 mod clients;
+mod disk;
 mod faults;
 mod history;
 mod membership;
 mod network;
+mod padding;
 mod process;
 mod raft;
 mod rare_orders;
@@ -30,11 +33,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use dqlite_raft::Message;
+use dqlite_raft::Packet;
 use fastrand::Rng;
 
 use self::applications::Program;
 use self::clients::{Request, Sessions};
+use self::disk::Disk;
 use self::history::History;
 use self::membership::Membership;
 use self::network::Network;
@@ -88,12 +92,15 @@ enum Event {
     /// The next fault, on this server or on any.
     Fault(Option<usize>),
     TurnOn(usize),
+    FreeSpace(usize),
 }
 
 #[derive(Debug)]
 enum Step {
     Tick,
-    Receive(Message),
+    /// The watchdog ends a process whose raft has stopped.
+    Watchdog,
+    Receive(Packet),
     FinishWrite,
     FinishFetch(Fetch),
     /// The failure detector looks, unless a later look has replaced the one with this number.
@@ -110,7 +117,7 @@ enum Step {
 fn run(seed: u64, is_traced: bool) -> History {
     let mut world = World::new(seed, is_traced);
     world.form_cluster();
-    if seed % 2 == 1 {
+    if world.scenario.has_applications {
         world.start_applications();
     }
 
@@ -134,8 +141,15 @@ fn run(seed: u64, is_traced: bool) -> History {
 impl World {
     fn new(seed: u64, is_traced: bool) -> Self {
         let (mut random, origin) = (Rng::with_seed(seed), Instant::now());
-        let scenario = Scenario::draw(&mut random);
-        let server = |number| Server::new(number, origin, scenario.draw_clock_rate(&mut random));
+        let scenario = Scenario::draw(&mut random, seed % 2 == 1);
+        let server = |number| {
+            Server::new(
+                number,
+                origin,
+                scenario.draw_clock_rate(&mut random),
+                Disk::new(&mut random),
+            )
+        };
         Self {
             servers: (0..SERVERS).map(server).collect(),
             sessions: Default::default(),
@@ -201,6 +215,7 @@ impl World {
                 Event::Resume(program) => self.resume(program),
                 Event::Fault(server) => self.inject_fault(server),
                 Event::TurnOn(server) => self.turn_on(server),
+                Event::FreeSpace(server) => self.servers[server].disk.directory.heal(),
             }
         }
         self.now = end;
@@ -220,6 +235,7 @@ impl World {
         self.servers[server].set_time(self.now);
         match step {
             Step::Tick => self.tick(server),
+            Step::Watchdog => return self.kill(server, CONDITION_INTERVAL),
             Step::Receive(message) => self.receive(server, message),
             Step::FinishWrite => self.finish_write(server),
             Step::FinishFetch(fetch) => self.finish_fetch(server, fetch),

@@ -6,11 +6,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use dqlite_raft::{Disk, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, Ticket, View};
+use dqlite_raft::{
+    Config, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, Ticket, View,
+};
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::config::NodeConfig;
+use super::disk::Disk;
+use super::padding::PaddedMachine;
+use super::scenario::Scenario;
 use crate::failure_detector::detector::Detector;
 use crate::failure_detector::evidence::VoterEvidence;
 use crate::replica::clock::RaftClock;
@@ -48,6 +52,8 @@ pub(super) struct HostState {
     heard: BTreeMap<u64, Duration>,
     pub(super) excused: BTreeMap<u64, Duration>,
     pub(super) fetches: Vec<Fetch>,
+    /// Why raft has just stopped.
+    pub(super) failure: Option<Error>,
 }
 
 /// A snapshot that the node wants from its leader.
@@ -60,12 +66,13 @@ pub(super) struct Fetch {
 impl Process {
     /// `origin` and `now` are those of the server's clock.
     pub(super) fn start(
-        (config, own): (&NodeConfig, Peer),
-        disk: Disk,
+        scenario: &Scenario,
+        own: Peer,
+        disk: &Disk,
         (origin, now): (Instant, Duration),
         mut random: Rng,
     ) -> Self {
-        let raft = Raft::default();
+        let (raft, config) = (Raft::default(), &scenario.config);
         let machine = Arc::new(Machine::new(config, raft.clone(), Arc::default()));
         let state = Mutex::new(HostState {
             now,
@@ -75,20 +82,31 @@ impl Process {
             heard: BTreeMap::new(),
             excused: BTreeMap::new(),
             fetches: Vec::new(),
+            failure: None,
         });
         let host = Arc::new(SimulatedHost { origin, state });
-        let simulation = raft.simulate(
-            raft_config(config, own.clone(), config.data_dir.clone(), false),
-            machine.clone(),
-            host.clone(),
-            disk,
-            Box::new(move |range| random.i32(range)),
+        let config = Config {
+            segment_bytes: scenario.segment_bytes,
+            message_bytes: if scenario.splits_messages {
+                1
+            } else {
+                dqlite_raft::PART_BYTES
+            },
+            ..raft_config(config, own.clone(), config.data_dir.clone(), false)
+        };
+        let padded = Arc::new(PaddedMachine(Arc::clone(&machine), random.fork().into()));
+        let simulation = raft
+            .simulate(config, padded, host.clone(), disk.directory.clone(), random)
+            .expect("a node starts on its own disk");
+        assert!(
+            raft.status().stored >= disk.stored,
+            "a start has lost stored entries"
         );
         Self {
             has_stream: raft.status().stored > 0,
             own,
             raft,
-            simulation: simulation.expect("a node starts on its own disk"),
+            simulation,
             machine,
             host,
             detector: Detector::default(),
@@ -174,10 +192,8 @@ impl Host for SimulatedHost {
         panic!("{member:?} knows tickets, and gets none");
     }
 
-    fn writing_snapshot(&self) {}
-
     fn failed(&self, reason: Error) {
-        panic!("raft has stopped: {reason}");
+        self.state().failure = Some(reason);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use dqlite_raft::{Message, Peer, State, StateMachine as _};
+use dqlite_raft::{Packet, Peer, State, StateMachine as _};
 
 use super::process::{Fetch, Process};
 use super::{Step, World};
@@ -19,9 +19,12 @@ impl World {
     pub(super) fn start_raft(&mut self, number: usize, id: u64) {
         let server = &mut self.servers[number];
         let address = server.address.clone();
+        server.disk.directory.heal();
+        server.disk.is_faulty = false;
         server.process = Some(Process::start(
-            (&self.scenario.config, Peer { id, address }),
-            std::mem::take(&mut server.disk),
+            &self.scenario,
+            Peer { id, address },
+            &server.disk,
             (server.origin(), server.clock(self.now)),
             self.random.fork(),
         ));
@@ -37,7 +40,7 @@ impl World {
         self.plan_step(interval, server, Step::Tick);
     }
 
-    pub(super) fn receive(&mut self, server: usize, message: Message) {
+    pub(super) fn receive(&mut self, server: usize, message: Packet) {
         if self.accepts_stream(server, &message.sender) {
             self.servers[server].running().simulation.receive(message);
         }
@@ -46,7 +49,7 @@ impl World {
     pub(super) fn finish_write(&mut self, server: usize) {
         let process = self.servers[server].running();
         process.is_writing = false;
-        process.simulation.finish_write(self.random.u8(..4) == 0);
+        process.simulation.finish_write();
     }
 
     pub(super) fn finish_fetch(&mut self, server: usize, fetch: Fetch) {
@@ -75,7 +78,7 @@ impl World {
         process
             .simulation
             .settle(|message| self.send(server, message));
-        if process.simulation.pending_writes() > 0 && !process.is_writing {
+        if process.simulation.is_writing() && !process.is_writing {
             process.is_writing = true;
             let time = self.draw_time(self.scenario.write_time);
             self.plan_step(time, server, Step::FinishWrite);
@@ -84,6 +87,14 @@ impl World {
         for fetch in fetches {
             let time = self.draw_time(FETCH_TIME);
             self.plan_step(time, server, Step::FinishFetch(fetch));
+        }
+        if let Some(reason) = process.host.state().failure.take() {
+            assert!(
+                self.servers[server].disk.is_faulty,
+                "raft has stopped: {reason}"
+            );
+            let time = self.draw_time(self.times().election);
+            self.plan_step(time, server, Step::Watchdog);
         }
         self.history.check_replica(&mut process);
         self.servers[server].process = Some(process);
@@ -105,7 +116,7 @@ impl World {
     }
 
     /// Returns false if no stream can be opened. A stream checks its recipient.
-    fn send(&mut self, from: usize, message: Message) -> bool {
+    fn send(&mut self, from: usize, message: Packet) -> bool {
         let Peer { id, address } = &message.recipient;
         let to = self.server_at(address);
         let recipient = self.servers[to].process.as_ref();

@@ -31,12 +31,18 @@ pub(super) enum Fault {
     /// Raft's thread stands still, and the node explains that to the others.
     BusyRaft,
     StalledDisk,
+    /// A few calls fail, and may have a part of their effect.
+    FailingDisk,
+    FullDisk,
+    FlippedBit,
+    /// The directory is copied over an older copy of itself.
+    OldCopy,
     AddMember,
     RemoveMember,
     Handover,
 }
 
-const FAULTS: [Fault; 15] = [
+const FAULTS: [Fault; 19] = [
     Fault::Kill,
     Fault::PowerLoss,
     Fault::Blackout,
@@ -48,6 +54,10 @@ const FAULTS: [Fault; 15] = [
     Fault::FrozenProcess,
     Fault::BusyRaft,
     Fault::StalledDisk,
+    Fault::FailingDisk,
+    Fault::FullDisk,
+    Fault::FlippedBit,
+    Fault::OldCopy,
     Fault::AddMember,
     Fault::RemoveMember,
     Fault::Handover,
@@ -74,16 +84,21 @@ pub(super) struct Scenario {
     pub(super) fault_interval: Duration,
     pub(super) latency: Duration,
     pub(super) write_time: Duration,
+    pub(super) segment_bytes: u64,
+    pub(super) has_applications: bool,
+    /// Each message has one entry, so a member catches up only while the clients pause.
+    pub(super) splits_messages: bool,
     drift: f64,
 }
 
 impl Scenario {
-    pub(super) fn draw(random: &mut Rng) -> Self {
+    pub(super) fn draw(random: &mut Rng, has_applications: bool) -> Self {
         let threshold = pick(random, &[3, 12, 1024]);
         let options = json!({
             "address": "simulated:1",
             "data_dir": "/simulated",
             "group_commit": random.u8(..4) > 0,
+            "snapshot_compression": random.bool(),
             "snapshot_threshold": threshold,
             "snapshot_trailing": threshold + 1,
             "offline_after": pick(random, &[0.6, 2.0]),
@@ -97,6 +112,9 @@ impl Scenario {
             fault_interval: Duration::from_millis(pick(random, &[150, 400, 900])),
             latency: Duration::from_micros(pick(random, &[200, 2000, 20_000])),
             write_time: Duration::from_micros(pick(random, &[300, 3000, 30_000])),
+            segment_bytes: pick(random, &[5, 11, 32, 64]) << 10,
+            has_applications,
+            splits_messages: !has_applications && random.bool(),
             drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),
         }
     }

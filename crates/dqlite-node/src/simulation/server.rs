@@ -4,10 +4,11 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::{NodeInfo, Role};
-use dqlite_raft::{Disk, Status};
+use dqlite_raft::Status;
 
+use super::disk::Disk;
 use super::process::Process;
-use crate::replica::node_info;
+use crate::storage::raft_log::node_info;
 
 pub(super) struct Server {
     pub(super) address: String,
@@ -15,7 +16,6 @@ pub(super) struct Server {
     pub(super) is_on: bool,
     /// The id in its data directory.
     pub(super) id: Option<u64>,
-    /// The disk while no process has it.
     pub(super) disk: Disk,
     /// `None` while the server is off, or has no id yet.
     pub(super) process: Option<Process>,
@@ -49,13 +49,13 @@ impl Stalls {
 }
 
 impl Server {
-    pub(super) fn new(number: usize, origin: Instant, clock_rate: f64) -> Self {
+    pub(super) fn new(number: usize, origin: Instant, clock_rate: f64, disk: Disk) -> Self {
         Self {
             address: format!("server{number}:1"),
             duty: Duty::Unused,
             is_on: false,
             id: None,
-            disk: Disk::default(),
+            disk,
             process: None,
             starts: 0,
             stalls: Stalls::default(),

@@ -12,13 +12,15 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 /// Runs `DQLITE_SIM_SEEDS` seeds from `DQLITE_SIM_FIRST` on, but at most for `DQLITE_SIM_SECONDS`.
+/// `DQLITE_SIM_STEP=2` runs only the seeds with applications, or only the quicker ones without.
 #[test]
 fn clusters_keep_their_promises_under_faults() {
     if let Some(seed) = setting("DQLITE_SIM_SEED") {
         return println!("{:?}", run(seed, true).counts);
     }
     let first = setting("DQLITE_SIM_FIRST").unwrap_or(0);
-    let seeds = first..first + setting("DQLITE_SIM_SEEDS").unwrap_or(30);
+    let step = setting("DQLITE_SIM_STEP").unwrap_or(1);
+    let seeds = (0..setting("DQLITE_SIM_SEEDS").unwrap_or(30)).map(|n| first + n * step);
     let limit = setting("DQLITE_SIM_SECONDS").map_or(Duration::MAX, Duration::from_secs);
     let (begun, mut total, mut passed) = (Instant::now(), Counts::default(), 0);
     for seed in seeds.take_while(|_| begun.elapsed() < limit) {

@@ -14,9 +14,9 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use dqlite_raft::file_names::{is_of_raft, names};
+use dqlite_log::names::{ASIDE_PREFIX, is_of_raft};
+use dqlite_log::{Damage, SystemDirectory};
 
-use super::integrity::{ASIDE, Damage};
 use crate::time::unix_ms;
 
 const UNFINISHED: &str = "damaged.part";
@@ -43,9 +43,9 @@ pub(super) fn collect(directory: &Path, folder: &Path, last: &[&str]) -> io::Res
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(0o700).create(folder)?;
     sync(directory)?;
-    let names = names(directory)?;
+    let names = SystemDirectory::names(directory)?;
     let data = names.iter().map(String::as_str);
-    let data = data.filter(|name| is_of_raft(name) || name.starts_with(ASIDE));
+    let data = data.filter(|name| is_of_raft(name) || name.starts_with(ASIDE_PREFIX));
     for name in data.chain(last.iter().copied().filter(|name| names.contains(*name))) {
         fs::rename(directory.join(name), folder.join(name))?;
     }
@@ -63,7 +63,7 @@ pub(crate) fn interrupted(directory: &Path) -> Option<Damage> {
 
 /// The directories with damaged data that take space within this one.
 pub(super) fn kept_inside(directory: &Path) -> io::Result<Vec<String>> {
-    let names = names(directory)?.into_iter();
+    let names = SystemDirectory::names(directory)?.into_iter();
     Ok(names.filter(|name| name.starts_with(PREFIX)).collect())
 }
 
@@ -88,7 +88,7 @@ mod tests {
         let aside = move_aside(&directory).unwrap();
         assert_eq!(interrupted(&directory), None);
         assert_eq!(aside.parent(), Some(parent.path()));
-        let list = |path| Vec::from_iter(names(path).unwrap());
+        let list = |path| Vec::from_iter(SystemDirectory::names(path).unwrap());
         assert_eq!(list(&aside), ["info.yaml", "metadata1", "open-1"]);
         assert_eq!(list(&directory), ["lost+found", "node.key"]);
     }

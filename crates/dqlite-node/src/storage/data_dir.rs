@@ -27,8 +27,8 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use dqlite_client::node_store::{NodeStore as _, YamlFile};
+use dqlite_log::{SystemDirectory, names};
 use dqlite_proto::{NodeInfo, Role};
-use dqlite_raft::file_names;
 
 use crate::error::{HostError, StartRefusal};
 use crate::storage::info_yaml::StoredIdentity;
@@ -209,9 +209,9 @@ impl DataDir {
 
     /// Raft writes its term before its first entry. With only the term, it never has members.
     fn undo_interrupted_bootstrap(&self) -> io::Result<()> {
-        let names = file_names::names(&self.path)?;
-        let of_raft = names.iter().filter(|name| file_names::is_of_raft(name));
-        let [first_term, _] = file_names::METADATA;
+        let names = SystemDirectory::names(&self.path)?;
+        let of_raft = names.iter().filter(|name| names::is_of_raft(name));
+        let [first_term, _] = names::METADATA;
         if names.contains("forming") && !names.contains("join") && of_raft.eq([first_term]) {
             self.remove(first_term)?;
         }
@@ -288,11 +288,12 @@ impl DataDir {
     /// Renames the files of an identity whose data is gone.
     pub fn set_aside(&self) -> Result<(), HostError> {
         let now = unix_ms();
-        let names = file_names::names(&self.path);
+        let names = SystemDirectory::names(&self.path);
         let names = names.map_err(|reason| HostError::data_dir(&self.path, &reason))?;
         // Raft would load open segments under the next identity.
-        let open =
-            file_names::open_segments(&names).map(|name| (format!("lost-{now}-{name}"), name));
+        let open = names::segments(&names)
+            .into_iter()
+            .map(|name| (format!("lost-{now}-{name}"), name.to_string()));
         let own = ["cluster.yaml", "info.yaml"].map(|it| (format!("{it}.lost-{now}"), it.into()));
         for (new, name) in open.chain(own) {
             let old = self.path.join(name);
@@ -354,8 +355,8 @@ impl DataDir {
 
     /// Returns true if metadata, closed segments or snapshots of raft exist.
     pub(crate) fn has_raft(&self) -> io::Result<bool> {
-        let names = file_names::names(&self.path)?;
-        Ok(names.iter().any(|name| file_names::is_of_member(name)))
+        let names = SystemDirectory::names(&self.path)?;
+        Ok(names.iter().any(|name| names::is_of_member(name)))
     }
 
     pub(crate) fn write(&self, name: &str, content: &[u8]) -> io::Result<()> {

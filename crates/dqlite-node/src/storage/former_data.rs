@@ -11,7 +11,8 @@
 use std::path::Path;
 use std::{fs, io};
 
-use dqlite_raft::file_names::{is_of_raft, names};
+use dqlite_log::SystemDirectory;
+use dqlite_log::names::is_of_raft;
 
 use super::damaged_data::{collect, sync};
 use super::data_dir::CLUSTER_ID_FILE;
@@ -22,7 +23,10 @@ const UNFINISHED: &str = "former.part";
 
 /// Moves raft's files and the identity away. The list of members stays: it leads to the cluster.
 pub(crate) fn move_aside(directory: &Path) -> io::Result<()> {
-    let (unfinished, names) = (directory.join(UNFINISHED), names(directory)?);
+    let (unfinished, names) = (
+        directory.join(UNFINISHED),
+        SystemDirectory::names(directory)?,
+    );
     if !names.contains(UNFINISHED) && !names.iter().any(|name| is_of_raft(name)) {
         return Ok(());
     }
@@ -63,7 +67,8 @@ mod tests {
             fs::write(directory.join(CLUSTER_ID_FILE), id).unwrap();
             move_aside(directory).unwrap();
         }
-        let list = |name: &str| Vec::from_iter(names(&directory.join(name)).unwrap());
+        let list =
+            |name: &str| Vec::from_iter(SystemDirectory::names(&directory.join(name)).unwrap());
         let [one, other] = [one, other].map(|cluster| format!("former-{cluster}"));
         assert_eq!(list(&one), ["open-2"]);
         assert_eq!(list(&other), ["open-3"]);

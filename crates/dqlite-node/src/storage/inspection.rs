@@ -5,18 +5,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use dqlite_client::node_store::parse_yaml;
-use dqlite_raft::file_names;
+use dqlite_log::{Damage, Directory as _, EntryKind, Loaded, SystemDirectory, names, snapshot};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statvfs::statvfs;
 
 use crate::config::address::canonical;
-use crate::storage::damaged_data;
 use crate::storage::data_dir::{ConfiguredIdentity, DirectoryContents, StartPlan, plan};
 use crate::storage::info_yaml::StoredIdentity;
-use crate::storage::integrity::{self, Damage, Examination};
 use crate::storage::lock::LockHolder;
-use crate::storage::raft_log::RaftLog;
+use crate::storage::raft_log::{RaftLog, check_snapshot};
+use crate::storage::{aside, damaged_data};
 
 /// Raft prepares three segments of 8 MiB.
 const SEGMENTS_BYTES: u64 = 24 << 20;
@@ -84,7 +83,6 @@ impl Inspection {
         };
         found.read_identity()?;
         if found.used_by.is_none() {
-            found.log = RaftLog::read(&found.path)?;
             found.check_data()?;
             found.check_log();
             found.check_start();
@@ -136,36 +134,61 @@ impl Inspection {
                 }
             }
         }
-        let names = file_names::names(&self.path)?;
-        contents.raft = names.iter().any(|name| file_names::is_of_member(name));
+        let names = SystemDirectory::names(&self.path)?;
+        contents.raft = names.iter().any(|name| names::is_of_member(name));
         self.contents = contents;
         Ok(())
     }
 
     /// Checks raft's files.
     fn check_data(&mut self) -> io::Result<()> {
-        let Examination {
-            mut damage,
-            unchecked,
-        } = integrity::examine(&self.path)?;
-        self.unchecked = unchecked;
-        damage.extend(damaged_data::interrupted(&self.path));
-        damage.extend(integrity::of_open_segments(&self.path)?);
-        damage.extend(integrity::of_snapshots(&self.path)?);
-        let loaded = self.log.snapshot.as_ref().map(|it| it.end.index);
-        for Damage { file, what } in damage {
-            let numbers = file_names::snapshot_numbers(file.trim_end_matches(".meta"));
-            let advice = if numbers.is_some_and(|[_, index, _]| Some(index) < loaded) {
-                "check the disk; the node starts without this older snapshot, and replaces it"
-            } else {
-                "if the others have a leader, start the node: it rejoins with their data; \
-                 otherwise see `dqlite recover`"
-            };
+        let directory = SystemDirectory::at(&self.path)?;
+        let loaded = dqlite_log::load(&directory, &check_snapshot)?;
+        self.log = RaftLog::of(&loaded);
+        let others = [
+            damaged_data::interrupted(&self.path),
+            invalid_entry(&loaded),
+        ];
+        for Damage { file, what } in loaded
+            .damage
+            .into_iter()
+            .chain(others.into_iter().flatten())
+        {
+            let advice = "if the others have a leader, start the node: it rejoins with their data; \
+                          otherwise see `dqlite recover`";
             self.find(Severity::Damage, &file, what, advice);
         }
-        if let Some(problem) = integrity::report(&integrity::aside(&self.path)?) {
+        for Damage { file, what } in loaded.harmless_damage {
+            let advice = "check the disk; no entry is lost, and the next start drops the damage";
+            self.find(Severity::Warning, &file, what, advice);
+        }
+        if let Some(newest) = loaded.snapshot {
+            for older in names::snapshots(&directory.list()?).range(..newest.name) {
+                self.check_older_snapshot(&directory, *older)?;
+            }
+            self.unchecked
+                .extend((!newest.state).then(|| newest.name.data()));
+        }
+        if let Some(problem) = aside::report(&aside::names(&self.path)?) {
             let advice = "compare the data with another member or a backup, then delete the files";
             self.find(Severity::Warning, "corrupt-*", problem, advice);
+        }
+        Ok(())
+    }
+
+    /// The start does not read an older snapshot, but a salvage may need it.
+    fn check_older_snapshot(
+        &mut self,
+        directory: &SystemDirectory,
+        name: names::SnapshotName,
+    ) -> io::Result<()> {
+        match snapshot::read(directory, name, &check_snapshot)? {
+            Ok((_, has_checksum)) => self.unchecked.extend((!has_checksum).then(|| name.data())),
+            Err(Damage { file, what }) => {
+                let advice =
+                    "check the disk; the node starts without this older snapshot, and replaces it";
+                self.find(Severity::Damage, &file, what, advice);
+            }
         }
         Ok(())
     }
@@ -234,7 +257,7 @@ impl Inspection {
     fn check_disk(&mut self) {
         let snapshot = self.log.snapshot.as_ref();
         let snapshot = snapshot
-            .and_then(|snapshot| fs::metadata(self.path.join(&snapshot.file)).ok())
+            .and_then(|snapshot| fs::metadata(self.path.join(snapshot)).ok())
             .map_or(0, |data| data.len());
         let needed = SEGMENTS_BYTES + snapshot;
         if self.free_bytes < needed {
@@ -246,6 +269,18 @@ impl Inspection {
             self.find(Severity::Warning, "disk", problem, "free some space");
         }
     }
+}
+
+/// Finds an entry with a correct checksum that the store would refuse to apply.
+fn invalid_entry<T>(loaded: &Loaded<T>) -> Option<Damage> {
+    let covered = loaded.snapshot.as_ref().map_or(0, |it| it.name.last.index);
+    let entries = (loaded.first_index()..).zip(loaded.entries());
+    let mut commands =
+        entries.filter(|(index, it)| *index > covered && it.kind == EntryKind::Command);
+    commands.find_map(|(index, entry)| {
+        let reason = dqlite_store::check_entry(&entry.data).err()?;
+        Some(Damage::new("log", format!("entry {index}: {reason}")))
+    })
 }
 
 /// The process that uses the directory.

@@ -10,7 +10,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use dqlite_raft::file_names::{is_of_raft, names};
+use dqlite_log::SystemDirectory;
+use dqlite_log::names::is_of_raft;
 
 /// Can be repeated after a crash.
 pub(crate) fn finish(directory: &Path) -> io::Result<()> {
@@ -22,7 +23,7 @@ pub(crate) fn finish(directory: &Path) -> io::Result<()> {
     }
     if outdated.exists() {
         if copy.exists() || directory.join("join").exists() {
-            let names = names(directory)?;
+            let names = SystemDirectory::names(directory)?;
             let mut files = names.iter().filter(|name| is_of_raft(name));
             files.try_for_each(|name| fs::remove_file(directory.join(name)))?;
             sync()?;
@@ -31,7 +32,7 @@ pub(crate) fn finish(directory: &Path) -> io::Result<()> {
         sync()?;
     }
     if copy.exists() {
-        for name in names(&copy)? {
+        for name in SystemDirectory::names(&copy)? {
             fs::rename(copy.join(&name), directory.join(name))?;
         }
         sync()?;
@@ -52,7 +53,10 @@ mod tests {
             fs::write(path, "x").unwrap();
         }
         finish(directory.path()).unwrap();
-        names(directory.path()).unwrap().into_iter().collect()
+        SystemDirectory::names(directory.path())
+            .unwrap()
+            .into_iter()
+            .collect()
     }
 
     #[test]

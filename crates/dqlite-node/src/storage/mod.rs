@@ -1,14 +1,12 @@
 //! The data directory: its lock, its files and the check of raft's files.
 
+pub(crate) mod aside;
 pub(crate) mod damaged_data;
 pub mod data_dir;
-pub(crate) mod file_sizes;
 pub(crate) mod former_data;
 pub mod inspection;
-pub mod integrity;
 pub(crate) mod interrupted_copy;
 pub(crate) mod lock;
-pub(crate) mod older_snapshot;
 pub mod raft_log;
 
 pub use dqlite_client::info_yaml;

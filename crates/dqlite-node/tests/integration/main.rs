@@ -2,6 +2,5 @@
 
 mod bootstrap;
 mod data_dir;
-mod integrity;
 mod membership;
 mod roles;

@@ -30,10 +30,7 @@ impl Driver {
             let is_due = (self.followers.borrow_mut().get_mut(&member.id))
                 .is_some_and(|follower| follower.take_commit_notice(committed));
             if is_due {
-                // SAFETY: a heartbeat has no data.
-                self.with_heartbeat(member, |heartbeat| unsafe {
-                    self.send_entries(heartbeat, Box::new(|_| ()));
-                });
+                self.send_heartbeat(member.into());
             }
         }
     }

@@ -1,13 +1,13 @@
-//! Observes raft's writes, and keeps a node with a bad disk from being elected.
+//! Stores term and vote, observes all writes, and keeps a node with a bad disk from being elected.
 
-use std::ffi::c_int;
+use std::io::{self, ErrorKind};
 
 use dqlite_raft_sys as sys;
 
 use super::Driver;
 use crate::disk_writes::{DiskFitness, WriteFailure};
+use crate::error::Error;
 use crate::followers::Follower;
-use crate::memory;
 use crate::status::{Member, Role};
 
 /// A node with a doubtful disk lets the others try for so many election timeouts.
@@ -47,55 +47,50 @@ impl Driver {
         self.shared.disk_writes.lock().blocking_voters = addresses.collect();
     }
 
-    /// Libdqlite writes the term and the vote to two files in turn, and creates the second one only
-    /// in the first election. A full disk would stop raft then, so the vote is written again now.
+    /// Returns true if the term and the vote are durable. Raft stops otherwise.
+    pub(super) fn store_vote(&self, term: u64, vote: u64) -> bool {
+        let failed = |reason| self.fail(Error::Other(format!("store the term {term}: {reason}")));
+        self.write_metadata(term, vote).map_err(failed).is_ok()
+    }
+
+    /// The term and the vote go to two files in turn. A full disk would stop raft if the next
+    /// election had to create the second one, so the vote is written again now.
     pub(super) fn create_both_metadata(&self) {
-        let (term, vote) = self.read(|raft| (raft.current_term, raft.voted_for));
-        if term > 0 && !self.has_both_metadata.replace(true) {
-            // SAFETY: the table of a running raft. If the write fails, the other file stays valid.
-            unsafe { set_vote(self.library.io.as_ptr(), vote) };
+        let stored = self.metadata.get();
+        if stored.term() > 0 && !self.has_both_metadata.replace(true) && !stored.has_both_files() {
+            // If the write fails, the other file stays valid.
+            let _ = self.write_metadata(stored.term(), stored.vote());
         }
     }
 
-    pub(super) fn begin_write(&self, bytes: u64) {
+    pub(super) fn record_write(&self, bytes: u64) {
         let now = self.host.instant();
         self.shared.disk_writes.lock().begin(bytes, now);
     }
 
-    /// `bytes` is 0 for the term, the vote and a truncation. They can succeed on a full disk.
-    pub(super) fn end_write(&self, bytes: u64, code: c_int) {
+    /// `bytes` is 0 for all writes but appends. They can succeed on a full disk.
+    pub(super) fn record_write_end(&self, bytes: u64, result: &io::Result<()>) {
         let (at, mut writes) = (self.host.instant(), self.shared.disk_writes.lock());
         writes.end(bytes, at);
-        match memory::result(code) {
-            Ok(()) if bytes > 0 => writes.failure = None,
-            Err(reason) if code != sys::RAFT_CANCELED => {
-                writes.failure = Some(WriteFailure {
-                    at,
-                    bytes,
-                    lacks_space: code == sys::RAFT_NOSPACE,
-                    reason: reason.to_string(),
-                });
-            }
-            _ => {}
+        if result.is_err() || bytes > 0 {
+            writes.failure = result.as_ref().err().map(|reason| WriteFailure {
+                at,
+                bytes,
+                lacks_space: matches!(
+                    reason.kind(),
+                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+                ),
+                reason: reason.to_string(),
+            });
         }
     }
 
-    fn write_metadata(&self, write: impl FnOnce(&sys::raft_io) -> c_int) -> c_int {
-        self.begin_write(0);
-        let code = write(self.library.original());
-        self.end_write(0, code);
-        code
+    fn write_metadata(&self, term: u64, vote: u64) -> io::Result<()> {
+        let mut metadata = self.metadata.get();
+        self.record_write(0);
+        let stored = metadata.store(&*self.directory, term, vote);
+        self.record_write_end(0, &stored);
+        self.metadata.set(metadata);
+        stored
     }
-}
-
-/// `raft_io.set_term`
-pub(super) unsafe extern "C" fn set_term(io: *mut sys::raft_io, term: u64) -> c_int {
-    // SAFETY: raft passes its table, which the original expects.
-    unsafe { Driver::of_io(io).write_metadata(|original| (original.set_term)(io, term)) }
-}
-
-/// `raft_io.set_vote`
-pub(super) unsafe extern "C" fn set_vote(io: *mut sys::raft_io, id: u64) -> c_int {
-    // SAFETY: raft passes its table, which the original expects.
-    unsafe { Driver::of_io(io).write_metadata(|original| (original.set_vote)(io, id)) }
 }

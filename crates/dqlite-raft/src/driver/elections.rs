@@ -9,48 +9,43 @@
 //! | A node that still hands over does not take over. | Raft stops when it has won. |
 //! | The only voter begins a new term. | It can write two entries with one term and index. |
 
+use dqlite_log::message::{Message, RequestVote, VoteResult};
 use dqlite_raft_sys as sys;
 
 use super::Driver;
-use crate::error::Error;
 use crate::memory;
+use crate::status::Peer;
 
 impl Driver {
     /// Gives raft the request of a candidate, unless it must not get this node's vote.
-    ///
-    /// # Safety
-    /// The message has just arrived, and asks for a vote.
-    pub(super) unsafe fn receive_candidate(&self, message: &mut sys::raft_message) {
-        // SAFETY: the caller's promise.
-        let request = unsafe { &mut message.body.request_vote };
+    pub(super) fn receive_candidate(&self, sender: &Peer, mut request: RequestVote) {
         let (state, term, vote) = self.read(|raft| (raft.state, raft.current_term, raft.voted_for));
         let (now, timeout) = (self.host.now(), self.config.election_timeout);
         // A leader gives up its lease before it lets a successor disrupt it.
-        let is_early = self.has_promised() && !request.disrupt_leader;
-        let is_second = request.term == term && ![0, request.candidate_id].contains(&vote);
-        if is_early || (is_second && !request.pre_vote) {
+        let is_early = self.has_promised() && !request.disrupts_leader;
+        let is_second = request.term == term && ![0, request.candidate].contains(&vote);
+        if is_early || request.candidate != sender.id || (is_second && !request.is_pre_vote) {
             return;
         }
         let own = self.own_server();
         // SAFETY: `own` is null or in raft's list, which a request for a vote does not replace.
-        // The rest is the caller's promise.
         unsafe {
             let role = own.as_ref().map_or(sys::RAFT_VOTER, |own| own.role);
             if role == sys::RAFT_VOTER || state != sys::RAFT_FOLLOWER {
-                return self.deliver(message);
+                return self.deliver(sender, &Message::RequestVote(request));
             }
             // Only a voter forgets its leader after the timeout.
-            request.disrupt_leader |= now >= self.leader_heard.get() + timeout;
+            request.disrupts_leader |= now >= self.leader_heard.get() + timeout;
             (*own).role = sys::RAFT_VOTER;
-            self.deliver(message);
+            self.deliver(sender, &Message::RequestVote(request));
             (*own).role = role;
         }
     }
 
     /// Returns false for a late answer to a pre-vote, which would let this node vote for itself
     /// during its promise. The first version of the message lacks the flag.
-    pub(super) fn may_count(&self, answer: &sys::raft_request_vote_result) -> bool {
-        !(answer.version > 1 && answer.pre_vote && self.has_promised())
+    pub(super) fn may_count(&self, answer: VoteResult) -> bool {
+        !(answer.is_pre_vote == Some(true) && self.has_promised())
     }
 
     /// Returns true if this node may follow a leader's request to become its successor.
@@ -59,8 +54,17 @@ impl Driver {
     }
 
     /// Raft answers a pre-vote with the term that was asked for, even if its own is newer.
-    pub(super) fn complete_vote(&self, answer: &mut sys::raft_request_vote_result) {
-        answer.term = answer.term.max(self.read(|raft| raft.current_term));
+    pub(super) fn complete_vote(&self, candidate: u64, mut answer: VoteResult) -> VoteResult {
+        let stored = self.metadata.get();
+        if answer.is_granted && answer.is_pre_vote == Some(false) {
+            assert_eq!(
+                (stored.term(), stored.vote()),
+                (answer.term, candidate),
+                "a vote is not stored"
+            );
+        }
+        answer.term = answer.term.max(stored.term());
+        answer
     }
 
     /// Call this when raft has become the leader. The only voter does so without an election.
@@ -74,13 +78,10 @@ impl Driver {
         if members.len() == 1 || voters.count() > 1 {
             return;
         }
-        let (raft, io, id) = (self.raft(), self.library.io.as_ptr(), self.config.own.id);
-        // SAFETY: an initialized raft and its table. It has not used the term as a leader yet.
-        unsafe {
-            let term = (*raft).current_term + 1;
-            if self.stored(((*io).set_term)(io, term)) && self.stored(((*io).set_vote)(io, id)) {
-                ((*raft).current_term, (*raft).voted_for) = (term, id);
-            }
+        let (term, id) = (self.metadata.get().term() + 1, self.config.own.id);
+        if self.store_vote(term, id) {
+            // SAFETY: an initialized raft. It has not used its term as a leader yet.
+            unsafe { ((*self.raft()).current_term, (*self.raft()).voted_for) = (term, id) };
         }
     }
 
@@ -91,11 +92,5 @@ impl Driver {
         let mut servers = unsafe { memory::items(list.servers, list.n as usize) }.iter();
         let own = servers.position(|server| server.id == self.config.own.id);
         own.map_or(std::ptr::null_mut(), |own| list.servers.wrapping_add(own))
-    }
-
-    /// Returns true if a write of the term or the vote has succeeded. Raft stops otherwise.
-    fn stored(&self, code: std::ffi::c_int) -> bool {
-        let failed = |reason| self.fail(Error::Other(format!("store a new term: {reason}")));
-        memory::result(code).map_err(failed).is_ok()
     }
 }

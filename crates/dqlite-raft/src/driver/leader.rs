@@ -9,7 +9,7 @@ use super::{Driver, Phase};
 use crate::error::Error;
 use crate::followers::{Follower, PART_BYTES};
 use crate::interface::Done;
-use crate::memory::{self, Buffer, ENTRY_ALIGNMENT};
+use crate::memory::{Buffer, ENTRY_ALIGNMENT};
 use crate::status::State;
 
 /// The pause between two entries that only let a snapshot begin.
@@ -32,6 +32,8 @@ pub(super) struct Leadership {
     waiters: RefCell<Vec<Waiter>>,
     has_barrier: Cell<bool>,
     last_entry: Cell<Instant>,
+    /// Until then the state machine waits for more changes.
+    delayed_until: Cell<Option<Instant>>,
 }
 
 impl Leadership {
@@ -44,6 +46,7 @@ impl Leadership {
             waiters: RefCell::default(),
             has_barrier: Cell::new(false),
             last_entry: Cell::new(now),
+            delayed_until: Cell::new(None),
         }
     }
 
@@ -53,9 +56,18 @@ impl Leadership {
 }
 
 impl Driver {
+    /// When [`Self::settle`] has work even without an event.
+    pub(crate) fn wake_time(&self) -> Option<Instant> {
+        self.leadership
+            .delayed_until
+            .get()
+            .filter(|_| self.may_propose())
+    }
+
     /// Begins to lead when all older entries are applied, and proposes what is waiting.
     pub(super) fn lead(&self) {
         let leadership = &self.leadership;
+        leadership.delayed_until.set(None);
         if self.state() == State::Elected {
             self.establish();
         }
@@ -75,11 +87,9 @@ impl Driver {
 
     /// Raft appends a barrier when it wins an election, unless it is the only voter.
     fn establish(&self) {
-        let (term, applied, log) =
-            self.read(|raft| (raft.current_term, raft.last_applied, raft.log));
+        let (term, applied) = self.read(|raft| (raft.current_term, raft.last_applied));
         let last = self.last_index();
-        // SAFETY: raft's log, on its thread. A leader has an entry.
-        if unsafe { sys::logTermOf(log, last) } != term {
+        if self.term_of(last) != Some(term) {
             self.append_barrier();
         } else if applied == last {
             self.leadership.is_established.set(true);
@@ -132,11 +142,9 @@ impl Driver {
 
     /// Returns true while the state machine waits for more changes. The loop wakes at the end.
     fn is_delayed(&self) -> bool {
-        self.events.as_ref().is_some_and(|events| {
-            let until = self.machine.delay_until();
-            events.timer.set(until);
-            until.is_some()
-        })
+        let until = self.machine.delay_until();
+        self.leadership.delayed_until.set(until);
+        until.is_some()
     }
 
     /// The waiting entries. A follower may need all uncommitted ones in one message.
@@ -159,6 +167,12 @@ impl Driver {
 
     /// Raft reports the end of the first entry only. The others can fail only with the leadership.
     fn propose(&self, entries: Vec<Buffer>) {
+        let (term, applied) = self.read(|raft| (raft.current_term, raft.last_applied));
+        assert_eq!(
+            self.term_of(applied),
+            Some(term),
+            "entries of former leaders are not applied"
+        );
         let buffers: Vec<_> = entries.into_iter().map(Buffer::into_raw).collect();
         let bytes: u64 = buffers.iter().map(|buffer| buffer.len as u64).sum();
         let count = u32::try_from(buffers.len()).expect("the size of a round is limited");
@@ -215,12 +229,6 @@ pub(super) unsafe extern "C" fn state_changed(raft: *mut sys::raft, old: u16, ne
         driver.begin_own_term();
     }
     if new == sys::RAFT_UNAVAILABLE && driver.phase.get() == Phase::Running {
-        // SAFETY: raft's table, whose message ends with NUL.
-        let message = unsafe { memory::string((&raw const (*(*raft).io).errmsg).cast()) };
-        driver.fail(Error::Other(if message.is_empty() {
-            "it cannot continue its log".to_owned()
-        } else {
-            format!("the last error of its disk was: {message}")
-        }));
+        driver.fail(Error::Other("it cannot continue its log".to_owned()));
     }
 }

@@ -10,13 +10,13 @@ use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlite_raft_sys as sys;
+use dqlite_log::message::{AppendResult, Message};
 
 use super::{Driver, milliseconds};
 use crate::followers::{confirmed_by_majority, features};
 use crate::promise::Promise;
 use crate::stamp::{self, LeaseRequest};
-use crate::status::{Member, Role};
+use crate::status::{Member, Peer, Role};
 
 /// The only voter needs no answers. Its lease is renewed long before this ends.
 const SOLE_VOTER_LEASE: Duration = Duration::from_hours(24);
@@ -42,10 +42,10 @@ impl Lease {
         }
     }
 
-    pub(super) fn receive_request(&self, message: &sys::raft_append_entries_result) {
+    pub(super) fn receive_request(&self, message: &AppendResult) {
         let promise_ms = u32::try_from(message.features).ok().filter(|it| *it > 0);
         let request = LeaseRequest {
-            stamp: stamp::within(message.last_log_index),
+            stamp: stamp::within(message.last_index),
             promise: promise_ms.map(|it| Duration::from_millis(it.into())),
         };
         self.promise.borrow_mut().receive(message.rejected, request);
@@ -121,11 +121,8 @@ impl Driver {
         }
         let (members, term) = (self.members.borrow(), self.read(|raft| raft.current_term));
         for voter in members.iter().filter(|it| self.renewal_time(it).is_some()) {
-            // SAFETY: a heartbeat has an address, and no data.
-            self.with_heartbeat(voter, |heartbeat| unsafe {
-                self.request_lease(&heartbeat, term, now);
-                self.send_entries(heartbeat, Box::new(|_| ()));
-            });
+            self.request_lease(voter.into(), term, now);
+            self.send_heartbeat(voter.into());
         }
     }
 
@@ -143,39 +140,28 @@ impl Driver {
         self.queue_barrier(Box::new(drop));
     }
 
-    /// Sends a request in front of this message of a leader, if one is due without any read.
-    ///
-    /// # Safety
-    /// The message has an address.
-    pub(super) unsafe fn request_lease_if_due(&self, message: &sys::raft_message, term: u64) {
+    /// Sends a request in front of the next message of a leader, if one is due without any read.
+    pub(super) fn request_lease_if_due(&self, follower: &Peer, term: u64) {
         let now = self.host.boot_time();
-        let is_due = self.with_follower(message.server_id, |it| {
+        let is_due = self.with_follower(follower.id, |it| {
             it.lease.note_message(now, self.config.heartbeat) && it.returns_stamps() != Some(false)
         });
         if is_due {
-            // SAFETY: the caller's promise.
-            unsafe { self.request_lease(message, term, now) };
+            self.request_lease(follower.clone(), term, now);
         }
     }
 
-    /// # Safety
-    /// The message that will follow the request has an address.
-    unsafe fn request_lease(&self, next: &sys::raft_message, term: u64, now: Duration) {
+    fn request_lease(&self, follower: Peer, term: u64, now: Duration) {
         let (heartbeat, timeout) = (self.config.heartbeat, self.config.election_timeout);
-        let request = self.with_follower(next.server_id, |it| {
-            it.lease.request(now, heartbeat, timeout)
-        });
-        let mut message = *next;
-        message.kind = sys::RAFT_IO_APPEND_ENTRIES_RESULT;
-        message.body.append_entries_result = sys::raft_append_entries_result {
-            version: 1,
+        let request =
+            self.with_follower(follower.id, |it| it.lease.request(now, heartbeat, timeout));
+        let message = AppendResult {
             term: 0,
             rejected: term,
-            last_log_index: request.stamp,
+            last_index: request.stamp,
             features: request.promise.map_or(0, milliseconds).into(),
         };
-        // SAFETY: a message without data, with the caller's address.
-        unsafe { self.transmit(&message, (0, 0), None, Box::new(|_| ())) };
+        self.transmit(follower, &Message::AppendResult(message));
     }
 
     /// Counts an answer with these features for the lease.

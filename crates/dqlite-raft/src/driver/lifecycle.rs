@@ -1,23 +1,26 @@
 //! Creates, starts and closes raft.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::ffi::c_int;
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
+use dqlite_log::{Directory, Loaded, Tolerance, Writer};
 use dqlite_raft_sys as sys;
+use fastrand::Rng;
 
-use super::event_loop::EventLoop;
 use super::leader::{self, Leadership};
 use super::lease::Lease;
 use super::snapshots::{self, Snapshots};
-use super::transport::Transport;
-use super::write_queue::{self, WriteQueue};
-use super::{Driver, Parts, Phase, disk, milliseconds, offers, receive, send, time};
+use super::write_queue::WriteQueue;
+use super::{Driver, Parts, Phase, io_table, milliseconds};
 use crate::error::Error;
-use crate::interface::Config;
-use crate::memory::{self, Configuration, Guarded};
+use crate::heap;
+use crate::interface::{Config, Snapshot};
+use crate::memory::{self, Guarded};
 use crate::status::{Member, Role};
-use crate::{heap, snapshot_load};
 
 /// Raft asks for a snapshot again after this time. A member that has its ticket ignores it.
 pub(super) const SNAPSHOT_REMINDER: Duration = Duration::from_secs(1);
@@ -30,44 +33,148 @@ pub(super) struct Library {
     pub(super) raft: Guarded<sys::raft>,
     pub(super) io: Guarded<sys::raft_io>,
     pub(super) fsm: Guarded<sys::raft_fsm>,
-    /// The table as libdqlite or the simulation has filled it.
-    original: OnceCell<sys::raft_io>,
-    /// Frees raft when its I/O has ended.
-    free_raft: Cell<Option<sys::raft_io_close_cb>>,
+    /// Raft's functions for a tick and for a message.
+    pub(super) entry_points: Cell<Option<(sys::raft_io_tick_cb, sys::raft_io_recv_cb)>>,
+    /// Frees raft when all its requests have ended.
+    pub(super) free_raft: Cell<Option<sys::raft_io_close_cb>>,
 }
 
+/// A driver whose raft is initialized. Raft has the address of the driver until this is dropped.
+pub(crate) struct Running(Rc<Driver>);
+
+// SAFETY: this is the only owner of the driver, and raft keeps no state for a thread. The closures
+// in the driver hold only pointers to raft's memory, and values that are `Send`.
+unsafe impl Send for Running {}
+
 impl Library {
-    pub(super) fn original(&self) -> &sys::raft_io {
-        self.original
-            .get()
-            .expect("raft calls nothing before its table is filled")
+    pub(super) const fn entry_points(&self) -> (sys::raft_io_tick_cb, sys::raft_io_recv_cb) {
+        self.entry_points.get().expect("raft has started")
     }
 }
 
+impl Running {
+    /// Loads the directory and starts raft. The caller gives the driver's writes to the writer.
+    pub(crate) fn start(
+        parts: Parts,
+        directory: Arc<dyn Directory>,
+        random: Rng,
+    ) -> Result<(Self, Writer), Error> {
+        Driver::check_config(&parts.config)?;
+        let address = memory::c_string(parts.config.own.address.as_str())?;
+        let loaded = load(&parts, &*directory)?;
+        let next_index = loaded.end().index + 1;
+        let writer = Writer::new(
+            Arc::clone(&directory),
+            next_index,
+            parts.config.segment_bytes,
+        );
+        heap::install();
+        let driver = Rc::new(Driver::new(parts, (directory, loaded), random));
+        let Library { raft, io, fsm, .. } = &driver.library;
+        let (raft, io, fsm) = (raft.as_ptr(), io.as_ptr(), fsm.as_ptr());
+        // SAFETY: the structures belong to the driver, which stays in place until raft is closed.
+        // Raft copies the address.
+        driver.check(unsafe {
+            io.write(io_table::table(&driver));
+            fsm.write(snapshots::state_machine(&driver));
+            (*raft).data = driver.as_data();
+            sys::raft_init(raft, io, fsm, driver.config.own.id, address.as_ptr())
+        })?;
+        let running = Self(driver);
+        running.configure();
+        running.self_test()?;
+        running.start_raft()?;
+        Ok((running, writer))
+    }
+}
+
+impl Deref for Running {
+    type Target = Driver;
+
+    fn deref(&self) -> &Driver {
+        &self.0
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            // Raft may be in any state, so its memory stays.
+            return;
+        }
+        self.close();
+        // A closed raft tells nobody of a success. An error would remove committed entries.
+        self.write_queue.finish_appends(0);
+        self.snapshots.cancel();
+        for (_, message) in self.take_messages() {
+            self.release_message(message);
+        }
+        self.run_deferred();
+        let free_raft = self.library.free_raft.take().expect("raft is closed");
+        // SAFETY: raft's own function and table. All requests have ended.
+        unsafe { free_raft(self.library.io.as_ptr()) };
+    }
+}
+
+/// Loads and repairs the directory, or bootstraps a cluster in it. A refusal changes no file.
+fn load(parts: &Parts, directory: &dyn Directory) -> Result<Loaded<Arc<dyn Snapshot>>, Error> {
+    let Parts {
+        config, machine, ..
+    } = parts;
+    let load = || dqlite_log::load(directory, &|input, _| machine.read_snapshot(input));
+    let loaded = load()?;
+    let tolerated = if config.auto_recovery {
+        Tolerance::DamagedEnd
+    } else {
+        Tolerance::None
+    };
+    let damage: Vec<_> = loaded.damage.iter().map(ToString::to_string).collect();
+    if loaded.needs > tolerated {
+        return Err(Error::Damaged(damage.join("; ")));
+    }
+    for damage in damage {
+        tracing::warn!("{damage}");
+    }
+    if config.bootstrap && loaded.metadata.term() == 0 {
+        let (id, address, role) = (config.own.id, config.own.address.clone(), Role::Voter);
+        loaded.force_members(directory, &[Member { id, address, role }])?;
+        return Ok(load()?);
+    }
+    loaded.repair(directory)?;
+    Ok(loaded)
+}
+
 impl Driver {
-    pub(super) fn new(parts: Parts, events: Option<EventLoop>) -> Result<Self, Error> {
+    fn new(
+        parts: Parts,
+        (directory, loaded): (Arc<dyn Directory>, Loaded<Arc<dyn Snapshot>>),
+        random: Rng,
+    ) -> Self {
         let Parts {
             config,
             machine,
             host,
             shared,
         } = parts;
-        Self::check_config(&config)?;
-        heap::install();
-        Ok(Self {
+        Self {
             library: Library::default(),
-            events,
+            directory,
+            metadata: Cell::new(loaded.metadata),
+            loaded: Cell::new(Some(loaded)),
+            random: RefCell::new(random),
             phase: Cell::new(Phase::Starting),
             leadership: Leadership::new(host.instant()),
             candidate_since: Cell::new(None),
             has_both_metadata: Cell::new(false),
+            matched: Cell::default(),
+            refusal_logged: Cell::new(None),
             lease: Lease::new(host.boot_time()),
             leader_heard: Cell::new(Duration::ZERO),
             wants_commits_until: Cell::new(None),
             followers: RefCell::default(),
             incoming: RefCell::default(),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),
-            transport: Transport::default(),
+            outbox: RefCell::default(),
             write_queue: WriteQueue::default(),
             deferred: RefCell::default(),
             restore_until: Cell::new(0),
@@ -77,41 +184,7 @@ impl Driver {
             machine,
             host,
             shared,
-        })
-    }
-
-    /// Puts our entries into the table, and initializes raft with it.
-    ///
-    /// # Safety
-    /// The table is filled, and this is the first call. If it succeeds, the driver stays in place
-    /// until raft is closed.
-    pub(super) unsafe fn initialize(&self) -> Result<(), Error> {
-        let Library { raft, io, fsm, .. } = &self.library;
-        let (raft, io, fsm) = (raft.as_ptr(), io.as_ptr(), fsm.as_ptr());
-        let address = memory::c_string(self.config.own.address.as_str())?;
-        // SAFETY: the caller's promise. The structures belong to this driver. Raft copies the text.
-        unsafe {
-            fsm.write(snapshots::state_machine(self));
-            self.library.original.get_or_init(|| *io);
-            (*io).start = receive::start;
-            (*io).send = send::send;
-            (*io).append = write_queue::append;
-            (*io).truncate = write_queue::truncate;
-            (*io).set_term = disk::set_term;
-            (*io).set_vote = disk::set_vote;
-            (*io).snapshot_put = snapshots::put;
-            (*io).snapshot_get = offers::get;
-            (*io).time = time;
-            (*raft).data = self.as_data();
-            let code = sys::raft_init(raft, io, fsm, self.config.own.id, address.as_ptr());
-            if code != 0 && !(*raft).log.is_null() {
-                // Raft has freed all else, and must not be closed.
-                sys::logClose((*raft).log);
-            }
-            self.check(code)?;
         }
-        self.configure();
-        Ok(())
     }
 
     fn configure(&self) {
@@ -141,21 +214,10 @@ impl Driver {
         Err(Error::Other(mistake.to_owned()))
     }
 
-    pub(super) fn start(&self) -> Result<(), Error> {
-        if self.config.bootstrap {
-            let alone = self.alone()?;
-            // SAFETY: an initialized raft that has not started. It only reads the list.
-            match unsafe { sys::raft_bootstrap(self.raft(), &alone.as_raw()) } {
-                sys::RAFT_CANTBOOTSTRAP => {}
-                code => self.check(code)?,
-            }
-        }
-        // SAFETY: the waker stays open until `close`, which tells `shared` first. Raft is
-        // initialized, and starts once.
-        let code = unsafe {
-            self.shared.open(self.events.as_ref().map(EventLoop::waker));
-            snapshot_load::during(&self.machine, || sys::raft_start(self.raft()))
-        };
+    fn start_raft(&self) -> Result<(), Error> {
+        self.shared.open();
+        // SAFETY: raft is initialized, and starts once.
+        let code = unsafe { sys::raft_start(self.raft()) };
         if let Some(reason) = self.snapshots.failure.take() {
             return Err(reason);
         }
@@ -167,36 +229,22 @@ impl Driver {
         Ok(())
     }
 
-    /// Begins to close raft. The event loop ends when that is done.
+    /// Stops raft. Its memory is freed when the driver is dropped.
     pub(super) fn close(&self) {
-        unsafe extern "C" fn closed(_: *mut sys::raft) {}
+        extern "C" fn closed(_: *mut sys::raft) {}
         if self.phase.replace(Phase::Closing) == Phase::Closing {
             return;
         }
         self.end_leadership();
-        // Raft must get its messages back before it frees the log.
         self.run_deferred();
         self.shared.close();
         self.publish_status();
         // SAFETY: an initialized raft, which is closed once, outside of its callbacks.
-        unsafe {
-            (*self.library.io.as_ptr()).close = close_io;
-            sys::raft_close(self.raft(), closed);
-        }
-        self.events.iter().for_each(EventLoop::close_handles);
-    }
-
-    pub(super) fn alone(&self) -> Result<Configuration, Error> {
-        let (id, address) = (self.config.own.id, self.config.own.address.clone());
-        Configuration::of(&[Member {
-            id,
-            address,
-            role: Role::Voter,
-        }])
+        unsafe { sys::raft_close(self.raft(), closed) };
     }
 
     /// The result of a step of the start, with raft's message if it has one.
-    pub(super) fn check(&self, code: c_int) -> Result<(), Error> {
+    fn check(&self, code: c_int) -> Result<(), Error> {
         memory::result(code).map_err(|error| {
             // SAFETY: a zeroed or initialized raft, whose message ends with NUL.
             let message = unsafe { memory::string(sys::raft_errmsg(self.raft())) };
@@ -206,26 +254,5 @@ impl Driver {
                 Error::Other(message)
             }
         })
-    }
-}
-
-/// `raft_io.close`. *Engine*: it reports its end twice if the last segment is finalized before its
-/// writer is closed, and raft would free its memory twice.
-unsafe extern "C" fn close_io(io: *mut sys::raft_io, free_raft: sys::raft_io_close_cb) {
-    unsafe extern "C" fn closed(io: *mut sys::raft_io) {
-        // SAFETY: the driver's table. Raft's function frees nothing on the way to the driver.
-        unsafe {
-            let driver = Driver::of_io(io);
-            if let Some(free_raft) = driver.library.free_raft.take() {
-                driver.cancel_writes();
-                free_raft(io);
-            }
-        }
-    }
-    // SAFETY: raft passes its table, once.
-    unsafe {
-        let library = &Driver::of_io(io).library;
-        library.free_raft.set(Some(free_raft));
-        (library.original().close)(io, closed);
     }
 }

@@ -1,4 +1,4 @@
-//! Runs raft on one thread, and is all that raft calls back.
+//! Calls raft, and is all that raft calls back. One thread at a time uses the driver.
 //!
 //! Raft's callbacks find the [`Driver`] through a pointer, and may be nested in each other. So they
 //! take `&self`, and hold no borrow of a cell while they call raft. They only record what has
@@ -7,7 +7,8 @@
 mod commit_notices;
 mod disk;
 mod elections;
-mod event_loop;
+mod incoming_snapshot;
+mod io_table;
 mod leader;
 mod lease;
 mod lifecycle;
@@ -18,12 +19,10 @@ mod receive;
 mod requests;
 mod self_test;
 mod send;
+mod send_queue;
 mod shared;
-pub(crate) mod simulation;
+mod snapshot_job;
 mod snapshots;
-mod timer;
-mod transport;
-mod truncation;
 mod write_queue;
 
 use std::cell::{Cell, RefCell};
@@ -32,22 +31,25 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlite_log::{Directory, Loaded, Metadata};
 use dqlite_raft_sys as sys;
 
-pub(crate) use self::event_loop::{recover_alone, run};
-pub(crate) use self::shared::{Call, Shared};
+pub(crate) use self::lifecycle::Running;
+pub(crate) use self::send_queue::SendQueue;
+pub(crate) use self::shared::{Call, NewStream, Shared};
+pub(crate) use self::snapshot_job::SnapshotJob;
+pub(crate) use self::write_queue::LogWrite;
 
-use self::event_loop::EventLoop;
+use self::incoming_snapshot::Incoming;
 use self::leader::Leadership;
 use self::lease::Lease;
 use self::lifecycle::Library;
-use self::receive::Incoming;
+use self::send_queue::Outgoing;
 use self::snapshots::Snapshots;
-use self::transport::Transport;
 use self::write_queue::WriteQueue;
 use crate::error::Error;
 use crate::followers::Follower;
-use crate::interface::{Config, Host, StateMachine};
+use crate::interface::{Config, Host, Snapshot, StateMachine};
 use crate::memory;
 use crate::status::{Member, Peer, State, Status, View};
 
@@ -59,30 +61,37 @@ pub(crate) struct Parts {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// The state of raft's thread. It does not move while raft has its address.
-struct Driver {
-    /// `None` in a simulation. It is dropped first.
-    events: Option<EventLoop>,
-    config: Config,
+/// All that this node keeps beside raft. It does not move while raft has its address.
+pub(crate) struct Driver {
+    pub(crate) config: Config,
     machine: Arc<dyn StateMachine>,
-    host: Arc<dyn Host>,
-    shared: Arc<Shared>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) shared: Arc<Shared>,
+    directory: Arc<dyn Directory>,
+    /// The term and the vote on the disk.
+    metadata: Cell<Metadata>,
+    /// The log of the start, until raft takes it.
+    loaded: Cell<Option<Loaded<Arc<dyn Snapshot>>>>,
+    random: RefCell<fastrand::Rng>,
     library: Library,
     phase: Cell<Phase>,
     leadership: Leadership,
     lease: Lease,
     /// When raft has last got a message of a leader, by its own clock.
-    leader_heard: Cell<Duration>,
+    pub(crate) leader_heard: Cell<Duration>,
     /// When this node first asked for votes in the present election.
     candidate_since: Cell<Option<Instant>>,
-    /// True once both files for the term and the vote exist.
+    /// True once this node has tried to create both files for the term and the vote.
     has_both_metadata: Cell<bool>,
     /// Until then this node asks for commit notices.
     wants_commits_until: Cell<Option<Instant>>,
     followers: RefCell<HashMap<u64, Follower>>,
     incoming: RefCell<Incoming>,
     snapshots: Snapshots,
-    transport: Transport,
+    /// The term of a leader, and the last entry that this log is known to share with it.
+    matched: Cell<(u64, u64)>,
+    refusal_logged: Cell<Option<Instant>>,
+    outbox: RefCell<Vec<(Peer, Outgoing)>>,
     write_queue: WriteQueue,
     /// What must not be done within the callback that has asked for it.
     deferred: RefCell<Vec<Deferred>>,
@@ -105,13 +114,8 @@ enum Phase {
 }
 
 impl Driver {
-    /// The driver of a callback of `raft_io`.
-    ///
-    /// # Safety
-    /// `io` is the table of an initialized driver, and this is its thread.
-    unsafe fn of_io<'a>(io: *mut sys::raft_io) -> &'a Self {
-        // SAFETY: raft sets `io.data`, and we set `raft.data`. The driver outlives its callbacks.
-        unsafe { &*(*(*io).data).data.cast::<Self>() }
+    pub(crate) fn is_closing(&self) -> bool {
+        self.phase.get() == Phase::Closing
     }
 
     fn as_data(&self) -> *mut std::ffi::c_void {
@@ -133,6 +137,21 @@ impl Driver {
         unsafe { sys::raft_last_index(self.raft()) }
     }
 
+    /// The term of an entry of the log, or of the last entry of the snapshot.
+    fn term_of(&self, index: u64) -> Option<u64> {
+        // SAFETY: the log of an initialized raft. It asserts that the index is not 0.
+        let term = (index > 0).then(|| unsafe { sys::logTermOf((*self.raft()).log, index) });
+        term.filter(|term| *term > 0)
+    }
+
+    fn is_elected(&self) -> bool {
+        self.read(|raft| raft.state) == sys::RAFT_LEADER
+    }
+
+    fn time_ms(&self) -> u64 {
+        u64::try_from(self.host.now().as_millis()).unwrap_or(u64::MAX)
+    }
+
     fn defer(&self, call: impl FnOnce(&Self) + 'static) {
         self.deferred.borrow_mut().push(Box::new(call));
     }
@@ -148,7 +167,7 @@ impl Driver {
     }
 
     /// Stops taking part in the cluster, and tells the host.
-    fn fail(&self, reason: Error) {
+    pub(crate) fn fail(&self, reason: Error) {
         if matches!(self.phase.get(), Phase::Starting | Phase::Running) {
             self.phase.set(Phase::Failed);
             self.end_leadership();
@@ -158,7 +177,7 @@ impl Driver {
     }
 
     /// Does what other threads and raft's callbacks have asked for.
-    fn settle(&self) {
+    pub(crate) fn settle(&self) {
         // Raft reads the clock only as a voter, and the host tells by it that this thread runs.
         self.host.now();
         self.notice_pause(self.host.boot_time());
@@ -170,7 +189,6 @@ impl Driver {
             self.deliver_snapshot();
             self.schedule_snapshot();
             self.lead();
-            self.start_writes();
             self.renew_lease();
             self.send_commit_notices();
             self.limit_promotion();
@@ -187,15 +205,13 @@ impl Driver {
         match call {
             _ if self.phase.get() == Phase::Closing => call.refuse(),
             Call::Stop => self.close(),
-            Call::Fail(reason) => self.fail(reason),
             Call::Resigned => {
                 self.end_leadership();
                 self.view_key.set(None);
             }
             Call::Barrier(done) => self.queue_barrier(done),
             Call::Change(change, done) => self.change(change, done),
-            Call::Accept(sender, stream) => self.accept(&sender, stream),
-            Call::Connected(attempt, stream) => self.connected(attempt, stream),
+            Call::SnapshotWritten(result) => self.snapshot_written(&result),
             Call::Received(snapshot) => self.snapshot_received(snapshot),
             Call::Encoded(member, index, data) => self.send_offer(member, index, data),
         }
@@ -239,7 +255,33 @@ impl Driver {
             lease_end: self.lease_end(),
             lease_renewal: self.lease_renewal(),
         };
-        self.shared.update(|published| *published = status);
+        self.shared.update(|published| {
+            self.assert_progress(published, &status);
+            *published = status;
+        });
+    }
+
+    /// Checks raft's numbers before any client or peer learns them.
+    fn assert_progress(&self, before: &Status, now: &Status) {
+        assert_eq!(
+            now.term,
+            self.metadata.get().term(),
+            "the term is not stored"
+        );
+        assert!(
+            now.term >= before.term
+                && now.committed >= before.committed
+                && now.applied >= before.applied,
+            "raft goes back from {before:?} to {now:?}"
+        );
+        assert!(
+            now.applied <= now.committed,
+            "an uncommitted entry is applied: {now:?}"
+        );
+        assert!(
+            now.log_end() <= self.last_index(),
+            "the log lacks entries: {now:?}"
+        );
     }
 
     fn publish_view(&self) {
@@ -276,13 +318,6 @@ impl Driver {
         self.shared.set_view(view.clone());
         self.host.view_changed(&view);
     }
-}
-
-/// `raft_io.time`
-unsafe extern "C" fn time(io: *mut sys::raft_io) -> u64 {
-    // SAFETY: raft passes its table.
-    let now = unsafe { Driver::of_io(io) }.host.now();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn milliseconds(time: Duration) -> u32 {

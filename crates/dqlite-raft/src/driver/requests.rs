@@ -86,7 +86,7 @@ impl Driver {
                 },
                 Change::Assign(id, Role::Voter) => self.promote(id, report),
                 Change::Assign(id, role) => {
-                    let role = memory::role_number(role);
+                    let role = role as c_int;
                     self.request(
                         |request, cb| sys::raft_assign(raft, request, id, role, cb),
                         report,

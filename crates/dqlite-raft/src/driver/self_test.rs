@@ -9,18 +9,16 @@ use dqlite_raft_sys as sys;
 use super::lifecycle::SNAPSHOT_REMINDER;
 use super::{Driver, milliseconds};
 use crate::error::Error;
-use crate::memory::{self, Buffer, Configuration, Guarded};
+use crate::memory::{Buffer, Configuration, Guarded};
 use crate::status::{Member, Role};
 
 impl Driver {
     /// Call this when raft is initialized, and has not started.
     pub(super) fn self_test(&self) -> Result<(), Error> {
         let library = &self.library;
-        let sizes_fit =
-            library.raft.is_intact() && library.io.is_intact() && self.transport.table.is_intact();
+        let sizes_fit = library.raft.is_intact() && library.io.is_intact();
         let misfit = match () {
             () if !sizes_fit => "larger structures",
-            () if !table_fits(library.original()) => "another `raft_io`",
             () if !self.settings_fit() || !self.progress_fits() => "another `raft`",
             () if !messages_fit() => "another `raft_message`",
             () => return Ok(()),
@@ -69,21 +67,10 @@ impl Driver {
     }
 }
 
-fn table_fits(table: &sys::raft_io) -> bool {
-    let entries = [
-        (table.send as *const (), sys::UvSend as *const ()),
-        (table.append as _, sys::UvAppend as _),
-        (table.snapshot_put as _, sys::UvSnapshotPut as _),
-        (table.snapshot_get as _, sys::UvSnapshotGet as _),
-        (table.timer_stop.cast(), sys::UvTimerStop as _),
-    ];
-    table.version == sys::RAFT_IO_VERSION && entries.iter().all(|(ours, its)| ours == its)
-}
-
 /// Lets the library decode the header of a message. Returns its body if its kind and size fit.
 fn decode(kind: u16, words: &[u64]) -> Option<sys::raft_message_body> {
     let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
-    let (header, message) = (Buffer::copy_of(&bytes), Guarded::<sys::raft_message>::new());
+    let (header, message) = (Buffer::of(&bytes), Guarded::<sys::raft_message>::new());
     let mut data_bytes = 0;
     // SAFETY: a header that is only read, and places for both results. Zeros are a valid message.
     unsafe {
@@ -137,13 +124,7 @@ fn snapshot_fits() -> bool {
         address: id.to_string(),
         role,
     });
-    // A format and a count; then id, address and role of each member.
-    let mut list = [&[1][..], &2_u64.to_le_bytes()].concat();
-    for Member { id, address, role } in &members {
-        list.extend([&id.to_le_bytes(), address.as_bytes(), &[0]].concat());
-        list.push(memory::role_number(*role).to_le_bytes()[0]);
-    }
-    list.resize(32, 0);
+    let list = dqlite_log::members::encode(&members);
     let list = list.as_chunks().0.iter().copied().map(u64::from_le_bytes);
     let words: Vec<_> = [11, 12, 13, 14, 32]
         .into_iter()

@@ -1,220 +1,191 @@
-//! Decides which of raft's messages go to libdqlite's streams.
+//! Decides which of raft's messages are sent, and completes them.
 //!
 //! Raft is told that each message was sent. It expects messages to be lost, but after a reported
 //! failure it forgets how far a member is, and would send a snapshot to one that lacks one entry.
 
-use std::ffi::{CStr, CString, c_int};
-use std::ptr;
+use std::borrow::Cow;
 
-use dqlite_raft_sys as sys;
+use dqlite_log::Position;
+use dqlite_log::message::{AppendEntries, AppendResult, Message};
 
-use super::{Deferred, Driver, Phase};
+use super::send_queue::{Outgoing, Sent};
+use super::{Driver, Phase};
 use crate::followers::{Follower, LARGE_BYTES, entries_to_send};
-use crate::memory;
-use crate::status::{Member, Peer};
-
-/// A message that libdqlite is sending. Its request comes first, so both have the same address.
-#[repr(C)]
-struct Outgoing {
-    request: sys::raft_io_send,
-    driver: *const Driver,
-    recipient: u64,
-    bytes: u64,
-    /// A message without data, for a second attempt.
-    again: Option<(sys::raft_message, CString)>,
-    done: Deferred,
-}
-
-/// `raft_io.send`
-pub(super) unsafe extern "C" fn send(
-    io: *mut sys::raft_io,
-    request: *mut sys::raft_io_send,
-    message: *const sys::raft_message,
-    sent: sys::raft_io_send_cb,
-) -> c_int {
-    // SAFETY: raft passes its table, and a message whose kind says which body it has. The entries
-    // and the request stay valid until `sent` is called, which is done once, after this returns.
-    unsafe {
-        let (driver, mut message) = (Driver::of_io(io), *message);
-        let done: Deferred = Box::new(move |_| sent(request, 0));
-        match message.kind {
-            sys::RAFT_IO_APPEND_ENTRIES => driver.send_entries(message, done),
-            sys::RAFT_IO_INSTALL_SNAPSHOT => {
-                driver.offer_snapshot(other_node(&message));
-                driver.defer(done);
-            }
-            sys::RAFT_IO_REQUEST_VOTE
-                if message.body.request_vote.pre_vote
-                    && (driver.has_promised() || !driver.may_stand()) =>
-            {
-                driver.defer(done);
-            }
-            kind => {
-                if kind == sys::RAFT_IO_APPEND_ENTRIES_RESULT {
-                    let answer = &mut message.body.append_entries_result;
-                    answer.features |= driver.features() | driver.lease.features(answer.term);
-                } else if kind == sys::RAFT_IO_REQUEST_VOTE_RESULT {
-                    driver.complete_vote(&mut message.body.request_vote_result);
-                }
-                let again = Some((message, CStr::from_ptr(message.server_address).to_owned()));
-                driver.transmit(&message, (0, 0), again, done);
-            }
-        }
-    }
-    0
-}
+use crate::status::Peer;
 
 impl Driver {
-    /// # Safety
-    /// The message has entries, which stay valid until `done` is called.
-    pub(super) unsafe fn send_entries(&self, mut message: sys::raft_message, done: Deferred) {
-        let (id, now) = (message.server_id, self.host.instant());
-        // SAFETY: the caller's promise.
-        let (mut body, entries) = unsafe {
-            let body = message.body.append_entries;
-            (body, memory::items(body.entries, body.n_entries as usize))
-        };
-        let sizes = entries
-            .iter()
-            .map(|entry| (entry.term, entry.buf.len as u64));
-        let count = entries_to_send(body.term, body.prev_log_term, sizes.clone());
-        let (is_congested, is_useless) = self.with_follower(id, |follower| {
+    /// The messages since the last call. Each must come back through a `SendQueue`.
+    pub(crate) fn take_messages(&self) -> Vec<(Peer, Outgoing)> {
+        self.outbox.take()
+    }
+
+    /// The stream to this node has ended, or could not be opened.
+    pub(crate) fn stream_ended(&self, id: u64) {
+        self.with_follower(id, Follower::forget_stream);
+    }
+
+    /// Takes a message of raft. Its entries are valid until `done` runs.
+    pub(super) fn send(&self, recipient: Peer, message: Message<'static>, done: Sent) {
+        match message {
+            Message::AppendEntries(entries) => {
+                return self.send_entries(recipient, entries, Some(done));
+            }
+            Message::InstallSnapshot(..) => self.offer_snapshot(recipient),
+            Message::RequestVote(request)
+                if request.is_pre_vote && (self.has_promised() || !self.may_stand()) => {}
+            Message::AppendResult(answer) => {
+                self.transmit(
+                    recipient,
+                    &Message::AppendResult(self.complete_answer(answer)),
+                );
+            }
+            Message::VoteResult(answer) => {
+                let answer = self.complete_vote(recipient.id, answer);
+                self.transmit(recipient, &Message::VoteResult(answer));
+            }
+            Message::RequestVote(_) | Message::TimeoutNow(..) => self.transmit(recipient, &message),
+        }
+        self.defer(done);
+    }
+
+    fn complete_answer(&self, mut answer: AppendResult) -> AppendResult {
+        answer.features |= self.features() | self.lease.features(answer.term);
+        if answer.rejected == 0 {
+            answer.last_index = answer.last_index.min(self.matched_index(answer.term));
+        }
+        answer
+    }
+
+    /// Sends an early heartbeat of an established leader. It names the end of the log; see
+    /// `entries_to_send`.
+    pub(super) fn send_heartbeat(&self, recipient: Peer) {
+        let (term, committed) = self.read(|raft| (raft.current_term, raft.commit_index));
+        // An established leader has appended an entry of its own.
+        let (index, entries) = (self.last_index(), Vec::new());
+        let previous = Position { term, index };
+        self.send_entries(
+            recipient,
+            AppendEntries {
+                term,
+                previous,
+                committed,
+                entries,
+            },
+            None,
+        );
+    }
+
+    fn send_entries(
+        &self,
+        recipient: Peer,
+        mut message: AppendEntries<'static>,
+        mut done: Option<Sent>,
+    ) {
+        let (now, previous) = (self.host.instant(), message.previous);
+        let (is_congested, is_useless, least_term) = self.with_follower(recipient.id, |it| {
+            let is_useless = it.awaits(previous.index, now) || it.is_unwritable();
             (
-                follower.is_congested(),
-                follower.awaits(body.prev_log_index, now) || follower.is_unwritable(),
+                it.is_congested(),
+                is_useless,
+                if it.takes_any_part() { 0 } else { message.term },
             )
         });
         if is_congested {
-            return self.defer(done);
+            return self.report_later(done);
         }
+        let sizes = message
+            .entries
+            .iter()
+            .map(|it| (it.term, it.data.len() as u64));
+        let count = entries_to_send(least_term, self.config.message_bytes, sizes);
         if count.is_none() {
-            // SAFETY: raft's message has an address.
-            self.offer_snapshot(unsafe { other_node(&message) });
+            self.offer_snapshot(recipient.clone());
         }
         let count = count.filter(|_| !is_useless).unwrap_or(0);
-        if let (0, Some(last)) = (count, entries.last()) {
-            // A heartbeat takes its place. It must name the end of the log; see `entries_to_send`.
-            body.prev_log_index += entries.len() as u64;
-            body.prev_log_term = last.term;
+        if let (0, Some(last)) = (count, message.entries.last()) {
+            // A heartbeat takes their place, and must not keep raft's entries.
+            let (term, index) = (last.term, previous.index + message.entries.len() as u64);
+            message.previous = Position { term, index };
+            self.report_later(done.take());
         }
-        body.n_entries = u32::try_from(count).expect("not more entries than raft has passed");
-        message.body.append_entries = body;
-        let bytes = sizes.take(count).map(|(_, bytes)| bytes).sum();
-        // SAFETY: the caller's promise.
-        unsafe {
-            self.request_lease_if_due(&message, body.term);
-            self.transmit(&message, (body.prev_log_index, bytes), None, done);
+        message.entries.truncate(count);
+        self.request_lease_if_due(&recipient, message.term);
+        let message = Message::AppendEntries(message);
+        let data = message.data().into_iter().map(Cow::Borrowed);
+        self.enqueue(
+            recipient,
+            (message.encode_header(), data),
+            previous.index,
+            done,
+        );
+    }
+
+    /// Sends a message without data.
+    pub(super) fn transmit(&self, recipient: Peer, message: &Message<'_>) {
+        if !self.with_follower(recipient.id, |it| it.is_congested()) {
+            self.enqueue(recipient, (message.encode_header(), None), 0, None);
         }
     }
 
-    /// Gives `send` a heartbeat of an established leader. A heartbeat must name the end of the log;
-    /// see `entries_to_send`.
-    pub(super) fn with_heartbeat(&self, member: &Member, send: impl FnOnce(sys::raft_message)) {
-        let Ok(address) = memory::c_string(member.address.as_str()) else {
-            return;
-        };
-        let (term, leader_commit) = self.read(|raft| (raft.current_term, raft.commit_index));
-        let append_entries = sys::raft_append_entries {
-            version: 0,
-            term,
-            prev_log_index: self.last_index(),
-            // An established leader has appended an entry of its own.
-            prev_log_term: term,
-            leader_commit,
-            entries: ptr::null_mut(),
-            n_entries: 0,
-        };
-        send(sys::raft_message {
-            kind: sys::RAFT_IO_APPEND_ENTRIES,
-            server_id: member.id,
-            server_address: address.as_ptr(),
-            body: sys::raft_message_body { append_entries },
-        });
-    }
-
-    /// Hands a message with so many bytes after this index to libdqlite.
-    ///
-    /// # Safety
-    /// The message is valid, and so is its data until `done` is called.
-    pub(super) unsafe fn transmit(
+    /// Queues a message whose data, if it has any, follows the entry `previous_index`.
+    pub(super) fn enqueue(
         &self,
-        message: &sys::raft_message,
-        (previous_index, bytes): (u64, u64),
-        again: Option<(sys::raft_message, CString)>,
-        done: Deferred,
+        recipient: Peer,
+        (header, data): (Vec<u8>, impl IntoIterator<Item = Cow<'static, [u8]>>),
+        previous_index: u64,
+        done: Option<Sent>,
     ) {
         if matches!(self.phase.get(), Phase::Failed | Phase::Closing) {
-            return self.defer(done);
+            return self.report_later(done);
         }
-        let recipient = message.server_id;
-        self.with_follower(recipient, |it| {
-            it.queue(previous_index, bytes, self.host.instant());
+        let parts: Vec<_> = std::iter::once(header.into()).chain(data).collect();
+        let (id, data_bytes) = (
+            recipient.id,
+            parts[1..].iter().map(|it| it.len() as u64).sum(),
+        );
+        self.with_follower(id, |it| {
+            it.queue(previous_index, data_bytes, self.host.instant());
         });
-        if bytes >= LARGE_BYTES {
-            self.host.sending_large_message(recipient, true);
+        if data_bytes >= LARGE_BYTES {
+            self.host.sending_large_message(id, true);
         }
-        let request = Box::into_raw(Box::new(Outgoing {
-            request: sys::raft_io_send {
-                data: ptr::null_mut(),
-                cb: None,
-            },
-            driver: self,
-            recipient,
-            bytes,
-            again,
+        let message = Outgoing {
+            recipient: id,
+            parts,
+            data_bytes,
             done,
-        }))
-        .cast();
-        let (send, io) = (self.library.original().send, self.library.io.as_ptr());
-        // SAFETY: the caller's message. Libdqlite calls `written` later if it accepts it.
-        let code = unsafe { send(io, request, message, written) };
-        if code != 0 {
-            // SAFETY: libdqlite has not taken the request.
-            self.defer(move |_| unsafe { written(request, code) });
+        };
+        self.outbox.borrow_mut().push((recipient, message));
+    }
+
+    /// Takes back a message that was written or dropped.
+    pub(super) fn release_message(&self, message: Outgoing) {
+        let Outgoing {
+            recipient,
+            parts,
+            data_bytes,
+            done,
+        } = message;
+        drop(parts);
+        let is_sending = self.with_follower(recipient, |follower| {
+            follower.dequeue(data_bytes, self.host.instant());
+            follower.has_large_message_queued()
+        });
+        if data_bytes >= LARGE_BYTES {
+            self.host.sending_large_message(recipient, is_sending);
+        }
+        if let Some(done) = done {
+            done(self);
+        }
+    }
+
+    fn report_later(&self, done: Option<Sent>) {
+        if let Some(done) = done {
+            self.defer(done);
         }
     }
 
     pub(super) fn with_follower<T>(&self, id: u64, with: impl FnOnce(&mut Follower) -> T) -> T {
         with(self.followers.borrow_mut().entry(id).or_default())
-    }
-}
-
-/// Libdqlite has written a message, or has dropped it.
-unsafe extern "C" fn written(request: *mut sys::raft_io_send, code: c_int) {
-    // SAFETY: the box from `transmit`, which comes back once. The driver outlives all messages.
-    let (mut outgoing, driver) = unsafe {
-        let outgoing = Box::from_raw(request.cast::<Outgoing>());
-        let driver = &*outgoing.driver;
-        (outgoing, driver)
-    };
-    let is_sending = driver.with_follower(outgoing.recipient, |follower| {
-        follower.dequeue(outgoing.bytes, code != 0, driver.host.instant());
-        follower.has_large_message_queued()
-    });
-    if outgoing.bytes >= LARGE_BYTES {
-        driver
-            .host
-            .sending_large_message(outgoing.recipient, is_sending);
-    }
-    // The stream has ended, and libdqlite opens another. Nothing repeats a vote or an answer soon.
-    if let (sys::RAFT_IOERR, Some((mut message, address))) = (code, outgoing.again.take()) {
-        driver.defer(move |driver| {
-            message.server_address = address.as_ptr();
-            // SAFETY: a message without data. Libdqlite copies the address.
-            unsafe { driver.transmit(&message, (0, 0), None, Box::new(|_| ())) };
-        });
-    }
-    (outgoing.done)(driver);
-}
-
-/// The recipient or the sender of a message.
-///
-/// # Safety
-/// The message has an address.
-pub(super) unsafe fn other_node(message: &sys::raft_message) -> Peer {
-    Peer {
-        id: message.server_id,
-        // SAFETY: the caller's promise.
-        address: unsafe { memory::string(message.server_address) },
     }
 }

@@ -7,32 +7,35 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use dqlite_raft_sys as sys;
 use parking_lot::{Condvar, Mutex};
 
 use super::offers::Offer;
 use crate::disk_writes::DiskWrites;
 use crate::error::Error;
 use crate::interface::{Change, Done, Snapshot, Ticket};
-use crate::memory::Buffer;
 use crate::status::{Peer, State, Status, View};
+use crate::waker::Waker;
 
 /// Work for raft's thread.
 pub(crate) enum Call {
     Stop,
-    /// A worker thread cannot change the files.
-    Fail(Error),
     /// Another thread has told the state machine that this node does not lead.
     Resigned,
     Barrier(Done<Result<(), Error>>),
     Change(Change, Done<Result<(), Error>>),
-    Accept(Peer, OwnedFd),
-    /// The attempt to connect with this number has ended.
-    Connected(u64, io::Result<OwnedFd>),
+    /// The write of this node's own snapshot has ended.
+    SnapshotWritten(io::Result<()>),
     /// The snapshot that the leader has announced was read.
     Received(io::Result<Arc<dyn Snapshot>>),
     /// The snapshot for this member, up to this index, is one block now.
-    Encoded(u64, u64, Buffer),
+    Encoded(u64, u64, Vec<u8>),
+}
+
+/// A stream from the host.
+pub(crate) enum NewStream {
+    From(Peer, OwnedFd),
+    /// An attempt to connect has ended.
+    To(Peer, io::Result<OwnedFd>),
 }
 
 impl Call {
@@ -46,7 +49,9 @@ impl Call {
 
 #[derive(Default)]
 pub(crate) struct Shared {
-    inbox: Mutex<Inbox>,
+    /// `None` while raft does not run.
+    inbox: Mutex<Option<Inbox>>,
+    pub(crate) waker: Waker,
     status: Mutex<Status>,
     status_changed: Condvar,
     view: Mutex<View>,
@@ -61,34 +66,35 @@ pub(crate) struct Shared {
 
 #[derive(Default)]
 struct Inbox {
-    /// `None` while raft does not run.
-    calls: Option<Vec<Call>>,
-    /// `None` while no event loop runs.
-    waker: Option<Waker>,
+    calls: Vec<Call>,
+    streams: Vec<NewStream>,
 }
-
-struct Waker(*mut sys::uv_handle_t);
-
-// SAFETY: any thread may call `uv_async_send`, which is all that is done with the handle.
-unsafe impl Send for Waker {}
 
 impl Shared {
     pub(crate) fn post(&self, call: Call) {
         let mut inbox = self.inbox.lock();
-        let Some(calls) = &mut inbox.calls else {
+        let Some(Inbox { calls, .. }) = &mut *inbox else {
             drop(inbox);
             return call.refuse();
         };
         calls.push(call);
         drop(inbox);
-        self.wake();
+        self.waker.wake();
     }
 
-    pub(crate) fn wake(&self) {
-        if let Some(Waker(handle)) = self.inbox.lock().waker {
-            // SAFETY: the handle is not closed while it is in the inbox, which is locked.
-            unsafe { sys::uv_async_send(handle) };
+    pub(crate) fn add_stream(&self, stream: NewStream) {
+        if let Some(inbox) = &mut *self.inbox.lock() {
+            inbox.streams.push(stream);
         }
+        self.waker.wake();
+    }
+
+    pub(crate) fn take_streams(&self) -> Vec<NewStream> {
+        let mut inbox = self.inbox.lock();
+        inbox
+            .as_mut()
+            .map(|it| std::mem::take(&mut it.streams))
+            .unwrap_or_default()
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -129,27 +135,24 @@ impl Shared {
     }
 
     /// Accepts calls from now on.
-    ///
-    /// # Safety
-    /// `waker` is a handle of the kind async, and stays open until [`close`](Self::close).
-    pub(super) unsafe fn open(&self, waker: Option<*mut sys::uv_handle_t>) {
-        *self.inbox.lock() = Inbox {
-            calls: Some(Vec::new()),
-            waker: waker.map(Waker),
-        };
+    pub(super) fn open(&self) {
+        *self.inbox.lock() = Some(Inbox::default());
     }
 
     /// Refuses all waiting and later calls.
     pub(super) fn close(&self) {
-        let Inbox { calls, .. } = std::mem::take(&mut *self.inbox.lock());
-        calls.into_iter().flatten().for_each(Call::refuse);
+        let Inbox { calls, .. } = self.inbox.lock().take().unwrap_or_default();
+        calls.into_iter().for_each(Call::refuse);
         self.offers.lock().clear();
         self.set_view(View::default());
     }
 
     pub(super) fn take_calls(&self) -> Vec<Call> {
         let mut inbox = self.inbox.lock();
-        inbox.calls.as_mut().map(std::mem::take).unwrap_or_default()
+        inbox
+            .as_mut()
+            .map(|it| std::mem::take(&mut it.calls))
+            .unwrap_or_default()
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut Status)) {

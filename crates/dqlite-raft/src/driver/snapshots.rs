@@ -1,26 +1,23 @@
 //! Connects raft to the state machine: applies entries, and takes, writes and restores snapshots.
 //!
-//! The data of a snapshot never passes through raft. Its buffers are empty, or hold a path.
+//! The data of a snapshot never passes through raft. Its buffers are empty.
 
 use std::cell::{Cell, RefCell};
-use std::ffi::{OsStr, c_int, c_uint};
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
-use std::ptr;
+use std::ffi::{c_int, c_uint};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{io, ptr};
 
+use dqlite_log::snapshot::Description;
 use dqlite_raft_sys as sys;
 
-use super::receive::Incoming;
-use super::write_queue::Write;
+use super::incoming_snapshot::Incoming;
+use super::snapshot_job::SnapshotJob;
+use super::write_queue::{Report, Request};
 use super::{Driver, Phase};
-use crate::compaction::{AppliedLog, Compaction, Trailing, UNWANTED_ENTRY_BYTES};
+use crate::compaction::{AppliedLog, Compaction, UNWANTED_ENTRY_BYTES};
 use crate::error::Error;
-use crate::interface::Snapshot;
-use crate::memory::{self, Buffer};
-use crate::replacements::SnapshotJob;
-use crate::snapshot_load;
+use crate::memory;
 
 /// How often the state machine is asked for the limits of the log.
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,8 +28,9 @@ pub(super) struct Snapshots {
     log: RefCell<AppliedLog>,
     limits: Cell<Compaction>,
     limits_read: Cell<Instant>,
-    /// The index of the snapshot that is being written.
-    writing: Cell<Option<u64>>,
+    writing: RefCell<Option<Writing>>,
+    /// The snapshot of this node, from the closing of the segment until a thread takes it.
+    pub(super) job: Cell<Option<SnapshotJob>>,
     failed_at: Cell<Option<Instant>>,
     /// Why the state machine has refused an entry or a snapshot.
     pub(super) failure: RefCell<Option<Error>>,
@@ -44,43 +42,53 @@ impl Snapshots {
             log: RefCell::default(),
             limits: Cell::new(limits),
             limits_read: Cell::new(now),
-            writing: Cell::new(None),
+            writing: RefCell::default(),
+            job: Cell::new(None),
             failed_at: Cell::new(None),
             failure: RefCell::default(),
         }
     }
 
-    pub(super) const fn is_writing(&self) -> bool {
-        self.writing.get().is_some()
+    pub(super) fn is_writing(&self) -> bool {
+        self.writing.borrow().is_some()
     }
 
     /// The index of the newest snapshot, which may not be complete yet.
     pub(super) fn newest(&self) -> u64 {
-        let writing = self.writing.get();
+        let writing = self.writing.borrow().as_ref().map(|it| it.index);
         writing.unwrap_or_else(|| self.log.borrow().snapshot())
+    }
+
+    /// Returns the request of a closed raft.
+    pub(super) fn cancel(&self) {
+        if let Some(writing) = self.writing.take() {
+            (writing.report)(sys::RAFT_CANCELED);
+        }
     }
 }
 
-/// A snapshot that libdqlite is writing. Its request comes first, so both have the same address.
-#[repr(C)]
-struct Put {
-    request: sys::raft_io_snapshot_put,
-    driver: *const Driver,
-    snapshot: sys::raft_snapshot,
-    buffer: sys::raft_buffer,
-    job: SnapshotJob,
-    /// `None` for a snapshot from the leader, which replaces the log.
-    trailing: Option<Trailing>,
-    raft_request: *mut sys::raft_io_snapshot_put,
-    raft_done: sys::raft_io_snapshot_put_cb,
+/// The snapshot that is being written.
+struct Writing {
+    index: u64,
+    bytes: u64,
+    /// The number of entries that stay in memory. `None` if the snapshot replaces the log.
+    trailing: Option<u32>,
+    report: Report,
 }
 
 impl Driver {
+    /// A snapshot to write beside the log. The caller reports the end with `Call::SnapshotWritten`.
+    pub(crate) fn take_snapshot_job(&self) -> Option<SnapshotJob> {
+        self.snapshots.job.take()
+    }
+
     /// Call this when raft has installed the newest snapshot of the directory.
     pub(super) fn snapshot_loaded(&self) {
         self.snapshots
             .log
             .replace(AppliedLog::after(self.read(|raft| raft.last_applied)));
+        // The limits depend on the size of the data.
+        self.snapshots.limits.set(self.machine.compaction());
     }
 
     /// Lets raft take a snapshot after the next entry if one is due.
@@ -149,35 +157,73 @@ impl Driver {
             .update(|status| status.committed = status.committed.max(index));
     }
 
-    /// Reads the snapshot of a start. `loaded` is its path; a simulation has the data itself.
-    fn read_loaded(&self, mut loaded: &[u8]) -> Result<Arc<dyn Snapshot>, Error> {
-        if self.events.is_none() {
-            let read = self.machine.read_snapshot(&mut loaded);
-            return read.map_err(|reason| Error::Damaged(reason.to_string()));
-        }
-        let path = Path::new(OsStr::from_bytes(loaded));
-        let read = snapshot_load::finish(path, &*self.machine);
-        let name = path.file_name().unwrap_or_default().display();
-        read.map_err(|reason| Error::Damaged(format!("{name}: {reason}")))
+    /// Queues the write of the leader's snapshot, or of the present state.
+    pub(super) fn write_snapshot(&self, description: Description, report: Report) {
+        let (Snapshots { log, limits, .. }, index) = (&self.snapshots, description.last.index);
+        let (data, trailing) =
+            if let Incoming::Installing(announced, data) = &*self.incoming.borrow() {
+                assert_eq!(*announced, index, "raft installs another snapshot");
+                assert!(
+                    index > self.read(|raft| raft.commit_index),
+                    "a snapshot reverts commits"
+                );
+                (Arc::clone(data), None)
+            } else {
+                assert_eq!(
+                    self.read(|raft| raft.last_applied),
+                    index,
+                    "the state is of another entry"
+                );
+                (
+                    self.machine.snapshot(),
+                    Some(log.borrow().trailing(index, limits.get())),
+                )
+            };
+        let writing = Writing {
+            index,
+            bytes: data.size(),
+            trailing: trailing.map(|it| it.memory),
+            report,
+        };
+        assert!(
+            self.snapshots.writing.replace(Some(writing)).is_none(),
+            "two snapshots at once"
+        );
+        let job = SnapshotJob {
+            directory: Arc::clone(&self.directory),
+            host: Arc::clone(&self.host),
+            description,
+            data,
+            time_ms: self.time_ms(),
+            compress: self.config.compress_snapshots,
+            first_kept: trailing.map_or(index, |it| (index + 1).saturating_sub(it.disk.into())),
+        };
+        self.write_queue.push(match trailing {
+            Some(_) => Request::Snapshot(job),
+            None => Request::Install(job),
+        });
     }
 
-    fn snapshot_written(&self, index: u64, trailing: Option<Trailing>, code: c_int) {
-        match (trailing, memory::result(code)) {
-            (Some(trailing), Ok(())) => {
-                let kept = self.with_needed_log(index, trailing.memory);
-                self.snapshots.log.borrow_mut().compact(index, kept);
-                // SAFETY: an initialized raft, on its thread. The call only stores the number.
-                unsafe { sys::raft_set_snapshot_trailing(self.raft(), kept) };
-            }
-            (Some(_), Err(_)) => self.snapshots.failed_at.set(Some(self.host.instant())),
-            (None, Ok(())) => {}
-            // Raft has dropped its log already, and would claim to have the snapshot.
-            (None, Err(reason)) => {
-                self.fail(Error::Other(format!(
-                    "write the snapshot up to entry {index}: {reason}"
-                )));
-            }
+    pub(super) fn snapshot_written(&self, result: &io::Result<()>) {
+        let writing = self
+            .snapshots
+            .writing
+            .take()
+            .expect("a snapshot is being written");
+        self.shared.disk_writes.lock().failed_snapshot_bytes =
+            result.is_err().then_some(writing.bytes);
+        if let Err(reason) = result {
+            tracing::error!("{reason}");
+            self.snapshots.failed_at.set(Some(self.host.instant()));
+            return (writing.report)(sys::RAFT_IOERR);
         }
+        if let Some(trailing) = writing.trailing {
+            let kept = self.with_needed_log(writing.index, trailing);
+            self.snapshots.log.borrow_mut().compact(writing.index, kept);
+            // SAFETY: an initialized raft. The call only stores the number.
+            unsafe { sys::raft_set_snapshot_trailing(self.raft(), kept) };
+        }
+        (writing.report)(0);
     }
 }
 
@@ -224,7 +270,7 @@ unsafe extern "C" fn apply(fsm: *mut sys::raft_fsm, entry: *const sys::raft_buff
     0
 }
 
-/// Raft calls [`put`] next, before it applies another entry.
+/// Raft calls `raft_io.snapshot_put` next, before it applies another entry.
 unsafe extern "C" fn snapshot(
     _: *mut sys::raft_fsm,
     buffers: *mut *mut sys::raft_buffer,
@@ -235,104 +281,18 @@ unsafe extern "C" fn snapshot(
     0
 }
 
-unsafe extern "C" fn restore(fsm: *mut sys::raft_fsm, data: *mut sys::raft_buffer) -> c_int {
-    // SAFETY: raft passes our table, and a buffer that is ours if this succeeds.
-    let (driver, loaded) = unsafe {
-        (
-            &*(*fsm).data.cast::<Driver>(),
-            memory::items((*data).base, (*data).len),
-        )
+unsafe extern "C" fn restore(fsm: *mut sys::raft_fsm, _empty: *mut sys::raft_buffer) -> c_int {
+    // SAFETY: raft passes our table.
+    let driver = unsafe { &*(*fsm).data.cast::<Driver>() };
+    let Incoming::Installing(index, snapshot) = driver.incoming.take() else {
+        unreachable!("raft restores only the snapshots that the driver gives it");
     };
-    if let Incoming::Installing(index, snapshot) = driver.incoming.take() {
-        driver.publish_commit(index);
-        snapshot.install();
-        driver.snapshots.log.replace(AppliedLog::after(index));
-    } else if let Err(reason) = driver.read_loaded(loaded).map(|it| it.install()) {
-        driver.fail(reason);
-        return sys::RAFT_MALFORMED;
-    }
-    // SAFETY: as above.
-    drop(unsafe { Buffer::from_raw(*data) });
+    assert!(
+        !driver.leadership.is_established(),
+        "a snapshot replaces the state of a leader"
+    );
+    driver.publish_commit(index);
+    snapshot.install();
+    driver.snapshots.log.replace(AppliedLog::after(index));
     0
-}
-
-/// `raft_io.snapshot_put`
-pub(super) unsafe extern "C" fn put(
-    io: *mut sys::raft_io,
-    _trailing: c_uint,
-    raft_request: *mut sys::raft_io_snapshot_put,
-    snapshot: *const sys::raft_snapshot,
-    raft_done: sys::raft_io_snapshot_put_cb,
-) -> c_int {
-    // SAFETY: raft passes its table, and a snapshot whose members stay until `raft_done` is called.
-    let (driver, snapshot) = unsafe { (Driver::of_io(io), *snapshot) };
-    let (data, trailing) = if let Incoming::Installing(_, data) = &*driver.incoming.borrow() {
-        (Arc::clone(data), None)
-    } else {
-        let limits = driver.snapshots.limits.get();
-        let trailing = driver
-            .snapshots
-            .log
-            .borrow()
-            .trailing(snapshot.index, limits);
-        (driver.machine.snapshot(), Some(trailing))
-    };
-    let (host, compress) = (Arc::clone(&driver.host), driver.config.compress_snapshots);
-    let put = Box::new(Put {
-        request: sys::raft_io_snapshot_put {
-            data: ptr::null_mut(),
-            cb: None,
-        },
-        driver,
-        snapshot,
-        buffer: Buffer::EMPTY.into_raw(),
-        job: SnapshotJob {
-            snapshot: data,
-            host,
-            compress,
-        },
-        trailing,
-        raft_request,
-        raft_done,
-    });
-    driver.snapshots.writing.set(Some(snapshot.index));
-    let start = Box::new(|driver: &Driver| start_put(driver, put));
-    driver.write_queue.push(match trailing {
-        Some(_) => Write::Snapshot(start),
-        None => Write::Install(start),
-    });
-    0
-}
-
-fn start_put(driver: &Driver, put: Box<Put>) {
-    let on_disk = put.trailing.map_or(0, |trailing| trailing.disk);
-    let (io, put) = (driver.library.io.as_ptr(), Box::into_raw(put));
-    // SAFETY: the box stays in place until `written`, which is called once: by the original if it
-    // accepts the request. Our replacement for writing the file finds the job through the buffer.
-    unsafe {
-        (*put).buffer.base = (&raw mut (*put).job).cast();
-        ((*put).snapshot.bufs, (*put).snapshot.n_bufs) = (&raw mut (*put).buffer, 1);
-        let original = driver.library.original().snapshot_put;
-        let code = match driver.phase.get() {
-            Phase::Closing => sys::RAFT_CANCELED,
-            _ => original(io, on_disk, put.cast(), &raw const (*put).snapshot, written),
-        };
-        if code != 0 {
-            driver.defer(move |_| written(put.cast(), code));
-        }
-    }
-}
-
-unsafe extern "C" fn written(request: *mut sys::raft_io_snapshot_put, code: c_int) {
-    // SAFETY: the box from `put`, which comes back once, and raft's own request and function. The
-    // driver outlives all writes, because closing raft waits for them.
-    unsafe {
-        let put = Box::from_raw(request.cast::<Put>());
-        let driver = &*put.driver;
-        driver.snapshots.writing.set(None);
-        let failed_bytes = (code != 0).then(|| put.job.snapshot.size());
-        driver.shared.disk_writes.lock().failed_snapshot_bytes = failed_bytes;
-        driver.snapshot_written(put.snapshot.index, put.trailing, code);
-        (put.raft_done)(put.raft_request, code);
-    }
 }

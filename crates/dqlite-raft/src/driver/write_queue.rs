@@ -1,247 +1,226 @@
-//! Gives libdqlite one change of the log at a time. Appends that wait share the next write.
-//!
-//! *Engine*: it has a queue of its own, which is not safe.
-//!
-//! | if | libdqlite |
-//! |---|---|
-//! | a write fails while an append waits for a new segment | aborts |
-//! | a write fails while an append has the next segment | gives that segment wrong indexes |
-//! | a truncation comes while it writes a snapshot | forgets the truncation |
+//! Orders the changes of the log. One runs at a time, and all appends that wait share one sync.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::ffi::{c_int, c_uint, c_void};
+use std::ffi::c_int;
+use std::io;
 
+use dqlite_log::{Entry, Writer};
 use dqlite_raft_sys as sys;
 
-use super::{Deferred, Driver, Phase};
+use super::snapshot_job::SnapshotJob;
+use super::{Driver, Phase};
 use crate::error::Error;
-use crate::{memory, segment_file};
+use crate::followers::LARGE_BYTES;
 
 /// Appends share a write up to this size, so that it fits into a segment.
 const BATCH_BYTES: u64 = 4 << 20;
 /// A segment has a header of this size for each entry.
 const ENTRY_HEADER_BYTES: u64 = 16;
 
+/// Tells raft that its request has ended, with this code.
+pub(super) type Report = Box<dyn FnOnce(c_int)>;
+
 #[derive(Default)]
 pub(super) struct WriteQueue {
-    writes: RefCell<VecDeque<Write>>,
-    /// The number and size of the appends at the front that libdqlite is writing.
-    running: Cell<Option<(usize, u64)>>,
-    /// Their entries.
-    batch: RefCell<Vec<sys::raft_entry>>,
+    requests: RefCell<VecDeque<Request>>,
+    /// The number of requests at the front that the running write serves.
+    running: Cell<usize>,
 }
 
-pub(super) enum Write {
+pub(super) enum Request {
     Append(Append),
-    /// Raft's request, and the first entry to remove.
-    Truncate(*mut c_void, u64),
-    /// The call begins to write a snapshot of this node. Appends continue beside it.
-    Snapshot(Deferred),
-    /// The same for a snapshot that replaces the log. Raft appends nothing until it is written.
-    Install(Deferred),
+    /// Removes the entries from this index on.
+    Truncate(u64),
+    /// Closes the open segment. Another thread then writes this snapshot beside the log.
+    Snapshot(SnapshotJob),
+    /// Replaces the log by the leader's snapshot. Raft appends nothing until that is done.
+    Install(SnapshotJob),
 }
 
-/// A request of raft. It and its entries are valid until `finish`.
 pub(super) struct Append {
-    first_index: u64,
-    entries: *const [sys::raft_entry],
-    bytes: u64,
-    request: *mut sys::raft_io_append,
-    raft_data: *mut c_void,
-    raft_done: sys::raft_io_append_cb,
+    pub(super) first_index: u64,
+    /// The data belongs to raft, and is valid until `report` runs.
+    pub(super) entries: Vec<Entry<&'static [u8]>>,
+    pub(super) report: Report,
+}
+
+/// A change of the log. It runs without the driver, but must end before the driver is dropped.
+pub(crate) enum LogWrite {
+    Append(u64, Vec<Entry<&'static [u8]>>),
+    Truncate(u64),
+    CloseSegment,
+    Install(SnapshotJob),
+}
+
+/// The end of a [`LogWrite`].
+pub(crate) struct Written {
+    result: io::Result<()>,
+    is_log_broken: bool,
+    watched_bytes: Option<u64>,
+}
+
+impl LogWrite {
+    pub(crate) fn is_large(&self) -> bool {
+        !matches!(self, Self::Append(_, entries) if size(entries) < LARGE_BYTES)
+    }
+
+    pub(crate) fn run(self, writer: &mut Writer) -> Written {
+        let result = match &self {
+            Self::Append(first_index, entries) => writer.append(*first_index, entries),
+            Self::Truncate(index) => writer.truncate(*index),
+            Self::CloseSegment => writer.close_segment(),
+            Self::Install(job) => writer.install(job.description.last.index, || job.write()),
+        };
+        Written {
+            result,
+            is_log_broken: writer.is_broken(),
+            watched_bytes: self.watched_bytes(),
+        }
+    }
+
+    /// The size by which the host judges whether the disk stalls. A snapshot may take any time.
+    fn watched_bytes(&self) -> Option<u64> {
+        match self {
+            Self::Append(_, entries) => Some(size(entries)),
+            Self::Truncate(_) | Self::CloseSegment => Some(0),
+            Self::Install(_) => None,
+        }
+    }
+}
+
+fn size(entries: &[Entry<&[u8]>]) -> u64 {
+    entries
+        .iter()
+        .map(|it| ENTRY_HEADER_BYTES + it.data.len() as u64)
+        .sum()
 }
 
 impl Append {
     fn finish(self, code: c_int) {
-        // SAFETY: raft's own request and function, which is called once.
-        unsafe {
-            (*self.request).data = self.raft_data;
-            (self.raft_done)(self.request, code);
-        }
+        drop(self.entries);
+        (self.report)(code);
     }
 }
 
 impl WriteQueue {
-    /// The write begins before the event loop sleeps, or when its turn comes.
-    pub(super) fn push(&self, write: Write) {
-        self.writes.borrow_mut().push_back(write);
+    pub(super) fn push(&self, request: Request) {
+        self.requests.borrow_mut().push_back(request);
     }
 
-    /// Fills the batch from the appends at the front. Returns their number and size.
-    fn fill_batch(&self) -> (usize, u64) {
-        let (writes, mut batch) = (self.writes.borrow(), self.batch.borrow_mut());
-        let (mut count, mut bytes) = (0, 0);
-        batch.clear();
-        while let Some(Write::Append(append)) = writes.get(count)
-            && (count == 0 || bytes + append.bytes <= BATCH_BYTES)
-        {
-            // SAFETY: the entries of an append that has not finished.
-            batch.extend_from_slice(unsafe { &*append.entries });
-            (count, bytes) = (count + 1, bytes + append.bytes);
-        }
-        (count, bytes)
+    pub(super) fn has_appends(&self) -> bool {
+        self.requests
+            .borrow()
+            .iter()
+            .any(|it| matches!(it, Request::Append(_)))
     }
 
-    fn take_first_append(&self) -> Option<Append> {
-        let mut writes = self.writes.borrow_mut();
-        let position = (writes.iter()).position(|it| matches!(it, Write::Append(_)))?;
-        match writes.remove(position)? {
-            Write::Append(append) => Some(append),
-            _ => None,
+    /// Removes all appends, and reports this code for them.
+    pub(super) fn finish_appends(&self, code: c_int) {
+        for request in self.requests.take() {
+            match request {
+                Request::Append(append) => append.finish(code),
+                other => self.push(other),
+            }
         }
     }
 
-    fn has_snapshot(&self) -> bool {
-        let is_snapshot = |it: &Write| matches!(it, Write::Snapshot(_) | Write::Install(_));
-        self.writes.borrow().iter().any(is_snapshot)
+    /// The next write, and the number of requests that it serves.
+    fn next(&self) -> Option<(LogWrite, usize)> {
+        let requests = self.requests.borrow();
+        let first = match requests.front()? {
+            Request::Append(first) => first,
+            Request::Truncate(index) => return Some((LogWrite::Truncate(*index), 1)),
+            Request::Snapshot(_) => return Some((LogWrite::CloseSegment, 1)),
+            Request::Install(job) => return Some((LogWrite::Install(job.clone()), 1)),
+        };
+        let (mut entries, mut count, mut bytes) = (Vec::new(), 0, 0);
+        while let Some(Request::Append(append)) = requests.get(count) {
+            bytes += size(&append.entries);
+            if count > 0 && bytes > BATCH_BYTES {
+                break;
+            }
+            assert_eq!(append.first_index, first.first_index + entries.len() as u64);
+            entries.extend_from_slice(&append.entries);
+            count += 1;
+        }
+        Some((LogWrite::Append(first.first_index, entries), count))
     }
 }
 
 impl Driver {
-    /// Begins the writes whose turn has come.
-    pub(super) fn start_writes(&self) {
-        let queue = &self.write_queue;
-        while queue.running.get().is_none() && self.phase.get() == Phase::Running {
-            let is_snapshot_running = self.snapshots.is_writing() && !queue.has_snapshot();
-            let is_due =
-                |it: &mut Write| !(matches!(it, Write::Truncate(..)) && is_snapshot_running);
-            let Some(write) = queue.writes.borrow_mut().pop_front_if(is_due) else {
-                return;
-            };
-            match write {
-                Write::Append(append) => self.start_append(append),
-                Write::Truncate(request, index) => self.start_truncation(request, index),
-                Write::Snapshot(start) | Write::Install(start) => start(self),
+    /// The next change of the log. The caller runs it, and calls [`Self::end_write`].
+    pub(crate) fn begin_write(&self) -> Option<LogWrite> {
+        if self.phase.get() != Phase::Running {
+            return None;
+        }
+        let (write, count) = self.write_queue.next()?;
+        assert_eq!(
+            self.write_queue.running.replace(count),
+            0,
+            "a write is running"
+        );
+        if let Some(bytes) = write.watched_bytes() {
+            self.record_write(bytes);
+        }
+        Some(write)
+    }
+
+    pub(crate) fn end_write(&self, written: Written) {
+        let Written {
+            result,
+            is_log_broken,
+            watched_bytes,
+        } = written;
+        let count = self.write_queue.running.take();
+        if let Some(bytes) = watched_bytes {
+            self.record_write_end(bytes, &result);
+        }
+        match result {
+            _ if self.phase.get() != Phase::Running => {}
+            Ok(()) => (0..count).for_each(|_| self.finish_request()),
+            // The later appends fail too, because they would leave a gap.
+            Err(_) if !is_log_broken && self.can_undo_appends() => {
+                self.write_queue.finish_appends(sys::RAFT_IOERR);
+            }
+            Err(reason) => {
+                self.record_failed_install();
+                self.fail(Error::Other(format!("write to the disk: {reason}")));
             }
         }
     }
 
-    /// Returns all requests to raft when libdqlite has closed.
-    pub(super) fn cancel_writes(&self) {
-        for write in self.write_queue.writes.take() {
-            match write {
-                // A closed raft tells nobody. After an error it would remove committed entries.
-                Write::Append(append) => append.finish(0),
-                // SAFETY: raft has given the request away.
-                Write::Truncate(request, _) => unsafe { sys::raft_free(request) },
-                Write::Snapshot(start) | Write::Install(start) => start(self),
+    fn finish_request(&self) {
+        let request = self.write_queue.requests.borrow_mut().pop_front();
+        match request.expect("a request stays in the queue while it runs") {
+            Request::Append(append) => {
+                // Raft only adds the number of entries to this index, and then acknowledges it.
+                let (state, stored) = self.read(|raft| (raft.state, raft.last_stored));
+                assert!(
+                    state == sys::RAFT_UNAVAILABLE || stored + 1 == append.first_index,
+                    "raft counts {stored} stored entries before entry {}",
+                    append.first_index
+                );
+                append.finish(0);
             }
+            Request::Truncate(_) => {}
+            Request::Snapshot(job) => self.snapshots.job.set(Some(job)),
+            Request::Install(_) => self.snapshot_written(&Ok(())),
         }
-        self.run_deferred();
-    }
-
-    fn start_append(&self, first: Append) {
-        let (queue, request) = (&self.write_queue, first.request);
-        queue.writes.borrow_mut().push_front(Write::Append(first));
-        let (count, bytes) = queue.fill_batch();
-        queue.running.set(Some((count, bytes)));
-        self.begin_write(bytes);
-        segment_file::record_append(bytes);
-        let (io, batch) = (self.library.io.as_ptr(), queue.batch.borrow());
-        let entries = c_uint::try_from(batch.len()).expect("the size of a batch is limited");
-        // SAFETY: request and batch stay until `appended`, which is never called from within. Only
-        // raft's own function reads `data`.
-        let code = unsafe {
-            (*request).data = self.as_data();
-            (self.library.original().append)(io, request, batch.as_ptr(), entries, appended)
-        };
-        if let Err(reason) = memory::result(code) {
-            // Libdqlite may keep the write in its queue, and would never begin another.
-            self.fail(write_error(&reason));
-            self.end_append(code);
-        }
-    }
-
-    fn end_append(&self, code: c_int) {
-        let queue = &self.write_queue;
-        let Some((count, bytes)) = queue.running.get() else {
-            return;
-        };
-        self.end_write(bytes, code);
-        let appends = std::iter::from_fn(|| queue.take_first_append());
-        match memory::result(code) {
-            Ok(()) => appends.take(count).for_each(|it| it.finish(code)),
-            // The later ones would leave a gap.
-            Err(_) if self.can_undo_appends() => appends.for_each(|it| it.finish(code)),
-            Err(reason) => self.fail(write_error(&reason)),
-        }
-        // Only now: libdqlite is not ready for a write that these callbacks ask for.
-        queue.running.set(None);
     }
 
     /// Raft removes the entries of a failed append from its log. That is wrong if followers have
-    /// committed them, if they have changed the members, or if they are replaced already.
+    /// committed them, or if they have changed the members.
     fn can_undo_appends(&self) -> bool {
         let in_effect =
             self.read(|raft| raft.commit_index.max(raft.configuration_uncommitted_index));
-        let can_undo = |write: &Write| match write {
-            Write::Append(append) => append.first_index > in_effect,
-            Write::Snapshot(_) => true,
-            Write::Truncate(..) | Write::Install(_) => false,
-        };
-        self.phase.get() == Phase::Running && self.write_queue.writes.borrow().iter().all(can_undo)
+        let requests = self.write_queue.requests.borrow();
+        matches!(requests.front(), Some(Request::Append(first)) if first.first_index > in_effect)
     }
 
-    fn start_truncation(&self, request: *mut c_void, index: u64) {
-        let io = self.library.io.as_ptr();
-        // SAFETY: raft's own arguments. All entries before this request are stored.
-        let code = unsafe { (self.library.original().truncate)(io, request, index) };
-        if let Err(reason) = memory::result(code) {
-            self.fail(write_error(&reason));
+    fn record_failed_install(&self) {
+        if let Some(Request::Install(job)) = self.write_queue.requests.borrow().front() {
+            self.shared.disk_writes.lock().failed_snapshot_bytes = Some(job.data.size());
         }
     }
-}
-
-fn write_error(reason: &Error) -> Error {
-    Error::Other(format!("write to the disk: {reason}"))
-}
-
-/// `raft_io.append`
-pub(super) unsafe extern "C" fn append(
-    io: *mut sys::raft_io,
-    request: *mut sys::raft_io_append,
-    entries: *const sys::raft_entry,
-    count: c_uint,
-    raft_done: sys::raft_io_append_cb,
-) -> c_int {
-    // SAFETY: raft passes its table, so many entries, and a request.
-    let (driver, entries, raft_data) = unsafe {
-        (*request).sm = sys::sm::default();
-        let entries = memory::items(entries, count as usize);
-        (Driver::of_io(io), entries, (*request).data)
-    };
-    let size = |entry: &sys::raft_entry| ENTRY_HEADER_BYTES + entry.buf.len as u64;
-    driver.write_queue.push(Write::Append(Append {
-        first_index: driver.last_index() + 1 - u64::from(count),
-        entries,
-        bytes: entries.iter().map(size).sum(),
-        request,
-        raft_data,
-        raft_done,
-    }));
-    // A leader writes while it sends.
-    driver.start_writes();
-    0
-}
-
-/// `raft_io.truncate`
-pub(super) unsafe extern "C" fn truncate(
-    io: *mut sys::raft_io,
-    request: *mut c_void,
-    index: u64,
-) -> c_int {
-    // SAFETY: raft passes its table, and the memory of a request.
-    let driver = unsafe {
-        request.cast::<sys::sm>().write(sys::sm::default());
-        Driver::of_io(io)
-    };
-    driver.write_queue.push(Write::Truncate(request, index));
-    0
-}
-
-unsafe extern "C" fn appended(request: *mut sys::raft_io_append, code: c_int) {
-    // SAFETY: `start_append` has stored the driver. It outlives all writes, because closing raft
-    // waits for them.
-    unsafe { &*(*request).data.cast::<Driver>() }.end_append(code);
 }

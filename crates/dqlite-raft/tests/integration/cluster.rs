@@ -252,6 +252,8 @@ impl Cluster {
             auto_recovery: false,
             block_bytes: None,
             compress_snapshots: self.compress_snapshots,
+            segment_bytes: 256 << 10,
+            message_bytes: dqlite_raft::PART_BYTES,
         };
         (Arc::new(node), config)
     }

@@ -1,7 +1,6 @@
 //! Entries and snapshots that are refused, and disks that fail.
 
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::sync::mpsc;
 
 use dqlite_raft::{Error, State};
@@ -123,15 +122,18 @@ fn a_segment_that_cannot_be_closed_stops_the_node_and_keeps_its_place_in_the_log
     let mut cluster = Cluster::new(1, KEEP_FEW);
     let node = cluster.node(1);
     node.write([0]);
-    // Raft still writes to the file, but cannot open it again, as if it had no free descriptor.
-    let [segment, aside] = ["open-1", "aside"].map(|name| cluster.directory(1).join(name));
+    // Raft still writes to the file, but cannot rename it.
+    let [segment, aside] =
+        ["open-0000000000000002", "aside"].map(|name| cluster.directory(1).join(name));
     fs::rename(&segment, &aside).unwrap();
-    symlink(".", &segment).unwrap();
     // A snapshot closes the segment.
     (1..30).for_each(|number| node.propose(&[number]));
     let failure = await_failure(&node).to_string();
     fs::rename(aside, segment).unwrap();
-    assert!(failure.contains("close the segment open-1"), "{failure}");
+    assert!(
+        failure.contains("close the segment open-0000000000000002"),
+        "{failure}"
+    );
 
     let applied = node.list().numbers.clone();
     cluster.stop(1);

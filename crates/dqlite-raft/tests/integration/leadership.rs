@@ -154,3 +154,26 @@ fn a_stop_ends_all_requests() {
     assert!(!leader.list().leads);
     assert_eq!(leader.barrier().wait(), Err(Error::NotLeader));
 }
+
+#[test]
+#[ignore = "needs 3 GB of memory"]
+fn very_slow_voter_that_lacks_more_than_one_message_of_a_former_leader_completes_the_majority() {
+    const NUMBERS: usize = (52 << 20) / 8;
+    let mut cluster = Cluster::new(3, KEEP_ALL);
+    cluster.stop(3);
+    for number in 1..=10 {
+        cluster.node(1).propose(&vec![number; NUMBERS]);
+        until("commit", || {
+            cluster.node(1).list().numbers.last() == Some(&number)
+        });
+    }
+    cluster.stop(1);
+    // After a restart, node 2 has applied nothing, so it has no snapshot to offer.
+    cluster.stop(2);
+    cluster.start(2);
+    let late = cluster.start(3);
+    cluster.elect(&[2, 3]).write([11]);
+    until("all numbers", || {
+        late.list().numbers.len() == 10 * NUMBERS + 1
+    });
+}

@@ -1,15 +1,14 @@
 //! Starts, restarts and the recovery of a single node.
 
 use std::fs;
-use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_raft::{Change, Config, Error, Raft, Role, State};
+use dqlite_log::SystemDirectory;
+use dqlite_raft::{Change, Config, Error, Member, Role, State};
 
 use crate::cluster::{Cluster, Node, until};
 use crate::machine::{KEEP_ALL, KEEP_FEW};
-use crate::snapshots::outrun;
+use crate::snapshots::{outrun, snapshot_index};
 
 type Mistake = fn(&mut Config);
 
@@ -25,24 +24,6 @@ fn a_node_that_has_not_started_refuses_requests() {
     node.raft.wake();
     node.raft.stop();
     assert_eq!(node.raft.status().state, State::Unavailable);
-}
-
-/// The pauses make it likely that the last segment is finalized before its writer is closed.
-#[test]
-fn a_slow_thread_closes_raft_only_once() {
-    const PAUSE: Duration = Duration::from_millis(100);
-    let mut cluster = Cluster::new(1, KEEP_ALL);
-    let node = cluster.node(1);
-    node.write(0..3);
-    node.raft.barrier(Box::new(|_| thread::sleep(PAUSE * 4)));
-    thread::scope(|scope| {
-        thread::sleep(PAUSE);
-        scope.spawn(|| cluster.stop(1));
-        thread::sleep(PAUSE);
-        // Raft's thread finds this behind the stop, and refuses it before it polls again.
-        node.raft.barrier(Box::new(|_| thread::sleep(PAUSE)));
-    });
-    cluster.start(1).await_numbers(0..3);
 }
 
 #[test]
@@ -68,8 +49,14 @@ fn a_survivor_is_recovered_as_the_only_member() {
     let count = outrun(&cluster, &cluster.node(1), 0);
     cluster.node(2).await_numbers(0..count);
     (1..=3).for_each(|id| cluster.stop(id));
-    let (node, config) = cluster.prepare(2);
-    Raft::recover_alone(config, Arc::clone(&node.machine) as _, node).unwrap();
+    let directory = SystemDirectory::at(&cluster.directory(2)).unwrap();
+    let alone = Member {
+        id: 2,
+        address: "2".to_owned(),
+        role: Role::Voter,
+    };
+    let loaded = dqlite_log::load(&directory, &|_, _| Ok(())).unwrap();
+    loaded.force_members(&directory, &[alone]).unwrap();
 
     let survivor = cluster.start(2);
     survivor.await_state(State::Leader);
@@ -83,7 +70,7 @@ fn a_survivor_is_recovered_as_the_only_member() {
 fn wrong_settings_are_refused() {
     let mut cluster = Cluster::new(0, KEEP_ALL);
     let mistakes: [(Mistake, &str); 6] = [
-        (|config| config.directory.push("missing"), "does not exist"),
+        (|config| config.directory.push("missing"), "No such file"),
         (|config| config.directory.push("x".repeat(2000)), "too long"),
         (|config| config.own.address.push('\0'), "NUL"),
         (|config| config.own.id = 0, "id"),
@@ -100,8 +87,20 @@ fn wrong_settings_are_refused() {
 #[test]
 fn damaged_files_are_named() {
     let mut cluster = Cluster::new(1, KEEP_FEW);
-    let count = outrun(&cluster, &cluster.node(1), 0);
+    let mut count = outrun(&cluster, &cluster.node(1), 0);
     cluster.stop(1);
+    // Damage in a segment matters only if the snapshot lacks its entries.
+    let is_covered = |it: &Cluster| {
+        it.files(1, "0")
+            .pop()
+            .unwrap()
+            .ends_with(&format!("{:016}", snapshot_index(it, 1)))
+    };
+    while is_covered(&cluster) {
+        cluster.start(1).write([count]);
+        cluster.stop(1);
+        count += 1;
+    }
     let index = |name: &String| name.split('-').nth(2).unwrap().parse::<u64>().unwrap();
     let description = cluster.files(1, "snapshot-").into_iter().max_by_key(index);
     let description = description.unwrap();

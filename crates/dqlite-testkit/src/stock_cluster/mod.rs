@@ -29,6 +29,9 @@ use crate::cluster::{ClusterError, await_that};
 use crate::engine::engine;
 use crate::{ports, raw_client};
 
+/// A program that loads and writes a log with unmodified libdqlite; `log.c` describes it.
+pub const LOG_PROGRAM: &str = env!("DQLITE_STOCK_LOG");
+
 /// The time in which a node must start or stop.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_EVERY: Duration = Duration::from_millis(2);

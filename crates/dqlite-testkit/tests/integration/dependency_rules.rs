@@ -74,13 +74,14 @@ impl Graph {
     }
 }
 
-const OURS: [&str; 14] = [
+const OURS: [&str; 15] = [
     "dqlite",
     "dqlite-archive",
     "dqlite-health",
     "dqlite-cli",
     "dqlite-client",
     "dqlite-control",
+    "dqlite-log",
     "dqlite-node",
     "dqlite-proto",
     "dqlite-python",
@@ -106,7 +107,8 @@ fn crates_depend_on_allowed_crates_only() {
         ("dqlite-proto", &[][..]),
         ("libdqlite-sys", &[]),
         ("dqlite-raft-sys", &[]),
-        ("dqlite-raft", &["dqlite-raft-sys"]),
+        ("dqlite-log", &[]),
+        ("dqlite-raft", &["dqlite-log", "dqlite-raft-sys"]),
         ("dqlite-store", &[]),
         ("dqlite-client", &["dqlite-proto"]),
         ("dqlite-control", &["dqlite-client"]),
@@ -122,6 +124,7 @@ fn crates_depend_on_allowed_crates_only() {
                 "dqlite-client",
                 "dqlite-control",
                 "dqlite-health",
+                "dqlite-log",
                 "dqlite-proto",
                 "dqlite-raft",
                 "dqlite-store",

@@ -1,12 +1,11 @@
 //! Carries a recovery out on a copy, and exchanges the copy with the original at the end.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use dqlite_proto::{NodeInfo, Role};
-use dqlite_raft::file_names::is_of_raft;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::{exchange, trial};
@@ -19,7 +18,6 @@ use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.
 const SPARE_BYTES: u64 = 32 << 20;
-const FORMAT: u64 = 1;
 
 /// A recovered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,7 +143,7 @@ fn give_to_owner(copy: &Path, directory: &Path) -> io::Result<()> {
     fs::set_permissions(copy, owner.permissions())
 }
 
-/// Copies what a node needs. Of a damaged log that is the readable part.
+/// Copies what a node needs.
 fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
     let free = free(copy)?;
     if free < source.bytes + SPARE_BYTES {
@@ -153,44 +151,20 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
         let text = format!("a copy needs {needed} MiB, {} MiB are free", free >> 20);
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
-    let damaged = source.is_damaged();
     for entry in fs::read_dir(&source.path)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let unwanted = is_transient(&name) || damaged && is_of_raft(&name);
-        if !unwanted && entry.file_type()?.is_file() {
-            copy_file(&entry.path(), &copy.join(entry.file_name()), u64::MAX)?;
+        if !is_transient(&name) && entry.file_type()?.is_file() {
+            copy_file(&entry.path(), &copy.join(entry.file_name()))?;
         }
     }
-    if !damaged {
-        return Ok(());
-    }
-    for file in &source.log.usable {
-        let bytes = file.bytes.unwrap_or(u64::MAX);
-        copy_file(
-            &source.path.join(&file.file),
-            &copy.join(&file.kept_as),
-            bytes,
-        )?;
-    }
-    let term = source.log.end.map_or(0, |end| end.term);
-    let metadata = [FORMAT, 1, source.log.term.max(term), 0].map(u64::to_le_bytes);
-    write(&copy.join("metadata1"), &mut metadata.concat().as_slice())
+    Ok(())
 }
 
-fn copy_file(from: &Path, to: &Path, bytes: u64) -> io::Result<()> {
-    write(to, &mut File::open(from)?.take(bytes))
-}
-
-fn write(path: &Path, from: &mut impl io::Read) -> io::Result<()> {
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    io::copy(from, &mut file)?;
-    file.flush()?;
+    let mut file = options.write(true).create_new(true).mode(0o600).open(to)?;
+    io::copy(&mut File::open(from)?, &mut file)?;
     file.sync_all()
 }
 

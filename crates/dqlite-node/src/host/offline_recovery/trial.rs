@@ -1,6 +1,7 @@
 //! Starts the copy of a directory without a network: once to recover it, and once to check it.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,10 +13,10 @@ use dqlite_store::{State, Store};
 use crate::archive::lineage;
 use crate::config::NodeConfig;
 use crate::error::HostError;
-use crate::host::recovery;
 use crate::replica::{Replica, Setup};
 use crate::storage::data_dir::DataDir;
 use crate::storage::info_yaml::StoredIdentity;
+use crate::storage::{aside, raft_log};
 
 /// The number of entries causes no snapshot. The size of the log still can.
 const SNAPSHOT_THRESHOLD: u32 = 1 << 30;
@@ -28,8 +29,12 @@ pub(super) fn replace_members(
     info: &StoredIdentity,
     directory: &Path,
 ) -> Result<Checksums, HostError> {
-    Replica::recover_alone(setup(info, directory))
-        .map_err(|reason| HostError::start(directory, &reason))?;
+    let fail = |reason| HostError::data_dir(directory, &reason);
+    raft_log::force_only_member(directory, info.id, &info.address).map_err(fail)?;
+    // The original directory keeps the damaged files.
+    for name in aside::names(directory).map_err(fail)? {
+        fs::remove_file(directory.join(name)).map_err(fail)?;
+    }
     as_leader(info, directory, |store| {
         lineage::record_recovery(store)
             .map_err(|reason| HostError::Start(format!("record the recovery: {reason}")))?;
@@ -47,8 +52,7 @@ pub(super) fn check_restart(
         path: directory.path().to_owned(),
         reason: format!("the recovered copy {what}; the original directory is unchanged"),
     };
-    let found = recovery::check(directory, false)
-        .and_then(|()| as_leader(info, directory.path(), |store| Ok(checksums(store))))
+    let found = as_leader(info, directory.path(), |store| Ok(checksums(store)))
         .map_err(|reason| failed(format!("does not start a second time: {reason}")))?;
     let mut names = expected.keys().chain(found.keys());
     match names.find(|name| expected.get(*name) != found.get(*name)) {
@@ -65,8 +69,6 @@ fn as_leader<T>(
 ) -> Result<T, HostError> {
     let failed = |reason| HostError::start(directory, &reason);
     let replica = Replica::start(setup(info, directory)).map_err(failed)?;
-    // The barrier is also an entry of the current term. Without such an entry, the log of a lost
-    // node would count as more advanced.
     let leads = replica.barrier().map_err(failed);
     let result = leads.and_then(|()| work(&replica.store));
     replica.raft.stop();
@@ -106,9 +108,8 @@ fn checksums(store: &Store) -> Checksums {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
-    use dqlite_raft::file_names::{closed_segments, names};
+    use dqlite_log::names::SegmentName;
 
     use super::*;
     use crate::internal_database;
@@ -131,8 +132,7 @@ mod tests {
         commit("UPDATE t SET v = 2");
         assert!(check().unwrap_err().contains("has other data"));
 
-        let names = names(path).unwrap();
-        fs::remove_file(path.join(closed_segments(&names).next().unwrap().name)).unwrap();
+        fs::remove_file(path.join(SegmentName::Closed(1, 1).to_string())).unwrap();
         assert!(check().unwrap_err().contains("does not start"));
     }
 }

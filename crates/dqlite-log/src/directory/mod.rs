@@ -1,0 +1,70 @@
+//! The interface through which the log reaches its files.
+
+mod simulated;
+mod system;
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::io;
+
+pub use self::simulated::SimulatedDirectory;
+pub use self::system::SystemDirectory;
+
+/// A disk writes a sector completely or not at all.
+pub(crate) const SECTOR_BYTES: usize = 512;
+
+/// A directory of regular files. A new, renamed or removed file is durable only after
+/// [`sync`](Self::sync). Errors name the operation and the file.
+pub trait Directory: Debug + Send + Sync {
+    /// The names of all files.
+    fn list(&self) -> io::Result<BTreeSet<String>>;
+    /// Opens a file for reading.
+    fn open(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Opens a file for changes in place.
+    fn edit(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Creates an empty file, or empties one. Writes to the file bypass the page cache, so they
+    /// should be whole blocks from memory that is aligned to a block.
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Renames a file atomically, and replaces a file that has the new name.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    /// Removes a file if it exists.
+    fn remove(&self, name: &str) -> io::Result<()>;
+    /// Makes the names durable.
+    fn sync(&self) -> io::Result<()>;
+    /// The size of a block: a power of two, and at least a sector.
+    fn block_bytes(&self) -> usize;
+}
+
+/// An open file. A change is durable only after [`sync`](Self::sync).
+pub trait File: Debug + Send + Sync {
+    /// The size in bytes.
+    fn size(&self) -> io::Result<u64>;
+    /// Fills the whole buffer.
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Writes all bytes. After an error, any of their sectors may be written.
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Extends the file with zeros to a whole number of blocks, and reserves their space.
+    fn allocate(&self, size: u64) -> io::Result<()>;
+    /// Shortens the file.
+    fn truncate(&self, size: u64) -> io::Result<()>;
+    /// Makes content and size durable. After an error, any change since the last successful sync
+    /// may be lost, even if a later sync succeeds.
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// Reads at most the first `limit` bytes of a file.
+pub(crate) fn read_start(
+    directory: &dyn Directory,
+    name: &str,
+    limit: usize,
+) -> io::Result<Vec<u8>> {
+    let file = directory.open(name)?;
+    let mut bytes = vec![0; crate::encoding::to_usize(file.size()?).min(limit)];
+    file.read_at(&mut bytes, 0)?;
+    Ok(bytes)
+}
+
+/// Adds what was tried to an error, and keeps the kind of the error.
+pub(crate) fn context(action: impl std::fmt::Display, reason: &io::Error) -> io::Error {
+    io::Error::new(reason.kind(), format!("{action}: {reason}"))
+}

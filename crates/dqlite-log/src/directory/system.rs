@@ -1,0 +1,195 @@
+//! A directory of the operating system.
+
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{
+    FallocateFlags, FcntlArg, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise,
+    posix_fallocate,
+};
+
+use super::{Directory, File, SECTOR_BYTES, context};
+
+/// Smaller direct writes make most file systems and disks read the rest of their block.
+const BLOCK_BYTES: usize = 4096;
+
+/// A directory of the operating system.
+#[derive(Debug)]
+pub struct SystemDirectory {
+    path: PathBuf,
+    /// The directory stays open, so a process without a free descriptor can still sync it.
+    handle: fs::File,
+    block_bytes: usize,
+}
+
+#[derive(Debug)]
+struct SystemFile {
+    file: fs::File,
+    /// The name with which the file was opened.
+    name: String,
+}
+
+impl SystemDirectory {
+    /// Opens a directory that exists.
+    pub fn at(path: &Path) -> io::Result<Self> {
+        let flags = OFlag::O_DIRECTORY.bits();
+        let handle = OpenOptions::new().read(true).custom_flags(flags).open(path);
+        Ok(Self {
+            handle: handle.map_err(|it| context(format_args!("open {}", path.display()), &it))?,
+            path: path.to_owned(),
+            block_bytes: BLOCK_BYTES,
+        })
+    }
+
+    /// Sets the size of a block; `None` is 4 KiB.
+    #[must_use]
+    pub fn with_block_bytes(mut self, bytes: Option<usize>) -> Self {
+        self.block_bytes = bytes.unwrap_or(BLOCK_BYTES);
+        assert!(self.block_bytes.is_power_of_two() && self.block_bytes >= SECTOR_BYTES);
+        self
+    }
+
+    /// The names of the files in the directory at `path`.
+    pub fn names(path: &Path) -> io::Result<BTreeSet<String>> {
+        let mut names = BTreeSet::new();
+        for entry in fs::read_dir(path)? {
+            names.extend(entry?.file_name().into_string());
+        }
+        Ok(names)
+    }
+
+    fn file(&self, name: &str, options: &mut OpenOptions) -> io::Result<Box<SystemFile>> {
+        // Without this flag, opening a named pipe would wait for its other end.
+        let options = options.mode(0o600).custom_flags(OFlag::O_NONBLOCK.bits());
+        let opened = options.open(self.path.join(name)).and_then(|file| {
+            let is_regular = file.metadata()?.is_file();
+            is_regular
+                .then_some(file)
+                .ok_or_else(|| io::Error::other("it is not a regular file"))
+        });
+        Ok(Box::new(SystemFile {
+            file: opened.map_err(|it| context(format_args!("open {name}"), &it))?,
+            name: name.to_owned(),
+        }))
+    }
+}
+
+impl Directory for SystemDirectory {
+    fn list(&self) -> io::Result<BTreeSet<String>> {
+        Self::names(&self.path).map_err(|it| context("list the directory", &it))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
+        Ok(self.file(name, OpenOptions::new().read(true))?)
+    }
+
+    fn edit(&self, name: &str) -> io::Result<Box<dyn File>> {
+        Ok(self.file(name, OpenOptions::new().write(true))?)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
+        let mut options = OpenOptions::new();
+        let created = self.file(
+            name,
+            options.read(true).write(true).create(true).truncate(true),
+        )?;
+        // A file system without direct I/O refuses the flag, and uses the page cache.
+        let _ = fcntl(&created.file, FcntlArg::F_SETFL(OFlag::O_DIRECT));
+        Ok(created)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path.join(from), self.path.join(to))
+            .map_err(|it| context(format_args!("rename {from} to {to}"), &it))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.path.join(name)) {
+            Err(reason) if reason.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(|it| context(format_args!("remove {name}"), &it)),
+        }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.handle
+            .sync_all()
+            .map_err(|it| context("sync the directory", &it))
+    }
+
+    fn block_bytes(&self) -> usize {
+        self.block_bytes
+    }
+}
+
+impl SystemFile {
+    fn named<T>(&self, action: &str, result: io::Result<T>) -> io::Result<T> {
+        result.map_err(|reason| context(format_args!("{action} {}", self.name), &reason))
+    }
+
+    fn use_page_cache(&self) -> io::Result<()> {
+        Ok(fcntl(&self.file, FcntlArg::F_SETFL(OFlag::empty())).map(drop)?)
+    }
+}
+
+impl File for SystemFile {
+    fn size(&self) -> io::Result<u64> {
+        self.named("read the size of", self.file.metadata().map(|it| it.len()))
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file
+            .read_exact_at(buffer, offset)
+            .map_err(|it| context(format_args!("read {} at byte {offset}", self.name), &it))
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let write = || self.file.write_all_at(bytes, offset);
+        let written = match write() {
+            // Direct I/O needs larger blocks on this disk.
+            Err(reason) if reason.kind() == ErrorKind::InvalidInput => {
+                self.use_page_cache().and_then(|()| write())
+            }
+            written => written,
+        };
+        self.named("write", written)
+    }
+
+    fn allocate(&self, size: u64) -> io::Result<()> {
+        let size = size.cast_signed();
+        let allocated = loop {
+            match fallocate(&self.file, FallocateFlags::empty(), 0, size) {
+                Err(Errno::EINTR) => {}
+                // glibc then writes one byte to each block, which direct I/O refuses.
+                Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {
+                    self.use_page_cache()?;
+                    break posix_fallocate(&self.file, 0, size);
+                }
+                allocated => break allocated,
+            }
+        };
+        let allocated = match allocated {
+            // The file system cannot reserve space, so a full disk fails a later write.
+            Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => self.file.set_len(size.cast_unsigned()),
+            allocated => allocated.map_err(io::Error::from),
+        };
+        self.named("allocate", allocated)
+    }
+
+    fn truncate(&self, size: u64) -> io::Result<()> {
+        self.named("truncate", self.file.set_len(size))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let synced = self.file.sync_data();
+        if synced.is_err() {
+            // Linux keeps the pages of a failed write in its cache, as if the disk had them. The
+            // next start must read the disk. The first error is reported.
+            let _ = posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        }
+        self.named("sync", synced)
+    }
+}

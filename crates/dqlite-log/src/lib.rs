@@ -1,0 +1,39 @@
+//! The raft log of dqlite: its files, their loader, and the messages that replicate it.
+//!
+//! The formats are those of Canonical's libdqlite. This crate knows no consensus and no SQL. It
+//! reaches files only through a [`Directory`], and streams only through `Read` and `Write`, so a
+//! simulation runs the same code as a node.
+//!
+//! | item | job |
+//! |---|---|
+//! | [`load()`] | reads and judges a directory, for the start, `doctor` and `recover` |
+//! | [`Loaded::repair`] | cleans up after a crash |
+//! | [`Writer`] | appends to the log, and truncates it |
+//! | [`Metadata`] | stores the term and the vote |
+//! | [`snapshot`] | writes and reads snapshots, and removes the files that they replace |
+//! | [`message`] | encodes and decodes the messages between nodes |
+//!
+//! A disk must keep what it has synced. In a crash it may lose any unsynced sector of 512 bytes and
+//! any unsynced change of the directory, in any order.
+
+mod block_writer;
+mod damage;
+mod directory;
+mod encoding;
+mod entry;
+mod load;
+pub mod members;
+pub mod message;
+mod metadata;
+pub mod names;
+mod segment;
+pub mod snapshot;
+mod writer;
+
+pub use damage::Damage;
+pub use directory::{Directory, File, SimulatedDirectory, SystemDirectory};
+pub use entry::{Entry, EntryKind, Position};
+pub use load::{Loaded, LoadedSnapshot, Tolerance, load};
+pub use members::{Member, Role};
+pub use metadata::Metadata;
+pub use writer::{SEGMENT_BYTES, Spares, Writer};

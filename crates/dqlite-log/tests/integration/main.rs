@@ -1,0 +1,15 @@
+//! The files and messages of the log.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "helpers of tests fail by panicking, too"
+)]
+
+mod corpus;
+mod crashes;
+mod damage;
+mod history;
+mod leftovers;
+mod messages;
+mod snapshots;
+mod upstream;

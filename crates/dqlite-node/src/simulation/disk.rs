@@ -1,0 +1,81 @@
+//! The disk of a server, and the faults that change its files.
+
+use std::collections::BTreeMap;
+
+use dqlite_log::names::{self, SegmentName};
+use dqlite_log::{Directory as _, SimulatedDirectory};
+use fastrand::Rng;
+
+use super::scenario::pick;
+
+pub(super) struct Disk {
+    pub(super) directory: SimulatedDirectory,
+    /// The last process has reported these entries as stored, so the next one must load them.
+    pub(super) stored: u64,
+    /// True if a call of the running process may have failed. Only then may raft stop.
+    pub(super) is_faulty: bool,
+    /// The files at an earlier time.
+    pub(super) old_copy: Option<BTreeMap<String, Vec<u8>>>,
+}
+
+impl Disk {
+    pub(super) fn new(random: &mut Rng) -> Self {
+        Self {
+            directory: SimulatedDirectory::new(random.u64(..)),
+            stored: 0,
+            is_faulty: false,
+            old_copy: None,
+        }
+    }
+
+    pub(super) fn fail_some_calls(&mut self, random: &mut Rng) {
+        self.is_faulty = true;
+        self.directory
+            .fail_changes(random.u64(..30), random.u64(1..4));
+    }
+
+    pub(super) fn fill(&mut self, random: &mut Rng) {
+        self.is_faulty = true;
+        self.directory.fill(random.u16(..20_000).into());
+    }
+
+    /// Brings deleted files back, as a copy over the old copy does.
+    pub(super) fn merge_old_copy(&mut self) {
+        let present = self.directory.list().expect("the disk is in memory");
+        for (name, bytes) in self.old_copy.take().unwrap_or_default() {
+            if !present.contains(&name) {
+                self.directory.put(&name, &bytes);
+            }
+        }
+    }
+
+    /// Flips a bit in a segment or a snapshot. Returns true if the loader refuses the result.
+    pub(super) fn flip_bit(&self, random: &mut Rng) -> bool {
+        let files = self.directory.files();
+        // The format has no room for a checksum of the metadata.
+        let has_checksum = |name| names::is_of_raft(name) && !names::METADATA.contains(&name);
+        let choices: Vec<_> = files
+            .iter()
+            .filter(|(name, _)| has_checksum(name))
+            .collect();
+        if choices.is_empty() {
+            return false;
+        }
+        let (name, bytes) = pick(random, &choices);
+        let (mut bytes, size) = (
+            bytes.clone(),
+            u32::try_from(bytes.len()).expect("a small file"),
+        );
+        bytes[random.u32(..size) as usize] ^= 1 << random.u8(..8);
+        self.directory.put(name, &bytes);
+
+        let loaded = dqlite_log::load(&self.directory, &crate::storage::raft_log::check_snapshot);
+        let loaded = loaded.expect("the disk is in memory");
+        let covered = loaded.snapshot.map_or(0, |it| it.name.last.index);
+        if matches!(SegmentName::parse(name), Some(SegmentName::Closed(_, last)) if last <= covered)
+        {
+            assert_eq!(loaded.damage, [], "the snapshot has all entries of {name}");
+        }
+        !loaded.damage.is_empty()
+    }
+}

@@ -1,0 +1,147 @@
+//! The log of a stopped node, for `doctor` and `recover`. They use the loader of the start.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::io::{self, Read};
+use std::path::Path;
+
+pub use dqlite_log::Position;
+use dqlite_log::{EntryKind, Loaded, Member, SystemDirectory, members};
+use dqlite_proto::{NodeInfo, Role};
+
+/// The members from an entry on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Configuration {
+    /// The index of the entry; 0 if there is none.
+    pub index: u64,
+    /// The members.
+    pub members: Vec<NodeInfo>,
+}
+
+/// The readable part of a node's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RaftLog {
+    /// The file of the snapshot from which the log is readable.
+    pub snapshot: Option<String>,
+    /// The last readable entry, or the end of the snapshot. `None` if there is neither.
+    pub end: Option<Position>,
+    /// The last configuration.
+    pub configuration: Configuration,
+    /// True if the members were replaced in the files, and the node has not led since.
+    pub replaced: bool,
+    /// True if the node has written entries after the readable ones.
+    pub cut: bool,
+    /// The term and a hash of each readable entry, by index. They are equal in all logs of a
+    /// cluster, wherever the terms are equal.
+    pub history: BTreeMap<u64, (u64, u64)>,
+}
+
+/// Whether two logs belong to the same cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SharedHistory {
+    /// They have equal entries.
+    Equal,
+    /// They have different entries in the same place.
+    Different,
+    /// They have no entry of the same index and term.
+    Unknown,
+}
+
+impl Configuration {
+    fn new(index: u64, members: Vec<Member>) -> Self {
+        let members = members.into_iter().map(node_info).collect();
+        Self { index, members }
+    }
+
+    /// The number of voters.
+    pub fn voters(&self) -> usize {
+        self.members
+            .iter()
+            .filter(|it| it.role == Role::Voter)
+            .count()
+    }
+}
+
+impl RaftLog {
+    pub(super) fn of<T>(loaded: &Loaded<T>) -> Self {
+        let snapshot = loaded.snapshot.as_ref();
+        let base = snapshot
+            .map(|it| it.description.clone())
+            .unwrap_or_default();
+        let end = loaded.end();
+        let mut log = Self {
+            snapshot: snapshot.map(|it| it.name.data()),
+            end: (end.index > 0).then_some(end),
+            configuration: Configuration::new(base.members_index, base.members),
+            replaced: loaded.entries().last().is_some_and(|it| it.term < end.term),
+            cut: loaded.is_cut,
+            history: BTreeMap::new(),
+        };
+        for (index, entry) in (loaded.first_index()..).zip(loaded.entries()) {
+            let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(entry);
+            log.history.insert(index, (entry.term, hash));
+            if index > base.last.index && entry.kind == EntryKind::Members {
+                let members =
+                    members::decode(&entry.data).expect("the loader has checked the list");
+                log.configuration = Configuration::new(index, members);
+            }
+        }
+        log
+    }
+
+    /// Compares the entries that both logs have.
+    pub fn shared_history(&self, other: &Self) -> SharedHistory {
+        let both = self.history.iter().filter_map(|(index, (term, hash))| {
+            let (other_term, other_hash) = other.history.get(index)?;
+            (term == other_term).then_some(hash == other_hash)
+        });
+        match both.reduce(|all, equal| all && equal) {
+            Some(true) => SharedHistory::Equal,
+            Some(false) => SharedHistory::Different,
+            None => SharedHistory::Unknown,
+        }
+    }
+
+    /// The member with this id.
+    pub fn member(&self, id: u64) -> Option<&NodeInfo> {
+        self.configuration
+            .members
+            .iter()
+            .find(|member| member.id == id)
+    }
+}
+
+/// Checks the content of a snapshot as the start does. Returns true if a checksum covers it.
+pub(crate) fn check_snapshot(input: &mut dyn Read, has_checksum: bool) -> io::Result<bool> {
+    dqlite_store::Snapshot::read(input).map_err(io::Error::other)?;
+    Ok(has_checksum)
+}
+
+/// Makes this node the only member in the log, in a new term. Damaged files are set aside.
+pub(crate) fn force_only_member(path: &Path, id: u64, address: &str) -> io::Result<()> {
+    let (address, role) = (address.to_owned(), dqlite_log::Role::Voter);
+    let directory = SystemDirectory::at(path)?;
+    dqlite_log::load(&directory, &check_snapshot)?
+        .force_members(&directory, &[Member { id, address, role }])
+}
+
+pub(crate) const fn raft_role(role: Role) -> dqlite_log::Role {
+    match role {
+        Role::Voter => dqlite_log::Role::Voter,
+        Role::StandBy => dqlite_log::Role::StandBy,
+        Role::Spare => dqlite_log::Role::Spare,
+    }
+}
+
+pub(crate) fn node_info(member: Member) -> NodeInfo {
+    let role = match member.role {
+        dqlite_log::Role::Voter => Role::Voter,
+        dqlite_log::Role::StandBy => Role::StandBy,
+        dqlite_log::Role::Spare => Role::Spare,
+    };
+    NodeInfo {
+        id: member.id,
+        address: member.address,
+        role,
+    }
+}

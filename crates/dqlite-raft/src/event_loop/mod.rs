@@ -1,0 +1,207 @@
+//! Runs the driver with real threads, files, sockets and timers.
+//!
+//! ```text
+//! raft's thread   poll ─► receive ─► tick ─► settle ─► send ─► write the log ─► poll ...
+//! the stand-in                                                 └─► polls while the write is slow
+//! ```
+//!
+//! Raft's thread writes the log itself, right after it has sent the entries, so no commit waits for
+//! another thread to wake. Other threads write snapshots, and prepare segments.
+
+mod stand_in;
+mod streams;
+
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+use std::{io, process};
+
+use dqlite_log::{SystemDirectory, Writer};
+use parking_lot::Mutex;
+
+use self::stand_in::StandIn;
+use self::streams::Streams;
+use crate::driver::{Call, LogWrite, Parts, Running};
+use crate::error::Error;
+
+/// After a slower write, the stand-in takes over at once. Its wake-up then costs next to nothing.
+const SLOW_WRITE: Duration = Duration::from_millis(2);
+
+struct EventLoop {
+    /// The messages in the streams belong to raft, so [`Self::close`] returns them first.
+    streams: Streams,
+    driver: Running,
+    next_tick: Instant,
+    snapshot_thread: Option<JoinHandle<()>>,
+}
+
+/// Ends the process if its thread panics. A broken invariant must not reach the disk or a peer.
+struct AbortOnPanic;
+
+/// Starts raft, reports the result, and runs the event loop until raft is stopped.
+pub(crate) fn run(parts: Parts, started: &mpsc::Sender<Result<(), Error>>) {
+    let _guard = AbortOnPanic;
+    // The caller waits for the result.
+    let report = |result| drop(started.send(result));
+    let shared = Arc::clone(&parts.shared);
+    let (events, mut writer) = match EventLoop::start(parts) {
+        Ok((events, writer)) => (Mutex::new(events), writer),
+        Err(reason) => return report(Err(reason)),
+    };
+    let stand_in = StandIn::default();
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().name("dqlite-stand-in".to_owned());
+        if let Err(reason) = thread.spawn_scoped(scope, || run_stand_in(&events, &stand_in)) {
+            return report(Err(Error::Other(format!("start a thread: {reason}"))));
+        }
+        let _guard = AbortOnPanic;
+        report(Ok(()));
+        run_and_write(&events, &stand_in, &mut writer, || shared.waker.wake());
+        stand_in.dismiss();
+    });
+    events.into_inner().close();
+    if let Err(reason) = writer.close() {
+        tracing::warn!("the next start closes the log: {reason}");
+    }
+}
+
+fn run_and_write(
+    events: &Mutex<EventLoop>,
+    stand_in: &StandIn,
+    writer: &mut Writer,
+    wake: impl Fn(),
+) {
+    let (mut locked, mut last_write_time) = (events.lock(), Duration::ZERO);
+    let mut spares_thread: Option<JoinHandle<()>> = None;
+    while let Some(write) = locked.run_until_write() {
+        let is_slow =
+            write.is_large() || locked.streams.is_sending() || last_write_time > SLOW_WRITE;
+        drop(locked);
+        let began = Instant::now();
+        let written = stand_in.during(is_slow, || write.run(writer));
+        last_write_time = began.elapsed();
+        locked = events.try_lock().unwrap_or_else(|| {
+            wake();
+            events.lock()
+        });
+        locked.driver.end_write(written);
+        locked.send();
+        // Messages that have arrived meanwhile share the next write.
+        locked.turn(false);
+        if writer.spares().are_requested()
+            && spares_thread.as_ref().is_none_or(JoinHandle::is_finished)
+        {
+            let spares = Arc::clone(writer.spares());
+            // Without the thread, the writer prepares each segment itself.
+            spares_thread = spawn("dqlite-segment", move || spares.prepare()).ok();
+        }
+    }
+    join(spares_thread);
+}
+
+fn run_stand_in(events: &Mutex<EventLoop>, stand_in: &StandIn) {
+    let _guard = AbortOnPanic;
+    while stand_in.wait_until_needed() {
+        let Some(mut locked) = events.try_lock() else {
+            continue;
+        };
+        while stand_in.is_needed() {
+            locked.turn(true);
+        }
+    }
+}
+
+impl EventLoop {
+    fn start(parts: Parts) -> Result<(Self, Writer), Error> {
+        parts.shared.waker.open()?;
+        let directory = SystemDirectory::at(&parts.config.directory)?;
+        let directory = Arc::new(directory.with_block_bytes(parts.config.block_bytes));
+        let (driver, writer) = Running::start(parts, directory, fastrand::Rng::new())?;
+        let events = Self {
+            streams: Streams::default(),
+            next_tick: Instant::now(),
+            snapshot_thread: None,
+            driver,
+        };
+        Ok((events, writer))
+    }
+
+    /// Returns `None` when raft is stopped.
+    fn run_until_write(&mut self) -> Option<LogWrite> {
+        while !self.driver.is_closing() {
+            if let Some(write) = self.driver.begin_write() {
+                return Some(write);
+            }
+            self.turn(true);
+        }
+        None
+    }
+
+    /// Waits for a message, a call or a timer, and does all that follows from it except a write.
+    fn turn(&mut self, may_sleep: bool) {
+        let timers = [self.driver.wake_time(), self.streams.wake_time()];
+        let deadline = timers
+            .into_iter()
+            .flatten()
+            .fold(self.next_tick, Instant::min);
+        let leader_heard = self.driver.leader_heard.get();
+        self.streams
+            .poll(&self.driver, may_sleep.then_some(deadline));
+        self.tick(self.driver.leader_heard.get() != leader_heard);
+        self.driver.settle();
+        self.send();
+        if let Some(job) = self.driver.take_snapshot_job() {
+            let shared = Arc::clone(&self.driver.shared);
+            match spawn("dqlite-snapshot", move || {
+                shared.post(Call::SnapshotWritten(job.write()));
+            }) {
+                Ok(thread) => self.snapshot_thread = Some(thread),
+                Err(reason) => self.driver.shared.post(Call::SnapshotWritten(Err(reason))),
+            }
+        }
+    }
+
+    /// A follower ticks with each message of its leader, so its timer fires only after a silence.
+    /// The random part keeps the followers from becoming candidates at the same moment.
+    fn tick(&mut self, has_heard_leader: bool) {
+        if has_heard_leader || Instant::now() >= self.next_tick {
+            self.driver.tick();
+            let intervals = if has_heard_leader {
+                1.5 + fastrand::f64() / 2.0
+            } else {
+                1.0
+            };
+            self.next_tick = Instant::now() + self.driver.config.heartbeat.mul_f64(intervals);
+        }
+    }
+
+    fn send(&mut self) {
+        self.streams.send(&self.driver);
+    }
+
+    fn close(self) {
+        self.streams.close(&self.driver);
+        join(self.snapshot_thread);
+    }
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name(name.to_owned()).spawn(|| {
+        let _guard = AbortOnPanic;
+        work();
+    })
+}
+
+fn join(thread: Option<JoinHandle<()>>) {
+    if let Some(thread) = thread {
+        thread.join().expect("a panic ends the process");
+    }
+}
+
+impl Drop for AbortOnPanic {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            process::abort();
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! The sockets between this node and the others. Each carries messages in one direction.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufReader, ErrorKind};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dqlite_log::message::Decoder;
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, ppoll};
+
+use crate::driver::{Driver, NewStream, SendQueue};
+use crate::error::Error;
+use crate::heap;
+use crate::status::Peer;
+
+const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// A node that cannot be reached is dialled for so long after the last message for it.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_BUFFER_BYTES: usize = 256 << 10;
+
+/// The calls of this type work on any stream socket.
+type Socket = UnixStream;
+
+#[derive(Default)]
+pub(super) struct Streams {
+    incoming: Vec<Incoming>,
+    outgoing: BTreeMap<Peer, Link>,
+}
+
+struct Incoming {
+    sender: Peer,
+    socket: BufReader<Socket>,
+    decoder: Decoder,
+}
+
+/// The way to another node.
+struct Link {
+    state: LinkState,
+    queue: SendQueue,
+    last_message: Instant,
+}
+
+enum LinkState {
+    /// A message lets the host connect, from this time on.
+    Closed(Instant),
+    Connecting,
+    Open(Socket),
+}
+
+impl Streams {
+    /// Returns true if a socket has not taken all messages yet.
+    pub(super) fn is_sending(&self) -> bool {
+        self.outgoing
+            .values()
+            .any(|it| it.socket().is_some() && !it.queue.is_empty())
+    }
+
+    /// When the next attempt to connect is due.
+    pub(super) fn wake_time(&self) -> Option<Instant> {
+        self.outgoing.values().filter_map(Link::connect_time).min()
+    }
+
+    /// Waits for an event until the deadline, if there is one. Gives the driver what has arrived.
+    pub(super) fn poll(&mut self, driver: &Driver, deadline: Option<Instant>) {
+        let mut readable = self.wait(driver, deadline).into_iter();
+        let mut is_readable = || readable.next().expect("each socket was polled");
+        if is_readable() {
+            // The read only resets the counter.
+            let _ = driver.shared.waker.event().read();
+        }
+        // An outgoing stream becomes readable only when it ends.
+        for (peer, link) in &mut self.outgoing {
+            if link.socket().is_some() && is_readable() {
+                link.close(driver, peer, Duration::ZERO);
+            }
+        }
+        self.incoming
+            .retain_mut(|stream| !is_readable() || stream.receive(driver));
+        for stream in driver.shared.take_streams() {
+            self.add(driver, stream);
+        }
+    }
+
+    /// Takes the driver's new messages, and writes as much as the sockets take.
+    pub(super) fn send(&mut self, driver: &Driver) {
+        let now = Instant::now();
+        for (recipient, message) in driver.take_messages() {
+            let link = self.outgoing.entry(recipient).or_insert_with(|| Link {
+                state: LinkState::Closed(now),
+                queue: SendQueue::default(),
+                last_message: now,
+            });
+            link.queue.push(message);
+            link.last_message = now;
+        }
+        self.outgoing
+            .retain(|peer, link| link.send(driver, peer, now));
+    }
+
+    pub(super) fn close(self, driver: &Driver) {
+        for mut link in self.outgoing.into_values() {
+            link.queue.clear(driver);
+        }
+    }
+
+    /// Says which descriptors are readable: the waker, the outgoing and the incoming sockets.
+    fn wait(&self, driver: &Driver, deadline: Option<Instant>) -> Vec<bool> {
+        let (waker, read) = (&driver.shared.waker, PollFlags::POLLIN);
+        let mut polled = Vec::with_capacity(1 + self.outgoing.len() + self.incoming.len());
+        polled.push(PollFd::new(waker.event().as_fd(), read));
+        polled.extend(self.outgoing.values().filter_map(|link| {
+            let events = if link.queue.is_empty() {
+                read
+            } else {
+                read | PollFlags::POLLOUT
+            };
+            Some(PollFd::new(link.socket()?.as_fd(), events))
+        }));
+        polled.extend(
+            self.incoming
+                .iter()
+                .map(|it| PollFd::new(it.socket.get_ref().as_fd(), read)),
+        );
+        let result = waker.sleep(deadline.is_some(), |may_block| {
+            let left = deadline
+                .filter(|_| may_block)
+                .map(|it| it.saturating_duration_since(Instant::now()));
+            ppoll(&mut polled, Some(left.unwrap_or_default().into()), None)
+        });
+        if let Some(reason) = result.err().filter(|it| *it != Errno::EINTR) {
+            driver.fail(Error::Other(format!("wait for messages: {reason}")));
+            // The loop runs until the host stops it, and must not spin.
+            std::thread::sleep(CONNECT_RETRY_DELAY);
+        }
+        let is_readable = |it: &PollFd<'_>| {
+            it.revents()
+                .is_none_or(|it| !PollFlags::POLLOUT.contains(it))
+        };
+        polled.iter().map(is_readable).collect()
+    }
+
+    fn add(&mut self, driver: &Driver, stream: NewStream) {
+        match stream {
+            NewStream::From(sender, socket) => match nonblocking(socket) {
+                Ok(socket) => self.incoming.push(Incoming {
+                    sender,
+                    socket: BufReader::with_capacity(READ_BUFFER_BYTES, socket),
+                    decoder: Decoder::new(heap::zeros),
+                }),
+                Err(reason) => tracing::warn!("accept a stream from {}: {reason}", sender.address),
+            },
+            NewStream::To(peer, socket) => {
+                let link = self
+                    .outgoing
+                    .get_mut(&peer)
+                    .expect("a link stays while it connects");
+                match socket.and_then(nonblocking) {
+                    Ok(socket) => link.state = LinkState::Open(socket),
+                    Err(_) => link.close(driver, &peer, CONNECT_RETRY_DELAY),
+                }
+            }
+        }
+    }
+}
+
+impl Incoming {
+    /// Reads the socket once, and delivers all complete messages. Returns false at its end.
+    fn receive(&mut self, driver: &Driver) -> bool {
+        loop {
+            match self.decoder.read(&mut self.socket) {
+                Ok(Some(frame)) => driver.receive(&self.sender, frame),
+                Ok(None) => {}
+                Err(reason) if reason.kind() == ErrorKind::InvalidData => {
+                    driver.refuse_message(&self.sender, &reason);
+                    return false;
+                }
+                Err(reason) => return is_transient(&reason),
+            }
+            if self.socket.buffer().is_empty() {
+                return true;
+            }
+        }
+    }
+}
+
+impl Link {
+    const fn socket(&self) -> Option<&Socket> {
+        match &self.state {
+            LinkState::Open(socket) => Some(socket),
+            _ => None,
+        }
+    }
+
+    fn connect_time(&self) -> Option<Instant> {
+        match self.state {
+            LinkState::Closed(time) if !self.queue.is_empty() => Some(time),
+            _ => None,
+        }
+    }
+
+    /// Writes or connects. Returns false if the link is not needed any more.
+    fn send(&mut self, driver: &Driver, peer: &Peer, now: Instant) -> bool {
+        if self.queue.has_outdated_data(driver) {
+            match self.state {
+                LinkState::Open(_) => self.close(driver, peer, Duration::ZERO),
+                _ => self.queue.restart(driver),
+            }
+        }
+        if let LinkState::Open(socket) = &mut self.state
+            && self
+                .queue
+                .write(driver, socket)
+                .is_err_and(|it| !is_transient(&it))
+        {
+            self.close(driver, peer, CONNECT_RETRY_DELAY);
+        }
+        if matches!(self.state, LinkState::Closed(_)) && now - self.last_message > CONNECT_TIMEOUT {
+            self.queue.clear(driver);
+            return false;
+        }
+        if self.connect_time().is_some_and(|time| time <= now) {
+            self.state = LinkState::Connecting;
+            let (shared, recipient) = (Arc::clone(&driver.shared), peer.clone());
+            let done = move |socket| shared.add_stream(NewStream::To(recipient, socket));
+            driver.host.connect(peer, Box::new(done));
+        }
+        true
+    }
+
+    fn close(&mut self, driver: &Driver, peer: &Peer, retry_delay: Duration) {
+        self.state = LinkState::Closed(Instant::now() + retry_delay);
+        self.queue.restart(driver);
+        driver.stream_ended(peer.id);
+    }
+}
+
+fn nonblocking(descriptor: OwnedFd) -> io::Result<Socket> {
+    let socket = Socket::from(descriptor);
+    socket.set_nonblocking(true).map(|()| socket)
+}
+
+fn is_transient(reason: &io::Error) -> bool {
+    matches!(
+        reason.kind(),
+        ErrorKind::WouldBlock | ErrorKind::Interrupted
+    )
+}
