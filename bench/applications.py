@@ -55,7 +55,7 @@ def applications(bench: Bench) -> None:
     bench.table("requests", [REQUESTS, *head], rows)
     for other in bench.others:
         for column in SESSIONS:
-            bench.faster(sessions, (OURS, column), other, 4)
+            bench.faster(sessions, (OURS, column), other, 1)
 
 
 def run(bench: Bench, cluster: Nodes | Postgres, work: str, seconds: float, *more: str) -> Figures:

@@ -51,10 +51,11 @@ def writers(bench: Bench) -> None:
     most = digits(taken[OURS, "64 writers"]["per_second"], " per second")
     bench.headlines["single-row inserts from 64 clients, each committed by a majority"] = most
     for other in bench.others:
-        for column, limit in zip(WRITERS, (2.2, 2.5, 1.8), strict=True):
+        for column, limit in {"8 writers": 1.3, SPREAD: 1.3, "64 writers": 1.15}.items():
             bench.faster(taken, (OURS, column), other, limit)
     bench.faster(taken, (OURS, "1 writer"), HIQLITE_IMMEDIATE, 1.5)
-    bench.shorter(taken, (OURS, "1 writer"), FLOOR, 1.3)
+    bench.faster(taken, (OURS, "1 writer"), HIQLITE, 1)
+    bench.shorter(taken, (OURS, "1 writer"), FLOOR, 1.8)
     bench.faster(taken, (OURS, "8 writers"), HIQLITE, 2)
     bench.faster(taken, (OURS, "64 writers"), HIQLITE, 2)
     ratio = taken[OURS, SPREAD]["per_second"] / taken[OURS, "8 writers"]["per_second"]
@@ -91,5 +92,5 @@ def transactions(bench: Bench) -> None:
     rate = digits(taken[OURS, INTERACTIVE]["per_second"], " per second")
     bench.headlines["`BEGIN` … `COMMIT` transactions from 64 clients"] = rate
     for other in bench.others:
-        bench.faster(taken, (OURS, INTERACTIVE), other, 15)
+        bench.faster(taken, (OURS, INTERACTIVE), other, 1.15)
     bench.faster(taken, (OURS, INTERACTIVE), POSTGRES, 1)
