@@ -95,12 +95,13 @@ ci-suites:
 	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=dev
 
 .PHONY: test-valgrind
+# Valgrind runs one thread at a time. The heartbeats of several clusters would use all of its time.
 VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \
   --show-leak-kinds=definite --errors-for-leak-kinds=definite
 test-valgrind: ## the tests of the raft crates under valgrind: no errors, no leaks
 	command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) valgrind; }
 	$(STAGE) valgrind cargo test --locked -p dqlite-raft --tests \
-	  --config 'target."cfg(unix)".runner = "$(VALGRIND)"' -- --test-threads 4
+	  --config 'target."cfg(unix)".runner = "$(VALGRIND)"' -- --test-threads 1
 
 .PHONY: test-io-errors
 test-io-errors: build test-tools ## each file operation of a node fails in turn, or the node is killed there (slow); STEP= for a sample
