@@ -62,8 +62,7 @@ class Transaction:
 
     def undo(self, error: BaseException) -> None:
         """Roll back after `error`, which a failure of the rollback does not replace."""
-        del error
-        finish(self._block.undo())
+        finish(self._block.undo(error))
 
     def __enter__(self) -> Transaction:
         """Begin the transaction."""

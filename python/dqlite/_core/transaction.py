@@ -123,8 +123,9 @@ class Block:
         finally:
             self._leave()
 
-    async def undo(self) -> None:
-        """Roll back after an error, which a failure of the rollback must not replace."""
+    async def undo(self, error: BaseException) -> None:
+        """Roll back after `error`, which a failure of the rollback does not replace."""
+        del error
         with suppress(exceptions.Error):
             await self.rollback()
 
