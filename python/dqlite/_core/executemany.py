@@ -31,7 +31,7 @@ async def all_or_nothing(
     try:
         done = await send()
     except BaseException as error:
-        await block.undo()
+        await block.undo(error)
         if block.is_savepoint:
             await core.end_if_aborted(error, timeout)
         if has_begun and control is not None and control.withdraws_begin(error):
