@@ -1,5 +1,6 @@
 //! Files from an earlier time of a directory never revert newer writes.
 
+use dqlite_log::names::SegmentName;
 use dqlite_log::{Position, Tolerance};
 use fastrand::Rng;
 
@@ -100,15 +101,21 @@ fn copy_of_a_running_node_has_a_log_that_the_node_had_or_is_refused() {
     for seed in seeds(1000) {
         let (moments, mut random) = (moments(seed), Rng::with_seed(seed));
         let later = &moments[random.usize(..moments.len())..];
-        // A truncation during the copy can give a closed segment new entries under its old name.
-        // The format does not link segments, so no loader can notice a mix of both logs.
-        let is_replaced = |(name, bytes): (&String, &Vec<u8>)| {
-            name.starts_with('0')
-                && later
-                    .iter()
-                    .any(|it| it.0.get(name).is_some_and(|new| new != bytes))
+        // After a truncation during the copy, a name can return behind other entries. The format
+        // does not link segments, so the loader cannot notice a mix of both logs.
+        let is_reused = |name: &String| {
+            let Some(SegmentName::Open(first) | SegmentName::Closed(first, _)) =
+                SegmentName::parse(name)
+            else {
+                return false;
+            };
+            let before = ..usize::try_from(first - 1).unwrap();
+            later.iter().any(|(files, model)| {
+                files.contains_key(name)
+                    && model.entries.get(before) != later[0].1.entries.get(before)
+            })
         };
-        if later[0].0.iter().any(is_replaced) {
+        if later[0].0.keys().any(is_reused) {
             continue;
         }
         // The copy lists the directory once, and reads each file at some later time.
