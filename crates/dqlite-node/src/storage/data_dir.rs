@@ -19,7 +19,7 @@
 //! A spare holds no raft data. So an identity without raft files only means lost data if the node
 //! was a voter or a stand-by; the directory of a spare starts as it is. Raft data without its
 //! metadata files is never started, because raft would begin at term 0 over entries of later
-//! terms; see [`integrity`](crate::storage::integrity).
+//! terms; see [`dqlite_log`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
