@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import time
 from contextlib import nullcontext
 from dataclasses import replace
@@ -118,7 +119,7 @@ class TaskBackend(BaseTaskBackend):
             value = self._call(job, result)
         except (Exception, SystemExit) as error:
             if os.getpid() != worker:  # a child that the task has forked is exiting
-                raise
+                _exit_child(error)
             failure = _error_text(error)
             retries = self.options.get("retry_on_error", False) or _is_of_cluster(error)
             (job.fail if retries else job.reject)(failure)
@@ -209,3 +210,13 @@ def _error_of(text: str) -> TaskError:
     if not has_class:  # the claim has expired
         path, traceback = "dqlite.exceptions.LeaseLostError", text
     return TaskError(exception_class_path=path, traceback=traceback)
+
+
+def _exit_child(error: BaseException) -> None:
+    """End a forked child. The worker's thread pool would swallow the error, and never exit."""
+    code = (error.code or 0) if isinstance(error, SystemExit) else repr(error)
+    try:
+        sys.stderr.write("" if isinstance(code, int) else f"{code}\n")
+        sys.stdout.flush()
+    finally:
+        os._exit(code if isinstance(code, int) else 1)

@@ -40,10 +40,7 @@ class Tasks(unittest.TestCase):
 
     def test_exit_of_a_forked_child_does_not_fail_the_task(self):
         result = fork.enqueue()
-        job = "backend.queue('default', django.db.connections['default']).get()"
-        run = f"backend.run({job}, 'default')"
-        script = f"from task_project import *; backend = fork.get_backend(); {run}"
-        subprocess.run([sys.executable, "-c", script], check=True, timeout=WAIT_TIMEOUT_S)
+        subprocess.run([*WORKER, "--burst"], check=True, timeout=WAIT_TIMEOUT_S)
         result.refresh()
         self.assertEqual(result.status, "SUCCESSFUL")
 
