@@ -1,79 +1,41 @@
 //! The native module of the Python package `dqlite`: sockets, wire bytes and rows, without a
 //! runtime and without a thread that touches Python.
 //!
+//! A module uses only those below it in this table.
+//!
 //! | module | holds |
 //! |---|---|
-//! | `connection_class` | the Python methods of a connection |
-//! | `connection` | the state of a server session over one socket |
-//! | `blocking` | synchronous calls: poll with the GIL released |
-//! | `event_loop` | callbacks of the event loop, cancellation, backpressure |
-//! | `future` | the awaitable of a statement |
-//! | `pending_statement` | one statement that awaits its reply |
-//! | `functions` | the calls of a node to Python's functions |
-//! | `executemany` | one statement with many sets of parameters |
-//! | `row_stream` | the rows of an unfinished result |
-//! | `statement_lock`, `statement_queue` | the order of statements on one connection |
-//! | `statement`, `transaction_state` | kind and effect of a statement, the open transaction |
-//! | `sql_text` | the lexer for Python: tokens, scripts, kinds of statements, quoting |
-//! | `retry` | back-off, attempts of a transaction, idempotency tokens |
-//! | `coordination` | statements and decisions of leases and job queues |
-//! | `changes` | the statements and the decoder of the change feed |
-//! | `pool` | the decisions of pools |
-//! | `result_shape`, `result` | the requested and the complete result |
-//! | `encode`, `decode`, `datetime`, `record` | values and rows |
-//! | `config`, `connect` | connection options, the search for the leader |
-//! | `detach` | work with the GIL released |
-//! | `wait`, `interrupt` | timeouts and signals, interrupts from other threads |
-//! | `circuit_breaker` | statements that seem to crash servers |
-//! | `arrow` | results and bulk loads in Arrow's memory format |
-//! | `admin`, `cluster_yaml`, `node` | cluster administration, its file, supervised nodes |
-//! | `capture` | decoding of captured messages, for tools |
+//! | `drivers` | blocking calls and the callbacks of event loops |
+//! | `cluster` | administration and supervised nodes |
+//! | `session` | the state of a connection and of its statements |
+//! | `rules` | the Rust client's decisions: pools, retries, leases, queues, the change feed |
+//! | `wire` | messages as dictionaries, for tools |
+//! | `values` | parameters, rows and results, also in Arrow's format |
+//! | `statement` | parsed statements |
+//! | `interpreter` | the GIL, threads, signals and futures |
+//! | `errors` | exceptions |
 
-mod admin;
-mod affinity;
-mod arrow;
-mod blocking;
-mod capture;
-mod changes;
-mod circuit_breaker;
-mod cluster_yaml;
-mod commit_wait;
-mod config;
-mod connect;
-mod connection;
-mod connection_class;
-mod coordination;
-mod datetime;
-mod decode;
-mod detach;
-mod encode;
+mod cluster;
+mod drivers;
 mod errors;
-mod event_loop;
-mod executemany;
-mod functions;
-mod future;
-mod interrupt;
-#[cfg_attr(target_os = "linux", path = "main_thread/linux.rs")]
-#[cfg_attr(not(target_os = "linux"), path = "main_thread/portable.rs")]
-mod main_thread;
-mod node;
-mod pending_statement;
-mod pool;
-mod record;
-mod result;
-mod result_shape;
-mod retry;
-mod row_stream;
-mod sql_text;
+mod interpreter;
+mod rules;
+mod session;
 mod statement;
-mod statement_batch;
-mod statement_lock;
-mod statement_queue;
-mod transaction_state;
-mod wait;
+mod values;
+mod wire;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+
+use crate::cluster::{admin, cluster_yaml, node};
+use crate::drivers::statement_lock;
+use crate::interpreter::{detach, future};
+use crate::rules::{changes, coordination, pool, retry, sql_text};
+use crate::session::{
+    commit_wait, config, connect, connection, functions, row_stream, statement_batch,
+};
+use crate::values::{arrow, encode, record, result, result_shape};
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
@@ -112,9 +74,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(node::stop_nodes, module)?)?;
     module.add(
         "HANDSHAKE",
-        PyBytes::new(module.py(), &capture::HANDSHAKE_BYTES),
+        PyBytes::new(module.py(), &wire::HANDSHAKE_BYTES),
     )?;
-    module.add_function(wrap_pyfunction!(capture::wire_decode, module)?)?;
-    module.add_function(wrap_pyfunction!(capture::wire_encode, module)?)?;
-    module.add_function(wrap_pyfunction!(capture::wire_trace, module)?)
+    module.add_function(wrap_pyfunction!(wire::wire_decode, module)?)?;
+    module.add_function(wrap_pyfunction!(wire::wire_encode, module)?)?;
+    module.add_function(wrap_pyfunction!(wire::wire_trace, module)?)
 }

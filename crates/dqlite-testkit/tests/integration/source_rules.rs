@@ -79,7 +79,7 @@ fn unsafe_only_in_allowed_files() {
         "crates/dqlite-raft-sys/src/",
         "crates/dqlite-raft/src/",
         "crates/dqlite-store/src/vfs/",
-        "crates/dqlite-python/src/arrow/import.rs",
+        "crates/dqlite-python/src/values/arrow/import.rs",
     ];
     let misplaced: Vec<_> = sources(&[".rs"])
         .into_iter()

@@ -1,0 +1,439 @@
+//! Synchronous calls: they poll the socket with the GIL released, and check for signals.
+
+mod executemany;
+mod read_more;
+mod socket_io;
+mod staleness;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use dqlite_client::fd::{Filled, Link};
+use dqlite_proto::outcome::{After, FailureKind};
+use dqlite_proto::reply_matching::closing_reason;
+use dqlite_proto::{Abandoned, Event, Progress, Ticket, Violation};
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+
+use crate::errors::{self, Loss};
+use crate::interpreter::detach::detach;
+use crate::interpreter::interrupt::Waker;
+use crate::interpreter::wait::duration;
+use crate::session::connection::{
+    Connection, DRAIN_TIMEOUT, INTERRUPT_TIMEOUT, SocketState, StreamEvent, cancel_request,
+    end_statement, stream_event,
+};
+use crate::session::functions;
+use crate::session::pending_statement::{PendingStatement, SendOptions};
+use crate::session::row_stream::{OpenStream, Stream};
+use crate::session::statement_batch::{is_unsupported, statement_and_params};
+use crate::statement::Statement;
+use crate::values::result_shape::ResultShape;
+
+use socket_io::{WaitError, exchange};
+
+pub(crate) use executemany::run_many;
+pub(crate) use read_more::wait_more;
+pub(crate) use staleness::staleness;
+
+/// Sends a statement and waits for its reply.
+pub(crate) fn run(
+    connection: &Connection,
+    py: Python<'_>,
+    projection: ResultShape,
+    sql: &str,
+    args: &Bound<'_, PyTuple>,
+    SendOptions { timeout, barrier }: SendOptions,
+) -> PyResult<Py<PyAny>> {
+    let started = Instant::now();
+    connection.affinity.check_process(py)?;
+    if connection.affinity.event_loop(py).is_some() {
+        return Err(errors::interface(
+            py,
+            "a connection of an event loop must not block",
+        ));
+    }
+    let statement = Statement::parse(py, sql)?;
+    let (statement, params) = statement_and_params(statement, args, projection.is_strict())?;
+    if statement.is_empty() || is_unsupported(connection, &statement) {
+        return PendingStatement::nothing(py, &statement, projection, 0, 0);
+    }
+    connection.circuit_breaker.check(py, &statement)?;
+    let mut borrowed = BorrowedSocket::new(connection, py)?;
+    let seconds = timeout.unwrap_or_default();
+    let until = timeout.map(|seconds| started + duration(seconds));
+    borrowed.drain(py, until, seconds)?;
+    borrowed.notice_end(py)?;
+    let (id, context) = {
+        let mut state = connection.state();
+        let context = state.transaction.context(&statement);
+        (state.prepared.id(&statement), context)
+    };
+    let ticket = borrowed.queue(py, |link| {
+        PendingStatement::queue(link.session_mut(), &statement, &params, id, barrier)
+    })?;
+    let call = PendingStatement::new(Arc::clone(&statement), projection, context).by(id);
+    let answer = borrowed.answer(py, call, ticket, until, seconds)?;
+    borrowed.prepare(py, &statement, until)?;
+    Ok(answer)
+}
+
+/// Ends the synchronous call that uses the socket. The call sees the end of the stream.
+pub(crate) fn cut(connection: &Connection) {
+    let mut state = connection.state();
+    if let SocketState::Borrowed(socket) = &state.link {
+        socket.close();
+        state.link = SocketState::Closed;
+    }
+}
+
+/// Interrupts the synchronous call: the running statement, or else the next one. The request stays
+/// until it is cleared.
+pub(crate) fn interrupt(connection: &Connection) {
+    connection.interrupt_flag.set();
+}
+
+/// Short waits do not notice signals, so they are checked after this many reads, about 2 MiB.
+const READS_PER_SIGNAL_CHECK: u32 = 32;
+
+/// The socket while a synchronous call uses it. It is returned on drop, unless it was closed.
+struct BorrowedSocket<'a> {
+    home: &'a Connection,
+    link: Option<Box<Link>>,
+    drain_until: Option<Instant>,
+    reads: u32,
+    waker: Waker,
+}
+
+impl Drop for BorrowedSocket<'_> {
+    fn drop(&mut self) {
+        let mut state = self.home.state();
+        state.drain_until = self.drain_until;
+        state.link = match (self.link.take(), &state.link) {
+            (Some(link), SocketState::Borrowed(_)) => SocketState::Available(link),
+            _ => SocketState::Closed,
+        };
+        if matches!(state.link, SocketState::Closed) {
+            self.home.interrupt_flag.close();
+        }
+    }
+}
+
+impl<'a> BorrowedSocket<'a> {
+    fn new(home: &'a Connection, py: Python<'_>) -> PyResult<Self> {
+        let mut state = home.state();
+        match std::mem::replace(&mut state.link, SocketState::Closed) {
+            SocketState::Available(link) => {
+                let waker = home.interrupt_flag.begin();
+                state.link = SocketState::Borrowed(link.closer());
+                let drain_until = state.drain_until;
+                Ok(Self {
+                    home,
+                    link: Some(link),
+                    drain_until,
+                    reads: 0,
+                    waker,
+                })
+            }
+            SocketState::Borrowed(socket) => {
+                state.link = SocketState::Borrowed(socket);
+                drop(state);
+                Err(errors::interface(
+                    py,
+                    "another operation is in progress on this connection",
+                ))
+            }
+            SocketState::Closed => {
+                drop(state);
+                Err(home.closed_error(py))
+            }
+        }
+    }
+
+    /// Queues a request. If the session is lost, the socket is closed.
+    fn queue<T>(
+        &mut self,
+        py: Python<'_>,
+        queue: impl FnOnce(&mut Link) -> Result<T, Violation>,
+    ) -> PyResult<T> {
+        let Some(link) = self.link.as_deref_mut() else {
+            return Err(self.home.closed_error(py));
+        };
+        match queue(link) {
+            Ok(queued) => Ok(queued),
+            Err(Violation::Lost) => {
+                self.link = None;
+                Err(self.home.closed_error(py))
+            }
+            Err(violation) => Err(errors::violation(py, &violation)),
+        }
+    }
+
+    /// Reads the replies to cancelled statements. If they do not arrive in time, the session is
+    /// closed. The timeout of the call may be shorter.
+    fn drain(&mut self, py: Python<'_>, late: Option<Instant>, seconds: f64) -> PyResult<()> {
+        let Some(until) = self.drain_until else {
+            return Ok(());
+        };
+        let sooner = late.filter(|late| *late < until);
+        match self.next_event(py, sooner.or(Some(until)), None) {
+            Err(WaitError::TimedOut) if sooner.is_some() => {
+                Err(errors::drained_too_long(py, &self.home.address, seconds))
+            }
+            Ok(_) => {
+                self.drain_until = None;
+                Ok(())
+            }
+            Err(WaitError::Raised(error)) => Err(error),
+            Err(WaitError::Interrupted) => Err(errors::interrupted(py, Some(&self.home.address))),
+            Err(WaitError::Lost(_) | WaitError::TimedOut) => {
+                self.link = None;
+                Err(self.home.closed_error(py))
+            }
+        }
+    }
+
+    /// Closes a session that the server has ended in the meantime. A statement sent on it would
+    /// have an unknown outcome without need.
+    fn notice_end(&mut self, py: Python<'_>) -> PyResult<()> {
+        let alive = self.link.as_deref_mut().is_some_and(|link| {
+            !link.session().is_idle() || matches!(link.fill(), Ok(Filled::WouldBlock))
+        });
+        if alive {
+            return Ok(());
+        }
+        let link = self.link.take();
+        let reason = link.and_then(|mut link| closing_reason(link.session_mut().input()));
+        self.home.state().close_reason = reason;
+        Err(self.home.closed_error(py))
+    }
+
+    /// Waits for the complete reply to the only outstanding request.
+    fn answer(
+        &mut self,
+        py: Python<'_>,
+        mut call: PendingStatement,
+        ticket: Ticket,
+        mut until: Option<Instant>,
+        seconds: f64,
+    ) -> PyResult<Py<PyAny>> {
+        // The reason why the server was asked to end the statement.
+        let mut ending = None;
+        loop {
+            match self.next_event(py, until, None) {
+                Ok(Some(Event::Rows { frame, done, .. })) => {
+                    let mut known = self.home.state().header.clone();
+                    let taken = call.rows(py, &frame, &mut known);
+                    self.home.state().header = known;
+                    let taken = taken.map_err(|error| Loss::Protocol(error.to_string()));
+                    if let Err(why) = taken.and_then(|()| self.home.check_rows(call.seen())) {
+                        return Err(self.lost(py, &call, ticket, &why));
+                    }
+                    if done {
+                        self.home.succeeded(&call.statement);
+                        return call.finish_rows(py);
+                    }
+                    if call.is_stream() {
+                        let stream = Stream::of(py, &mut call, self.home.limits.buffered_bytes)?;
+                        let home = stream.clone_ref(py);
+                        self.home.state().streams.push_back(OpenStream {
+                            ticket,
+                            call,
+                            stream: home,
+                        });
+                        return Ok(stream.into_any());
+                    }
+                }
+                Ok(Some(Event::Reply { response, .. })) => {
+                    self.home.succeeded(&call.statement);
+                    return call.finish(py, &response);
+                }
+                Ok(Some(Event::Failed { failure, .. })) => {
+                    let verdict = call.verdict(&failure);
+                    self.home.circuit_breaker.record_success(&call.statement);
+                    if let Some(why) = &ending
+                        && verdict.kind == FailureKind::Interrupted
+                    {
+                        self.home.state().transaction.doubt();
+                        return Err(call.ended(py, verdict, why, &self.home.address));
+                    }
+                    self.home
+                        .state()
+                        .transaction
+                        .failed(&call.statement, verdict.after);
+                    if verdict.after == After::Lost {
+                        self.link = None;
+                    }
+                    return Err(call.failure(py, &failure, verdict, &self.home.address));
+                }
+                Ok(None) => return Err(self.lost(py, &call, ticket, &Loss::Closed)),
+                Err(WaitError::Lost(why)) => return Err(self.lost(py, &call, ticket, &why)),
+                Err(WaitError::Raised(error)) => {
+                    self.abandon(ticket);
+                    return Err(error);
+                }
+                Err(wait @ (WaitError::TimedOut | WaitError::Interrupted)) => {
+                    if let Some(why) = ending {
+                        return Err(self.given_up(py, &call, ticket, &why));
+                    }
+                    let why = wait.loss(seconds);
+                    if !self.end_statement(ticket) {
+                        return Err(self.given_up(py, &call, ticket, &why));
+                    }
+                    until = Some(Instant::now() + INTERRUPT_TIMEOUT);
+                    ending = Some(why);
+                }
+            }
+        }
+    }
+
+    /// Asks the server to end the running statement, and waits for its reply a little longer.
+    /// Returns false if the server cannot be asked.
+    fn end_statement(&mut self, ticket: Ticket) -> bool {
+        let Some(link) = self.link.as_deref_mut() else {
+            return false;
+        };
+        let asked = end_statement(link.session_mut(), ticket);
+        if asked {
+            self.home.interrupt_flag.clear();
+            self.drain_until = Some(Instant::now() + DRAIN_TIMEOUT);
+        }
+        asked
+    }
+
+    /// Cancels the request of a call and returns its error.
+    fn given_up(
+        &mut self,
+        py: Python<'_>,
+        call: &PendingStatement,
+        ticket: Ticket,
+        why: &Loss,
+    ) -> PyErr {
+        let progress = self.abandon(ticket);
+        call.loss(py, progress, why, &self.home.address)
+    }
+
+    /// Closes the socket and returns the error of the call.
+    fn lost(
+        &mut self,
+        py: Python<'_>,
+        call: &PendingStatement,
+        ticket: Ticket,
+        why: &Loss,
+    ) -> PyErr {
+        let link = self.link.take();
+        let progress = link
+            .as_ref()
+            .and_then(|link| link.session().progress(ticket));
+        if why.must_park() {
+            std::mem::forget(link);
+        }
+        let progress = progress.unwrap_or(Progress::Sent);
+        self.home.record_crash(&call.statement, progress, why);
+        call.loss(py, progress, why, &self.home.address)
+    }
+
+    /// Prepares a statement that has succeeded twice, and waits for the reply: a synchronous
+    /// session has no outstanding requests between its calls.
+    fn prepare(
+        &mut self,
+        py: Python<'_>,
+        statement: &Statement,
+        until: Option<Instant>,
+    ) -> PyResult<()> {
+        let Some(link) = self.link.as_deref_mut() else {
+            return Ok(());
+        };
+        let session = link.session_mut();
+        let idle = session.pending() == 0;
+        if !idle || !self.home.state().prepared.succeeded(statement, session) {
+            return Ok(());
+        }
+        match self.next_event(py, until, None) {
+            Err(WaitError::Raised(error)) => return Err(error),
+            Err(WaitError::Lost(_)) => self.link = None,
+            Ok(_) | Err(WaitError::TimedOut | WaitError::Interrupted) => {}
+        }
+        Ok(())
+    }
+
+    /// Cancels a request and returns its progress.
+    fn abandon(&mut self, ticket: Ticket) -> Progress {
+        let Some(link) = self.link.as_deref_mut() else {
+            return Progress::Sent;
+        };
+        let progress = link.session().progress(ticket).unwrap_or(Progress::Sent);
+        let first = self.drain_until.is_none();
+        match cancel_request(link.session_mut(), ticket, first) {
+            Abandoned::Draining => {
+                // Send the INTERRUPT request now, although no call waits for it.
+                let _ = link.flush();
+                self.drain_until = Some(Instant::now() + DRAIN_TIMEOUT);
+                self.home.state().transaction.doubt();
+            }
+            // The server waits for the rest of this request, which is never sent.
+            Abandoned::Cut => self.link = None,
+            Abandoned::NotSent | Abandoned::Gone => {}
+        }
+        progress
+    }
+
+    /// Waits for the next event with the GIL released. Ctrl-C is noticed within 100 ms. Returns
+    /// `None` when no request is outstanding, or when `wanted` has rows.
+    fn next_event(
+        &mut self,
+        py: Python<'_>,
+        until: Option<Instant>,
+        wanted: Option<&Stream>,
+    ) -> Result<Option<Event>, WaitError> {
+        let Some(link) = self.link.as_deref_mut() else {
+            return Err(WaitError::Lost(Loss::Closed));
+        };
+        let ending = (&self.home.interrupt_flag, &self.waker);
+        loop {
+            match link.session_mut().event() {
+                Ok(Some(event)) => {
+                    let (Event::Rows { ticket, .. }
+                    | Event::Reply { ticket, .. }
+                    | Event::Failed { ticket, .. }) = event;
+                    let mut home = self.home.state();
+                    home.transaction.observe(&event, link.session());
+                    let event = home.prepared.event(ticket, event, link.session_mut());
+                    drop(home);
+                    let Some(event) = event else { continue };
+                    match stream_event(py, self.home, ticket, event) {
+                        StreamEvent::Unrelated(event) => return Ok(Some(event)),
+                        StreamEvent::Handled => {}
+                        StreamEvent::ConnectionBroken(why) => return Err(WaitError::Lost(why)),
+                        StreamEvent::SessionOver => return Err(WaitError::Lost(Loss::Closed)),
+                    }
+                    if let Some(stream) = wanted
+                        && stream.is_ready(py)
+                    {
+                        return Ok(None);
+                    }
+                    continue;
+                }
+                Ok(None) if link.session().pending() == 0 => return Ok(None),
+                Ok(None) => {}
+                Err(error) => return Err(WaitError::Lost(Loss::of(&error))),
+            }
+            if let Some((call, is_first)) = link.session_mut().take_call() {
+                let answer = functions::run(py, self.home, &call, is_first);
+                link.session_mut().answer(&call, answer.result);
+                if let Some(error) = answer.raised {
+                    return Err(WaitError::Raised(error));
+                }
+                // During a series of calls there is always something to read.
+                if until.is_some_and(|until| Instant::now() >= until) {
+                    return Err(WaitError::TimedOut);
+                }
+            }
+            detach(py, || exchange(link, until, ending))?;
+            self.reads = self.reads.wrapping_add(1);
+            if self.reads.is_multiple_of(READS_PER_SIGNAL_CHECK) {
+                py.check_signals().map_err(WaitError::Raised)?;
+            }
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Waiting without the GIL, safe at the exit of the interpreter.
+//!
+//! When the interpreter exits, Python before 3.14 ends each other thread that asks for the GIL. It
+//! unwinds the thread's stack, which crashes in compiled code that is not Python's. So a thread
+//! whose work here ends after that point does not ask for the GIL. It sleeps until the process
+//! ends.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use pyo3::prelude::*;
+use pyo3::types::IntoPyDict as _;
+
+use crate::interpreter::main_thread;
+
+/// Longest wait for threads that have already asked for the GIL.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+static EXITING: AtomicBool = AtomicBool::new(false);
+/// Number of threads that are about to take the GIL again.
+static RETURNING: AtomicUsize = AtomicUsize::new(0);
+
+/// Runs `work` with the GIL released.
+pub(crate) fn detach<T: Send>(py: Python<'_>, work: impl FnOnce() -> T + Send) -> T {
+    main_thread::identify(py);
+    let result = py.detach(|| {
+        let result = work();
+        RETURNING.fetch_add(1, Ordering::SeqCst);
+        if EXITING.load(Ordering::SeqCst) && !main_thread::is_current() {
+            RETURNING.fetch_sub(1, Ordering::SeqCst);
+            loop {
+                thread::park();
+            }
+        }
+        result
+    });
+    RETURNING.fetch_sub(1, Ordering::SeqCst);
+    result
+}
+
+/// Tells Python to call [`exit`] at its exit, and [`reset`] in forked processes.
+pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    let py = module.py();
+    let atexit = py.import("atexit")?;
+    atexit.call_method1("register", (wrap_pyfunction!(exit, module)?,))?;
+    // Windows has no fork.
+    if let Some(at_fork) = py.import("os")?.getattr_opt("register_at_fork")? {
+        let callbacks = [("after_in_child", wrap_pyfunction!(reset, module)?)].into_py_dict(py)?;
+        at_fork.call((), Some(&callbacks))?;
+    }
+    main_thread::prepare(py)
+}
+
+/// Keeps all other threads from taking the GIL again, and lets those take it that already wait.
+#[pyfunction]
+fn exit(py: Python<'_>) {
+    EXITING.store(true, Ordering::SeqCst);
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    py.detach(|| {
+        while RETURNING.load(Ordering::SeqCst) > 0 && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(1));
+        }
+    });
+}
+
+/// A forked process has none of the other threads.
+#[pyfunction]
+fn reset() {
+    RETURNING.store(0, Ordering::SeqCst);
+}

@@ -1,0 +1,19 @@
+//! Threads, signals and futures of the Python interpreter.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `affinity` | the process and thread that may use an object |
+//! | `detach` | work with the GIL released |
+//! | `future` | the awaitable of a statement |
+//! | `interrupt` | interrupts from other threads |
+//! | `main_thread` | finds the thread that handles signals |
+//! | `wait` | timeouts and signals |
+
+pub(crate) mod affinity;
+pub(crate) mod detach;
+pub(crate) mod future;
+pub(crate) mod interrupt;
+#[cfg_attr(target_os = "linux", path = "main_thread/linux.rs")]
+#[cfg_attr(not(target_os = "linux"), path = "main_thread/portable.rs")]
+mod main_thread;
+pub(crate) mod wait;

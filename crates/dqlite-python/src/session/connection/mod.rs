@@ -1,0 +1,320 @@
+//! One server session over one socket. Its Python methods are in `connection_class`; `blocking` and
+//! `event_loop` send and receive.
+//!
+//! The lock is never held while Python code can run. Python objects are taken out of the state
+//! first, and dropped after the lock is released.
+
+mod pending;
+mod prepared;
+mod streams;
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use dqlite_client::fd::{Closer, Link};
+use dqlite_proto::outcome::After;
+use dqlite_proto::reply_matching::closing_reason;
+use dqlite_proto::{Abandoned, Event, Progress, Request, Session, Ticket};
+use pyo3::prelude::*;
+
+use crate::errors::{self, Loss};
+use crate::interpreter::affinity::Affinity;
+use crate::interpreter::interrupt::InterruptFlag;
+use crate::session::circuit_breaker::CircuitBreaker;
+use crate::session::config::{Config, ConnectionLimits};
+use crate::session::executemany::Batch;
+use crate::session::row_stream::OpenStream;
+use crate::session::transaction_state::TransactionState;
+use crate::statement::Statement;
+use crate::values::record::CachedHeader;
+
+use prepared::Prepared;
+
+pub(crate) use pending::{PendingBatch, PendingReply};
+pub(crate) use streams::{StreamEvent, fail_streams, stream_event};
+
+/// The time for the replies to cancelled statements. After it the session is closed.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The extra time after a deadline in which a server can report how it ended the statement.
+pub(crate) const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// One server session over one socket; the stub has the documentation.
+#[pyclass(frozen, module = "dqlite._native")]
+pub(crate) struct Connection {
+    pub(crate) affinity: Affinity,
+    pub(crate) address: String,
+    pub(crate) has_barriers: bool,
+    pub(crate) has_functions: bool,
+    pub(crate) circuit_breaker: Arc<CircuitBreaker>,
+    pub(crate) limits: ConnectionLimits,
+    pub(crate) interrupt_flag: InterruptFlag,
+    opened: Instant,
+    state: Mutex<ConnectionState>,
+}
+
+/// A connection as its Python object, which callbacks of the event loop need.
+pub(crate) type PyConnection<'a, 'py> = &'a Bound<'py, Connection>;
+
+/// The state behind the lock.
+pub(crate) struct ConnectionState {
+    pub(crate) link: SocketState,
+    pub(crate) waiting: VecDeque<PendingReply>,
+    /// A running `executemany`.
+    pub(crate) batch: Option<Box<PendingBatch>>,
+    /// Unfinished results whose rows are handed out already, in the order of the statements.
+    pub(crate) streams: VecDeque<OpenStream>,
+    /// True while the socket is not read, because enough rows wait.
+    pub(crate) paused: bool,
+    pub(crate) transaction: TransactionState,
+    pub(crate) prepared: Prepared,
+    /// The column names of the last result.
+    pub(crate) header: Option<CachedHeader>,
+    /// The reason that the server sent before it closed the connection.
+    pub(crate) close_reason: Option<String>,
+    /// The deadline for the replies to cancelled statements.
+    pub(crate) drain_until: Option<Instant>,
+    pub(crate) drained: Vec<Py<PyAny>>,
+    /// The object that runs the functions that the server calls.
+    pub(crate) callee: Option<Py<PyAny>>,
+    pub(crate) timer: Option<Timer>,
+    pub(crate) writing: bool,
+    /// True if a callback is scheduled that continues with data that was read.
+    pub(crate) resuming: bool,
+}
+
+/// The socket of a connection.
+pub(crate) enum SocketState {
+    /// Idle, or used by the event loop.
+    Available(Box<Link>),
+    /// Used by a synchronous call.
+    Borrowed(Closer),
+    /// Closed.
+    Closed,
+}
+
+/// The timer of the event loop for the earliest deadline.
+pub(crate) struct Timer {
+    pub(crate) at: Instant,
+    pub(crate) handle: Py<PyAny>,
+}
+
+impl ConnectionState {
+    /// The socket, if it is open and no synchronous call uses it.
+    pub(crate) fn link(&mut self) -> Option<&mut Link> {
+        match &mut self.link {
+            SocketState::Available(link) => Some(link),
+            SocketState::Borrowed(_) | SocketState::Closed => None,
+        }
+    }
+
+    /// Keeps the status of the transaction that has arrived with an event.
+    pub(crate) fn observe(&mut self, event: &Event) {
+        if let SocketState::Available(link) = &self.link {
+            self.transaction.observe(event, link.session());
+        }
+    }
+
+    /// Handles the reply to a PREPARE request of the statement cache. Returns any other event.
+    pub(crate) fn prepared_event(&mut self, ticket: Ticket, event: Event) -> Option<Event> {
+        if !self.prepared.is_due() {
+            return Some(event);
+        }
+        match &mut self.link {
+            SocketState::Available(link) => self.prepared.event(ticket, event, link.session_mut()),
+            SocketState::Borrowed(_) | SocketState::Closed => Some(event),
+        }
+    }
+
+    /// Stores the reason that the server sent before it closed the connection, if there is one.
+    pub(crate) fn store_close_reason(&mut self) {
+        let link = self.link();
+        let reason = link.and_then(|link| closing_reason(link.session_mut().input()));
+        self.close_reason = reason.or_else(|| self.close_reason.take());
+    }
+
+    /// Cancels an outstanding statement.
+    pub(crate) fn cancel(&mut self, pending: &PendingReply) {
+        self.discard(pending.row_id);
+        if pending.is_complete {
+            self.discard(Some(pending.ticket));
+        } else {
+            self.abandon(pending.ticket);
+        }
+    }
+
+    /// Drops the reply to a query that is not needed any more.
+    pub(crate) fn discard(&mut self, ticket: Option<Ticket>) {
+        if let (Some(link), Some(ticket)) = (self.link(), ticket) {
+            link.session_mut().abandon(ticket);
+        }
+    }
+
+    /// Cancels a request: it is taken back, or its reply will be dropped.
+    pub(crate) fn abandon(&mut self, ticket: Ticket) {
+        let first = self.drain_until.is_none();
+        let Some(link) = self.link() else { return };
+        if cancel_request(link.session_mut(), ticket, first) == Abandoned::Draining {
+            self.transaction.doubt();
+            self.drain_until
+                .get_or_insert_with(|| Instant::now() + DRAIN_TIMEOUT);
+        }
+    }
+}
+
+/// Cancels a request. If the server supports INTERRUPT, the statement is interrupted as well; one
+/// INTERRUPT serves all cancelled requests.
+pub(crate) fn cancel_request(session: &mut Session, ticket: Ticket, first: bool) -> Abandoned {
+    let abandoned = session.abandon(ticket);
+    if abandoned == Abandoned::Draining && first {
+        queue_interrupt(session);
+    }
+    abandoned
+}
+
+/// Asks the server to end the statement of a call whose time is up. Its reply is still awaited, for
+/// [`INTERRUPT_TIMEOUT`]. Returns false if the server does not support that, or has not received
+/// the whole statement.
+pub(crate) fn end_statement(session: &mut Session, ticket: Ticket) -> bool {
+    let is_sent = matches!(
+        session.progress(ticket),
+        Some(Progress::Sent | Progress::Streaming)
+    );
+    is_sent && queue_interrupt(session)
+}
+
+fn queue_interrupt(session: &mut Session) -> bool {
+    if !session.capabilities().interrupts() {
+        return false;
+    }
+    let interrupt = session.queue(&Request::Interrupt {});
+    interrupt.is_ok_and(|ticket| session.abandon(ticket) == Abandoned::Draining)
+}
+
+impl Connection {
+    /// Creates the connection for a socket whose database is open.
+    pub(crate) fn over(link: Link, config: &Config) -> Self {
+        let address = link.address().leads_as().to_owned();
+        let has_barriers = link.session().has_barriers();
+        let has_functions = link.session().has_functions();
+        let state = ConnectionState {
+            link: SocketState::Available(Box::new(link)),
+            waiting: VecDeque::new(),
+            batch: None,
+            streams: VecDeque::new(),
+            paused: false,
+            transaction: TransactionState::default(),
+            prepared: Prepared::new(config.limits.statements),
+            header: None,
+            close_reason: None,
+            drain_until: None,
+            drained: Vec::new(),
+            callee: None,
+            timer: None,
+            writing: false,
+            resuming: false,
+        };
+        Self {
+            affinity: Affinity::new("Connection"),
+            address,
+            has_barriers,
+            has_functions,
+            circuit_breaker: Arc::clone(&config.circuit_breaker),
+            limits: config.limits,
+            interrupt_flag: InterruptFlag::default(),
+            opened: Instant::now(),
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Locks the state. It is consistent between statements, so a panic elsewhere does no harm.
+    pub(crate) fn state(&self) -> MutexGuard<'_, ConnectionState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the state for the garbage collector, which must not wait.
+    pub(crate) fn try_state(&self) -> Option<MutexGuard<'_, ConnectionState>> {
+        self.state.try_lock().ok()
+    }
+
+    /// Records that a statement succeeded. A synchronous call holds the socket and prepares
+    /// statements itself.
+    pub(crate) fn succeeded(&self, statement: &Statement) {
+        self.circuit_breaker.record_success(statement);
+        let mut guard = self.state();
+        let state = &mut *guard;
+        state.transaction.succeeded(statement);
+        if let SocketState::Available(link) = &mut state.link {
+            state.prepared.succeeded(statement, link.session_mut());
+        }
+    }
+
+    /// Returns an error if a statement has returned too many rows.
+    pub(crate) const fn check_rows(&self, seen: usize) -> Result<(), Loss> {
+        if seen <= self.limits.rows {
+            Ok(())
+        } else {
+            Err(Loss::Rows(self.limits.rows))
+        }
+    }
+
+    /// Records that the session ended while a statement ran, unless we closed it.
+    pub(crate) fn record_crash(&self, statement: &Statement, progress: Progress, why: &Loss) {
+        let sent = matches!(progress, Progress::Sent | Progress::Streaming);
+        if sent && matches!(why, Loss::Connection(_)) {
+            self.circuit_breaker.record_crash(statement, self.opened);
+        }
+    }
+
+    /// The error for a closed connection on which nothing was sent.
+    pub(crate) fn closed_error(&self, py: Python<'_>) -> PyErr {
+        let reason = self.state().close_reason.clone();
+        errors::not_sent(py, &self.address, reason.as_deref())
+    }
+
+    /// Passes a reply to the batch that expects it. After an error the session must be closed.
+    pub(crate) fn batch_event(
+        &self,
+        py: Python<'_>,
+        batch: &mut Batch,
+        event: Event,
+    ) -> Result<(), Loss> {
+        match event {
+            Event::Reply { ticket, response } => batch.reply(py, ticket, &response),
+            Event::Rows { frame, done, .. } => {
+                let mut known = self.state().header.clone();
+                let taken = batch.rows(py, &frame, done, &mut known);
+                self.state().header = known;
+                taken.map_err(|error| Loss::Protocol(error.to_string()))?;
+            }
+            Event::Failed { ticket, failure } => {
+                let mut transaction = std::mem::take(&mut self.state().transaction);
+                let after = batch.failed(py, ticket, &failure, &mut transaction, &self.address);
+                self.state().transaction = transaction;
+                if after == After::Lost {
+                    return Err(Loss::Closed);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the error of a batch whose replies will not arrive.
+    pub(crate) fn fail_batch(&self, py: Python<'_>, batch: &mut Batch, why: &Loss) -> PyErr {
+        self.record_crash(batch.statement(), batch.progress(), why);
+        batch.lost(py, why, &self.address)
+    }
+
+    /// Returns true if the session is open and idle: no transaction, no statement, no cancelled
+    /// reply.
+    pub(crate) fn is_clean(&self) -> bool {
+        let mut state = self.state();
+        let idle = state.waiting.is_empty()
+            && state.batch.is_none()
+            && state.streams.is_empty()
+            && state.drain_until.is_none()
+            && !state.transaction.is_open();
+        idle && state.link().is_some_and(|link| !link.session().is_lost())
+    }
+}

@@ -1,0 +1,29 @@
+//! The state of a connection and of its statements, which both drivers share.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `config` | connection options |
+//! | `connect` | the search for the leader |
+//! | `connection` | the state of a session over one socket |
+//! | `transaction_state` | the open transaction |
+//! | `pending_statement` | one statement that awaits its reply |
+//! | `executemany` | one statement with many sets of parameters |
+//! | `statement_batch` | a transaction that is sent as one request |
+//! | `commit_wait` | a wait for a commit |
+//! | `statement_queue` | the order of statements on one connection |
+//! | `row_stream` | the rows of an unfinished result |
+//! | `functions` | the calls of a node to Python's functions |
+//! | `circuit_breaker` | statements that seem to crash nodes |
+
+mod circuit_breaker;
+pub(crate) mod commit_wait;
+pub(crate) mod config;
+pub(crate) mod connect;
+pub(crate) mod connection;
+pub(crate) mod executemany;
+pub(crate) mod functions;
+pub(crate) mod pending_statement;
+pub(crate) mod row_stream;
+pub(crate) mod statement_batch;
+pub(crate) mod statement_queue;
+pub(crate) mod transaction_state;

@@ -1,0 +1,281 @@
+//! One statement that awaits its reply: the request, the rows so far, the outcome.
+
+use std::sync::Arc;
+
+use dqlite_proto::outcome::{self, FailureKind, Retry, Verdict};
+use dqlite_proto::sql::StatementKind;
+use dqlite_proto::wait::Waited;
+use dqlite_proto::{
+    AnyRequest, DecodeError, Failure, Params, ParamsRef, Progress, Request, Response, RowsFrame,
+    Session, Ticket, ValueRef,
+};
+use pyo3::IntoPyObjectExt as _;
+use pyo3::prelude::*;
+use pyo3::types::PyList;
+
+use crate::errors::{self, Loss};
+use crate::statement::{Form, Statement};
+use crate::values::arrow::RetainedFrames;
+use crate::values::decode::{Collector, Rowcount};
+use crate::values::record::CachedHeader;
+use crate::values::result::Result;
+use crate::values::result_shape::{ResultShape, Take, Types};
+
+/// A statement that was sent, and its reply so far.
+pub(crate) struct PendingStatement {
+    pub(crate) statement: Arc<Statement>,
+    /// The transaction around it and its effect; both decide the outcome of a failure.
+    context: outcome::Call,
+    projection: ResultShape,
+    collector: Option<Collector>,
+    /// True if it was sent by the id of a prepared statement.
+    by_id: bool,
+    /// The id of the last inserted row, which a reply with rows does not contain. Only asyncio
+    /// asks for it in advance.
+    row_id: Option<i64>,
+}
+
+/// How a statement is sent.
+#[derive(Clone, Copy)]
+pub(crate) struct SendOptions {
+    /// In seconds.
+    pub(crate) timeout: Option<f64>,
+    /// True if a majority must confirm the leader first.
+    pub(crate) barrier: bool,
+}
+
+const ROW_ID: &str = "SELECT last_insert_rowid()";
+
+impl PendingStatement {
+    /// Queues the statement behind earlier requests, and behind a barrier if that is wanted. After
+    /// an error nothing was queued.
+    pub(crate) fn queue(
+        session: &mut Session,
+        statement: &Statement,
+        params: &Params,
+        id: Option<u32>,
+        barrier: bool,
+    ) -> std::result::Result<Ticket, dqlite_proto::Violation> {
+        let (sql, params) = (statement.sql(), params.as_ref());
+        let request = match (statement.form(), statement.returns_rows(), id) {
+            (Form::Batch, ..) => AnyRequest::Batch { statements: params },
+            (Form::Wait(wait), ..) => wait.request(),
+            (Form::Sql, true, None) => AnyRequest::QuerySql { sql, params },
+            (Form::Sql, false, None) => AnyRequest::ExecSql { sql, params },
+            (Form::Sql, true, Some(statement)) => AnyRequest::Query { statement, params },
+            (Form::Sql, false, Some(statement)) => AnyRequest::Exec { statement, params },
+        };
+        if barrier {
+            session.queue_linearizable(&request)
+        } else {
+            session.queue_any(&request)
+        }
+    }
+
+    pub(crate) fn new(
+        statement: Arc<Statement>,
+        projection: ResultShape,
+        context: outcome::Call,
+    ) -> Self {
+        Self {
+            statement,
+            context,
+            projection,
+            collector: None,
+            by_id: false,
+            row_id: None,
+        }
+    }
+
+    /// Remembers that it was sent by the id of a prepared statement.
+    pub(crate) const fn by(mut self, id: Option<u32>) -> Self {
+        self.by_id = id.is_some();
+        self
+    }
+
+    /// Decodes the rows of a message.
+    pub(crate) fn rows(
+        &mut self,
+        py: Python<'_>,
+        frame: &RowsFrame,
+        known: &mut Option<CachedHeader>,
+    ) -> std::result::Result<(), DecodeError> {
+        let projection = self.projection;
+        self.collector
+            .get_or_insert_with(|| Collector::new(py, projection))
+            .take(py, frame, known)
+    }
+
+    /// Queues a query for the id of the inserted row behind an INSERT with RETURNING, unless the
+    /// caller asked for rows only. This is for asyncio, where the property `lastrowid` cannot wait
+    /// for a reply. Synchronous cursors send the query when `lastrowid` is read.
+    pub(crate) fn queue_row_id(&self, session: &mut Session) -> Option<Ticket> {
+        let inserts = self
+            .statement
+            .kind()
+            .is_some_and(StatementKind::sets_last_insert_id);
+        if !(inserts && self.statement.is_returning() && self.projection.take.is_described()) {
+            return None;
+        }
+        let params = ParamsRef::NONE;
+        session
+            .queue(&Request::QuerySql {
+                sql: ROW_ID,
+                params,
+            })
+            .ok()
+    }
+
+    /// Stores the id of the inserted row from the reply to that query.
+    pub(crate) fn set_row_id(&mut self, frame: &RowsFrame) {
+        let mut row = Vec::new();
+        if let Ok(true) = frame.rows().next_into(&mut row)
+            && let [ValueRef::Integer(id)] = row[..]
+        {
+            self.row_id = Some(id);
+        }
+    }
+
+    /// Returns true if its rows may be handed out before the last one has arrived. Rows of a write
+    /// may not: only the end of the reply proves that the write took effect.
+    pub(crate) fn is_stream(&self) -> bool {
+        matches!(self.projection.take, Take::Stream) && !self.statement.is_returning()
+    }
+
+    /// The number of rows that have arrived.
+    pub(crate) fn seen(&self) -> usize {
+        self.collector.as_ref().map_or(0, Collector::seen)
+    }
+
+    /// Takes the rows that have arrived.
+    pub(crate) fn take_collector(&mut self) -> Option<Collector> {
+        self.collector.take()
+    }
+
+    /// Returns the result when all rows have arrived.
+    pub(crate) fn finish_rows(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let rowcount = if self.statement.is_returning() {
+            Rowcount::Rows
+        } else {
+            Rowcount::None
+        };
+        match self.collector {
+            Some(collector) => {
+                let row_id = self.row_id.filter(|_| collector.seen() > 0);
+                collector.finish(py, rowcount, row_id)
+            }
+            None => self.empty(py, 0, 0),
+        }
+    }
+
+    /// Returns the result of a statement without rows.
+    pub(crate) fn finish(self, py: Python<'_>, response: &Response) -> PyResult<Py<PyAny>> {
+        if let (Form::Wait(_), Some(waited)) = (self.statement.form(), Waited::of(response)) {
+            return (waited.has_happened, waited.position.to_string()).into_py_any(py);
+        }
+        match *response {
+            Response::Result {
+                last_insert_id,
+                rows_affected,
+            } => self.empty(py, rows_affected, last_insert_id),
+            _ => self.empty(py, 0, 0),
+        }
+    }
+
+    fn empty(&self, py: Python<'_>, rows_affected: u64, last_id: i64) -> PyResult<Py<PyAny>> {
+        Self::nothing(py, &self.statement, self.projection, rows_affected, last_id)
+    }
+
+    /// Returns an empty result, with the numbers of changed rows and of the new row.
+    pub(crate) fn nothing(
+        py: Python<'_>,
+        statement: &Statement,
+        projection: ResultShape,
+        rows_affected: u64,
+        last_insert_id: i64,
+    ) -> PyResult<Py<PyAny>> {
+        let rows = PyList::empty(py).unbind();
+        match projection.take {
+            Take::All => Ok(rows.into_any()),
+            Take::First | Take::Value => Ok(py.None()),
+            Take::Result | Take::Stream => {
+                let (rowcount, lastrowid) = statement.numbers(rows_affected, last_insert_id);
+                let result = Result {
+                    columns: None,
+                    tags: Vec::new(),
+                    rows,
+                    rowcount,
+                    lastrowid,
+                    kept: RetainedFrames::new(Types::Auto),
+                };
+                Ok(Py::new(py, result)?.into_any())
+            }
+        }
+    }
+
+    /// Returns outcome and retry advice for the failure that answered it.
+    pub(crate) fn verdict(&self, failure: &Failure) -> Verdict {
+        let mut context = self.context;
+        context.one_query &= !self.by_id;
+        let mut verdict = outcome::of_failure(failure, context);
+        if self.by_id && verdict.kind == FailureKind::NoStatement {
+            // The server has dropped the prepared statement. Another session can run the text.
+            verdict.retry = if self.context.in_transaction {
+                Retry::Transaction
+            } else {
+                Retry::Elsewhere
+            };
+        }
+        verdict
+    }
+
+    /// Returns the exception for a failure that the server sent.
+    pub(crate) fn failure(
+        &self,
+        py: Python<'_>,
+        failure: &Failure,
+        verdict: Verdict,
+        address: &str,
+    ) -> PyErr {
+        errors::failure(py, failure, verdict, self.context, address)
+    }
+
+    /// Returns the exception for a reply that will not arrive.
+    pub(crate) fn loss(
+        &self,
+        py: Python<'_>,
+        progress: Progress,
+        why: &Loss,
+        address: &str,
+    ) -> PyErr {
+        let outcome = outcome::of_loss(progress, self.context);
+        errors::lost(py, why, address, outcome, self.context)
+    }
+
+    /// Returns the exception after the server was asked to end the statement, because of `why`, and
+    /// has done so.
+    pub(crate) fn ended(
+        &self,
+        py: Python<'_>,
+        verdict: Verdict,
+        why: &Loss,
+        address: &str,
+    ) -> PyErr {
+        let why = match why {
+            Loss::Deadline(seconds) => &Loss::Ended(*seconds),
+            why => why,
+        };
+        errors::lost(
+            py,
+            why,
+            address,
+            (verdict.outcome, verdict.retry),
+            self.context,
+        )
+    }
+
+    /// The list of rows, for Python's garbage collector.
+    pub(crate) fn rows_list(&self) -> Option<&Py<PyList>> {
+        self.collector.as_ref().map(Collector::rows_list)
+    }
+}

@@ -1,0 +1,353 @@
+//! Buffered rows of an unfinished result.
+//!
+//! A result that does not fit one message is a [`Stream`]. Its connection reads on while few rows
+//! wait, or while other statements are outstanding behind it. So the server waits for a slow
+//! reader, and a second statement does not wait for the reader of the first one.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use dqlite_proto::{DecodeError, RowsFrame, Ticket};
+use pyo3::PyTraverseError;
+use pyo3::gc::PyVisit;
+use pyo3::prelude::*;
+use pyo3::types::{PyList, PyString};
+
+use crate::errors;
+use crate::interpreter::future::resolve;
+use crate::session::pending_statement::PendingStatement;
+use crate::values::arrow::{ArrowOptions, ArrowTable, BatchBuilder};
+use crate::values::decode::Collector;
+use crate::values::record::CachedHeader;
+
+/// The number of waiting rows at which the connection stops reading.
+const MAX_WAITING_ROWS: usize = 1000;
+
+/// An unfinished result; the stub has the documentation.
+#[pyclass(frozen, module = "dqlite._native")]
+pub(crate) struct Stream {
+    state: Mutex<StreamState>,
+}
+
+struct StreamState {
+    collector: Option<Collector>,
+    /// Takes the rows after Arrow was requested.
+    builder: Option<BatchBuilder>,
+    columns: Vec<Py<PyString>>,
+    tags: Vec<Vec<u8>>,
+    error: Option<PyErr>,
+    done: bool,
+    waiter: Option<Py<PyAny>>,
+    bytes: usize,
+    frames: usize,
+    rows_max: usize,
+    max_buffered_bytes: usize,
+}
+
+/// A stream whose result is still being read.
+pub(crate) struct OpenStream {
+    pub(crate) ticket: Ticket,
+    pub(crate) call: PendingStatement,
+    pub(crate) stream: Py<Stream>,
+}
+
+impl Stream {
+    /// Creates a stream with the rows of the first message.
+    pub(crate) fn of(
+        py: Python<'_>,
+        call: &mut PendingStatement,
+        max_buffered_bytes: usize,
+    ) -> PyResult<Py<Self>> {
+        let collector = call.take_collector();
+        let (columns, tags) = collector
+            .as_ref()
+            .map_or_else(Default::default, |collector| collector.described(py));
+        let state = StreamState {
+            collector,
+            builder: None,
+            columns,
+            tags,
+            error: None,
+            done: false,
+            waiter: None,
+            bytes: 0,
+            frames: 1,
+            rows_max: MAX_WAITING_ROWS,
+            max_buffered_bytes,
+        };
+        Py::new(
+            py,
+            Self {
+                state: Mutex::new(state),
+            },
+        )
+    }
+
+    fn state(&self) -> MutexGuard<'_, StreamState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the rows of a message.
+    pub(crate) fn feed(
+        &self,
+        py: Python<'_>,
+        frame: &RowsFrame,
+        done: bool,
+        known: &mut Option<CachedHeader>,
+    ) -> Result<(), DecodeError> {
+        let gathered = self.state().builder.as_mut().map(|one| one.take(frame));
+        let mut collector = self.state().collector.take();
+        let taken = gathered.unwrap_or_else(|| {
+            let collector = collector.as_mut();
+            collector.map_or(Ok(()), |collector| collector.take(py, frame, known))
+        });
+        let waiter = {
+            let mut state = self.state();
+            state.collector = collector;
+            state.bytes += frame.row_bytes();
+            state.frames += 1;
+            state.done |= done;
+            state.waiter.take()
+        };
+        wake(py, waiter);
+        taken
+    }
+
+    /// Drops the waiting rows and those that follow.
+    pub(crate) fn discard(&self) {
+        let mut state = self.state();
+        let dropped = (state.collector.take(), state.builder.take());
+        drop(state);
+        drop(dropped);
+    }
+
+    /// Ends the stream with an error, which is raised after the rows that arrived before it.
+    pub(crate) fn fail(&self, py: Python<'_>, error: PyErr) {
+        let waiter = {
+            let mut state = self.state();
+            state.done = true;
+            state.error.get_or_insert(error);
+            state.waiter.take()
+        };
+        wake(py, waiter);
+    }
+
+    /// Returns true if enough rows wait, so that reading should stop.
+    pub(crate) fn is_full(&self, py: Python<'_>) -> bool {
+        if let Some(builder) = &self.state().builder {
+            return builder.is_ready();
+        }
+        let rows_max = self.state().rows_max;
+        self.waiting(py) >= rows_max
+    }
+
+    /// Returns true if the buffered rows exceed the limit.
+    pub(crate) fn is_overflowing(&self) -> bool {
+        let state = self.state();
+        state.bytes > state.max_buffered_bytes
+    }
+
+    /// The error for exceeding that limit.
+    pub(crate) fn overflow(&self, py: Python<'_>) -> PyErr {
+        overflow(py, self.state().max_buffered_bytes)
+    }
+
+    /// The number of rows that have arrived.
+    pub(crate) fn seen(&self) -> usize {
+        let state = self.state();
+        match &state.builder {
+            Some(builder) => builder.seen(),
+            None => state.collector.as_ref().map_or(0, Collector::seen),
+        }
+    }
+
+    /// Returns true if there are rows to take, or the stream has ended.
+    pub(crate) fn is_ready(&self, py: Python<'_>) -> bool {
+        if let Some(builder) = &self.state().builder
+            && builder.is_ready()
+        {
+            return true;
+        }
+        self.waiting(py) > 0 || self.state().done
+    }
+
+    /// Resolves `future` when there are rows to take, or the stream ends.
+    pub(crate) fn call_back(&self, future: Py<PyAny>) {
+        let old = self.state().waiter.replace(future);
+        drop(old);
+    }
+
+    fn waiting(&self, py: Python<'_>) -> usize {
+        let state = self.state();
+        let collector = state.collector.as_ref();
+        collector.map_or(0, |collector| collector.rows_list().bind(py).len())
+    }
+}
+
+#[pymethods]
+impl Stream {
+    #[getter]
+    fn columns<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
+        let state = self.state();
+        let names: Vec<_> = state.columns.iter().map(|n| n.clone_ref(py)).collect();
+        drop(state);
+        PyList::new(py, names)
+    }
+
+    #[getter]
+    fn tags(&self) -> Vec<Vec<u16>> {
+        let state = self.state();
+        let rows = state.tags.iter();
+        rows.map(|row| row.iter().map(|tag| u16::from(*tag)).collect())
+            .collect()
+    }
+
+    #[getter]
+    fn done(&self) -> bool {
+        self.state().done
+    }
+
+    /// The number of messages that have arrived.
+    #[getter]
+    fn frames(&self) -> usize {
+        self.state().frames
+    }
+
+    /// Sets the number of waiting rows at which reading stops.
+    fn prefetch(&self, rows: usize) {
+        self.state().rows_max = rows.max(1);
+    }
+
+    /// Takes the waiting rows. If there are none, raises the error that ended the result.
+    fn take(&self, py: Python<'_>) -> PyResult<Py<PyList>> {
+        let fresh = PyList::empty(py).unbind();
+        let (rows, failed) = {
+            let mut state = self.state();
+            state.bytes = 0;
+            let done = state.done;
+            match state.collector.as_mut() {
+                Some(collector) => {
+                    let failed = if done { collector.take_failed() } else { None };
+                    let count = collector.rows_list().bind(py).len();
+                    (collector.swap_rows(fresh, count), failed)
+                }
+                None => (fresh, None),
+            }
+        };
+        if !rows.bind(py).is_empty() {
+            if let Some(failed) = failed {
+                self.state().error.get_or_insert(failed);
+            }
+            return Ok(rows);
+        }
+        let error = self.state().error.take();
+        match failed.or(error) {
+            Some(error) => Err(error),
+            None => Ok(rows),
+        }
+    }
+
+    /// Converts the rest of the result to Arrow: the last `left` rows that were taken, the waiting
+    /// rows, and all that follow.
+    fn to_arrow(
+        &self,
+        py: Python<'_>,
+        left: usize,
+        batch_rows: usize,
+        types: Vec<(String, String)>,
+        whole: bool,
+    ) -> PyResult<()> {
+        let options = ArrowOptions::of(py, batch_rows, types, whole)?;
+        let waiting = self.waiting(py);
+        let mut state = self.state();
+        let names = state.columns.iter().map(|name| name.extract(py));
+        let names = names.collect::<PyResult<Vec<String>>>()?;
+        if state.builder.is_some() {
+            drop(state);
+            return Err(errors::interface(
+                py,
+                "the rest of this result went to Arrow",
+            ));
+        }
+        let Some(collector) = state.collector.take() else {
+            return Ok(());
+        };
+        drop(state);
+        // Exceptions run Python code, so the lock must be free.
+        let builder = BatchBuilder::of(py, names, options, collector.kept(), left + waiting);
+        let mut state = self.state();
+        let unused = match builder {
+            Ok(mut builder) => {
+                builder.begin_at(collector.seen());
+                state.builder = Some(builder);
+                Ok(collector)
+            }
+            Err(error) => {
+                state.collector = Some(collector);
+                Err(error)
+            }
+        };
+        drop(state);
+        unused.map(drop)
+    }
+
+    /// Returns the next complete Arrow batch, or the whole table at the end.
+    ///
+    /// Raises the error that ended the result after the batches that arrived before it.
+    fn take_arrow(&self, py: Python<'_>) -> PyResult<Option<ArrowTable>> {
+        let mut state = self.state();
+        state.bytes = 0;
+        let (done, lost) = (state.done, state.error.is_some());
+        let Some(mut builder) = state.builder.take() else {
+            return Ok(None);
+        };
+        drop(state);
+        // Exceptions run Python code, so the lock must be free.
+        let next = if lost && !builder.is_ready() {
+            Ok(None)
+        } else {
+            builder.next(py, done && !lost)
+        };
+        let mut state = self.state();
+        state.builder = Some(builder);
+        let error = match &next {
+            Ok(None) => state.error.take(),
+            _ => None,
+        };
+        drop(state);
+        error.map_or(next, Err)
+    }
+
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        let Ok(state) = self.state.try_lock() else {
+            return Ok(());
+        };
+        if let Some(collector) = &state.collector {
+            visit.call(collector.rows_list())?;
+        }
+        state.waiter.as_ref().map_or(Ok(()), |one| visit.call(one))
+    }
+
+    fn __clear__(&self) {
+        let taken = {
+            let mut state = self.state();
+            (state.collector.take(), state.waiter.take())
+        };
+        drop(taken);
+    }
+}
+
+/// The error for a result whose buffered rows exceed the limit.
+fn overflow(py: Python<'_>, bytes: usize) -> PyErr {
+    let text = format!(
+        "more than {} MiB of an unread result were in the way of another statement: \
+         use a second connection",
+        bytes >> 20
+    );
+    errors::ExceptionBuilder::new(py, "OperationalError", text).error()
+}
+
+fn wake(py: Python<'_>, waiter: Option<Py<PyAny>>) {
+    if let Some(waiter) = waiter {
+        resolve(py, &waiter, Ok(py.None()));
+    }
+}
