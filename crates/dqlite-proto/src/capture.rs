@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::LogPosition;
 use crate::encoding::WORD;
 use crate::error::ProtocolError;
 use crate::framing::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY, Header, Limits};
 use crate::function::Call;
-use crate::log_position::LogPosition;
 use crate::message::{AnyRequest, DecodeContext, Request, RequestKind, Response, ResponseKind};
 use crate::rows::Columns;
 

@@ -15,10 +15,10 @@ use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
 
+use crate::LogPosition;
 use crate::capture::{AnyItem, CaptureItem, CaptureReader};
 use crate::framing::{HANDSHAKE, Header};
 use crate::function::Call;
-use crate::log_position::LogPosition;
 use crate::membership::Role;
 use crate::message::{AnyRequest, FieldValue, Response, ResponseKind};
 use crate::params::ParamsRef;

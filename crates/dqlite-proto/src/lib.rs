@@ -97,45 +97,39 @@
     )
 )]
 
-pub mod batch;
-pub mod capability;
 pub mod capture;
 pub mod capture_text;
+mod compat;
 pub mod database_name;
-pub mod databases_reply;
 mod decode_error;
 pub mod encoding;
 pub mod error;
+mod extensions;
 pub mod fence;
 pub mod framing;
-pub mod function;
-pub mod guard;
 pub mod in_flight_record;
-mod log_position;
 pub mod membership;
 pub mod message;
 pub mod outcome;
 pub mod params;
-pub mod params_check;
-pub mod reply_queue;
 pub mod result_code;
 pub mod rows;
-mod send_buffer;
 pub mod server_class;
 pub mod session;
 pub mod sql;
-pub mod status_reply;
-pub mod transaction_status;
 pub mod value;
 mod violation;
-pub mod wait;
 
 pub use bytes::{Bytes, BytesMut};
 
 pub use capability::{Capabilities, LOCAL_SESSION, SIZED_TEXT_CLIENT};
+pub use compat::{guard, params_check, reply_queue};
 pub use error::{DecodeError, Failure, ProtocolError, Violation};
+pub use extensions::log_position::LogPosition;
+pub use extensions::{
+    batch, capability, databases_reply, function, status_reply, transaction_status, wait,
+};
 pub use framing::{Header, Limits};
-pub use log_position::LogPosition;
 pub use membership::{File, Metadata, NodeInfo, Role};
 pub use message::{
     AnyRequest, Request, RequestKind, Response, ResponseKind, reply_matching, response,

@@ -8,7 +8,6 @@
 //! request is a row under `extensions`, with the next number. Nodes then announce it, and sessions
 //! send it only to those. A new reply is a type of its own.
 
-mod extension;
 mod field;
 #[macro_use]
 mod macros;
@@ -19,7 +18,6 @@ pub mod response;
 use std::fmt;
 
 use self::field::{Database, DatabaseHalf, Field, Part, Unused};
-use crate::capability::LOCAL_SESSION;
 use crate::decode_error::DecodeError;
 use crate::encoding::{Reader, WORD};
 use crate::framing::{FrameError, Header, Limits};
@@ -56,7 +54,7 @@ requests! {
         3 OPEN Open -> DB, Read {
             /// Name of the database.
             name: &'a str,
-            /// 0, or [`LOCAL_SESSION`]. Upstream servers ignore it.
+            /// 0, or [`LOCAL_SESSION`](crate::LOCAL_SESSION). Upstream servers ignore it.
             flags: u64 = 0,
             /// Ignored by servers.
             vfs: &'a str = "",
@@ -270,15 +268,6 @@ impl<'a> Request<'a> {
         Self::Open {
             name,
             flags: 0,
-            vfs: "",
-        }
-    }
-
-    /// OPEN for local reads.
-    pub const fn open_locally(name: &'a str) -> Self {
-        Self::Open {
-            name,
-            flags: LOCAL_SESSION,
             vfs: "",
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Purpose, Session, SessionState, Ticket};
 use crate::error::{Failure, ProtocolError, Violation};
-use crate::function::{Call, Definitions};
+use crate::extensions::function::{Call, Definitions};
 use crate::message::{AnyRequest, RequestEffect, RequestKind, ResponseKind};
 use crate::params::{Params, ParamsRef};
 use crate::result_code::Code;

@@ -25,23 +25,24 @@ mod calls;
 mod positions;
 mod receive;
 mod send;
+mod send_buffer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use crate::capability::Capabilities;
+use self::send_buffer::SendBuffer;
 use crate::error::{Failure, ProtocolError, Violation};
+use crate::extensions::capability::Capabilities;
+use crate::extensions::log_position::LogPosition;
+use crate::extensions::transaction_status::{PROBE, TransactionStatus};
 use crate::framing::{HANDSHAKE, Limits};
-use crate::log_position::LogPosition;
 use crate::message::{AnyRequest, Request, RequestKind, Response};
 use crate::params::ParamsRef;
 use crate::result_code::Code;
 use crate::rows::{Columns, RowsFrame};
-use crate::send_buffer::SendBuffer;
 use crate::server_class::ServerClass;
-use crate::transaction_status::{PROBE, TransactionStatus};
 
 pub use crate::outcome::Progress;
 use calls::Calls;

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use super::{Event, Pending, Purpose, Session, Ticket};
 use crate::error::Violation;
-use crate::log_position::LogPosition;
+use crate::extensions::log_position::LogPosition;
 use crate::message::{AnyRequest, RequestEffect};
 use crate::sql;
 

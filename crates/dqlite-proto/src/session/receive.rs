@@ -5,18 +5,18 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use super::{Database, Event, Pending, Purpose, Session, SessionState};
-use crate::capability::Capabilities;
 use crate::encoding::WORD;
 use crate::error::{DecodeError, Failure, ProtocolError};
+use crate::extensions::capability::Capabilities;
+use crate::extensions::log_position::LogPosition;
+use crate::extensions::transaction_status::TransactionStatus;
+use crate::extensions::wait::Waited;
 use crate::framing::{FrameError, Header};
-use crate::log_position::LogPosition;
 use crate::message::{AnyRequest, DecodeContext, RequestKind, Response, ResponseKind};
 use crate::outcome::FailureKind;
 use crate::reply_matching;
 use crate::result_code::Code;
 use crate::server_class::ServerClass;
-use crate::transaction_status::TransactionStatus;
-use crate::wait::Waited;
 
 impl Session {
     pub(super) fn next_event(&mut self) -> Result<Option<Event>, ProtocolError> {

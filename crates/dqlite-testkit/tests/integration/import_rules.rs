@@ -44,7 +44,8 @@ fn expand<'a>(mut text: &'a str, mut path: Module, found: &mut Vec<Module>) -> &
     }
 }
 
-/// The paths that begin with `crate` or `super`, outside of comments and unit tests.
+/// The paths that begin with `crate` or `super`, outside of comments and unit tests. A re-export
+/// from `compat` only keeps a former path, and does not count.
 fn paths(module: &Module, text: &str) -> Vec<Module> {
     let code = text
         .split("#[cfg(test)]\nmod tests {")
@@ -52,7 +53,8 @@ fn paths(module: &Module, text: &str) -> Vec<Module> {
         .unwrap_or_default();
     let lines = code
         .lines()
-        .filter(|line| !line.trim_start().starts_with("//"));
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .filter(|line| !line.starts_with("pub use crate::compat::"));
     let (code, mut found) = (lines.collect::<Vec<_>>().join("\n"), Vec::new());
     let starts = code
         .match_indices("crate::")

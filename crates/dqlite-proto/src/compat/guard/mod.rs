@@ -17,13 +17,13 @@ mod rules;
 
 use std::collections::BTreeMap;
 
+use crate::compat::reply_queue::ReplyQueue;
 use crate::encoding::{WORD, text_size};
 use crate::error::Failure;
 use crate::framing::Header;
 use crate::message::{RequestEffect, RequestKind, ResponseKind};
 use crate::outcome::{self, FailureKind};
 use crate::reply_matching;
-use crate::reply_queue::ReplyQueue;
 use crate::result_code::Code;
 use crate::server_class::ServerClass;
 

@@ -1,7 +1,7 @@
 //! How a server announces the rows under `extensions`: each has the capability bit of its number.
 
-use super::RequestKind;
-use crate::capability::Capabilities;
+use crate::extensions::capability::Capabilities;
+use crate::message::RequestKind;
 
 /// The number of the first extension, and its bit.
 const FIRST: u8 = RequestKind::BATCH.0;

@@ -13,6 +13,8 @@
 //!
 //! The flags of an OPEN and the id of a CLIENT, which upstream servers ignore, have the same form.
 
+use crate::message::Request;
+
 /// The heartbeat time of every server.
 pub const HEARTBEAT_MS: u32 = 15_000;
 
@@ -120,6 +122,17 @@ impl Capabilities {
 /// The flags of an OPEN whose connection reads the memory of the node that it leads to, whether or
 /// not this node leads. It cannot write.
 pub const LOCAL_SESSION: u64 = mark(LOCAL_READS, 0);
+
+impl<'a> Request<'a> {
+    /// OPEN for local reads.
+    pub const fn open_locally(name: &'a str) -> Self {
+        Self::Open {
+            name,
+            flags: LOCAL_SESSION,
+            vfs: "",
+        }
+    }
+}
 
 /// The id of a CLIENT that understands text with a length. Other clients get text up to its first
 /// NUL.

@@ -1,0 +1,11 @@
+//! What our nodes add to the standard protocol. `message` has the table of their requests.
+
+mod announcement;
+pub mod batch;
+pub mod capability;
+pub mod databases_reply;
+pub mod function;
+pub(crate) mod log_position;
+pub mod status_reply;
+pub mod transaction_status;
+pub mod wait;
