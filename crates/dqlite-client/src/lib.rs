@@ -65,20 +65,14 @@
 
 pub mod address;
 pub mod admin;
-#[doc(hidden)]
-pub mod backoff;
 pub mod blocking;
 pub mod changes;
-#[doc(hidden)]
-pub mod circuit_breaker;
-mod clock;
 pub mod config;
 mod connection;
 mod consistency;
 #[doc(hidden)]
 pub mod coordination;
 mod discovery;
-mod environment;
 pub mod error;
 pub mod function;
 mod integrations;
@@ -88,13 +82,14 @@ mod mode;
 #[doc(hidden)]
 pub mod platform;
 pub mod pool;
-#[doc(hidden)]
-pub mod secrets;
 mod statement;
+mod support;
 pub mod transaction;
 mod transaction_state;
 mod transport;
 mod types;
+
+use support::{clock, environment};
 
 pub use address::Address;
 pub use config::Config;
@@ -195,6 +190,8 @@ pub use circuit_breaker as breaker;
 pub use discovery::info_yaml;
 #[doc(hidden)]
 pub use discovery::search;
+#[doc(hidden)]
+pub use support::{backoff, circuit_breaker, secrets};
 #[doc(hidden)]
 pub use transaction::retry_policy as rerun;
 #[doc(hidden)]

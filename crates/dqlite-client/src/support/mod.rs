@@ -1,0 +1,7 @@
+//! Small tools that import no other part of the client.
+
+pub mod backoff;
+pub mod circuit_breaker;
+pub(crate) mod clock;
+pub(crate) mod environment;
+pub mod secrets;
