@@ -8,9 +8,9 @@ use dqlite_proto::Code;
 use super::super::{Shell, confirm};
 use super::cluster::ask;
 use super::{Call, Flow, schema};
+use crate::cli::databases::{explain_copy, if_exists, no_such_database};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::terminal_text::escaped_line;
-use crate::databases::{explain_copy, if_exists, no_such_database};
 
 pub(super) fn list(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     if !call.words.is_empty() {

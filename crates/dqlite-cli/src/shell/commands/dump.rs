@@ -9,8 +9,8 @@ use super::super::Shell;
 use super::super::parameters::Parameters;
 use super::super::session::{Session, Transaction};
 use super::{Call, Flow, cluster};
-use crate::transfer::dump;
-use crate::transfer::reader::{OnRow, Reader};
+use crate::export::dump;
+use crate::file::reader::{OnRow, Reader};
 
 /// The database that go-dqlite's shell dumps.
 const DEFAULT_DATABASE: &str = "db.bin";

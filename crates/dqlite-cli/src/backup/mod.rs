@@ -1,0 +1,339 @@
+//! Copies a database of a cluster to a file.
+
+mod freshness;
+pub(crate) mod last_backup;
+pub(crate) mod retention;
+pub(crate) mod set;
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dqlite_client::blocking::{Admin, LocalCopies};
+use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy};
+use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
+use serde_json::{Value, json};
+
+use self::freshness::Mark;
+use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit, size};
+use crate::file::digest::{self, Hashed};
+use crate::file::integrity::check_copy;
+use crate::file::partial::{self, PartialDirectory};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// A follower usually has a write after this time.
+const FOLLOWING_PAUSE: Duration = Duration::from_millis(100);
+
+/// The node to copy from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum From {
+    /// A follower that has every acknowledged write, else the leader.
+    Any,
+    /// The leader, which has every acknowledged write.
+    Leader,
+    /// This node, however far behind it is.
+    Node(Address),
+}
+
+/// Options of a backup.
+#[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "options of the command line")]
+pub(crate) struct BackupOptions {
+    pub(crate) from: From,
+    /// Every write that was acknowledged before the start must be in the copy.
+    pub(crate) is_fresh: bool,
+    pub(crate) compresses: bool,
+    pub(crate) overwrites: bool,
+    /// Writes the SHA-256 beside the file.
+    pub(crate) has_digest: bool,
+    /// A copy that fails the check is kept beside the file.
+    pub(crate) keeps_corrupt: bool,
+    /// How long to look for another node after one has failed.
+    pub(crate) patience: Duration,
+}
+
+impl BackupOptions {
+    /// A plain copy of the leader in a new file.
+    pub(crate) const fn of_leader(patience: Duration) -> Self {
+        Self {
+            from: From::Leader,
+            is_fresh: false,
+            compresses: false,
+            overwrites: false,
+            has_digest: false,
+            keeps_corrupt: true,
+            patience,
+        }
+    }
+}
+
+/// A finished backup.
+#[derive(Clone, Debug)]
+pub(crate) struct Backup {
+    pub(crate) path: PathBuf,
+    pub(crate) address: String,
+    pub(crate) is_leader: bool,
+    /// True if it is known to have every write that was acknowledged before its start.
+    pub(crate) is_current: bool,
+    /// The size of the database.
+    pub(crate) bytes: u64,
+    pub(crate) file_bytes: u64,
+    pub(crate) sha256: String,
+}
+
+/// Writes a checked copy of the configured database to `path`.
+pub(crate) fn run(
+    config: &Config,
+    path: &Path,
+    options: &BackupOptions,
+    progress: &mut Progress,
+) -> Result<Backup> {
+    refuse_existing(path, options)?;
+    let directory = PartialDirectory::beside(path)?;
+    let copy = fetch_fresh(config, &directory, path, options, progress)?;
+    check(&copy, options.keeps_corrupt.then_some(path), progress)?;
+    let finished = directory.path().join("finished");
+    let stored = store(copy.path(), &finished, options.compresses, progress);
+    let unwritten = |error| Failure::unwritten(path, &error);
+    let sha256 = stored.map_err(unwritten)?;
+    let file_bytes = fs::metadata(&finished)?.len();
+    // The digest is written first, so that a full disk leaves a former backup as it was.
+    let digest = directory.path().join("digest");
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    fs::write(&digest, format!("{sha256}  {name}\n")).map_err(unwritten)?;
+    // Another process may have created the file meanwhile.
+    refuse_existing(path, options)?;
+    // The checksum of a replaced file would stop a restore of the new one.
+    let digest_path = digest::path_of(path);
+    if digest_path.exists() {
+        fs::remove_file(&digest_path).map_err(unwritten)?;
+    }
+    partial::publish(&finished, path).map_err(unwritten)?;
+    if options.has_digest {
+        partial::publish(&digest, &digest_path).map_err(unwritten)?;
+    }
+    let stamp = copy.stamp();
+    let is_leader = stamp.lag == Lag::Led;
+    Ok(Backup {
+        path: path.to_owned(),
+        address: stamp.address.clone(),
+        is_leader,
+        is_current: options.is_fresh || !matches!(options.from, From::Node(_)),
+        bytes: stamp.bytes,
+        file_bytes,
+        sha256,
+    })
+}
+
+/// Creates the finished file. Returns its SHA-256.
+fn store(
+    copy: &Path,
+    finished: &Path,
+    compresses: bool,
+    progress: &mut Progress,
+) -> io::Result<String> {
+    if compresses {
+        return compress(copy, finished, progress);
+    }
+    progress.begin("storing", Unit::Bytes, 0, fs::metadata(copy)?.len());
+    // Both names are in the same directory. File systems without hard links copy the data.
+    fs::hard_link(copy, finished).or_else(|_| fs::copy(copy, finished).map(drop))?;
+    digest::of_file(finished, progress)
+}
+
+/// Removes a backup and its checksum, as far as they exist.
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    for file in [path, &digest::path_of(path)] {
+        match fs::remove_file(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+    }
+    Ok(())
+}
+
+fn refuse_existing(path: &Path, options: &BackupOptions) -> Result<()> {
+    if path.is_dir() {
+        let text = format!("{} is a directory; name a file in it", path.display());
+        return Err(Failure::usage(text));
+    }
+    refuse_journal(path)?;
+    if options.overwrites || !path.exists() {
+        return Ok(());
+    }
+    let text = format!("{} exists already; --force replaces it", path.display());
+    Err(Failure::unsafe_without_force(text))
+}
+
+/// Refuses a path with a WAL or a journal beside it, which SQLite would apply to a new file. They
+/// are never removed, because they may hold commits of a database that is still open.
+pub(crate) fn refuse_journal(path: &Path) -> Result<()> {
+    for suffix in ["-wal", "-journal"] {
+        let mut journal = path.as_os_str().to_owned();
+        journal.push(suffix);
+        if fs::metadata(&journal).is_ok_and(|file| file.len() > 0) {
+            return Err(Failure::unsafe_without_force(format!(
+                "{} belongs to another database, and SQLite would apply it to the new file; \
+                 choose another name, or remove it",
+                journal.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Copies the database. A follower that lags behind is copied again, if that matters.
+fn fetch_fresh(
+    config: &Config,
+    directory: &PartialDirectory,
+    path: &Path,
+    options: &BackupOptions,
+    progress: &mut Progress,
+) -> Result<LocalCopy> {
+    let mark = if options.is_fresh {
+        let mark = Mark::write(config, options.patience)?;
+        thread::sleep(FOLLOWING_PAUSE);
+        Some(mark)
+    } else {
+        None
+    };
+    let begun = Instant::now();
+    loop {
+        let copy = fetch(config, directory.path(), options, progress)
+            .inspect_err(|error| {
+                if error.kind() == ErrorKind::NoLeader {
+                    progress.note("without a leader, --from HOST:PORT copies what that node has");
+                }
+            })
+            .map_err(|error| Failure::of_copy(path, error))?;
+        let Some(mark) = mark else { return Ok(copy) };
+        if mark.is_in(copy.path())? {
+            return Ok(copy);
+        }
+        let lags = format!("{} lags behind the leader", copy.stamp().address);
+        if begun.elapsed() > options.patience {
+            let text = format!("{lags}; --from leader copies the leader");
+            return Err(Failure::refused(text));
+        }
+        progress.note(&format!("{lags}; copying again"));
+        thread::sleep(RETRY_PAUSE);
+    }
+}
+
+/// Copies the database from the first node that stays alive until the end.
+fn fetch(
+    config: &Config,
+    directory: &Path,
+    options: &BackupOptions,
+    progress: &mut Progress,
+) -> dqlite_client::Result<LocalCopy> {
+    let arrived = Arc::new(Mutex::new((0, 0)));
+    let seen = Arc::clone(&arrived);
+    let copies = LocalCopies::new(config, directory).with_progress(move |bytes, total| {
+        *seen.lock().unwrap_or_else(PoisonError::into_inner) = (bytes, total);
+    });
+    progress.begin("copying", Unit::Bytes, 0, 0);
+    let copies = &copies;
+    let copying = |copies: LocalCopies, progress: &mut Progress| {
+        thread::scope(|scope| {
+            let copy = scope.spawn(move || copies.refresh());
+            while !copy.is_finished() {
+                let (bytes, total) = *arrived.lock().unwrap_or_else(PoisonError::into_inner);
+                progress.set(bytes, total);
+                thread::sleep(Duration::from_millis(10));
+            }
+            copy.join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    };
+    let (mut failed, mut told): (Option<Instant>, String) = (None, String::new());
+    loop {
+        let source = match &options.from {
+            From::Any => Ok(copies.clone().with_acknowledged_writes()),
+            From::Node(address) => Ok(copies.clone().from_node(address.clone())),
+            From::Leader => leader(config)
+                .map(|leader| copies.clone().from_node(leader).with_acknowledged_writes()),
+        };
+        let error = match source.and_then(|source| copying(source, progress)) {
+            Ok(copy) => return Ok(copy),
+            Err(error) => error,
+        };
+        let is_local = error.kind() == ErrorKind::Usage || error.kind() == ErrorKind::Config;
+        let since = *failed.get_or_insert_with(Instant::now);
+        if is_local || error.failure().is_some() || since.elapsed() > options.patience {
+            return Err(error);
+        }
+        let reason = error.to_string();
+        if reason != told {
+            progress.note(&format!("{reason}; trying again"));
+            told = reason;
+        }
+        thread::sleep(RETRY_PAUSE);
+    }
+}
+
+fn leader(config: &Config) -> dqlite_client::Result<Address> {
+    let leader = Admin::new(config).leader()?;
+    Address::advertised(&leader.address)
+}
+
+/// Runs SQLite's own check. A copy that fails it is kept beside `path`.
+fn check(copy: &LocalCopy, path: Option<&Path>, progress: &mut Progress) -> Result<()> {
+    let finding = match check_copy(copy.path(), path, progress) {
+        Err(failure) if failure.status == ExitStatus::Damaged => failure.message,
+        checked => return checked,
+    };
+    let text = format!("the copy from {}: {finding}", copy.stamp().address);
+    Err(Failure::bad_data(text + ". Try another node with --from"))
+}
+
+fn compress(from: &Path, to: &Path, progress: &mut Progress) -> io::Result<String> {
+    progress.begin("compressing", Unit::Bytes, 0, fs::metadata(from)?.len());
+    let hashed = Hashed::new(BufWriter::new(File::create(to)?));
+    let frame = FrameInfo::new()
+        .block_mode(BlockMode::Linked)
+        .content_checksum(true);
+    let mut encoder = FrameEncoder::with_frame_info(frame, hashed);
+    digest::copy(&mut File::open(from)?, &mut encoder, progress)?;
+    let hashed = encoder.finish().map_err(io::Error::from)?;
+    let (mut file, sha256) = hashed.finish();
+    file.flush()?;
+    Ok(sha256)
+}
+
+impl Backup {
+    /// The description for programs.
+    pub(crate) fn to_json(&self) -> Value {
+        json!({
+            "file": self.path, "bytes": self.bytes, "file_bytes": self.file_bytes,
+            "sha256": self.sha256, "source": self.address, "leader": self.is_leader,
+            "current": self.is_current,
+        })
+    }
+
+    /// One line for people.
+    pub(crate) fn summary(&self, seconds: f64) -> String {
+        let role = match (self.is_leader, self.is_current) {
+            (true, true) => "the leader",
+            (false, true) => "a follower",
+            (true, false) => "the leader, unconfirmed, so it may lack acknowledged writes",
+            (false, false) => "a follower that may lack acknowledged writes",
+        };
+        let compressed = if self.file_bytes == self.bytes {
+            String::new()
+        } else {
+            format!(", compressed to {}", size(self.file_bytes))
+        };
+        format!(
+            "{}: {}{compressed}, from {}, {role}, checked, in {seconds:.1} s",
+            self.path.display(),
+            size(self.bytes),
+            self.address,
+        )
+    }
+}

@@ -1,0 +1,180 @@
+//! Names of scheduled backups, and which of them are kept. No I/O.
+
+use std::collections::HashSet;
+use std::str::FromStr;
+
+use time::OffsetDateTime;
+use time::format_description::StaticFormatDescription;
+use time::macros::format_description;
+
+const STAMP: StaticFormatDescription =
+    format_description!("[year][month][day]T[hour][minute][second]Z");
+const STAMP_CHARS: usize = 16;
+/// File systems allow 255 bytes for the whole name.
+const MAX_NAME_PART_BYTES: usize = 200;
+
+/// How many backups are kept, such as `hourly=24,daily=7`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Retention(Vec<(Period, usize)>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Period {
+    Last,
+    Hourly,
+    Daily,
+    Weekly,
+    Monthly,
+}
+
+impl Period {
+    /// Two backups with equal numbers belong to the same period.
+    fn number(self, at: OffsetDateTime) -> i64 {
+        let seconds = at.unix_timestamp();
+        match self {
+            Self::Last => seconds,
+            Self::Hourly => seconds / 3600,
+            Self::Daily => seconds / 86_400,
+            // 1970 began with a Thursday.
+            Self::Weekly => (seconds / 86_400 + 3) / 7,
+            Self::Monthly => i64::from(at.year()) * 12 + i64::from(u8::from(at.month())),
+        }
+    }
+}
+
+impl FromStr for Retention {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let rule = |rule: &str| {
+            let (name, number) = rule.split_once('=')?;
+            let period = match name.trim() {
+                "last" => Period::Last,
+                "hourly" => Period::Hourly,
+                "daily" => Period::Daily,
+                "weekly" => Period::Weekly,
+                "monthly" => Period::Monthly,
+                _ => return None,
+            };
+            let number = number.trim().parse().ok().filter(|number| *number > 0)?;
+            Some((period, number))
+        };
+        let wrong = |part: &str| {
+            format!("{part:?} is not one of last=N, hourly=N, daily=N, weekly=N, monthly=N")
+        };
+        let rules = text
+            .split(',')
+            .map(|part| rule(part).ok_or_else(|| wrong(part)));
+        rules.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+/// The backups in a directory that replace each other.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Series<'a> {
+    /// The files of one database.
+    Of(&'a str),
+    /// The directories with all databases.
+    All,
+}
+
+impl Series<'_> {
+    /// The name of a backup that is made now.
+    pub(crate) fn name(self, now: OffsetDateTime, is_compressed: bool) -> String {
+        // The format has no part that can fail.
+        let stamp = now.format(STAMP).unwrap_or_default();
+        format!("{}-{stamp}{}", self.start(), self.end(is_compressed))
+    }
+
+    /// The name of the latest backup.
+    pub(crate) fn newest(self, names: &[String]) -> Option<&String> {
+        let backups = names.iter().filter(|name| self.time_of(name).is_some());
+        backups.max_by_key(|name| self.time_of(name))
+    }
+
+    fn start(self) -> String {
+        match self {
+            Self::Of(database) => database.replace('/', "_"),
+            Self::All => "databases".to_owned(),
+        }
+    }
+
+    const fn end(self, is_compressed: bool) -> &'static str {
+        match (self, is_compressed) {
+            (Self::Of(_), false) => ".db",
+            (Self::Of(_), true) => ".db.lz4",
+            (Self::All, _) => "",
+        }
+    }
+
+    /// The time in the name of a backup of this series.
+    fn time_of(self, name: &str) -> Option<OffsetDateTime> {
+        let rest = name.strip_prefix(&self.start())?.strip_prefix('-')?;
+        let (stamp, end) = rest.split_at_checked(STAMP_CHARS)?;
+        let is_backup = end == self.end(false) || end == self.end(true);
+        let time = time::PlainDateTime::parse(stamp, STAMP).ok()?;
+        is_backup.then_some(time.assume_utc())
+    }
+}
+
+/// The name of a database as a part of a file's name. Several names can give the same part.
+pub(crate) fn name_part(database: &str) -> String {
+    database[..database.floor_char_boundary(MAX_NAME_PART_BYTES)].replace('/', "_")
+}
+
+impl Retention {
+    /// The names of the backups that no rule keeps. The newest one and all other files stay.
+    pub(crate) fn expired(&self, names: &[String], series: Series<'_>) -> Vec<String> {
+        let mut backups: Vec<(OffsetDateTime, &String)> = names
+            .iter()
+            .filter_map(|name| Some((series.time_of(name)?, name)))
+            .collect();
+        backups.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+        let mut kept: HashSet<&String> =
+            backups.first().map(|(_, name)| *name).into_iter().collect();
+        for (period, count) in &self.0 {
+            let mut periods = HashSet::new();
+            for (time, name) in &backups {
+                // The newest backup of each period stands for it.
+                if periods.len() < *count && periods.insert(period.number(*time)) {
+                    kept.insert(name);
+                }
+            }
+        }
+        let expired = backups.iter().filter(|(_, name)| !kept.contains(name));
+        expired.map(|(_, name)| (*name).clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use time::Duration;
+    use time::macros::datetime;
+
+    use super::*;
+
+    #[test]
+    fn newest_backup_of_each_period_is_kept() {
+        let start = datetime!(2024-03-01 00:10 UTC);
+        let series = Series::Of("a/b");
+        let names = (0..72).map(|hour| series.name(start + Duration::hours(hour), hour % 2 == 0));
+        let mut names: Vec<String> = names.collect();
+        assert_eq!(names[0], "a_b-20240301T001000Z.db.lz4");
+        names.extend(["a_b-20240301T001000Z.db.sha256", "other.db"].map(str::to_owned));
+        let rules: Retention = "hourly=2,daily=2".parse().unwrap();
+        let expired = rules.expired(&names, series);
+        let kept: Vec<&String> = names
+            .iter()
+            .filter(|name| !expired.contains(name))
+            .collect();
+        let days = [
+            "20240302T231000Z.db",
+            "20240303T221000Z.db.lz4",
+            "20240303T231000Z.db",
+        ];
+        let days = days.map(|end| format!("a_b-{end}"));
+        assert_eq!(kept[..3], days.iter().collect::<Vec<_>>());
+        assert_eq!(kept.len(), 5, "other files stay");
+        assert!("hourly=0".parse::<Retention>().is_err());
+        assert!("sometimes=1".parse::<Retention>().is_err());
+    }
+}

@@ -1,0 +1,205 @@
+//! The backups of all databases: a directory with a file for each, and a manifest.
+//!
+//! Only the manifest has the names of the databases. They are arbitrary text, and never paths.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use dqlite_client::Config;
+use dqlite_client::blocking::Admin;
+use serde::{Deserialize, Serialize};
+
+use super::retention::{Series, name_part};
+use crate::backup::{self, Backup, BackupOptions, From};
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit};
+use crate::cli::retry::patiently;
+use crate::file::digest;
+use crate::file::partial::{self, PartialDirectory};
+
+const MANIFEST: &str = "manifest.json";
+
+/// A complete set on the disk.
+pub(crate) struct BackupSet {
+    directory: PathBuf,
+    manifest: Manifest,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Manifest {
+    databases: Vec<Entry>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Entry {
+    name: String,
+    file: String,
+    sha256: String,
+}
+
+/// Copies every database into a new directory, which appears when all are on the disk.
+pub(crate) fn write(
+    config: &Config,
+    directory: &Path,
+    options: &BackupOptions,
+    progress: &mut Progress,
+) -> Result<Vec<(String, Backup)>> {
+    if directory.exists() {
+        let text = format!("{} exists already", directory.display());
+        return Err(Failure::unsafe_without_force(text));
+    }
+    let unwritten = |error| Failure::unwritten(directory, &error);
+    let partial = PartialDirectory::beside(directory)?;
+    let unfinished = partial.path().join("set");
+    fs::create_dir(&unfinished).map_err(unwritten)?;
+    let options = &BackupOptions {
+        keeps_corrupt: false,
+        ..options.clone()
+    };
+    let (mut manifest, mut backups) = (Manifest::default(), Vec::new());
+    for (number, name) in (1..).zip(names(config, options)?) {
+        let end = if options.compresses { ".lz4" } else { "" };
+        let file = format!("{number}-{}.db{end}", name_part(&name));
+        let own = config.clone().with_database(&name);
+        let mut backup = match backup::run(&own, &unfinished.join(&file), options, progress) {
+            Ok(backup) => backup,
+            Err(_) if names(config, options).is_ok_and(|now| !now.contains(&name)) => {
+                progress.note(&format!("the database {name} was dropped meanwhile"));
+                continue;
+            }
+            Err(error) => return Err(error.during(format_args!("database {name}"))),
+        };
+        backup.path = directory.join(&file);
+        manifest.databases.push(Entry {
+            name: name.clone(),
+            file,
+            sha256: backup.sha256.clone(),
+        });
+        backups.push((name, backup));
+    }
+    let text = serde_json::to_string_pretty(&manifest).map_err(Failure::refused)?;
+    let written = partial.path().join(MANIFEST);
+    fs::write(&written, text + "\n")
+        .and_then(|()| partial::publish(&written, &unfinished.join(MANIFEST)))
+        .and_then(|()| partial::publish(&unfinished, directory))
+        .map_err(unwritten)?;
+    Ok(backups)
+}
+
+/// The databases that have pages. Fails if there is none, so that no empty set replaces older ones.
+fn names(config: &Config, options: &BackupOptions) -> Result<Vec<String>> {
+    let listed = patiently(options.patience, || {
+        let mut admin = Admin::new(config);
+        Ok(match &options.from {
+            From::Node(address) if !options.is_fresh => admin.databases_from(address.as_str())?,
+            _ => admin.databases()?,
+        })
+    })?;
+    let filled = listed.into_iter().filter(|database| database.bytes > 0);
+    let names: Vec<String> = filled.map(|database| database.name).collect();
+    if names.is_empty() {
+        return Err(Failure::refused("the cluster has no database with content"));
+    }
+    Ok(names)
+}
+
+impl BackupSet {
+    /// Opens the set in this directory, or else the newest of the sets in it.
+    pub(crate) fn find(directory: &Path) -> Result<Self> {
+        if directory.join(MANIFEST).exists() {
+            return Self::open(directory);
+        }
+        let names = partial::names_in(directory);
+        let names = names.map_err(|error| Failure::from(error).during(directory.display()))?;
+        match Series::All.newest(&names) {
+            Some(name) => Self::open(&directory.join(name)),
+            None => Err(Failure::refused(format!(
+                "{} has neither a {MANIFEST} nor a directory that dqlite backup --all wrote",
+                directory.display()
+            ))),
+        }
+    }
+
+    pub(crate) fn open(directory: &Path) -> Result<Self> {
+        let path = directory.join(MANIFEST);
+        let text = fs::read(&path).map_err(Failure::from);
+        let manifest = text.and_then(|text| Manifest::parse(&text));
+        Ok(Self {
+            directory: directory.to_owned(),
+            manifest: manifest.map_err(|error| error.during(path.display()))?,
+        })
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The names of the databases with their files, after all checksums have matched.
+    pub(crate) fn checked_files(&self, progress: &mut Progress) -> Result<Vec<(&str, PathBuf)>> {
+        progress.begin("reading", Unit::Bytes, 0, 0);
+        let mut files = Vec::new();
+        for entry in &self.manifest.databases {
+            let path = self.directory.join(&entry.file);
+            let problem = match digest::of_file(&path, progress) {
+                Ok(sha256) if sha256 == entry.sha256 => {
+                    files.push((entry.name.as_str(), path));
+                    continue;
+                }
+                Ok(_) => Failure::bad_data(format!("its checksum differs from that in {MANIFEST}")),
+                Err(error) => error.into(),
+            };
+            return Err(problem
+                .during(path.display())
+                .followed_by("Nothing was changed"));
+        }
+        Ok(files)
+    }
+
+    /// Removes the files of the set, and its directory unless that has others.
+    pub(crate) fn remove(self) -> io::Result<()> {
+        for entry in &self.manifest.databases {
+            backup::remove(&self.directory.join(&entry.file))?;
+        }
+        fs::remove_file(self.directory.join(MANIFEST))?;
+        match fs::remove_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+impl Manifest {
+    fn parse(text: &[u8]) -> Result<Self> {
+        let manifest: Self = serde_json::from_slice(text).map_err(Failure::bad_data)?;
+        for Entry { name, file, .. } in &manifest.databases {
+            if Path::new(file).file_name() != Some(file.as_ref()) {
+                let text = format!("{file:?} is not a file of this directory");
+                return Err(Failure::bad_data(text));
+            }
+            let checked = dqlite_proto::database_name::check_database(name);
+            checked.map_err(|why| Failure::bad_data(format!("{name:?}: {why}")))?;
+        }
+        Ok(manifest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manifest_names_only_files_of_its_directory() {
+        for (file, is_valid) in [
+            ("1-app.db", true),
+            ("../app.db", false),
+            ("/etc/app.db", false),
+            ("..", false),
+            ("", false),
+        ] {
+            let text =
+                format!(r#"{{"databases": [{{"name": "a", "file": "{file}", "sha256": ""}}]}}"#);
+            assert_eq!(Manifest::parse(text.as_bytes()).is_ok(), is_valid, "{file}");
+        }
+    }
+}

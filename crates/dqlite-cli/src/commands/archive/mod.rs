@@ -1,0 +1,119 @@
+//! `dqlite archive`: continuous backup, and what reads it.
+
+mod inspect;
+mod point;
+mod write;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dqlite_archive::{Archive, Error};
+
+use self::inspect::Inspect;
+use self::write::Write;
+use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::target::duration;
+
+pub(crate) use self::point::PointOptions;
+
+const EXAMPLES: &str = "\
+Examples:
+  dqlite archive localhost:9001 -o archive                 all databases, until it is stopped
+  dqlite archive localhost:9001 -o s3://bucket/prod --keep 30d --key-file archive.key
+  dqlite archive list archive                              what can be restored
+  dqlite restore archive localhost:9001 old --from app --at 10m
+
+S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.";
+
+/// Write every commit to a folder or to S3, so that `dqlite restore --at` can go back in time.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = EXAMPLES,
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true
+)]
+pub(crate) struct ArchiveCommand {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    write: Write,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// Show the databases and the times that can be restored, and the gaps.
+    List(Inspect),
+    /// Read and check every file, and restore and check the newest state of each database.
+    Verify(Inspect),
+    /// Pack files, and delete what has expired. A running archiver does this by itself.
+    Compact(Compact),
+}
+
+#[derive(Debug, clap::Args)]
+struct Compact {
+    /// A folder, or `s3://BUCKET/PREFIX`.
+    place: String,
+    /// How far back a restore must be able to go, such as 36h or 30d.
+    #[arg(long, value_name = "TIME", value_parser = period)]
+    keep: Duration,
+    #[command(flatten)]
+    key: Key,
+}
+
+#[derive(Debug, clap::Args)]
+struct Key {
+    /// The key of an encrypted archive, from `dqlite secret new FILE`.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl ArchiveCommand {
+    pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
+        let done = match &self.action {
+            None => self.write.run(),
+            Some(Action::List(inspect)) => inspect.list(),
+            Some(Action::Verify(inspect)) => inspect.verify(),
+            Some(Action::Compact(compact)) => compact.run(),
+        };
+        let done = done.map_err(|failure| failure.status.error(failure.message));
+        done.map(|()| ExitStatus::Success)
+    }
+}
+
+impl Compact {
+    fn run(&self) -> Result<()> {
+        Ok(self.key.open(&self.place)?.compact(self.keep)?)
+    }
+}
+
+impl Key {
+    fn open(&self, place: &str) -> Result<Archive> {
+        Ok(Archive::open(place, self.key_file.as_deref())?)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let status = match error {
+            Error::Settings(_) => ExitStatus::Usage,
+            Error::Cluster(_) => ExitStatus::Unreachable,
+            Error::Damaged(_) => ExitStatus::Damaged,
+            _ => ExitStatus::Failed,
+        };
+        status.error(error).into()
+    }
+}
+
+/// Parses `90s`, `10m`, `36h` or `7d`. A number without a unit is too easily misread.
+fn period(text: &str) -> Result<Duration, String> {
+    let period = match text.strip_suffix('d') {
+        Some(days) => duration(&format!("{days}h"))
+            .ok()
+            .and_then(|it| it.checked_mul(24)),
+        None => duration(text)
+            .ok()
+            .filter(|_| text.ends_with(char::is_alphabetic)),
+    };
+    period.ok_or_else(|| format!("{text:?} is not a time; write 90s, 10m, 36h or 7d"))
+}

@@ -1,0 +1,26 @@
+//! Takes the place of `node` on systems that run no nodes.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use dqlite_control::NODES_NEED_LINUX;
+
+use crate::cli::exit_status::ExitStatus;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum NodeCommand {
+    #[command(hide = true, disable_help_flag = true)]
+    #[command(aliases = ["doctor", "engine", "node", "play", "recover"])]
+    Serve {
+        #[arg(allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
+}
+
+impl NodeCommand {
+    /// Says what to use instead.
+    pub(crate) fn run(&self) -> ExitCode {
+        let Self::Serve { .. } = self;
+        ExitStatus::finish(Err(ExitStatus::Usage.error(NODES_NEED_LINUX)))
+    }
+}

@@ -1,0 +1,72 @@
+//! The commands that run a node or open its data directory. They need Linux; other systems get
+//! `no_node.rs`.
+
+mod doctor;
+mod play;
+mod recover;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Subcommand, ValueEnum};
+use dqlite_control::VERSION;
+use dqlite_control::options::help_text;
+
+use self::doctor::Doctor;
+use self::play::Play;
+use self::recover::Recover;
+use crate::cli::exit_status::ExitStatus;
+use crate::compat::engine::{self, Engine};
+use crate::node_process;
+use crate::service::{self, Serve};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    Doctor(Doctor),
+    Recover(Recover),
+    Serve(Serve),
+    Play(Play),
+    /// Run a node for the application that starts this process.
+    Node(Node),
+    /// Print the versions of the linked libraries.
+    #[command(subcommand)]
+    Engine(Engine),
+}
+
+impl NodeCommand {
+    pub(crate) fn run(&self) -> ExitCode {
+        ExitStatus::finish(match self {
+            Self::Node(_) => return node_process::run(),
+            Self::Engine(engine) => return engine::run(engine),
+            Self::Doctor(doctor) => doctor::run(doctor),
+            Self::Recover(recover) => recover::run(recover),
+            Self::Serve(serve) => service::run(serve),
+            Self::Play(play) => play::run(*play),
+        })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = node_help())]
+pub(crate) struct Node {
+    /// How the process receives its options and reports events.
+    #[arg(long, value_enum)]
+    pub(crate) control: Control,
+    /// Has no effect: raft and SQLite are part of this executable.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) engine: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Control {
+    /// JSON lines on stdin and stdout. The node stops at the end of stdin.
+    Stdio,
+}
+
+fn node_help() -> String {
+    format!(
+        "Options in the first line of stdin, {{\"type\": \"config\", \"v\": {VERSION}, \
+         \"options\": {{...}}, ...}}:\n\n{}",
+        help_text()
+    )
+}

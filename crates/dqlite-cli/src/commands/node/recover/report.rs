@@ -1,0 +1,175 @@
+//! The words in which `dqlite recover` explains a plan and its result.
+
+use dqlite_node::host::offline_recovery::{RecoveryPlan, SetAside};
+use dqlite_node::storage::inspection::Inspection;
+use serde_json::json;
+
+use super::readdress::{self, NewAddress};
+use super::{Applied, shown};
+use crate::cli::report::{print_json, print_table};
+use crate::commands::node::doctor::{describe, end, member, print_lines};
+
+/// A plan and everything that it is about.
+pub(super) struct Advice<'a> {
+    pub(super) plan: &'a RecoveryPlan,
+    pub(super) directories: &'a [Inspection],
+    pub(super) readdress: &'a [NewAddress],
+    pub(super) needless: bool,
+}
+
+impl Advice<'_> {
+    /// Prints the plan, or what was done.
+    pub(super) fn print(&self, as_json: bool, applied: Option<&Applied>) -> anyhow::Result<()> {
+        if as_json {
+            return self.print_json(applied);
+        }
+        let best = &self.directories[self.plan.chosen];
+        let rows: Vec<_> = self.directories.iter().map(|one| self.row(one)).collect();
+        print_table(&["directory", "node", "log ends at", ""], &rows)?;
+        let mut lines = vec![("", String::new()), ("recovers", shown(&best.path))];
+        lines.push(("may miss", self.missing(best)));
+        match applied {
+            Some(applied) => lines.extend(done(applied, self.directories.len())),
+            None if self.needless => {
+                lines.push(("what to do", needless(self.plan)));
+            }
+            None => {
+                let address = readdress::of(self.readdress, best).unwrap_or_default();
+                let text = format!("{address} becomes a single-node cluster, with a new id");
+                lines.push(("--apply", text));
+                if self.directories.len() > 1 {
+                    let text = "the other nodes join it when they start, and get its data";
+                    lines.push(("", text.to_owned()));
+                }
+                let text = "the directories of today are kept as DIR.before-recover-TIME";
+                lines.push(("", text.to_owned()));
+                let text = "no lost node may ever run again with its old data; nothing was changed";
+                lines.push(("note", text.to_owned()));
+            }
+        }
+        print_lines(&lines)
+    }
+
+    fn row(&self, directory: &Inspection) -> Vec<String> {
+        let best = &self.directories[self.plan.chosen];
+        let info = directory.contents.info.as_ref();
+        let mut notes = Vec::new();
+        if directory.path == best.path {
+            notes.push("most advanced");
+        }
+        if directory.is_damaged() {
+            notes.push("corrupt");
+        }
+        if directory.contents.left.is_some() {
+            notes.push("had left the cluster");
+        }
+        vec![
+            shown(&directory.path),
+            info.map_or_else(|| "unknown".to_owned(), |info| info.address.clone()),
+            end(directory),
+            notes.join(", "),
+        ]
+    }
+
+    fn missing(&self, best: &Inspection) -> String {
+        let (compared, voters) = (self.plan.compared, self.plan.voters());
+        let mut text = if self.plan.may_miss_writes() {
+            let absent = self.plan.absent.iter();
+            let absent: Vec<_> = absent.map(|member| member.address.as_str()).collect();
+            format!(
+                "the last writes, if they had reached only {} ({compared} of {voters} voters \
+                 compared)",
+                absent.join(" and ")
+            )
+        } else {
+            format!("nothing that was acknowledged ({compared} of {voters} voters compared)")
+        };
+        if best.log.cut {
+            text = format!("everything after {}, where the log is corrupt", end(best));
+        }
+        text
+    }
+
+    fn print_json(&self, applied: Option<&Applied>) -> anyhow::Result<()> {
+        let plan = self.plan;
+        let directories: Vec<_> = self.directories.iter().map(describe).collect();
+        print_json(&json!({
+            "directories": directories,
+            "recovers": self.directories[plan.chosen].path,
+            "voters": plan.voters(),
+            "compared": plan.compared,
+            "absent": plan.absent.iter().map(member).collect::<Vec<_>>(),
+            "may_miss_writes":
+                plan.may_miss_writes() || self.directories[plan.chosen].log.cut,
+            "needed": !self.needless,
+            "applied": applied.is_some(),
+            "member": applied.and_then(|applied| applied.member.as_ref()).map(member),
+            "kept": applied.map(|applied| kept(&applied.kept)),
+        }))
+    }
+}
+
+/// Prints what happens with directories whose nodes join another cluster.
+pub(super) fn join(
+    as_json: bool,
+    directories: &[Inspection],
+    address: &str,
+    applied: Option<&Applied>,
+) -> anyhow::Result<()> {
+    if as_json {
+        let directories: Vec<_> = directories.iter().map(describe).collect();
+        return print_json(&json!({
+            "directories": directories,
+            "joins": address,
+            "applied": applied.is_some(),
+            "kept": applied.map(|applied| kept(&applied.kept)),
+        }));
+    }
+    let text = match applied {
+        Some(_) => format!("start the nodes: they join {address} and get its data"),
+        None => format!("--apply replaces the data by that of {address}; nothing was changed"),
+    };
+    let mut lines = vec![("what to do", text)];
+    for SetAside(path) in applied.iter().flat_map(|applied| &applied.kept) {
+        lines.push(("kept", shown(path)));
+    }
+    print_lines(&lines)
+}
+
+/// The reason why a recovery is not needed.
+pub(super) fn needless(plan: &RecoveryPlan) -> String {
+    format!(
+        "these nodes are a majority ({} of {} voters): start them, they need no recovery",
+        plan.compared,
+        plan.voters()
+    )
+}
+
+fn done(applied: &Applied, directories: usize) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    if let Some(member) = &applied.member {
+        let text = format!(
+            "{} is a single-node cluster, with the id {}",
+            member.address, member.id
+        );
+        lines.push(("done", text));
+        let others = if directories > 1 {
+            ", then the others"
+        } else {
+            ""
+        };
+        let text = format!(
+            "start this node{others}; new nodes join with cluster=[\"{}\"]",
+            member.address
+        );
+        lines.push(("what to do", text));
+    }
+    for SetAside(path) in &applied.kept {
+        lines.push(("kept", shown(path)));
+    }
+    lines
+}
+
+fn kept(paths: &[SetAside]) -> Vec<String> {
+    paths.iter().map(|SetAside(path)| shown(path)).collect()
+}

@@ -1,0 +1,3 @@
+//! What only scripts for earlier versions need.
+
+pub(crate) mod engine;

@@ -1,0 +1,153 @@
+//! Writes the rows of a table or query to a text file.
+
+pub(crate) mod dump;
+pub(crate) mod row_writer;
+
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::iter;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dqlite_client::blocking::Connection;
+use dqlite_client::{Behavior, Config};
+use dqlite_proto::ValueRef;
+
+use self::row_writer::{ExportFormat, Exported, RowWriter};
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit};
+use crate::file::partial::{self, PartialDirectory};
+use crate::file::schema::quoted;
+use crate::format::{Record, quoted_text};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
+const REPORTED_ROWS: u64 = 1024;
+
+/// Rows to write.
+pub(crate) struct Export<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) table: Option<&'a str>,
+    /// The query, if no table is named.
+    pub(crate) query: &'a str,
+    pub(crate) format: ExportFormat,
+    pub(crate) keeps_formulas: bool,
+    pub(crate) overwrites: bool,
+    pub(crate) patience: Duration,
+}
+
+impl Export<'_> {
+    /// Writes a file, and begins again if the connection is lost.
+    pub(crate) fn to_file(&self, path: &Path, progress: &mut Progress) -> Result<Exported> {
+        self.refuse_existing(path)?;
+        let directory = PartialDirectory::beside(path)?;
+        let unfinished = directory.path().join("rows");
+        let mut failed: Option<Instant> = None;
+        let exported = loop {
+            let mut file = BufWriter::new(File::create(&unfinished)?);
+            let error = match self.write(&mut file, progress) {
+                Ok(exported) => break exported,
+                Err(error) => error,
+            };
+            let since = *failed.get_or_insert_with(Instant::now);
+            if error.error.is_none() {
+                return Err(error.during(format_args!("cannot write {}", path.display())));
+            }
+            if !error.is_transient() || since.elapsed() > self.patience {
+                return Err(error);
+            }
+            progress.note(&format!("{}; starting over", error.message));
+            thread::sleep(RETRY_PAUSE);
+        };
+        self.refuse_existing(path)?;
+        partial::publish(&unfinished, path)?;
+        Ok(exported)
+    }
+
+    fn refuse_existing(&self, path: &Path) -> Result<()> {
+        if self.overwrites || !path.exists() {
+            return Ok(());
+        }
+        let text = format!("{} exists already; --force replaces it", path.display());
+        Err(Failure::unsafe_without_force(text))
+    }
+
+    /// Writes all rows.
+    pub(crate) fn write(&self, out: &mut dyn Write, progress: &mut Progress) -> Result<Exported> {
+        let mut connection = Connection::open(self.config)?;
+        progress.begin("exporting", Unit::Rows, 0, 0);
+        let mut writer = RowWriter::new(self.format, self.keeps_formulas);
+        match self.table {
+            Some(table) => write_table(&mut connection, table, &mut writer, out, progress)?,
+            None => {
+                for row in connection.query_stream(self.query, ())? {
+                    writer.row(&Record::of(&row?), out)?;
+                    report(&writer, progress);
+                }
+            }
+        }
+        let exported = writer.end(out)?;
+        progress.reach(exported.rows);
+        Ok(exported)
+    }
+}
+
+/// The protocol ends a text at a NUL, so columns that have one are also read as bytes.
+fn write_table(
+    connection: &mut Connection,
+    table: &str,
+    writer: &mut RowWriter,
+    out: &mut dyn Write,
+    progress: &mut Progress,
+) -> Result<()> {
+    let mut transaction = connection.transaction_with(Behavior::Deferred)?;
+    let literal = quoted_text(table);
+    let sql = format!("SELECT name FROM pragma_table_xinfo({literal}) WHERE hidden <> 1");
+    let names: Vec<(String,)> = transaction.query_as(&sql, ())?;
+    let names: Vec<String> = names.into_iter().map(|(name,)| name).collect();
+    let table = quoted(table);
+    let bytes = |name: &String| {
+        let name = quoted(name);
+        format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), NULL)")
+    };
+    let tests = names
+        .iter()
+        .map(|name| format!("max(instr({}, x'00')) > 0", bytes(name)));
+    // Without a column, this still reports the missing table.
+    let tests: Vec<String> = tests
+        .chain(names.is_empty().then(|| "1".to_owned()))
+        .collect();
+    let found = transaction.query_one(&format!("SELECT {} FROM {table}", tests.join(", ")), ())?;
+    let has_nul = |at: &usize| matches!(found.get_ref(*at), Ok(ValueRef::Integer(1)));
+    let with_nul: Vec<usize> = (0..names.len()).filter(has_nul).collect();
+    let selected = iter::once("*".to_owned()).chain(with_nul.iter().map(|at| bytes(&names[*at])));
+    let sql = format!(
+        "SELECT {} FROM {table}",
+        selected.collect::<Vec<_>>().join(", ")
+    );
+    writer.header(&names, out)?;
+    for row in transaction.query_stream(&sql, ())? {
+        let row = row?;
+        let mut values = Record::of(&row).values;
+        for (at, whole) in with_nul.iter().zip(values.split_off(names.len())) {
+            if let ValueRef::Blob(text) = whole {
+                values[*at] = ValueRef::Text(text);
+            }
+        }
+        writer.row(
+            &Record {
+                names: &names,
+                values,
+            },
+            out,
+        )?;
+        report(writer, progress);
+    }
+    Ok(())
+}
+
+fn report(writer: &RowWriter, progress: &mut Progress) {
+    if writer.rows().is_multiple_of(REPORTED_ROWS) {
+        progress.reach(writer.rows());
+    }
+}

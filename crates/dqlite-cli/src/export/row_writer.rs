@@ -1,0 +1,230 @@
+//! Writes rows so that `dqlite import` reads the same values, and counts those where it cannot.
+
+use std::borrow::Cow;
+use std::io::{self, Write};
+use std::path::Path;
+
+use clap::ValueEnum;
+use dqlite_proto::ValueRef;
+
+use crate::cli::progress::counted;
+use crate::format::{self, Delimiters, Format, Mode, Record, Style, formulas};
+
+/// The formats of exported files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ExportFormat {
+    /// Comma-separated values, for spreadsheets.
+    Csv,
+    /// Values separated by tabs.
+    Tsv,
+    /// A JSON object per line.
+    Jsonl,
+    /// An array of JSON objects.
+    Json,
+    /// An SQLite database with all tables.
+    Sqlite,
+}
+
+impl ExportFormat {
+    /// The format that the name of a file shows.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let extension = path.extension()?.to_string_lossy().to_lowercase();
+        Some(match extension.as_str() {
+            "csv" => Self::Csv,
+            "tsv" | "tab" => Self::Tsv,
+            "jsonl" | "ndjson" => Self::Jsonl,
+            "json" => Self::Json,
+            "db" | "sqlite" | "sqlite3" => Self::Sqlite,
+            _ => return None,
+        })
+    }
+}
+
+/// The number of rows, and of the values that need a remark.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Exported {
+    pub(crate) rows: u64,
+    pub(crate) formulas: u64,
+    blobs: u64,
+    invalid_texts: u64,
+    /// Texts that look like numbers, in a format that cannot mark them.
+    numerals: u64,
+}
+
+impl Exported {
+    /// What the user should know before reading the file again.
+    pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
+        let notes = [
+            (
+                self.formulas,
+                "began with a sign that a spreadsheet runs as a formula, and got an apostrophe in \
+                 front; dqlite import --unescape-formulas removes it, --keep-formulas omits it",
+            ),
+            (
+                self.blobs,
+                "changed from blob to text; dqlite import restores blobs in an existing column \
+                 that is declared BLOB",
+            ),
+            (
+                self.invalid_texts,
+                "had text that is not UTF-8; only .dump and SQLite files keep it",
+            ),
+            (
+                self.numerals,
+                "had text that looks like a number; dqlite import keeps it as text in an existing \
+                 TEXT column. CSV and JSON mark it",
+            ),
+        ];
+        let notes = notes.into_iter().filter(|(count, _)| *count > 0);
+        notes.map(|(count, text)| format!("{} {text}", counted(count, "value")))
+    }
+}
+
+/// Writes one file.
+pub(crate) struct RowWriter {
+    /// Set for JSON; the other formats have separators.
+    json: Option<Box<dyn Format>>,
+    has_tabs: bool,
+    keeps_formulas: bool,
+    has_header: bool,
+    exported: Exported,
+}
+
+impl RowWriter {
+    pub(crate) fn new(format: ExportFormat, keeps_formulas: bool) -> Self {
+        let mode = match format {
+            ExportFormat::Json => Some(Mode::Json),
+            ExportFormat::Jsonl => Some(Mode::Jsonl),
+            _ => None,
+        };
+        let style = |mode| Style {
+            mode,
+            headers: None,
+            null: String::new(),
+            table: String::new(),
+            width: None,
+            widths: Vec::new(),
+            delimiters: Delimiters::default(),
+        };
+        Self {
+            json: mode.map(|mode| style(mode).start()),
+            has_tabs: format == ExportFormat::Tsv,
+            keeps_formulas,
+            has_header: false,
+            exported: Exported::default(),
+        }
+    }
+
+    pub(crate) const fn rows(&self) -> u64 {
+        self.exported.rows
+    }
+
+    /// Writes the names, if the format has a header and it is not written yet.
+    pub(crate) fn header(&mut self, names: &[String], out: &mut dyn Write) -> io::Result<()> {
+        if self.json.is_some() || std::mem::replace(&mut self.has_header, true) {
+            return Ok(());
+        }
+        let names: Vec<_> = names
+            .iter()
+            .map(|name| ValueRef::Text(name.as_bytes()))
+            .collect();
+        let before = self.exported;
+        self.line(&names, out)?;
+        self.exported = before;
+        Ok(())
+    }
+
+    pub(crate) fn row(&mut self, record: &Record<'_>, out: &mut dyn Write) -> io::Result<()> {
+        self.header(record.names, out)?;
+        self.exported.rows += 1;
+        for value in &record.values {
+            match value {
+                ValueRef::Blob(_) => self.exported.blobs += 1,
+                ValueRef::Text(text) | ValueRef::Iso8601(text) => {
+                    self.exported.invalid_texts += u64::from(str::from_utf8(text).is_err());
+                }
+                _ => {}
+            }
+        }
+        match &mut self.json {
+            Some(json) => json.row(record, out),
+            None => self.line(&record.values, out),
+        }
+    }
+
+    pub(crate) fn end(self, out: &mut dyn Write) -> io::Result<Exported> {
+        if let Some(mut json) = self.json {
+            json.end(out)?;
+        }
+        out.flush()?;
+        Ok(self.exported)
+    }
+
+    fn line(&mut self, values: &[ValueRef<'_>], out: &mut dyn Write) -> io::Result<()> {
+        let (separator, end) = if self.has_tabs {
+            (b'\t', "\n")
+        } else {
+            (b',', "\r\n")
+        };
+        let mut line = Vec::new();
+        for (at, value) in values.iter().enumerate() {
+            line.extend((at > 0).then_some(separator));
+            match *value {
+                ValueRef::Text(text) | ValueRef::Iso8601(text) => self.text(text, &mut line),
+                ValueRef::Blob([]) => line.extend(b"\"\""),
+                ValueRef::Blob(bytes) => line.extend(format::hex(bytes).bytes()),
+                ValueRef::Float(number) if self.has_tabs => {
+                    line.extend(unambiguous(number).bytes());
+                }
+                other => line.extend(format::text(other).unwrap_or_default().bytes()),
+            }
+        }
+        line.extend(end.bytes());
+        out.write_all(&line)
+    }
+
+    fn text(&mut self, bytes: &[u8], line: &mut Vec<u8>) {
+        let text = str::from_utf8(bytes).unwrap_or_default();
+        let escaped = if self.keeps_formulas {
+            text.into()
+        } else {
+            formulas::escape(text)
+        };
+        let bytes = match &escaped {
+            Cow::Owned(escaped) => {
+                self.exported.formulas += 1;
+                escaped.as_bytes()
+            }
+            Cow::Borrowed(_) => bytes,
+        };
+        let is_numeral = text.parse::<f64>().is_ok();
+        if !self.has_tabs {
+            let write = if is_numeral {
+                format::csv_quoted
+            } else {
+                format::csv
+            };
+            return write(bytes, line);
+        }
+        // Programs that split lines at tabs expect no quotes, so they appear only where needed.
+        self.exported.numerals += u64::from(is_numeral);
+        let mut field = Vec::new();
+        format::tsv(bytes, &mut field);
+        match field.first() {
+            None | Some(b'"') => format::csv_quoted(&field, line),
+            Some(_) => line.append(&mut field),
+        }
+    }
+}
+
+/// Between tabs, `1.125` is also how some spreadsheets write 1125. `1.1250` is not.
+pub(crate) fn unambiguous(number: f64) -> String {
+    let mut text = format::real(number);
+    let has_three = text
+        .rsplit_once('.')
+        .is_some_and(|(_, decimals)| decimals.len() == 3);
+    if has_three && (1.0..1000.0).contains(&number.abs()) {
+        text.push('0');
+    }
+    text
+}

@@ -1,0 +1,85 @@
+//! The file that the user named. A pipe is saved first, because imports read several times.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use super::digest;
+use super::partial::PartialDirectory;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit};
+
+const SQLITE: &[u8] = b"SQLite format 3\0";
+const LZ4: &[u8] = &[0x04, 0x22, 0x4d, 0x18];
+const START_BYTES: u64 = 4096;
+
+/// A regular file. It is displayed with the name that the user gave.
+pub(crate) struct Input {
+    pub(crate) name: PathBuf,
+    pub(crate) path: PathBuf,
+    pub(crate) bytes: u64,
+    /// The first bytes.
+    pub(crate) start: Vec<u8>,
+    _saved: Option<PartialDirectory>,
+}
+
+/// The kinds of files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    Sqlite,
+    /// A compressed backup.
+    Lz4,
+    Other,
+}
+
+impl Input {
+    /// Opens a file or a pipe; `-` is stdin.
+    pub(crate) fn open(name: &Path, progress: &mut Progress) -> Result<Self> {
+        let opened = if name == Path::new("-") && !name.is_file() {
+            Self::saved(Path::new("stdin"), &mut io::stdin(), progress)
+        } else if name.is_file() {
+            Self::of(name, name.to_owned(), None)
+        } else {
+            File::open(name).and_then(|mut pipe| Self::saved(name, &mut pipe, progress))
+        };
+        opened.map_err(|error| Failure::from(error).during(name.display()))
+    }
+
+    fn saved(name: &Path, pipe: &mut impl Read, progress: &mut Progress) -> io::Result<Self> {
+        let directory = PartialDirectory::temporary()?;
+        let path = directory.path().join("input");
+        progress.begin("receiving", Unit::Bytes, 0, 0);
+        digest::copy(pipe, &mut File::create(&path)?, progress)?;
+        Self::of(name, path, Some(directory))
+    }
+
+    fn of(name: &Path, path: PathBuf, saved: Option<PartialDirectory>) -> io::Result<Self> {
+        let (file, mut start) = (File::open(&path)?, Vec::new());
+        let bytes = file.metadata()?.len();
+        file.take(START_BYTES).read_to_end(&mut start)?;
+        Ok(Self {
+            name: name.to_owned(),
+            path,
+            bytes,
+            start,
+            _saved: saved,
+        })
+    }
+
+    pub(crate) fn content(&self) -> Content {
+        if self.start.starts_with(SQLITE) {
+            Content::Sqlite
+        } else if self.start.starts_with(LZ4) {
+            Content::Lz4
+        } else {
+            Content::Other
+        }
+    }
+}
+
+impl fmt::Display for Input {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.display().fmt(f)
+    }
+}

@@ -1,0 +1,175 @@
+//! Unfinished files, which are removed when the command fails or is interrupted.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::process;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use dqlite_client::platform;
+
+use crate::system::{self, Stop};
+
+const PREFIX: &str = ".dqlite-";
+/// A file in each directory that is locked as long as the directory is in use.
+const LOCK: &str = "lock";
+
+static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+
+/// What the message of an interrupted command ends with.
+static HINT: Mutex<&str> = Mutex::new("");
+
+fn unfinished() -> MutexGuard<'static, Vec<PathBuf>> {
+    UNFINISHED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A directory for unfinished files. It is removed with everything in it.
+#[derive(Debug)]
+pub(crate) struct PartialDirectory {
+    path: PathBuf,
+    lock: Option<File>,
+}
+
+impl PartialDirectory {
+    /// Creates a directory beside `file`, so that a finished file can be moved to its place.
+    pub(crate) fn beside(file: &Path) -> io::Result<Self> {
+        Self::within(parent(file))
+    }
+
+    /// Creates a directory in the directory for temporary files.
+    pub(crate) fn temporary() -> io::Result<Self> {
+        Self::within(&std::env::temp_dir())
+    }
+
+    fn within(parent: &Path) -> io::Result<Self> {
+        let named = |error: io::Error| {
+            io::Error::new(error.kind(), format!("{}: {error}", parent.display()))
+        };
+        remove_abandoned(parent);
+        let directory = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent);
+        let path = directory.map_err(named)?.keep();
+        unfinished().push(path.clone());
+        // The file gets its name when it is locked.
+        let unlocked = path.join("new");
+        let lock = File::create(&unlocked)?;
+        lock.lock()?;
+        fs::rename(unlocked, path.join(LOCK))?;
+        Ok(Self {
+            path,
+            lock: Some(lock),
+        })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for PartialDirectory {
+    fn drop(&mut self) {
+        unfinished().retain(|path| *path != self.path);
+        // Windows may keep the name of an open file.
+        drop(self.lock.take());
+        // What cannot be removed stays behind under a name that says what it is.
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+/// Gives a finished file its name. Both are on the disk when this returns.
+pub(crate) fn publish(finished: &Path, path: &Path) -> io::Result<()> {
+    platform::sync_file(finished)?;
+    fs::rename(finished, path)?;
+    sync_name(path)
+}
+
+/// Creates a directory and its missing parents. Their names are on the disk when this returns.
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
+    let is_missing = |path: &&Path| *path != Path::new("") && !path.exists();
+    let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(path)?;
+    missing.into_iter().try_for_each(sync_name)
+}
+
+fn sync_name(path: &Path) -> io::Result<()> {
+    match platform::sync_directory(parent(path)) {
+        // Some network file systems cannot sync a directory, and some directories are write-only.
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::InvalidInput | ErrorKind::PermissionDenied
+            ) =>
+        {
+            Ok(())
+        }
+        synced => synced,
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    let named = path.parent().filter(|parent| *parent != Path::new(""));
+    named.unwrap_or(Path::new("."))
+}
+
+/// Removes the directories of killed processes.
+fn remove_abandoned(directory: &Path) {
+    let Ok(entries) = fs::read_dir(directory) else {
+        return;
+    };
+    for entry in entries.flatten() {
+        let name = entry.file_name();
+        if !name.as_encoded_bytes().starts_with(PREFIX.as_bytes()) {
+            continue;
+        }
+        let lock = File::open(entry.path().join(LOCK));
+        if lock.is_ok_and(|lock| lock.try_lock().is_ok()) {
+            // It may belong to another user.
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
+/// The names in a directory that are UTF-8.
+pub(crate) fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+    let names = entries.iter().map(fs::DirEntry::file_name);
+    Ok(names.filter_map(|name| name.into_string().ok()).collect())
+}
+
+/// Sets what the user is told after a signal from now on.
+pub(crate) fn say_at_signals(hint: &'static str) {
+    *HINT.lock().unwrap_or_else(PoisonError::into_inner) = hint;
+}
+
+/// Ends the process at SIGINT and SIGTERM with the usual status, without unfinished files. A file
+/// that exceeds a size limit becomes an error, too.
+pub(crate) fn remove_at_signals() -> io::Result<()> {
+    system::on_stop(|stop| {
+        for path in unfinished().iter() {
+            let _ = fs::remove_dir_all(path);
+        }
+        let hint = HINT.lock().unwrap_or_else(PoisonError::into_inner);
+        eprintln!("\ndqlite: interrupted{hint}");
+        process::exit(match stop {
+            Stop::Interrupt => 130,
+            Stop::Terminate => 143,
+        });
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_of_killed_processes_are_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let used = PartialDirectory::within(directory.path()).unwrap();
+        let abandoned = directory.path().join(".dqlite-killed");
+        fs::create_dir(&abandoned).unwrap();
+        fs::write(abandoned.join(LOCK), "").unwrap();
+        let next = PartialDirectory::within(directory.path()).unwrap();
+        assert!(!abandoned.exists() && used.path().exists() && next.path().exists());
+        drop((used, next));
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,169 @@
+//! The file that is copied into a cluster.
+
+use std::fs::{self, File};
+use std::io::{BufReader, BufWriter, ErrorKind, Write as _};
+use std::path::Path;
+use std::{panic, thread};
+
+use lz4_flex::frame::FrameDecoder;
+use rusqlite::ffi;
+
+use super::database::Database;
+use super::digest;
+use super::input::{Content, Input};
+use super::integrity::{check_as_far_as_possible, check_integrity};
+use super::partial::PartialDirectory;
+use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, ProgressMode, Unit};
+
+/// A database that stays unchanged while it is read.
+pub(crate) struct Source {
+    pub(crate) database: Database,
+    /// The SHA-256 of the file.
+    pub(crate) id: String,
+    pub(crate) state: State,
+    /// Closing any descriptor of a file releases SQLite's locks on it, so this one is closed last.
+    _file: Option<File>,
+}
+
+/// What the check of a source has found.
+pub(crate) enum State {
+    Sound,
+    /// The tables are sound, but an index does not match them or cannot be checked.
+    BadIndex(Failure),
+    /// This process has built the database.
+    FromText,
+}
+
+impl Source {
+    /// Opens and checks a database file, or a compressed one.
+    pub(crate) fn open(input: &Input, progress: &mut Progress) -> Result<Self> {
+        let opened = match input.content() {
+            Content::Sqlite | Content::Lz4 => Self::checked(input, progress),
+            Content::Other if input.bytes == 0 => Err(Failure::bad_data("the file is empty")),
+            Content::Other => Err(Failure::bad_data(
+                "this is not an SQLite database, or it is encrypted",
+            )),
+        };
+        opened.map_err(|error| error.during(input))
+    }
+
+    /// A temporary database, which nothing else can change.
+    pub(crate) const fn loaded(database: Database, id: String) -> Self {
+        Self {
+            database,
+            id,
+            state: State::FromText,
+            _file: None,
+        }
+    }
+
+    /// Fails if an index does not match its table.
+    pub(crate) fn require_integrity(&self) -> Result<()> {
+        match &self.state {
+            State::BadIndex(finding) if finding.status == ExitStatus::Damaged => {
+                let advice = "REINDEX in sqlite3 may repair the file";
+                Err(Failure::bad_data(format!("{}. {advice}", finding.message)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes a snapshot and checks it, while another thread computes the hash of the file.
+    fn checked(input: &Input, progress: &mut Progress) -> Result<Self> {
+        let mut file = File::open(&input.path)?;
+        let snapshot = match input.content() {
+            Content::Lz4 => decompressed(&input.path, progress),
+            _ => snapshot(&input.path),
+        };
+        progress.begin("checking", Unit::Bytes, 0, 0);
+        let (checked, sha256) = thread::scope(|scope| {
+            let hash =
+                scope.spawn(|| digest::of(&mut file, &mut Progress::new(ProgressMode::None)));
+            let checked =
+                snapshot.and_then(|database| Ok((state_of(&database, progress)?, database)));
+            (checked, hash.join())
+        });
+        let mut id = sha256.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
+        let (state, database) = checked?;
+        verify_checksum(&input.path, &id)?;
+        // Recent changes are in the log until SQLite moves them to the file.
+        let mut log = input.path.as_os_str().to_owned();
+        log.push("-wal");
+        if fs::metadata(&log).is_ok_and(|log| log.len() > 0) {
+            id.push('-');
+            id.push_str(&digest::of_file(log.as_ref(), progress)?);
+        }
+        Ok(Self {
+            database,
+            id,
+            state,
+            _file: Some(file),
+        })
+    }
+}
+
+fn decompressed(path: &Path, progress: &mut Progress) -> Result<Database> {
+    let directory = PartialDirectory::temporary()?;
+    let copy = directory.path().join("database");
+    progress.begin("decompressing", Unit::Bytes, 0, 0);
+    let mut from = FrameDecoder::new(BufReader::new(File::open(path)?));
+    let mut to = BufWriter::new(File::create(&copy)?);
+    digest::copy(&mut from, &mut to, progress).map_err(|error| match error.raw_os_error() {
+        Some(_) => Failure::from(error).during("cannot decompress it into TMPDIR"),
+        None => Failure::bad_data(format!("corrupt or incomplete: {error}")),
+    })?;
+    to.flush()?;
+    // The open file stays readable without its name.
+    snapshot(&copy)
+}
+
+/// Opens a file, and begins the transaction in which it is read.
+fn snapshot(path: &Path) -> Result<Database> {
+    const UNFINISHED: [i32; 3] = [
+        ffi::SQLITE_READONLY_RECOVERY,
+        ffi::SQLITE_READONLY_ROLLBACK,
+        ffi::SQLITE_READONLY_DBMOVED,
+    ];
+    let database = Database::open(path)?;
+    let begun = database.execute("PRAGMA cache_size = -8000; BEGIN; SELECT * FROM sqlite_schema");
+    begun.map_err(|error| {
+        let code = error.sqlite_extended_error_code().unwrap_or(0);
+        if UNFINISHED.contains(&code) || code & 0xff == ffi::SQLITE_CANTOPEN {
+            let text = "a program that was writing to it did not end properly. Open the file once \
+                        with that program or with sqlite3, which repairs it";
+            return Failure::refused(format!("{error}: {text}"));
+        }
+        Failure::from(error).of_check()
+    })?;
+    Ok(database)
+}
+
+fn state_of(database: &Database, progress: &mut Progress) -> Result<State> {
+    let Err(finding) = check_as_far_as_possible(database, progress) else {
+        return Ok(State::Sound);
+    };
+    // This check leaves out only the comparison of indexes with their tables.
+    check_integrity(database, "quick_check")?;
+    Ok(State::BadIndex(finding))
+}
+
+/// Fails if the file has a checksum beside it, as backups do, and that is another one.
+fn verify_checksum(file: &Path, sha256: &str) -> Result<()> {
+    let path = digest::path_of(file);
+    let text = match fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        read => read.map_err(|error| Failure::from(error).during(path.display()))?,
+    };
+    // Without its NUL bytes, UTF-16 is readable, too.
+    let text = String::from_utf8_lossy(&text).replace('\0', "");
+    if text.to_ascii_lowercase().contains(sha256) {
+        return Ok(());
+    }
+    Err(Failure::bad_data(format!(
+        "the file is damaged or was changed: its checksum is not in {}. If the change is \
+         intended, delete that file",
+        path.display()
+    )))
+}

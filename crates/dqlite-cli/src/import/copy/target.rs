@@ -1,0 +1,117 @@
+//! What the database of the cluster has already: objects, and the position of an unfinished copy.
+
+use std::time::Duration;
+
+use dqlite_client::blocking::{Connection, Transaction};
+use dqlite_client::{Behavior, Config};
+
+use super::steps::Position;
+use super::{Existing, STATEMENT_TIMEOUT};
+use crate::cli::failure::{Failure, Result};
+use crate::cli::retry;
+use crate::file::schema::{OF_USERS, OWN_TABLES, STATE_TABLE, quoted};
+use crate::format::quoted_text;
+
+/// What a database has before a copy.
+pub(crate) enum Present {
+    Nothing,
+    /// Rows of the same file.
+    UnfinishedCopy,
+    /// The types and names of its objects.
+    Objects(Vec<(String, String)>),
+}
+
+impl Present {
+    /// Asks the cluster. `id` identifies the file.
+    pub(crate) fn read(config: &Config, id: Option<&str>, patience: Duration) -> Result<Self> {
+        retry::once_reached(patience, || {
+            let mut connection = Connection::open(config)?;
+            if id.map_or(Ok(false), |id| is_unfinished(&mut connection, id))? {
+                return Ok(Self::UnfinishedCopy);
+            }
+            let objects = objects(&mut connection.transaction_with(Behavior::Deferred)?)?;
+            Ok(if objects.is_empty() {
+                Self::Nothing
+            } else {
+                Self::Objects(objects)
+            })
+        })
+    }
+
+    /// Fails if a restore would destroy something.
+    pub(crate) fn refuse_content(&self, database: &str) -> Result<()> {
+        match self {
+            Self::Objects(objects) => refuse(database, objects, Existing::Refuse),
+            Self::Nothing | Self::UnfinishedCopy => Ok(()),
+        }
+    }
+}
+
+/// Fails if there are objects that are in the way of a copy.
+pub(super) fn refuse(database: &str, objects: &[(String, String)], rule: Existing) -> Result<()> {
+    let Some((kind, name)) = objects.first() else {
+        return Ok(());
+    };
+    let more = match objects.len() {
+        1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    };
+    Err(Failure::unsafe_without_force(match rule {
+        Existing::Keep => format!(
+            "the database {database} has the {kind} {name}{more} already. Nothing was changed. \
+             Import into another database, or rename them"
+        ),
+        Existing::Refuse | Existing::Replace => format!(
+            "the database {database} is not empty: it has the {kind} {name}{more}. Nothing was \
+             changed. With --force, its content is saved to a file and replaced"
+        ),
+    }))
+}
+
+/// The type and name of all objects that users created.
+pub(super) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, String)>> {
+    let own = OWN_TABLES.map(quoted_text).join(", ");
+    let sql = format!(
+        "SELECT type, name FROM sqlite_schema WHERE {OF_USERS} AND name NOT IN ({own}) \
+         ORDER BY rowid"
+    );
+    Ok(transaction.query_as(&sql, ())?)
+}
+
+/// Drops the objects that `which` accepts. Indexes and triggers go with their tables.
+pub(super) fn drop_objects(
+    transaction: &mut Transaction<'_>,
+    which: impl Fn(&str) -> bool,
+) -> Result<()> {
+    let is_virtual = "SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'";
+    let virtual_tables: Vec<(String,)> = transaction.query_as(is_virtual, ())?;
+    let mut objects = objects(transaction)?;
+    objects.retain(|(kind, name)| which(name) && (kind == "table" || kind == "view"));
+    // A virtual table may need its content table until it is gone itself.
+    objects.sort_by_key(|(kind, name)| {
+        (
+            kind == "table",
+            !virtual_tables.iter().any(|(other,)| other == name),
+        )
+    });
+    for (kind, name) in objects {
+        let sql = format!("DROP {kind} {}", quoted(&name));
+        transaction.within(STATEMENT_TIMEOUT).execute(&sql, ())?;
+    }
+    Ok(())
+}
+
+/// Returns true if a copy with this name is unfinished.
+pub(crate) fn is_unfinished(connection: &mut Connection, id: &str) -> Result<bool> {
+    Ok(stored_position(connection, id)?.is_some())
+}
+
+/// The position of an unfinished copy.
+pub(super) fn stored_position(connection: &mut Connection, id: &str) -> Result<Option<Position>> {
+    let sql = format!("SELECT step, rows FROM {STATE_TABLE} WHERE source = ?");
+    match connection.query_opt_as::<(i64, i64)>(&sql, (id,)) {
+        Ok(found) => Ok(found.map(|(step, rows)| Position { step, rows })),
+        Err(error) if error.to_string().contains("no such table") => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,182 @@
+//! The pages of a file as nodes store them: 4096 bytes each, UTF-8, no `auto_vacuum`.
+
+use std::io::{self, Write};
+use std::ops::Range;
+use std::path::Path;
+
+use dqlite_store::PAGE_BYTES;
+use rusqlite::Rows;
+
+use super::{contents, utf8};
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit};
+use crate::file::database::Database;
+use crate::file::integrity::check_integrity;
+use crate::file::partial::PartialDirectory;
+use crate::file::reader::Reader as _;
+
+/// SQLite reads them in the open transaction, also from a write-ahead log.
+const PAGES: &str = "SELECT data FROM sqlite_dbpage";
+/// Nodes change the header of the first page.
+const HEADER_BYTES: usize = 100;
+/// The place of the two bytes in the header that tell how the database is written, and those of a
+/// write-ahead log, which nodes expect.
+const VERSIONS: Range<usize> = 18..20;
+const WITH_LOG: [u8; 2] = [2, 2];
+/// The place of the number of pages. Versions of SQLite before 3.7 did not maintain it.
+const PAGE_COUNT: Range<usize> = 28..32;
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// A database whose pages a node can take as they are.
+pub(crate) struct Image<'s> {
+    source: &'s Database,
+    converted: Option<Converted>,
+    pages: u32,
+}
+
+struct Converted {
+    database: Database,
+    is_compared: bool,
+    _directory: PartialDirectory,
+}
+
+impl<'s> Image<'s> {
+    /// Returns false if the linked SQLite cannot read pages. On macOS and Windows that is an option
+    /// of the build.
+    pub(crate) fn is_supported(mut source: &Database) -> bool {
+        let used = source.integer("SELECT sqlite_compileoption_used('ENABLE_DBPAGE_VTAB')");
+        !matches!(used, Ok(0))
+    }
+
+    /// Converts a source if necessary, in the directory that `place` creates. The source must be in
+    /// a transaction, and is in one afterwards.
+    pub(crate) fn of(
+        source: &'s Database,
+        place: impl FnOnce() -> io::Result<PartialDirectory>,
+        progress: &mut Progress,
+    ) -> Result<Self> {
+        let converted = if needs_conversion(source)? {
+            let converted = Converted::of(source, place()?, progress);
+            Some(converted.map_err(|error| error.during("cannot convert the file"))?)
+        } else {
+            None
+        };
+        let mut database = converted.as_ref().map_or(source, |new| &new.database);
+        let pages = database.integer("PRAGMA page_count")?;
+        Ok(Self {
+            source,
+            converted,
+            pages: u32::try_from(pages).map_err(Failure::bad_data)?,
+        })
+    }
+
+    pub(super) fn database(&self) -> &Database {
+        let converted = self.converted.as_ref();
+        converted.map_or(self.source, |converted| &converted.database)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        u64::from(self.pages) * PAGE_BYTES as u64
+    }
+
+    /// Returns true if these are the pages of the source, or were compared with its rows.
+    pub(super) fn equals_source(&self) -> bool {
+        self.converted.as_ref().is_none_or(|new| new.is_compared)
+    }
+
+    /// Writes all pages, and reports the progress.
+    #[expect(clippy::big_endian_bytes, reason = "the format of SQLite's header")]
+    pub(crate) fn write_to(&self, to: &mut impl Write, progress: &mut Progress) -> io::Result<()> {
+        let mut query = self.database().prepare(PAGES).map_err(io::Error::other)?;
+        let mut pages = query.raw_query();
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        for number in 1..=self.pages {
+            let page = next_page(&mut pages).map_err(io::Error::other)?;
+            chunk.extend(page.ok_or(io::ErrorKind::UnexpectedEof)?);
+            if number == 1 {
+                chunk[VERSIONS].copy_from_slice(&WITH_LOG);
+                chunk[PAGE_COUNT].copy_from_slice(&self.pages.to_be_bytes());
+            }
+            if chunk.len() >= CHUNK_BYTES || number == self.pages {
+                to.write_all(&chunk)?;
+                progress.add(chunk.len() as u64);
+                chunk.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if another database has the same pages, apart from the header.
+    pub(super) fn has_pages_of(&self, other: &Database) -> Result<bool> {
+        let (mut ours, mut theirs) = (self.database().prepare(PAGES)?, other.prepare(PAGES)?);
+        let (mut ours, mut theirs) = (ours.raw_query(), theirs.raw_query());
+        let mut skipped = HEADER_BYTES;
+        loop {
+            match (next_page(&mut ours)?, next_page(&mut theirs)?) {
+                (Some(ours), Some(theirs)) if ours.get(skipped..) == theirs.get(skipped..) => {}
+                (ours, theirs) => return Ok(ours.is_none() && theirs.is_none()),
+            }
+            skipped = 0;
+        }
+    }
+}
+
+fn needs_conversion(mut source: &Database) -> Result<bool> {
+    // Free pages would take memory on every node.
+    let is_sparse =
+        source.integer("PRAGMA freelist_count")? * 4 > source.integer("PRAGMA page_count")?;
+    Ok(is_sparse
+        || !is_utf8(source)?
+        || usize::try_from(source.integer("PRAGMA page_size")?) != Ok(PAGE_BYTES)
+        || source.integer("PRAGMA auto_vacuum")? != 0)
+}
+
+fn is_utf8(mut source: &Database) -> Result<bool> {
+    Ok(source.texts("PRAGMA encoding")? == ["UTF-8"])
+}
+
+impl Converted {
+    fn of(
+        mut source: &Database,
+        directory: PartialDirectory,
+        progress: &mut Progress,
+    ) -> Result<Self> {
+        progress.begin("converting", Unit::Bytes, 0, 0);
+        let path = directory.path().join("database");
+        let version = source.integer("PRAGMA data_version")?;
+        if is_utf8(source)? {
+            vacuum(source, &path)?;
+        } else {
+            utf8::convert(source, &path)?;
+        }
+        let database = Database::open(&path)?;
+        database.execute("BEGIN")?;
+        progress.begin("checking", Unit::Bytes, 0, 0);
+        check_integrity(&database, "integrity_check")?;
+        // The program of the file may have committed between two of our transactions.
+        let is_compared = source.integer("PRAGMA data_version")? == version;
+        if is_compared {
+            contents::compare(source, &database)?;
+        }
+        Ok(Self {
+            database,
+            is_compared,
+            _directory: directory,
+        })
+    }
+}
+
+/// Unlike VACUUM, VACUUM INTO keeps hidden row ids. It cannot run in a transaction.
+fn vacuum(source: &Database, path: &Path) -> Result<()> {
+    source.execute(&format!(
+        "COMMIT; PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = NONE; \
+         PRAGMA synchronous = OFF"
+    ))?;
+    source.vacuum_into(path)?;
+    Ok(source.execute("BEGIN; SELECT count(*) FROM sqlite_schema")?)
+}
+
+fn next_page<'r>(rows: &'r mut Rows<'_>) -> rusqlite::Result<Option<&'r [u8]>> {
+    let row = rows.next()?;
+    row.map(|row| Ok(row.get_ref(0)?.as_blob()?)).transpose()
+}

@@ -1,0 +1,145 @@
+//! Copies an SQLite file into a cluster page by page. The leader switches to it in one step.
+//!
+//! An upload that ends early has changed nothing, and is repeated. One whose answer is lost is
+//! repeated only if the database is unchanged: clients may have written to the restored one.
+
+mod contents;
+mod image;
+mod utf8;
+
+use std::time::{Duration, Instant};
+use std::{io, panic, thread};
+
+use dqlite_client::admin::IfExists;
+use dqlite_client::blocking::{Admin, Connection};
+use dqlite_client::{Behavior, Config, Error, Outcome};
+use dqlite_proto::Code;
+
+use super::copy::{Copied, CopyOptions, Existing, Method};
+use crate::backup::{self, BackupOptions};
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit};
+use crate::cli::retry::patiently;
+use crate::file::database::Database;
+use crate::file::partial::{self, PartialDirectory};
+
+pub(crate) use self::image::Image;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// Refusals after which rows can be copied: no administration rights, an older or silent member, a
+/// small `max_frame_bytes`, and a target that is not empty, which the row copy judges more closely.
+const DECLINES: [Code; 4] = [Code::AUTH, Code::NOTFOUND, Code::TOOBIG, Code::CONSTRAINT];
+const NOT_A_PART: &str = ". The database has its former content or the whole file, never a part";
+
+/// An upload in progress.
+pub(crate) struct PageCopy<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) image: &'a Image<'a>,
+    pub(crate) options: CopyOptions,
+}
+
+/// The end of one upload.
+enum Attempt {
+    Switched,
+    /// The cluster does not take pages.
+    Declined(Error),
+    /// Nothing has changed.
+    Failed(Failure),
+    Unknown(Failure),
+}
+
+impl PageCopy<'_> {
+    /// Returns `None` if the cluster does not take pages. Nothing has changed then.
+    pub(crate) fn run(&self, progress: &mut Progress) -> Result<Option<Copied>> {
+        let (tables, rows) = contents::count(self.image.database())?;
+        partial::say_at_signals(NOT_A_PART);
+        let mut first_failure = None;
+        loop {
+            let version = self.schema_version(Behavior::Deferred)?;
+            let failure = match self.upload(progress)? {
+                Attempt::Switched => break,
+                Attempt::Declined(error) => {
+                    let reason = error.failure().map_or("", |failure| &failure.message);
+                    progress.note(&format!("copying rows instead of pages: {reason}"));
+                    return Ok(None);
+                }
+                Attempt::Failed(failure) => failure,
+                Attempt::Unknown(failure) => match self.has_switched(version, progress) {
+                    Ok(true) => break,
+                    Ok(false) => failure,
+                    Err(doubt) => return Err(failure.with_unknown_outcome(&doubt)),
+                },
+            };
+            let since = *first_failure.get_or_insert_with(Instant::now);
+            if !failure.is_transient() || since.elapsed() > self.options.patience {
+                return Err(failure.followed_by("Nothing was changed"));
+            }
+            progress.note(&format!("{}; trying again", failure.message));
+            thread::sleep(RETRY_PAUSE);
+        }
+        Ok(Some(Copied {
+            method: Method::Pages,
+            tables,
+            rows,
+            compared: self.options.compares && self.image.equals_source(),
+            ..Copied::default()
+        }))
+    }
+
+    fn upload(&self, progress: &mut Progress) -> Result<Attempt> {
+        let (name, bytes) = (&self.config.database, self.image.bytes());
+        let if_exists = match self.options.existing {
+            Existing::Replace => IfExists::Replace,
+            Existing::Keep | Existing::Refuse => IfExists::Fail,
+        };
+        progress.begin("copying", Unit::Bytes, 0, bytes);
+        let (mut from, mut to) = io::pipe()?;
+        let mut admin = Admin::new(self.config);
+        let (written, restored) = thread::scope(|scope| {
+            let upload =
+                scope.spawn(move || admin.restore_database(name, &mut from, bytes, if_exists));
+            let written = self.image.write_to(&mut to, progress);
+            drop(to);
+            (written, upload.join())
+        });
+        let Err(error) = restored.unwrap_or_else(|panic| panic::resume_unwind(panic)) else {
+            return Ok(Attempt::Switched);
+        };
+        Ok(match (written, error.code()) {
+            (Err(cause), _) if cause.kind() != io::ErrorKind::BrokenPipe => {
+                Attempt::Failed(Failure::from(cause).during("cannot read the file"))
+            }
+            (_, Some(code)) if DECLINES.contains(&code) => Attempt::Declined(error),
+            _ if error.outcome() == Outcome::Unknown => Attempt::Unknown(error.into()),
+            _ => Attempt::Failed(error.into()),
+        })
+    }
+
+    /// A switch changes this number.
+    fn schema_version(&self, behavior: Behavior) -> Result<i64> {
+        patiently(self.options.patience, || {
+            let mut connection = Connection::open(self.config)?;
+            let mut transaction = connection.transaction_with(behavior)?;
+            Ok(transaction.query_scalar("PRAGMA schema_version", ())?)
+        })
+    }
+
+    /// Finds out whether an upload without an answer took effect. Fails if that remains unknown.
+    fn has_switched(&self, version: i64, progress: &mut Progress) -> Result<bool> {
+        // The write lock waits for a switch that is still under way.
+        if self.schema_version(Behavior::Immediate)? == version {
+            return Ok(false);
+        }
+        let directory = PartialDirectory::temporary()?;
+        let path = directory.path().join("database");
+        let options = BackupOptions::of_leader(self.options.patience);
+        backup::run(self.config, &path, &options, progress)?;
+        if self.image.has_pages_of(&Database::open(&path)?)? {
+            return Ok(true);
+        }
+        Err(Failure::refused(
+            "the database has changed and differs from the file. Probably it was restored, and \
+             clients have written to it since",
+        ))
+    }
+}

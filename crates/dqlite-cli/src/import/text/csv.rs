@@ -1,0 +1,232 @@
+//! Files with separators, as spreadsheets and databases write them.
+
+use std::borrow::Cow;
+use std::io::Read as _;
+
+use encoding_rs::{Encoding, UTF_8};
+
+use super::decode::{self, TextReader};
+use super::dialect::Dialect;
+use super::escapes::{self, Backslashes};
+use super::options::{BadRows, FileFormat, Switch, TextOptions};
+use super::records::{Field, Parser, Record};
+use super::rows::{Cell, OnRow, Row, RowFile};
+use super::target::TargetColumn;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, counted};
+use crate::file::input::Input;
+use crate::format::formulas;
+
+/// The text that is examined for separator and header.
+const SAMPLE_BYTES: u64 = 256 << 10;
+
+/// What becomes of rows without any value. Spreadsheets write them as filler, exports for NULL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EmptyRows {
+    Keep,
+    /// Those at the end of the file are left out.
+    KeepInner,
+    Skip,
+}
+
+/// A file whose encoding, separator and header are known.
+pub(super) struct CsvFile<'a> {
+    input: &'a Input,
+    options: &'a TextOptions,
+    encoding: &'static Encoding,
+    dialect: Dialect,
+    has_escapes: bool,
+    empty_rows: EmptyRows,
+}
+
+impl<'a> CsvFile<'a> {
+    /// Finds out how a file is written, and tells the user what may be wrong.
+    pub(super) fn open(
+        input: &'a Input,
+        format: FileFormat,
+        options: &'a TextOptions,
+        existing: &[TargetColumn],
+        progress: &mut Progress,
+    ) -> Result<Self> {
+        let encoding = match &options.encoding {
+            Some(name) => decode::named(name)?,
+            None => decode::detect(input)?,
+        };
+        let mut sample = Vec::new();
+        TextReader::open(input, encoding)?
+            .take(SAMPLE_BYTES)
+            .read_to_end(&mut sample)?;
+        let sample = String::from_utf8_lossy(&sample);
+        let dialect = Dialect::find(&sample, format, options, existing)?;
+        if encoding != UTF_8 {
+            progress.note(&decode::describe(input, encoding, &sample));
+        }
+        for note in dialect.notes() {
+            progress.note(&note);
+        }
+        let has_escapes = match options.escapes {
+            None if dialect.separator == '\t' => {
+                let found = Backslashes::of(TextReader::open(input, encoding)?)?;
+                if let Some(note) = found.note() {
+                    progress.note(&format!("{input}: {note}"));
+                }
+                found == Backslashes::Escapes
+            }
+            chosen => chosen == Some(Switch::On),
+        };
+        let empty_rows = EmptyRows::of(&dialect, options, existing);
+        let mut file = Self {
+            input,
+            options,
+            encoding,
+            dialect,
+            has_escapes,
+            empty_rows,
+        };
+        let names = file
+            .dialect
+            .header
+            .iter()
+            .map(|name| file.plain(name).into_owned());
+        file.dialect.header = names.collect();
+        Ok(file)
+    }
+
+    fn plain<'t>(&self, mut text: &'t str) -> Cow<'t, str> {
+        if !self.has_escapes {
+            if self.options.unescape_formulas {
+                text = formulas::unescape(text);
+            }
+            return text.into();
+        }
+        match escapes::unescape(text) {
+            text if self.options.unescape_formulas && text.starts_with('\'') => {
+                formulas::unescape(&text).to_owned().into()
+            }
+            text => text,
+        }
+    }
+
+    fn pass_on(&self, record: &Record, on_row: OnRow<'_>) -> Result<()> {
+        let width = self.dialect.width;
+        let texts: Vec<_> = record
+            .fields
+            .iter()
+            .map(|field| self.plain(&field.text))
+            .collect();
+        let mut cells: Vec<Cell<'_>> = record.fields.iter().zip(&texts).map(cell).collect();
+        let is_short = cells.len() < width && self.options.on_bad_row != BadRows::Pad;
+        let fits = !is_short && record.filled() <= width;
+        if fits {
+            cells.resize(width, Cell::Null);
+        }
+        let line = i64::try_from(record.line).unwrap_or(i64::MAX);
+        on_row(Row {
+            line,
+            cells: &cells,
+            fits,
+        })
+    }
+
+    /// Returns a warning if a quote joins lines that would each be a complete row. Files with tabs
+    /// often have no quoting at all, so there it is an error.
+    fn check_quotes(&self, record: &Record) -> Result<Option<String>> {
+        let Dialect {
+            separator, width, ..
+        } = self.dialect;
+        if self.options.quotes.is_some() || width == 1 || !record.joins_rows(separator, width) {
+            return Ok(None);
+        }
+        let text = format!(
+            "line {}: a quote joins lines that look like rows",
+            record.line
+        );
+        if separator == '\t' {
+            return Err(Failure::bad_data(format!(
+                "{text}. Nothing was imported. --quotes off reads them as rows, --quotes on as one"
+            )));
+        }
+        Ok(Some(format!("{text}; --quotes off reads them as rows")))
+    }
+}
+
+impl RowFile for CsvFile<'_> {
+    fn has_header(&self) -> bool {
+        self.dialect.has_header
+    }
+
+    fn header(&self) -> &[String] {
+        &self.dialect.header
+    }
+
+    fn separator(&self) -> Option<char> {
+        Some(self.dialect.separator)
+    }
+
+    fn read(&self, progress: &mut Progress, on_row: OnRow<'_>) -> Result<Vec<String>> {
+        let Dialect {
+            width, first_line, ..
+        } = self.dialect;
+        let (mut warning, mut waiting) = (None, Vec::new());
+        let (mut empty, mut kept) = (0, 0);
+        let mut each = |record: Record| {
+            if record.line < first_line || record.is_blank() && record.fields.len() < width {
+                return Ok(());
+            }
+            let is_empty = record.is_blank() && (width > 1 || !record.fields[0].is_quoted);
+            empty += u64::from(is_empty);
+            match self.empty_rows {
+                EmptyRows::Skip if is_empty => return Ok(()),
+                EmptyRows::KeepInner if is_empty => {
+                    waiting.push(record);
+                    return Ok(());
+                }
+                _ => kept = empty * u64::from(self.empty_rows != EmptyRows::Skip),
+            }
+            if let Some(found) = self.check_quotes(&record)? {
+                warning.get_or_insert(found);
+            }
+            let mut records = waiting.drain(..).chain([record]);
+            records.try_for_each(|record| self.pass_on(&record, on_row))
+        };
+        let mut parser = Parser::new(self.dialect.separator, self.dialect.syntax);
+        let reader = TextReader::open(self.input, self.encoding)?;
+        let read = reader.each_piece(progress, |text| parser.push(text, &mut each));
+        let read = read.and_then(|()| parser.end(&mut each));
+        read.map_err(|error| error.during(self.input))?;
+        let notes = [
+            (kept, "imported as NULL; --empty-rows off leaves them out"),
+            (
+                empty - kept,
+                "left out; --empty-rows on imports them as NULL",
+            ),
+        ];
+        let notes = notes.into_iter().filter(|(rows, _)| *rows > 0);
+        let notes =
+            notes.map(|(rows, what)| format!("{} without values {what}", counted(rows, "row")));
+        Ok(notes.chain(warning).collect())
+    }
+}
+
+impl EmptyRows {
+    /// They are kept where they may come from an export of the same table.
+    fn of(dialect: &Dialect, options: &TextOptions, existing: &[TargetColumn]) -> Self {
+        let takes_nulls = !existing.is_empty() && !existing.iter().any(|column| column.is_required);
+        match options.empty_rows {
+            Some(Switch::On) => Self::Keep,
+            None if takes_nulls && matches!(dialect.separator, ',' | '\t') => Self::Keep,
+            None if existing.is_empty() && dialect.width == 1 => Self::KeepInner,
+            Some(Switch::Off) | None => Self::Skip,
+        }
+    }
+}
+
+fn cell<'t>((field, text): (&Field, &'t Cow<'_, str>)) -> Cell<'t> {
+    if field.is_quoted {
+        Cell::Quoted(text)
+    } else if text.is_empty() {
+        Cell::Null
+    } else {
+        Cell::Bare(text)
+    }
+}

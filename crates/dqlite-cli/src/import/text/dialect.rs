@@ -1,0 +1,273 @@
+//! How a file with separators is written: its separator, and where its header is.
+
+use std::collections::HashMap;
+
+use super::options::{FileFormat, Switch, TextOptions};
+use super::records::{Parser, Record, Syntax};
+use super::target::TargetColumn;
+use crate::cli::failure::{Failure, Result};
+
+/// The beginning of a file that names its separator, as Excel reads it.
+const NAMED_SEPARATOR: &str = "sep=";
+const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
+
+/// The result of looking at the beginning of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Dialect {
+    pub(super) separator: char,
+    pub(super) syntax: Syntax,
+    /// The names of the columns; some may be empty.
+    pub(super) header: Vec<String>,
+    pub(super) has_header: bool,
+    pub(super) width: usize,
+    /// The line where the first row of values may begin.
+    pub(super) first_line: u64,
+    /// Titles above the header.
+    above: Vec<String>,
+}
+
+impl Dialect {
+    /// Examines the beginning of a file. `existing` has the columns of its table, if that exists.
+    pub(super) fn find(
+        sample: &str,
+        format: FileFormat,
+        options: &TextOptions,
+        existing: &[TargetColumn],
+    ) -> Result<Self> {
+        let has_quotes = options.quotes != Some(Switch::Off);
+        let named = sample
+            .strip_prefix(NAMED_SEPARATOR)
+            .and_then(|rest| rest.chars().next());
+        let separator = options.separator.or(named);
+        let separator = separator.unwrap_or_else(|| detect(sample, format, has_quotes, existing));
+        let mut records = records(sample, separator, has_quotes);
+        let skipped = options.skip.unwrap_or(0).max(named.is_some().into()) as u64;
+        records.retain(|record| record.line > skipped && !record.is_blank());
+        let empty = || Failure::bad_data("the file has no rows");
+        let width = usual_width(&records).ok_or_else(empty)?;
+        let mut dialect = Self {
+            separator,
+            syntax: Syntax {
+                has_quotes,
+                skips_blanks: has_blanks(&records),
+            },
+            header: vec![String::new(); width],
+            has_header: has_header(&records, options, existing),
+            width,
+            first_line: skipped + 1,
+            above: Vec::new(),
+        };
+        if !dialect.has_header {
+            return Ok(dialect);
+        }
+        let is_title = |record: &&Record| {
+            let filled = record
+                .fields
+                .iter()
+                .filter(|field| !field.text.trim().is_empty());
+            let is_header = options.skip.is_some() || names_columns(record, existing);
+            width > 1 && filled.count() == 1 && !is_header
+        };
+        dialect.above = records.iter().take_while(is_title).map(title).collect();
+        let header = records.get(dialect.above.len()).ok_or_else(empty)?;
+        if options.skip.is_none() && !names_columns(header, existing) {
+            refuse_numbers(header)?;
+        }
+        dialect.width = width.max(header.filled());
+        dialect.header = header
+            .fields
+            .iter()
+            .map(|field| field.text.trim().to_owned())
+            .collect();
+        dialect.header.resize(dialect.width, String::new());
+        dialect.first_line = header.line + 1;
+        Ok(dialect)
+    }
+
+    /// Says how the header was found, if that may be wrong.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let above = self
+            .above
+            .iter()
+            .map(|title| format!("left out, above the header: {title}"));
+        let nameless = self.header.iter().filter(|name| name.is_empty()).count();
+        let doubt = (nameless > 0 && self.has_header).then(|| {
+            format!(
+                "line {0} is read as the header, and {nameless} of its names are empty. If the \
+                 names are below it, use --skip {0}",
+                self.first_line - 1
+            )
+        });
+        above.chain(doubt).collect()
+    }
+}
+
+/// The separator: the one with which the first row names the columns, else the likeliest.
+fn detect(sample: &str, format: FileFormat, has_quotes: bool, existing: &[TargetColumn]) -> char {
+    let usual = if format == FileFormat::Tsv { '\t' } else { ',' };
+    let gives_names = |separator: &char| {
+        let records = records(sample, *separator, has_quotes);
+        let fits = |first: &Record| first.fields.len() == existing.len();
+        records
+            .first()
+            .is_some_and(|first| fits(first) && names_columns(first, existing))
+    };
+    let first_line = sample.lines().next().unwrap_or_default();
+    if usual == '\t' && (sample.contains('\t') || !first_line.contains(SEPARATORS)) {
+        return usual;
+    }
+    let mut candidates = [usual]
+        .into_iter()
+        .chain(SEPARATORS)
+        .filter(|_| !existing.is_empty());
+    candidates
+        .find(gives_names)
+        .unwrap_or_else(|| likeliest(sample, has_quotes))
+}
+
+fn has_header(records: &[Record], options: &TextOptions, existing: &[TargetColumn]) -> bool {
+    if options.no_header || !options.detect_header || existing.is_empty() {
+        return !options.no_header;
+    }
+    // A header with a wrong name must not become a row. A title may stand above a header.
+    let mut first = records.iter().take(1).flat_map(|record| &record.fields);
+    first.any(|field| TargetColumn::find(existing, field.text.trim()).is_some())
+        || records.iter().any(|record| names_columns(record, existing))
+}
+
+fn names_columns(record: &Record, existing: &[TargetColumn]) -> bool {
+    let mut names = record.fields.iter().map(|field| field.text.trim());
+    names.all(|name| TargetColumn::find(existing, name).is_some())
+}
+
+fn refuse_numbers(header: &Record) -> Result<()> {
+    let names = header.fields.iter().map(|field| field.text.trim());
+    if names
+        .filter(|name| !name.is_empty())
+        .any(|name| name.parse::<f64>().is_err())
+    {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "line {}: the first row has only numbers. --no-header reads it as values, --skip {} as \
+         names",
+        header.line,
+        header.line - 1,
+    )))
+}
+
+/// Returns true if every unquoted value behind a separator begins with a blank.
+fn has_blanks(records: &[Record]) -> bool {
+    let mut later = records
+        .iter()
+        .flat_map(|record| record.fields.iter().skip(1));
+    let mut later = later
+        .by_ref()
+        .filter(|field| !field.text.is_empty() && !field.is_quoted)
+        .peekable();
+    later.peek().is_some() && later.all(|field| field.text.starts_with(' '))
+}
+
+fn title(record: &Record) -> String {
+    let texts = record.fields.iter().map(|field| field.text.trim());
+    texts.filter(|text| !text.is_empty()).collect()
+}
+
+/// The separator that splits most rows into the same number of values.
+fn likeliest(sample: &str, has_quotes: bool) -> char {
+    let score = |separator: &char| {
+        let records = records(sample, *separator, has_quotes);
+        let width = usual_width(&records).unwrap_or(1);
+        let alike = records
+            .iter()
+            .filter(|record| record.fields.len() == width)
+            .count();
+        if width > 1 { (alike, width) } else { (0, 0) }
+    };
+    let best = SEPARATORS
+        .iter()
+        .rev()
+        .max_by_key(|separator| score(separator));
+    best.copied().unwrap_or(',')
+}
+
+/// The most frequent number of values, without those that are empty in all rows.
+fn usual_width(records: &[Record]) -> Option<usize> {
+    let mut counts: HashMap<usize, usize> = HashMap::new();
+    for record in records {
+        *counts.entry(record.fields.len()).or_default() += 1;
+    }
+    let (width, _) = counts
+        .into_iter()
+        .max_by_key(|(width, count)| (*count, *width))?;
+    let filled = records
+        .iter()
+        .map(Record::filled)
+        .filter(|filled| *filled <= width)
+        .max();
+    Some(filled.unwrap_or(width).max(1))
+}
+
+/// The records of the sample, without the last one, which may be cut off.
+fn records(sample: &str, separator: char, has_quotes: bool) -> Vec<Record> {
+    let syntax = Syntax {
+        has_quotes,
+        skips_blanks: false,
+    };
+    let (mut parser, mut records) = (Parser::new(separator, syntax), Vec::new());
+    let mut each = |record| {
+        records.push(record);
+        Ok(())
+    };
+    // An open quote is reported when the whole file is read.
+    let _ = parser.push(sample, &mut each);
+    if !sample.ends_with('\n') && sample.len() < 1 << 17 {
+        let _ = parser.end(&mut each);
+    }
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn find(sample: &str) -> Dialect {
+        Dialect::find(sample, FileFormat::Csv, &TextOptions::default(), &[]).unwrap()
+    }
+
+    #[test]
+    fn files_of_spreadsheets_are_understood() {
+        for (sample, separator, first_line, above) in [
+            ("id,name\n1,a\n2,b\n", ',', 2, 0),
+            ("id;name\r\n1;a,b\r\n2;b,c\r\n", ';', 2, 0),
+            ("id\tname\n1\ta b\n", '\t', 2, 0),
+            ("sep=;\nid;name\n1;2\n", ';', 3, 0),
+            ("People 2024;;\n;;\nid;name;\n1;a;\n2;b;\n", ';', 4, 1),
+        ] {
+            let found = find(sample);
+            assert_eq!(found.header, ["id", "name"], "{sample}");
+            let rest = (found.separator, found.first_line, found.above.len());
+            assert_eq!(rest, (separator, first_line, above), "{sample}");
+        }
+    }
+
+    #[test]
+    fn wrong_extension_does_not_decide() {
+        let options = TextOptions::default();
+        let found = Dialect::find("id;name\n1;a\n", FileFormat::Tsv, &options, &[]).unwrap();
+        assert_eq!(found.separator, ';');
+    }
+
+    #[test]
+    fn blanks_behind_separators_are_recognized() {
+        assert!(find("id, name\n1, \"a\"\n2, b\n").syntax.skips_blanks);
+        assert!(find("id, name\n1,\"a\"\n2, b\n").syntax.skips_blanks);
+        assert!(!find("id,name\n1, a\n").syntax.skips_blanks);
+    }
+
+    #[test]
+    fn numbers_are_no_header() {
+        let numbers = Dialect::find("1,2\n3,4\n", FileFormat::Csv, &TextOptions::default(), &[]);
+        assert!(numbers.unwrap_err().message.contains("--no-header"));
+    }
+}

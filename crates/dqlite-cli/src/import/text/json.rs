@@ -1,0 +1,230 @@
+//! Files with JSON objects: one per line, or in an array. Their keys become columns.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::fmt;
+
+use encoding_rs::Encoding;
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::decode::{self, TextReader};
+use super::options::TextOptions;
+use super::rows::{Cell, OnRow, Row, RowFile};
+use super::target::TargetColumn;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit};
+use crate::file::input::Input;
+
+/// A file whose keys are known.
+pub(super) struct JsonFile<'a> {
+    input: &'a Input,
+    encoding: &'static Encoding,
+    names: Vec<String>,
+    positions: HashMap<String, usize>,
+}
+
+impl<'a> JsonFile<'a> {
+    /// Finds the keys, in the order of the file.
+    pub(super) fn open(
+        input: &'a Input,
+        options: &TextOptions,
+        existing: &[TargetColumn],
+        progress: &mut Progress,
+    ) -> Result<Self> {
+        let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
+        let (mut names, mut positions) = (Vec::new(), HashMap::new());
+        progress.begin("reading", Unit::Bytes, 0, input.bytes);
+        each_object(input, encoding, progress, &mut |_, object| {
+            for (name, _) in object.0 {
+                positions.entry(name).or_insert_with_key(|name| {
+                    names.push(name.clone());
+                    names.len() - 1
+                });
+            }
+            Ok(())
+        })?;
+        if names.is_empty() {
+            // The export of an empty table has no names.
+            let stored = existing.iter().filter(|column| !column.is_generated);
+            names.extend(stored.map(|column| column.name.clone()));
+        }
+        if names.is_empty() {
+            return Err(Failure::bad_data(format!("{input}: the file has no rows")));
+        }
+        Ok(Self {
+            input,
+            encoding,
+            names,
+            positions,
+        })
+    }
+}
+
+impl RowFile for JsonFile<'_> {
+    fn header(&self) -> &[String] {
+        &self.names
+    }
+
+    fn separator(&self) -> Option<char> {
+        None
+    }
+
+    fn read(&self, progress: &mut Progress, on_row: OnRow<'_>) -> Result<Vec<String>> {
+        let mut last = 0;
+        each_object(self.input, self.encoding, progress, &mut |line, object| {
+            let texts = object.0.iter().map(|(_, value)| text(value.get()));
+            let texts = texts
+                .collect::<Result<Vec<_>, _>>()
+                .map_err(|error| wrong(line, error))?;
+            let mut cells = vec![Cell::Null; self.names.len()];
+            for ((name, value), text) in object.0.iter().zip(&texts) {
+                let place = self.positions.get(name).map(|at| &mut cells[*at]);
+                let Some(place @ Cell::Null) = place else {
+                    return Err(wrong(line, format_args!("the key {name:?} appears twice")));
+                };
+                *place = cell(value.get(), text);
+            }
+            // Objects that share a line are numbered instead.
+            last = line.max(last + 1);
+            on_row(Row {
+                line: last,
+                cells: &cells,
+                fits: true,
+            })
+        })?;
+        Ok(Vec::new())
+    }
+}
+
+/// An object with its keys in the order of the file, and its values as they are written.
+struct Object<'t>(Vec<(String, &'t RawValue)>);
+
+impl<'de> Deserialize<'de> for Object<'de> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        struct Pairs;
+        impl<'de> Visitor<'de> for Pairs {
+            type Value = Object<'de>;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("an object")
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object<'de>, A::Error> {
+                let mut pairs = Vec::new();
+                while let Some(pair) = map.next_entry()? {
+                    pairs.push(pair);
+                }
+                Ok(Object(pairs))
+            }
+        }
+        from.deserialize_map(Pairs)
+    }
+}
+
+/// Follows strings and brackets, and so finds the end of an object without holding the whole file.
+#[derive(Default)]
+struct Nesting {
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Nesting {
+    fn take(&mut self, char: char) {
+        match char {
+            _ if self.is_escaped => self.is_escaped = false,
+            '\\' => self.is_escaped = self.is_in_string,
+            '"' => self.is_in_string = !self.is_in_string,
+            _ if self.is_in_string => {}
+            '{' | '[' => self.depth += 1,
+            '}' | ']' => self.depth = self.depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+}
+
+/// Passes on each object with the line where it begins.
+fn each_object(
+    input: &Input,
+    encoding: &'static Encoding,
+    progress: &mut Progress,
+    each: &mut dyn FnMut(i64, Object<'_>) -> Result<()>,
+) -> Result<()> {
+    let mut parse = |first: i64, text: &str| {
+        let object = serde_json::from_str(text).map_err(|error| {
+            let below = i64::try_from(error.line()).unwrap_or(1) - 1;
+            wrong(first + below, error)
+        });
+        each(first, object?)
+    };
+    let (mut nesting, mut object) = (Nesting::default(), String::new());
+    let (mut line, mut first, mut is_in_array) = (1, 1, false);
+    let read = TextReader::open(input, encoding)?.each_piece(progress, |text| {
+        for char in text.chars() {
+            line += i64::from(char == '\n');
+            match char {
+                _ if nesting.depth > 0 => {}
+                '{' => first = line,
+                '[' | ']' if is_in_array == (char == ']') => is_in_array = !is_in_array,
+                ',' if is_in_array => {}
+                ' ' | '\t' | '\r' | '\n' | '\u{feff}' => {}
+                _ => {
+                    return Err(wrong(
+                        line,
+                        format_args!("expected an object, found {char:?}"),
+                    ));
+                }
+            }
+            if nesting.depth > 0 || char == '{' {
+                nesting.take(char);
+                object.push(char);
+            }
+            // No string has a line break, so that is an error that need not wait for the end.
+            if nesting.depth == 0 && !object.is_empty() || nesting.is_in_string && char == '\n' {
+                parse(first, &object)?;
+                object.clear();
+            }
+        }
+        Ok(())
+    });
+    let ended = read.and_then(|()| match object.as_str() {
+        "" if is_in_array => Err(wrong(line, "the array has no end")),
+        "" => Ok(()),
+        rest => parse(first, rest),
+    });
+    ended.map_err(|error| error.during(input))
+}
+
+/// The position in serde's message counts from the object, so it is left out.
+fn wrong(line: i64, reason: impl fmt::Display) -> Failure {
+    let reason = reason.to_string();
+    let reason = reason.split(" at line ").next().unwrap_or_default();
+    Failure::bad_data(format!("line {line}: {reason}. Nothing was imported"))
+}
+
+/// The content of a string, or an array or object without white space. Numbers keep their digits.
+fn text(raw: &str) -> serde_json::Result<Cow<'_, str>> {
+    Ok(match raw.as_bytes().first() {
+        Some(b'"') => serde_json::from_str::<String>(raw)?.into(),
+        Some(b'{' | b'[') => {
+            let mut nesting = Nesting::default();
+            let matters = |char: &char| {
+                nesting.take(*char);
+                nesting.is_in_string || !char.is_ascii_whitespace()
+            };
+            raw.chars().filter(matters).collect()
+        }
+        _ => raw.into(),
+    })
+}
+
+fn cell<'t>(raw: &str, text: &'t str) -> Cell<'t> {
+    match raw {
+        "null" => Cell::Null,
+        "true" => Cell::Number("1"),
+        "false" => Cell::Number("0"),
+        _ if raw.starts_with(['"', '{', '[']) => Cell::Text(text),
+        _ => Cell::Number(text),
+    }
+}

@@ -1,0 +1,25 @@
+//! What a text file was loaded as.
+
+/// A text file as a table.
+#[derive(Clone, Debug)]
+pub(crate) struct LoadedTable {
+    pub(crate) skipped: u64,
+    /// The names in the file.
+    pub(super) names: Vec<String>,
+    /// The positions in the file of the columns that are stored.
+    pub(super) stored: Vec<usize>,
+    /// Set if the table exists already.
+    pub(crate) appended: Option<Appended>,
+}
+
+/// Rows that are first copied to a table of their own, and then added to an existing one.
+#[derive(Clone, Debug)]
+pub(crate) struct Appended {
+    /// The table with the rows. Its columns are `line`, `c0`, `c1` and so on.
+    pub(crate) staging: String,
+    pub(crate) table: String,
+    /// The quoted columns of the table, in the order of those of the staging table.
+    pub(crate) columns: Vec<String>,
+    /// True to leave out the rows that the table refuses.
+    pub(crate) skips: bool,
+}

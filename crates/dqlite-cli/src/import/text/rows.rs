@@ -1,0 +1,78 @@
+//! The rows of a text file, as all formats present them.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::cli::failure::Result;
+use crate::cli::progress::Progress;
+
+/// A value as it stands in the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cell<'t> {
+    Null,
+    /// A field without quotes, which has no type.
+    Bare(&'t str),
+    /// A field in quotes. Some programs quote all fields, others only text.
+    Quoted(&'t str),
+    /// A string, array or object of JSON.
+    Text(&'t str),
+    /// A number of JSON.
+    Number(&'t str),
+}
+
+impl<'t> Cell<'t> {
+    pub(super) const fn text(self) -> Option<&'t str> {
+        match self {
+            Self::Null => None,
+            Self::Bare(text) | Self::Quoted(text) | Self::Text(text) | Self::Number(text) => {
+                Some(text)
+            }
+        }
+    }
+
+    /// The bytes of a blob as exports write it: hexadecimal between separators, base64 in JSON.
+    pub(super) fn blob(self) -> Option<Vec<u8>> {
+        match self {
+            Self::Bare(text) | Self::Quoted(text) => {
+                let digit = |byte| u8::try_from(char::from(byte).to_digit(16)?).ok();
+                let (pairs, rest) = text.as_bytes().as_chunks();
+                let bytes = pairs
+                    .iter()
+                    .map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?));
+                bytes.collect::<Option<_>>().filter(|_| rest.is_empty())
+            }
+            Self::Text(text) => STANDARD.decode(text).ok(),
+            Self::Null | Self::Number(_) => None,
+        }
+    }
+}
+
+/// A row.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Row<'r> {
+    /// The line where it begins. It is higher than that of the row before.
+    pub(super) line: i64,
+    pub(super) cells: &'r [Cell<'r>],
+    /// False if it has not one cell for each column.
+    pub(super) fits: bool,
+}
+
+/// Receives the rows of a file.
+pub(super) type OnRow<'f> = &'f mut dyn FnMut(Row<'_>) -> Result<()>;
+
+/// A file with rows, which can be read several times.
+pub(super) trait RowFile {
+    /// The names of the columns. They can be empty or equal.
+    fn header(&self) -> &[String];
+
+    /// Returns false if the values belong to the columns by their position.
+    fn has_header(&self) -> bool {
+        true
+    }
+
+    /// The field separator, if the format has one.
+    fn separator(&self) -> Option<char>;
+
+    /// Passes on all rows. Returns what the user should know about how they were found.
+    fn read(&self, progress: &mut Progress, on_row: OnRow<'_>) -> Result<Vec<String>>;
+}

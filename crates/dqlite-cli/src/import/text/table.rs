@@ -1,0 +1,211 @@
+//! The table that the rows of a text file become.
+
+use rusqlite::params_from_iter;
+use rusqlite::types::Value;
+
+use super::loaded::{Appended, LoadedTable};
+use super::options::{BadRows, TextOptions};
+use super::rejected::Misfits;
+use super::rows::RowFile;
+use super::survey::{Column, Survey};
+use super::target::{self, TargetColumn};
+use super::verify;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit, counted};
+use crate::file::database::Database;
+use crate::file::input::Input;
+use crate::file::schema::quoted;
+
+/// The survey, the load and the comparison each read the file.
+const PASSES: u64 = 3;
+
+/// Loads a file into a temporary database.
+pub(super) struct Loader<'a> {
+    pub(super) database: &'a Database,
+    pub(super) input: &'a Input,
+    pub(super) name: String,
+    /// The columns of the table in the cluster; none if it is new.
+    pub(super) existing: &'a [TargetColumn],
+    pub(super) options: &'a TextOptions,
+}
+
+impl Loader<'_> {
+    pub(super) fn load(&self, file: &impl RowFile, progress: &mut Progress) -> Result<LoadedTable> {
+        let names = unique_names(file.header());
+        let targets = match self.existing {
+            [] => Vec::new(),
+            all if self.options.no_header || !file.has_header() => {
+                target::by_position(&self.name, all, names.len())?
+            }
+            all => target::by_name(&self.name, all, &names)?,
+        };
+        let is_generated = |at: &usize| targets.get(*at).is_some_and(|target| target.is_generated);
+        let (generated, stored): (Vec<usize>, _) = (0..names.len()).partition(is_generated);
+        for at in generated {
+            progress.note(&format!(
+                "the column {} is generated, not imported",
+                names[at]
+            ));
+        }
+        progress.begin("reading", Unit::Bytes, 0, self.input.bytes * PASSES);
+        self.database.execute("BEGIN")?;
+        let (columns, skipped) = self.survey(file, &targets, progress)?;
+        for (name, column) in names.iter().zip(&columns) {
+            if let Some(note) = &column.note {
+                progress.note(&format!("the column {name} {note}"));
+            }
+        }
+        let appended = (!targets.is_empty()).then(|| Appended {
+            staging: format!("_dqlite_rows_{}", self.name),
+            table: self.name.clone(),
+            columns: stored.iter().map(|at| quoted(&targets[*at].name)).collect(),
+            skips: self.options.on_bad_row == BadRows::Skip,
+        });
+        let loaded = LoadedTable {
+            skipped,
+            names,
+            stored,
+            appended,
+        };
+        let select = self.fill(file, &loaded, &columns, progress)?;
+        self.verify(file, &loaded, &select, progress)?;
+        self.database.execute("COMMIT")?;
+        Ok(loaded)
+    }
+
+    /// Decides how the columns are stored. Also returns the number of rows that are left out.
+    fn survey(
+        &self,
+        file: &impl RowFile,
+        targets: &[&TargetColumn],
+        progress: &mut Progress,
+    ) -> Result<(Vec<Column>, u64)> {
+        let width = file.header().len();
+        let survey = |at| {
+            Survey::new(
+                targets
+                    .get(at)
+                    .map(|target: &&TargetColumn| target.affinity),
+            )
+        };
+        let mut surveys: Vec<Survey> = (0..width).map(survey).collect();
+        let mut misfits = Misfits::new(self.database, width, self.options)?;
+        let notes = file.read(progress, &mut |row| {
+            if !row.fits {
+                return misfits.add(row);
+            }
+            for (survey, cell) in surveys.iter_mut().zip(row.cells) {
+                survey.see(row.line, *cell);
+            }
+            Ok(())
+        })?;
+        let in_file = |error: Failure| error.during(self.input);
+        for note in notes.into_iter().chain(misfits.judge().map_err(in_file)?) {
+            progress.note(&format!("{}: {note}", self.input));
+        }
+        let columns = Survey::settle(&surveys, file.separator(), self.options.decimal);
+        Ok((columns.map_err(in_file)?, misfits.count))
+    }
+
+    /// Creates the table and inserts the rows. Returns the query that reads them again.
+    fn fill(
+        &self,
+        file: &impl RowFile,
+        loaded: &LoadedTable,
+        columns: &[Column],
+        progress: &mut Progress,
+    ) -> Result<String> {
+        let (table, names): (_, Vec<String>) = match &loaded.appended {
+            Some(to) => (
+                &to.staging,
+                (0..to.columns.len()).map(|at| format!("c{at}")).collect(),
+            ),
+            None => (
+                &self.name,
+                loaded.names.iter().map(|name| quoted(name)).collect(),
+            ),
+        };
+        let table = quoted(table);
+        let has_lines = loaded.appended.is_some();
+        let line = has_lines.then(|| "line INTEGER PRIMARY KEY".to_owned());
+        let typed = names.iter().zip(&loaded.stored);
+        let typed = typed.map(|(name, at)| format!("{name} {}", columns[*at].type_name));
+        let typed: Vec<String> = line.into_iter().chain(typed).collect();
+        self.database
+            .execute(&format!("CREATE TABLE {table} ({})", typed.join(", ")))?;
+        let marks = vec!["?"; typed.len()].join(", ");
+        let mut insert = self
+            .database
+            .prepare(&format!("INSERT INTO {table} VALUES ({marks})"))?;
+        file.read(progress, &mut |row| {
+            if row.fits {
+                let line = has_lines.then_some(Value::Integer(row.line));
+                let values = loaded
+                    .stored
+                    .iter()
+                    .map(|at| columns[*at].value(row.cells[*at]));
+                insert.execute(params_from_iter(line.into_iter().chain(values)))?;
+            }
+            Ok(())
+        })?;
+        Ok(format!("SELECT {} FROM {table}", names.join(", ")))
+    }
+
+    /// A value may only change because of the type that the user has declared.
+    fn verify(
+        &self,
+        file: &impl RowFile,
+        loaded: &LoadedTable,
+        select: &str,
+        progress: &mut Progress,
+    ) -> Result<()> {
+        let changes = verify::changes(file, self.database, select, &loaded.stored, progress)?;
+        for (at, changes) in loaded.stored.iter().zip(changes) {
+            let Some(changes) = changes else { continue };
+            let (name, count) = (&loaded.names[*at], counted(changes.count, "value"));
+            let text = format!(
+                "the type of the column {name} changes {count}: {}",
+                changes.first
+            );
+            if loaded.appended.is_none() {
+                let advice = "Nothing was imported. Create the table with a TEXT column first";
+                return Err(Failure::bad_data(format!(
+                    "{}: {text}. {advice}",
+                    self.input
+                )));
+            }
+            progress.note(&text);
+        }
+        Ok(())
+    }
+}
+
+/// Names for all columns, each once.
+fn unique_names(header: &[String]) -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    for (at, name) in header.iter().enumerate() {
+        let base = if name.is_empty() {
+            format!("column{}", at + 1)
+        } else {
+            name.clone()
+        };
+        let is_taken = |name: &str| names.iter().any(|other| other.eq_ignore_ascii_case(name));
+        let numbered = (2..).map(|number| format!("{base}_{number}"));
+        let name = std::iter::once(base.clone())
+            .chain(numbered)
+            .find(|name| !is_taken(name));
+        names.push(name.unwrap_or(base));
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_get_unique_names() {
+        let header = ["id", "", "ID", "id_2"].map(str::to_owned);
+        assert_eq!(unique_names(&header), ["id", "column2", "ID_2", "id_2_2"]);
+    }
+}

@@ -1,0 +1,115 @@
+//! The columns of an existing table, to which rows are added.
+
+use dqlite_client::blocking::Connection;
+
+use crate::cli::failure::{Failure, Result};
+use crate::format::quoted_text;
+
+/// A column of an existing table.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetColumn {
+    pub(super) name: String,
+    pub(super) affinity: Affinity,
+    /// True if it does not store NULL.
+    pub(super) is_required: bool,
+    pub(super) is_generated: bool,
+}
+
+/// How SQLite converts the values of a column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Affinity {
+    Text,
+    Numeric,
+    Real,
+    /// It converts nothing, and is declared for blobs.
+    Blob,
+    /// It converts nothing.
+    None,
+}
+
+impl Affinity {
+    /// SQLite's rules, in its order.
+    fn of(declared: &str) -> Self {
+        let declared = declared.to_uppercase();
+        let has = |parts: &[&str]| parts.iter().any(|part| declared.contains(part));
+        match declared.as_str() {
+            "" | "ANY" => Self::None,
+            _ if has(&["INT"]) => Self::Numeric,
+            _ if has(&["CHAR", "CLOB", "TEXT"]) => Self::Text,
+            _ if has(&["BLOB"]) => Self::Blob,
+            _ if has(&["REAL", "FLOA", "DOUB"]) => Self::Real,
+            _ => Self::Numeric,
+        }
+    }
+
+    pub(super) const fn type_name(self) -> &'static str {
+        match self {
+            Self::Text => "TEXT",
+            Self::Numeric => "NUMERIC",
+            Self::Real => "REAL",
+            Self::Blob | Self::None => "",
+        }
+    }
+}
+
+impl TargetColumn {
+    /// The columns of a table of the cluster; none if it does not exist.
+    pub(crate) fn all(connection: &mut Connection, table: &str) -> Result<Vec<Self>> {
+        let sql = format!(
+            "SELECT name, type, \"notnull\" OR pk, hidden FROM pragma_table_xinfo({}) \
+             WHERE hidden <> 1",
+            quoted_text(table)
+        );
+        let columns: Vec<(String, String, i64, i64)> = connection.query_as(&sql, ())?;
+        let column = |(name, declared, required, hidden): (String, String, i64, i64)| Self {
+            name,
+            affinity: Affinity::of(&declared),
+            is_required: required != 0,
+            is_generated: hidden != 0,
+        };
+        Ok(columns.into_iter().map(column).collect())
+    }
+
+    /// The column with a name of a header, which has no blanks at its ends.
+    pub(super) fn find<'t>(columns: &'t [Self], name: &str) -> Option<&'t Self> {
+        let exact = columns
+            .iter()
+            .find(|column| column.name.eq_ignore_ascii_case(name));
+        exact.or_else(|| columns.iter().find(|column| column.name.trim() == name))
+    }
+}
+
+/// The column of the table for each name.
+pub(super) fn by_name<'t>(
+    table: &str,
+    existing: &'t [TargetColumn],
+    names: &[String],
+) -> Result<Vec<&'t TargetColumn>> {
+    let find = |name: &String| {
+        TargetColumn::find(existing, name).ok_or_else(|| {
+            let names: Vec<&str> = existing.iter().map(|target| target.name.as_str()).collect();
+            let names = names.join(", ");
+            Failure::refused(format!(
+                "the table {table} has no column {name:?}. It has {names}"
+            ))
+        })
+    };
+    names.iter().map(find).collect()
+}
+
+/// The columns of the table for a file without names, which may lack the generated ones.
+pub(super) fn by_position<'t>(
+    table: &str,
+    existing: &'t [TargetColumn],
+    width: usize,
+) -> Result<Vec<&'t TargetColumn>> {
+    let is_in_file = |column: &&TargetColumn| width == existing.len() || !column.is_generated;
+    let columns: Vec<&TargetColumn> = existing.iter().filter(is_in_file).collect();
+    if columns.len() == width {
+        return Ok(columns);
+    }
+    Err(Failure::refused(format!(
+        "the file has {width} columns, and the table {table} has {}",
+        columns.len()
+    )))
+}
