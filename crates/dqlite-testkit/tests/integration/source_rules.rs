@@ -75,7 +75,7 @@ fn rust_files_begin_with_a_description() {
 #[test]
 fn unsafe_only_in_allowed_files() {
     let allowed = [
-        "crates/libdqlite-sys/src/",
+        "compat/libdqlite-sys/src/",
         "crates/dqlite-raft-sys/src/",
         "crates/dqlite-raft/src/",
         "crates/dqlite-store/src/vfs/",
@@ -102,7 +102,7 @@ fn no_unfinished_work_markers() {
         "todo".to_owned() + "!(",
     ];
     let mut found = Vec::new();
-    for source in sources(&[".rs", ".py", ".pyi", ".md", "Makefile"]) {
+    for source in sources(&[".rs", ".py", ".pyi", ".md", ".mk", "Makefile"]) {
         for (number, line) in source.text.lines().enumerate() {
             if marks.iter().any(|mark| line.contains(mark.as_str())) {
                 found.push(format!("{}:{}", source.path, number + 1));
