@@ -54,7 +54,7 @@ def sources(*patterns):
 @cache
 def words_of_the_code():
     code = sources("crates/*/*/**/*.rs", "python/**/*.py", "examples/python/*.py", "Makefile")
-    code += sources("deploy/*.yaml", "tools/build-image", ".github/workflows/*.yml")
+    code += sources("make/*.mk", "deploy/*.yaml", "tools/build-image", ".github/workflows/*.yml")
     return set(re.findall(r"\w+", code))
 
 
@@ -137,9 +137,17 @@ def test_dot_commands_exist(server):
 
 @pytest.mark.parametrize("page", [*PAGES, ROOT / "CONTRIBUTING.md"], ids=lambda page: page.stem)
 def test_make_targets_exist(page):
-    targets = set(re.findall(r"^([\w-]+):", sources("Makefile"), re.MULTILINE))
+    targets = set(re.findall(r"^([\w-]+):", sources("Makefile", "make/*.mk"), re.MULTILINE))
     named = re.findall(r"(?:^| )make ([a-z][\w-]*)", "\n".join(command_lines(page)), re.MULTILINE)
     assert set(named) <= targets
+
+
+def test_make_test_all_runs_every_test():
+    verbs = set(re.findall(r"^(test-[\w-]+):.*## ", sources("make/*.mk"), re.MULTILINE))
+    verbs |= set(re.findall(r"^([\w-]+):.*## ", sources("make/faults.mk"), re.MULTILINE))
+    recipe = re.search(r"^test-all:.*\n((?:\t.*\n)+)", sources("make/suites.mk"), re.MULTILINE)[1]
+    # The other two only select from the tests of tools/run-tests.
+    assert verbs - set(re.findall(r"[\w-]+", recipe)) == {"test-all", "test-one", "test-mixed"}
 
 
 def test_each_guarantee_names_tests_that_exist():

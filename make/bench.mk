@@ -1,0 +1,33 @@
+## Benchmarks
+
+# dqlite-client needs Python 3.13; with an older one the comparison leaves it out.
+target/bench/venv/.installed: bench/requirements.txt
+	$(or $(shell tools/find-python 3.13),$(PYTHON)) -m venv $(@D)
+	$(STAGE) "packages of the benchmarks" $(@D)/bin/pip install --requirement $<
+	touch $@
+
+.PHONY: bench-hiqlite
+bench-hiqlite: ## builds hiqlite, so that `make bench` compares with it
+	cargo build --locked --release --manifest-path bench/hiqlite/Cargo.toml --target-dir target/bench/hiqlite
+
+.PHONY: scale
+scale: build-release ## 100 to 8000 MiB: memory, start, a lost machine, backup (23 GB of memory, 42 GB of disk)
+	$(BIN)/python bench/scale.py --mebibytes 100 700 2000
+	$(BIN)/python bench/scale.py --mebibytes 8000 --nodes 1 --many
+
+.PHONY: bench-arrow
+bench-arrow: build-release ## bulk loads against single inserts, Arrow against rows
+	$(BIN)/python bench/arrow.py
+
+.PHONY: bench-client
+bench-client: ## the Rust client against a bare socket and against the server's own time
+	cargo run --locked --release -p dqlite-client --example floor
+
+.PHONY: bench-codec
+bench-codec: ## speed of the codec: rows, parameters, requests
+	cargo bench --locked -p dqlite-proto --bench codec
+
+.PHONY: bench-counts
+bench-counts: ## instructions of the codec against the committed table: the gate that noise cannot move
+	command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) valgrind; }
+	$(STAGE) "instruction counts" tools/count-instructions

@@ -1,0 +1,44 @@
+## Faults and simulations
+
+.PHONY: test-valgrind
+# Valgrind runs one thread at a time. The heartbeats of several clusters would use all of its time.
+VALGRIND := valgrind --quiet --error-exitcode=1 --fair-sched=yes --leak-check=full \
+  --show-leak-kinds=definite --errors-for-leak-kinds=definite
+test-valgrind: ## the tests of the raft crates under valgrind: no errors, no leaks
+	command -v valgrind >/dev/null || { $(AS_ROOT) apt-get update && $(APT_INSTALL) valgrind; }
+	$(STAGE) valgrind cargo test --locked -p dqlite-raft --tests \
+	  --config 'target."cfg(unix)".runner = "$(VALGRIND)"' -- --test-threads 1
+
+.PHONY: test-io-errors
+test-io-errors: build test-tools ## each file operation of a node fails in turn, or the node is killed there (slow); STEP= for a sample
+	$(STAGE) "failing file operations" $(BIN)/pytest --numprocesses 8 --dist worksteal --show-capture no tests/io_errors
+
+.PHONY: chaos
+DURATION ?= 100
+chaos: build-tests build ## kills, freezes, cuts off and stops nodes of real clusters while clients work, for DURATION seconds; the verdict is the last line
+	$(STAGE) --show chaos target/debug/chaos $(EXECUTABLE) --python $(BIN)/python --duration $(DURATION) $(if $(SEED),--seed $(SEED))
+
+.PHONY: simulate
+simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes under the Rust client
+	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} $(STAGE) simulation cargo nextest run $(TESTED) -E 'test(/^sim::/)'
+
+.PHONY: simulate-cluster
+SIMULATE_CLUSTER := cargo test $(TESTED) --lib -- --nocapture simulation::tests::clusters
+simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute; SEEDS= runs so many, SEED= prints the events of one
+	tools/plant-faults --check
+	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,60) \
+	  $(if $(SEED),,$(STAGE) "simulated clusters") $(SIMULATE_CLUSTER)
+
+.PHONY: plant-faults
+plant-faults: build-tests ## puts faults into the source, one at a time, and shows the seed that finds each (slow)
+	DQLITE_SIM_SEEDS=$(or $(SEEDS),100000) tools/plant-faults $(NAME) -- $(SIMULATE_CLUSTER)
+
+.PHONY: poison
+poison: build-tests ## inputs that kill an upstream node: what they do to one, and to a node of ours (slow, 10 GB of memory)
+	target/debug/poison --stock
+	DQLITE_POISON=slow target/debug/poison --executable target/debug/dqlite
+
+.PHONY: drill-exact
+SECONDS_PER_DRILL ?= 60
+drill-exact: build-tests ## count through killed leaders, with and without tokens; the verdict is the last line
+	target/debug/exactly-once-drill $(SECONDS_PER_DRILL) target/debug/dqlite

@@ -1,0 +1,56 @@
+# What the verbs install and build before they run.
+
+.PHONY: build-tests
+build-tests:
+	command -v cargo-nextest >/dev/null || $(STAGE) nextest cargo install --locked cargo-nextest
+	$(STAGE) "build of the tests" cargo build $(TESTED) --bins --tests
+
+# The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, strace
+# watches a backup sync, and promtool checks the alert rules.
+.PHONY: test-tools
+test-tools: $(BIN)/.test-tools
+	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
+	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl && command -v strace; } >/dev/null || \
+	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace
+	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
+
+# Debian 12 has it in the package of the server, whose installation would start a service.
+$(BIN)/promtool:
+	folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; \
+	$(STAGE) promtool bash -c "cd $$folder && { apt-get download promtool || apt-get download prometheus; }"; \
+	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
+	install -m 755 "$$folder/files/usr/bin/promtool" $@
+
+.PHONY: lint-tools
+lint-tools: $(BIN)/.lint-tools
+	command -v cargo-deny >/dev/null || $(STAGE) cargo-deny cargo install --locked cargo-deny
+
+# Debian splits venv from python3; a machine without it gets the package.
+$(BIN)/.tools: pyproject.toml
+	$(PYTHON) -c 'import ensurepip' 2>/dev/null || $(APT_INSTALL) python3-venv
+	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	$(STAGE) maturin bash -c '$(BIN)/pip install --upgrade pip && $(BIN)/pip install --group build'
+	touch $@
+
+$(BIN)/.test-tools: $(BIN)/.tools
+	$(STAGE) "Python test tools" $(BIN)/pip install --group test
+	touch $@
+
+# The type checkers read the packages that the tests use.
+$(BIN)/.lint-tools: $(BIN)/.test-tools
+	$(STAGE) "Python linters" $(BIN)/pip install --group lint
+	touch $@
+
+# The API reference imports SQLAlchemy and Django.
+$(BIN)/.docs-tools: $(BIN)/.test-tools
+	$(STAGE) Sphinx $(BIN)/pip install --group docs
+	touch $@
+
+# The stamp gets the time at which the build began: what changes meanwhile is built next time.
+$(INSTALLED): $(SOURCES) $(BIN)/.tools
+	began=$$(date +@%s.%N); \
+	$(STAGE) "build of the executable" $(BUILD_EXECUTABLE); \
+	install -D -m 755 $(BUILT)/dqlite $(EXECUTABLE); \
+	VIRTUAL_ENV=$(CURDIR)/$(VENV) $(STAGE) "build of the Python module" $(BIN)/maturin develop --profile $(PROFILE) --locked; \
+	rm -f $(VENV)/.installed-*; \
+	touch --date=$$began $@

@@ -1,0 +1,96 @@
+## Test suites
+
+.PHONY: test-one
+test-one: ## the Rust tests whose names contain NAME, with their output
+	cargo nextest run $(TESTED) --cargo-profile $(PROFILE) --run-ignored all --no-capture $(NAME)
+
+.PHONY: test-all
+test-all: test-tools build-tests build ## every test and check of all groups, as root; test-musl only with MUSL_ROOT=
+	tools/run-tests --all $(TESTED)
+	$(MAKE) verify test-compat test-upgrade test-s3 test-containers bench-counts
+	env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$(RELEASED_BEFORE)
+	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
+	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
+	$(MAKE) test-valgrind test-io-errors chaos drill-exact poison simulate simulate-cluster plant-faults
+	$(MAKE) test-wheel test-install test-systems test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
+
+.PHONY: test-compat
+test-compat: ## the deprecated crate in compat/, which nothing else builds
+	$(STAGE) libdqlite-sys cargo test --locked -p libdqlite-sys
+
+.PHONY: test-s3
+WEED ?= $(SUITES)/seaweedfs/bin/weed
+test-s3: build test-tools $(WEED) ## continuous backup to a real S3 server, with outages and slow answers
+	WEED=$(abspath $(WEED)) $(STAGE) "S3 tests" tools/loopback-only $(BIN)/pytest tests/s3
+
+$(SUITES)/seaweedfs/bin/weed:
+	command -v micromamba >/dev/null || { echo "install micromamba, or name SeaweedFS with WEED=FILE" >&2; exit 1; }
+	$(STAGE) "download of SeaweedFS" micromamba create -y -p $(SUITES)/seaweedfs -c conda-forge seaweedfs
+
+.PHONY: test-containers
+CONTAINER_TOOLS ?= $(SUITES)/container-tools/bin
+test-containers: build test-tools $(CONTAINER_TOOLS) ## the image, Compose and the life of a StatefulSet, in namespaces (as root)
+	$(STAGE) "schemas of Kubernetes" $(BIN)/pip install --group containers
+	$(STAGE) "container tests" $(AS_ROOT) env CONTAINER_TOOLS=$(abspath $(CONTAINER_TOOLS)) \
+	  unshare --net --pid --kill-child --mount-proc $(BIN)/python -B -m pytest -p no:cacheprovider --timeout 600 tests/containers
+
+$(SUITES)/container-tools/bin:
+	command -v micromamba >/dev/null || { echo "install micromamba, or name a folder with actionlint and docker-compose in CONTAINER_TOOLS=" >&2; exit 1; }
+	$(STAGE) "download of actionlint and Compose" micromamba create -y -p $(@D) -c conda-forge actionlint docker-compose
+
+.PHONY: test-mixed
+test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots and directories in both directions
+	cargo nextest run $(TESTED) --status-level pass -E 'test(/^versions::mixed::/)'
+
+.PHONY: test-upgrade
+test-upgrade: $(if $(filter $(RELEASED_BEFORE),$(RELEASED)),$(DQLITE_RELEASED_ENGINE))
+test-upgrade: build-tests $(DQLITE_RELEASED_EXECUTABLE) ## upgrades clusters of the released commit one node at a time, under writes
+	cargo nextest run $(TESTED) --status-level pass --run-ignored all -E 'test(/^versions::upgrade::/)'
+
+$(DQLITE_RELEASED_EXECUTABLE):
+	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; \
+	git archive $(RELEASED) | tar -x -C "$$source"; \
+	$(STAGE) "build of $(RELEASED)" cargo build --locked --manifest-path "$$source/Cargo.toml" \
+	  --target-dir "$$source/target" -p dqlite-cli --bin dqlite; \
+	install -D -m 755 "$$source/target/debug/dqlite" $@
+
+$(DQLITE_RELEASED_ENGINE): | $(DQLITE_RELEASED_EXECUTABLE)
+	$(STAGE) "libdqlite of $(RELEASED)" $(DQLITE_RELEASED_EXECUTABLE) engine install $@
+
+.PHONY: test-sqlalchemy
+test-sqlalchemy: build $(SUITES)/sqlalchemy-2.0 $(SUITES)/sqlalchemy-2.1 ## SQLAlchemy's dialect suite, 2.0 and 2.1, each with two of the four drivers; ALL=1 with all
+	$(call sqlalchemy_suite,2.0,sqlite-aio$(comma)dqlite)
+	$(call sqlalchemy_suite,2.1,sqlite$(comma)dqlite-aio)
+
+comma := ,
+sqlalchemy_suite = PYTHONPATH=$(SUITES)/sqlalchemy-$1:python $(STAGE) "SQLAlchemy $1" \
+  tools/loopback-only $(BIN)/python python/suites/sqlalchemy/run.py $(if $(ALL),,--variants $2)
+
+.PHONY: test-django
+DJANGO ?= 6.1
+test-django: build $(SUITES)/django-$(DJANGO) ## Django's own tests on the backend dqlite.django; DJANGO=5.2 or 6.0 for older versions
+	PYTHONPATH=$(CURDIR)/python $(STAGE) "Django $(DJANGO)" tools/loopback-only \
+	  $(SUITES)/django-$(DJANGO)/bin/python python/suites/django/run.py $(SUITES)/django-$(DJANGO)/source
+
+.PHONY: test-sqlite3
+test-sqlite3: build $(SUITES)/sqlite3 ## CPython's own tests of sqlite3, on connections to a node
+	$(STAGE) "CPython's sqlite3" tools/loopback-only $(BIN)/python python/suites/sqlite3/run.py $(SUITES)/sqlite3
+
+.PHONY: test-applications
+test-applications: build $(SUITES)/applications/.installed ## peewee, Tortoise, diskcache, huey, LangGraph and MLflow through a failover
+	PYTHONPATH=$(CURDIR)/python $(STAGE) applications tools/loopback-only \
+	  $(SUITES)/applications/bin/pytest -p no:cacheprovider python/suites/applications
+
+$(SUITES)/sqlalchemy-%: | $(BIN)/.test-tools
+	$(STAGE) "download of SQLAlchemy $*" $(BIN)/pip install --target $@ "sqlalchemy[asyncio]~=$*.0"
+
+$(SUITES)/sqlite3:
+	$(STAGE) "download of CPython's tests" python/suites/sqlite3/install $@
+
+$(SUITES)/applications/.installed: python/suites/applications/requirements.txt
+	$(PYTHON) -m venv $(@D)
+	$(STAGE) "download of the applications" $(@D)/bin/pip install --requirement $<
+	touch $@
+
+$(SUITES)/django-%:
+	$(STAGE) "download of Django $*" python/suites/django/install "$(NEW_PYTHON)" $* $@
