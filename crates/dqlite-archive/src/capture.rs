@@ -1,7 +1,7 @@
 //! What a leader tells an archiver, and the replies to CAPTURE and PAGES that carry it.
 
+use dqlite_proto::encoding::Reader;
 use dqlite_proto::encoding::{put_blob, put_text, put_u32, put_u64};
-use dqlite_proto::wire::Reader;
 use dqlite_proto::{DecodeError, File, Response};
 use twox_hash::XxHash3_64;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dqlite_proto::DecodeError;
+use dqlite_proto::encoding::Reader;
 use dqlite_proto::encoding::{put_text, put_u64};
-use dqlite_proto::wire::Reader;
 
 use crate::capture::{Change, PAGE_BYTES, put_list, take_count, take_list, take_name};
 use crate::clock::Reading;

@@ -7,7 +7,9 @@ use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::Arc;
 
 use dqlite_proto::encoding::WORD;
-use dqlite_proto::suspects::{BYTES, HEADER_WORDS, MAGIC, Note, SLOT_WORDS, SLOTS, UNLISTED_WORD};
+use dqlite_proto::in_flight_record::{
+    BYTES, HEADER_WORDS, MAGIC, Note, SLOT_WORDS, SLOTS, UNLISTED_WORD,
+};
 use parking_lot::Mutex;
 // A system call of its own: glibc has the function only from 2.27 on.
 use rustix::fs::{MemfdFlags, memfd_create};

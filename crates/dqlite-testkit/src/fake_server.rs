@@ -23,7 +23,7 @@ use std::time::Duration;
 use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
 
-use dqlite_proto::frame::{HANDSHAKE, HANDSHAKE_LEGACY};
+use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{
     AnyRequest, Code, Columns, Failure, Header, Metadata, NodeInfo, Request, RequestKind, Response,
     Role, RowsFrame, ValueRef,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
-use dqlite_proto::trace::{Direction, Trace};
+use dqlite_proto::capture_text::{Direction, Trace};
 
 /// Tools for the wire protocol.
 #[derive(Debug, Subcommand)]

@@ -16,7 +16,7 @@ use std::time::Duration;
 use dqlite::blocking::Connection;
 use dqlite::control::{FromNode, Stage};
 use dqlite::{Config, Event, Node, NodeBuilder, NodeError};
-use dqlite_client::cluster::blocking::Admin;
+use dqlite_client::admin::blocking::Admin;
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, ports};
 use nix::sys::signal::{Signal, kill};

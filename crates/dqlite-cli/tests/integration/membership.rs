@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use dqlite::blocking::Connection;
 use dqlite::control::{Stage, State};
 use dqlite::{Config, Node, NodeBuilder, NodeError, Outcome};
-use dqlite_client::cluster::blocking::Admin;
+use dqlite_client::admin::blocking::Admin;
 use dqlite_proto::{Header, NodeInfo, Request, RequestKind, Response, Role};
 use dqlite_testkit::cluster::{await_that, build_logged, pause};
 use dqlite_testkit::fake_server::{Act, FakeServer};

@@ -59,7 +59,7 @@ fn cluster_mixes_names_and_ip_addresses() {
     drop(connection);
     for (n, node) in (1_i64..).zip(&nodes) {
         node.wait_ready(TIMEOUT).unwrap();
-        let mut admin = dqlite::cluster::blocking::Admin::new(&config);
+        let mut admin = dqlite::admin::blocking::Admin::new(&config);
         admin.transfer(Some(node.id())).unwrap();
         await_that("its turn to lead", || {
             match raw_client::leader(node.address()) {

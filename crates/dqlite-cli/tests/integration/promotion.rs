@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
 use dqlite::{Config, Node, NodeBuilder};
-use dqlite_client::cluster::blocking::Admin;
+use dqlite_client::admin::blocking::Admin;
 use dqlite_proto::{NodeInfo, RequestKind, Role};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, ports, raw_client};

@@ -9,8 +9,8 @@
 //! The first two fields are those of CONNECT. Upstream and earlier nodes send only these, and
 //! ignore the rest.
 
+use dqlite_proto::encoding::Reader;
 use dqlite_proto::encoding::{WORD, put_text, put_u64};
-use dqlite_proto::wire::Reader;
 use dqlite_proto::{Header, RequestKind};
 use dqlite_raft::Peer;
 

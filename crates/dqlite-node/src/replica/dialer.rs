@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::tls::stream::{self, Stream};
 use dqlite_proto::RequestKind;
-use dqlite_proto::frame::HANDSHAKE;
+use dqlite_proto::framing::HANDSHAKE;
 use dqlite_raft::{Done, Peer};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

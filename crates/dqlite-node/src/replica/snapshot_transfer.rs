@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::RequestKind;
-use dqlite_proto::frame::HANDSHAKE;
+use dqlite_proto::framing::HANDSHAKE;
 use dqlite_raft::{Peer, Raft, Snapshot, State, StateMachine, Ticket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;

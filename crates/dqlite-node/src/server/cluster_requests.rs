@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlite_proto::frame::HANDSHAKE_LEGACY;
+use dqlite_proto::framing::HANDSHAKE_LEGACY;
 use dqlite_proto::message::{RequestEffect, RequestError};
 use dqlite_proto::{
     AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,

@@ -9,8 +9,8 @@ use std::thread;
 
 use dqlite_client::tls::stream::is_handshake;
 use dqlite_client::tls::{Peer, TlsError};
-use dqlite_proto::frame::{HANDSHAKE, HANDSHAKE_LEGACY};
-use dqlite_proto::wire::Reader;
+use dqlite_proto::encoding::Reader;
+use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{
     Code, Failure, LOCAL_SESSION, RequestKind, Response, SIZED_TEXT_CLIENT, TransactionStatus,
     outcome,

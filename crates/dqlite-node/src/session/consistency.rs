@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_proto::wire::Reader;
+use dqlite_proto::encoding::Reader;
 use dqlite_proto::{Code, DecodeError, Failure, LogPosition};
 use dqlite_raft::{State, Status};
 use dqlite_store::rusqlite::TransactionState;

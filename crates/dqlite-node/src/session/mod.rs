@@ -23,7 +23,7 @@ mod wait;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_proto::wire::Reader;
+use dqlite_proto::encoding::Reader;
 use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, TransactionStatus, outcome};
 use dqlite_store::{Access, Connection};
 use tokio::runtime::Handle;

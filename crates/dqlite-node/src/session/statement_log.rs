@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use dqlite_proto::RequestKind;
-use dqlite_proto::suspects::Note;
+use dqlite_proto::in_flight_record::Note;
 use tracing::Level;
 
 use crate::config::runtime::RuntimeOptions;

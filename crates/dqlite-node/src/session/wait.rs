@@ -5,8 +5,8 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::Failure;
+use dqlite_proto::encoding::Reader;
 use dqlite_proto::wait::{IN_TRANSACTION, MAX_WAIT, Waited};
-use dqlite_proto::wire::Reader;
 
 use super::Session;
 use super::failures::refused;

@@ -276,6 +276,6 @@ fn fragmented_tls_records_are_reassembled() {
     let standing = dqlite_client::blocking::probe(&config, &through, deadline()).unwrap();
     assert_eq!(standing.members.len(), 1);
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let asked = dqlite_client::cluster::tokio::probe(&config, &through, deadline());
+    let asked = dqlite_client::admin::tokio::probe(&config, &through, deadline());
     assert_eq!(runtime.block_on(asked).unwrap(), standing);
 }

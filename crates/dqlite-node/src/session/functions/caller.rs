@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use dqlite_proto::encoding::Reader;
 use dqlite_proto::function::{Call, Method};
-use dqlite_proto::wire::Reader;
 use dqlite_proto::{Code, Failure, Params, ParamsRef, ValueRef};
 use dqlite_store::rusqlite::InterruptHandle;
 use parking_lot::Mutex;
