@@ -55,6 +55,7 @@ def sources(*patterns):
 def words_of_the_code():
     code = sources("crates/*/*/**/*.rs", "python/**/*.py", "examples/python/*.py", "Makefile")
     code += sources("make/*.mk", "deploy/*.yaml", "tools/build-image", ".github/workflows/*.yml")
+    code += sources("compat/*/src/*.rs")
     return set(re.findall(r"\w+", code))
 
 
