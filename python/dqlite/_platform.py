@@ -14,13 +14,18 @@ EXECUTABLE: Final = Path(__file__).parent / "_bin" / ("dqlite.exe" if IS_WINDOWS
 """The executable in this package."""
 
 
+def executable() -> Path:
+    """Return the path of the executable ``dqlite``."""
+    return Path(os.environ.get("DQLITE_EXECUTABLE") or EXECUTABLE)
+
+
 def call_after_fork(callback: Callable[[], None]) -> None:
     """Call `callback` in each forked child process. Windows has none."""
     if not IS_WINDOWS:
         os.register_at_fork(after_in_child=callback)
 
 
-def execute(executable: str, arguments: list[str]) -> NoReturn:
+def execute(program: str, arguments: list[str]) -> NoReturn:
     """Replace this process by a program."""
     if IS_WINDOWS:
         import signal  # noqa: PLC0415 - not at each import of dqlite
@@ -28,5 +33,5 @@ def execute(executable: str, arguments: list[str]) -> NoReturn:
 
         # There, `execv` returns to the prompt while the program runs. Ctrl-C reaches both.
         signal.signal(signal.SIGINT, lambda _number, _frame: None)
-        sys.exit(subprocess.call([executable, *arguments]))  # noqa: S603 - no shell is wanted
-    os.execv(executable, ["dqlite", *arguments])  # noqa: S606 - no shell is wanted
+        sys.exit(subprocess.call([program, *arguments]))  # noqa: S603 - no shell is wanted
+    os.execv(program, ["dqlite", *arguments])  # noqa: S606 - no shell is wanted

@@ -35,12 +35,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from dqlite import _native, exceptions
-
-if TYPE_CHECKING:
-    from dqlite._core.cursor import BatchResult
+from dqlite._core.cursor import leave as leave  # noqa: PLC0414 - a public name
+from dqlite._core.cursor import pairs as pairs  # noqa: PLC0414 - a public name
+from dqlite._core.cursor import whole as whole  # noqa: PLC0414 - a public name
 
 ArrowTable = _native.ArrowTable
 ArrowSchema = _native.ArrowSchema
@@ -52,8 +52,6 @@ ColumnTypes: TypeAlias = Mapping[str, ColumnType]
 """Column types by column name. The types of other columns follow from their values."""
 
 BATCH_ROWS: Final = 65_536
-
-_Answer: TypeAlias = "_native.Result | BatchResult | None"
 
 
 class ArrowStream:
@@ -143,28 +141,6 @@ class ArrowStream:
             text = "the result ended before its first batch"
             raise exceptions.InterfaceError(text)
         return self._first
-
-
-def leave(stream: _native.Stream, session: _native.Connection) -> None:
-    """Drop the unread part of a result. For cursors."""
-    if not (stream.done or session.closed or session.foreign):
-        session.leave(stream)
-
-
-def whole(answer: _Answer, left: int, batch_rows: int, types: ColumnTypes | None) -> ArrowTable:
-    """Return the last `left` rows of a complete result. For cursors."""
-    if answer is None:
-        text = "there is no result: execute a statement first"
-        raise exceptions.InterfaceError(text)
-    if not isinstance(answer, _native.Result):
-        text = "rows of executemany cannot be fetched as Arrow"
-        raise exceptions.NotSupportedError(text)
-    return answer.arrow(left, batch_rows, pairs(types))
-
-
-def pairs(types: ColumnTypes | None) -> list[tuple[str, str]]:
-    """Return the column types in the form that the native module takes. For cursors."""
-    return [] if types is None else [(name, word) for name, word in types.items()]
 
 
 def _taken() -> ArrowTable | None:

@@ -11,16 +11,19 @@ See `dqlite.Connection.bulk_load`.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable, Iterator, Sequence
-from contextlib import AsyncExitStack, aclosing, nullcontext
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, runtime_checkable
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    aclosing,
+    nullcontext,
+)
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
+from dqlite._core.cursor import Shape
 from dqlite._sql.parameters import Params
-
-if TYPE_CHECKING:
-    from dqlite import aio
-    from dqlite.connection import Connection
 
 TRANSACTION_BYTES: Final = 4 << 20
 """Bytes of values per transaction. A commit is one raft entry; far larger ones take longer than an
@@ -53,6 +56,19 @@ AsyncSource: TypeAlias = "Source | AsyncIterable[Params]"
 
 Progress: TypeAlias = Callable[[int], object]
 """Called with the number of rows inserted so far."""
+
+
+class _Connection(Protocol):
+    @property
+    def in_transaction(self) -> bool: ...
+    def transaction(self, *, timeout: Timeout) -> AbstractContextManager[object]: ...
+    def run_each(self, sql: str, sets: Iterable[Any], shape: Shape, timeout: Timeout) -> object: ...
+
+
+class _AsyncConnection(Protocol):
+    def is_in_transaction(self) -> bool: ...
+    def transaction(self, *, timeout: Timeout) -> AbstractAsyncContextManager[object]: ...
+    async def executemany(self, sql: str, sets: Iterable[Any], *, timeout: Timeout) -> int: ...
 
 
 class Plan:
@@ -132,7 +148,7 @@ def quoted(name: str) -> str:
 
 
 def bulk_load(
-    connection: Connection, plan: Plan, *, commits: bool, atomic: bool, timeout: Timeout
+    connection: _Connection, plan: Plan, *, commits: bool, atomic: bool, timeout: Timeout
 ) -> int:
     """Implement `Connection.bulk_load`; without `commits`, a transaction stays open."""
     try:
@@ -149,7 +165,7 @@ def bulk_load(
 
 
 async def bulk_load_awaited(
-    connection: aio.Connection,
+    connection: _AsyncConnection,
     plan: Callable[[Iterable[Params], int], Plan],
     source: AsyncIterable[Params],
     *,
@@ -185,7 +201,7 @@ async def _lots(source: AsyncIterable[Params]) -> AsyncGenerator[list[Params], N
 
 
 async def bulk_load_async(
-    connection: aio.Connection, plan: Plan, *, atomic: bool, timeout: Timeout
+    connection: _AsyncConnection, plan: Plan, *, atomic: bool, timeout: Timeout
 ) -> int:
     """Implement `dqlite.aio.Connection.bulk_load`."""
     try:

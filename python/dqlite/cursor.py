@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite import _native, arrow
 from dqlite._connect_options import Timeout
-from dqlite._core.cursor import UnreadRows
-from dqlite._core.streamed_cursor import StreamedCursor
+from dqlite._core.cursor import StreamedCursor, UnreadRows
 from dqlite._sql.parameters import Params, arguments
 from dqlite._sql.text import classify
 from dqlite.rows import RowFactory, Shape, shape_of, tuple_row, usable
@@ -121,7 +120,7 @@ class Cursor(StreamedCursor):
         `dqlite.arrow`; `types` sets some of them, as in ``{"total": "float64"}``. A statement
         without a result gives a table without columns.
         """
-        made = self._to_arrow(batch_rows, types, whole=True)
+        made = self._to_arrow(batch_rows, types, is_whole=True)
         if isinstance(made, arrow.ArrowTable):
             return made
         stream, session = made
@@ -140,7 +139,7 @@ class Cursor(StreamedCursor):
         The first batch sets the column types, unless `types` does. A batch ends after `batch_rows`
         rows or 64 MiB of text, which also limits the memory. The cursor is empty afterwards.
         """
-        made = self._to_arrow(batch_rows, types, whole=False)
+        made = self._to_arrow(batch_rows, types, is_whole=False)
         if isinstance(made, arrow.ArrowTable):
             return arrow.ArrowStream.of(made)
         stream, session = made

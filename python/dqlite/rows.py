@@ -15,13 +15,13 @@ import functools
 import re
 import sys
 from collections.abc import Callable
-from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
+from dqlite._core.cursor import Shape as Shape  # noqa: PLC0414 - a public name
 from dqlite._native import Record
 from dqlite.exceptions import ProgrammingError
 
 T = TypeVar("T")
-Shape: TypeAlias = Literal["record", "tuple", "list", "dict"]
 
 
 class HasDescription(Protocol):

@@ -6,14 +6,11 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Generator, Iterable, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from dqlite._blocking.executor import finish
 from dqlitedbapi._connection_base import ConnectionBase
 from dqlitedbapi.cursor import Cursor
-
-if TYPE_CHECKING:
-    from dqlitedbapi.connection import Connection
 
 
 class ConnectionCalls(ConnectionBase):
@@ -52,7 +49,7 @@ class ConnectionCalls(ConnectionBase):
         self._check_caller()
         self.refuse_keywords(unsupported)
         self.check_usable()
-        cursor = Cursor(cast("Connection", self))
+        cursor = Cursor(cast("Any", self))
         self._cursors.add(cursor)
         return cursor
 

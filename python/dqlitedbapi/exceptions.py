@@ -11,8 +11,8 @@ from collections.abc import Generator
 from typing import Final, NoReturn
 
 from dqlite import exceptions as canonical
-from dqlite._core import pep249
 from dqlite._exception_bridge import reclassify
+from dqlite.dbapi import _pep249
 from dqlite.exceptions import (
     AdapterLookupError,
     AmbiguousCommitError,
@@ -53,7 +53,7 @@ AMBIGUOUS_COMMIT_CODES: Final = frozenset({8458, 10506})
 _BUSY_SNAPSHOT: Final = 517  # the transaction read an old snapshot: waiting does not help
 
 
-class ErrorAttributes(pep249.ErrorAttributes):
+class ErrorAttributes(_pep249.ErrorAttributes):
     """The exceptions as attributes of connections."""
 
     AmbiguousCommitError = canonical.AmbiguousCommitError

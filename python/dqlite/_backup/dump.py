@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._native import quote_identifier
-from dqlite._node.diagnostics import executable
+from dqlite._platform import executable
 from dqlite._sql.text import unquoted, words
 
 Statements: TypeAlias = list[tuple[int, str]]

@@ -12,7 +12,7 @@ from dqlite._backup.database_files import DatabaseFiles, fetch
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._connect_options import Options, Timeout, deadline_after, seconds_left
 from dqlite._core.connection import SharedConnection
-from dqlite._core.executemany import all_or_nothing
+from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
 
 if TYPE_CHECKING:

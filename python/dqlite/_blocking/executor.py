@@ -271,13 +271,11 @@ class BlockingExecutor(Executor):
         """Raise if the call was interrupted: before a retry after `error`, or before a request."""
         if not self._is_interrupted():
             return
-        from dqlite.codes import SQLITE_INTERRUPT  # noqa: PLC0415 - slow to import
-
         self._end_interrupted_calls()
         if error is None and self.in_transaction:
             self.mark(broken=True)
         last = error or exceptions.Error(address=self.address, outcome="not_sent")
-        text = "interrupted"
+        text, code = "interrupted", _native.code_names()["SQLITE_INTERRUPT"]
         raise exceptions.StatementTimeoutError(
-            text, SQLITE_INTERRUPT, address=last.address, outcome=last.outcome, retry=last.retry
+            text, code, address=last.address, outcome=last.outcome, retry=last.retry
         ) from error

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._sql.text import words
-
-if TYPE_CHECKING:
-    from dqlite._core.session_state import SessionState
 
 Consistency: TypeAlias = Literal["leader", "linearizable", "local"]
 """Who answers a read.
@@ -47,7 +43,7 @@ def connection_for(connection: Any, level: ReadLevel | None, sql: str) -> Any:
     """Return the connection that runs `sql` if reads have this level: for the ORMs.
 
     Writes, transactions and statements about the session itself stay on `connection`. So does
-    everything at level ``linearizable``; see `confirming`.
+    everything at level ``linearizable``; see `session_state.confirming`.
     """
     if level is None or connection.in_transaction:
         return connection
@@ -62,12 +58,6 @@ def connection_for(connection: Any, level: ReadLevel | None, sql: str) -> Any:
         max_staleness=level.max_staleness,
         leader_fallback=level.leader_fallback,
     )
-
-
-def confirming(state: SessionState, level: ReadLevel | None) -> AbstractContextManager[None]:
-    """Return the block in which an ORM runs a statement of this level on its own connection."""
-    is_linearizable = level is not None and level.consistency == "linearizable"
-    return state.linearizable() if is_linearizable else nullcontext()
 
 
 async def write_fence(run: Callable[[str], Awaitable[object]]) -> object:

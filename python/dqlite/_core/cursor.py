@@ -1,15 +1,21 @@
-"""Base class of synchronous and asyncio cursors: the result of one statement, read row by row."""
+"""Base classes of all cursors: the result of one statement, read row by row."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from operator import length_hint
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from dqlite import _native, exceptions
 
 Description: TypeAlias = tuple[tuple[str, int | None, None, None, None, None, None], ...]
+
+Shape: TypeAlias = Literal["record", "tuple", "list", "dict"]
+"""The row types that the decoder creates."""
+
+Source: TypeAlias = tuple[_native.Stream, _native.Connection]
+"""An unfinished result, and the session on which it arrives."""
 
 
 class BatchResult:
@@ -161,3 +167,59 @@ class CursorBase:
         changed = self.rowcount
         self._take(None)
         self._changed = changed  # SQLAlchemy reads it after close()
+
+
+class StreamedCursor(CursorBase):
+    """A cursor that may have only the beginning of its result."""
+
+    _source: Source | None = None
+
+    def _take_stream(self, stream: _native.Stream, session: _native.Connection | None) -> None:
+        self._take(BatchResult.of_stream(stream))
+        self._source = None if session is None else (stream, session)
+
+    def _to_arrow(
+        self, batch_rows: int, types: Mapping[str, str] | None, *, is_whole: bool
+    ) -> _native.ArrowTable | Source:
+        """Return the remaining rows as a table, or the source from which they will come."""
+        self._check()
+        left, made = self._unread.left(), self._source
+        if made is None:
+            made = whole(self._result, left, batch_rows, types)
+        else:
+            made[0].to_arrow(left, batch_rows, pairs(types), is_whole)
+        self._unread.rows = self._rows = iter(())
+        return made
+
+    def _leave(self) -> None:
+        """Drop the rows that have not arrived yet."""
+        source, self._source = self._source, None
+        if source is not None:
+            leave(*source)
+
+
+def leave(stream: _native.Stream, session: _native.Connection) -> None:
+    """Drop the unread part of a result."""
+    if not (stream.done or session.closed or session.foreign):
+        session.leave(stream)
+
+
+def whole(
+    answer: _native.Result | BatchResult | None,
+    left: int,
+    batch_rows: int,
+    types: Mapping[str, str] | None,
+) -> _native.ArrowTable:
+    """Return the last `left` rows of a complete result."""
+    if answer is None:
+        text = "there is no result: execute a statement first"
+        raise exceptions.InterfaceError(text)
+    if not isinstance(answer, _native.Result):
+        text = "rows of executemany cannot be fetched as Arrow"
+        raise exceptions.NotSupportedError(text)
+    return answer.arrow(left, batch_rows, pairs(types))
+
+
+def pairs(types: Mapping[str, str] | None) -> list[tuple[str, str]]:
+    """Return the column types in the form that the native module takes."""
+    return [] if types is None else [(name, word) for name, word in types.items()]

@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable, Generator
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from dqlite import _native, exceptions
-from dqlite._core.functions import Callee
+from dqlite._connect_options import Options, Types
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.cursor import Shape
+from dqlite._core.functions import Callee, FunctionKind
 from dqlite._core.statement_retry import StatementAttempts
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
-
-    from dqlite._connect_options import Options, Types
-    from dqlite._core.consistency import Consistency
-    from dqlite._core.functions import FunctionKind
-    from dqlite.rows import Shape
-
 
 NO_FOREIGN_KEYS: Final = "PRAGMA foreign_keys = OFF"
 """Sent in each new session of a connection with ``foreign_keys=False``."""
@@ -263,3 +258,11 @@ class SessionState:
             self.on_leader_lost(session.address)
         if session.in_transaction and session.doubtful and not session.closed:
             self.mark(broken=True)
+
+
+def confirming(
+    state: SessionState, level: ReadLevel | None
+) -> contextlib.AbstractContextManager[None]:
+    """Return the block in which an ORM runs a statement of this level on its own connection."""
+    is_linearizable = level is not None and level.consistency == "linearizable"
+    return state.linearizable() if is_linearizable else contextlib.nullcontext()

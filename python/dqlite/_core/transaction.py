@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import count
 from types import TracebackType
@@ -11,6 +12,7 @@ from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.session_state import refuse_released
+from dqlite._core.transaction_control import TransactionControl, check_readonly
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -195,3 +197,33 @@ async def is_in_own_transaction(core: Executor) -> bool:
     if block is not None:
         core.leave_block(block)
     return is_open
+
+
+async def all_or_nothing(
+    core: Executor,
+    sql: str,
+    send: Callable[[], Awaitable[Any]],
+    timeout: Timeout,
+    control: TransactionControl | None,
+) -> Any:
+    """Call `send`, which uses `Executor.perform_sets`, in a transaction or a savepoint.
+
+    BEGIN is answered before the first execution, and COMMIT is sent after the last answer: the
+    server continues with queued requests after an error.
+    """
+    if core.readonly:
+        check_readonly(sql)
+    has_begun = await core.imply_begin(sql, control)
+    block = Block(core, "immediate", force_rollback=False, timeout=timeout)
+    await block.start()
+    try:
+        done = await send()
+    except BaseException as error:
+        await block.undo(error)
+        if block.is_savepoint:
+            await core.end_if_aborted(error, timeout)
+        if has_begun and control is not None and control.withdraws_begin(error):
+            await core.rollback()
+        raise
+    await block.commit()
+    return done

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from time import monotonic
 from types import SimpleNamespace
 from typing import Any, Final, Literal
@@ -9,7 +10,6 @@ from typing import Any, Final, Literal
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout, deadline_after, seconds_left
 from dqlite._core.executor import Executor
-from dqlite.rows import RowFactory, record_row
 
 _FOREVER: Final = float("inf")
 
@@ -82,7 +82,11 @@ class LiveQuery(OwnConnection):
     """The part of a `Watch` that does not depend on the way of waiting."""
 
     def __init__(
-        self, like: Executor, sql: str, args: tuple[Any, ...], row_factory: RowFactory | None
+        self,
+        like: Executor,
+        sql: str,
+        args: tuple[Any, ...],
+        row_factory: Callable[..., Any] | None,
     ) -> None:
         """Made by `Connection.watch`; nothing is sent."""
         super().__init__(like)
@@ -117,8 +121,8 @@ class LiveQuery(OwnConnection):
         return _converted(result, self._row_factory)
 
 
-def _converted(result: _native.Result, factory: RowFactory | None) -> list[Any]:
-    if factory is record_row:
+def _converted(result: _native.Result, factory: Callable[..., Any] | None) -> list[Any]:
+    if factory is _native.Record:
         return list(result.rows)
     if factory is None:
         return [tuple(row) for row in result.rows]

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
 from dqlite._node_types import Engine
-from dqlite.node import EXECUTABLE
+from dqlite._platform import EXECUTABLE, executable
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
@@ -76,11 +76,6 @@ def diagnostics(connection: Connection | None = None) -> dict[str, Any]:
     if connection is not None:
         about["server"] = _server(connection)
     return about
-
-
-def executable() -> Path:
-    """Return the path of the executable ``dqlite``."""
-    return Path(os.environ.get("DQLITE_EXECUTABLE") or EXECUTABLE)
 
 
 def _engine() -> tuple[Engine | None, list[tuple[str, str]]]:

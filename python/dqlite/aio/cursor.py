@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, arrow, exceptions
 from dqlite._connect_options import Timeout
-from dqlite._core.streamed_cursor import StreamedCursor
+from dqlite._core.cursor import StreamedCursor
 from dqlite.aio import _event_loop
 from dqlite.aio._pending import PendingResult
 from dqlite.rows import RowFactory, shape_of
@@ -120,7 +120,7 @@ class Cursor(StreamedCursor):
         """
         self._check()
         await self._start()
-        source = self._to_arrow(batch_rows, types, whole=True)
+        source = self._to_arrow(batch_rows, types, is_whole=True)
         if isinstance(source, arrow.ArrowTable):
             return source
         table = await _batch(*source)
@@ -141,7 +141,7 @@ class Cursor(StreamedCursor):
         """
         self._check()
         await self._start()
-        source = self._to_arrow(batch_rows, types, whole=False)
+        source = self._to_arrow(batch_rows, types, is_whole=False)
         if isinstance(source, arrow.ArrowTable):
             yield source
             return

@@ -10,11 +10,11 @@ from typing import Any
 from dqlite import connection, exceptions
 from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types
 from dqlite._core.consistency import Consistency
-from dqlite._core.pep249 import ErrorAttributes, sqlite3_options
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
 from dqlite._sql.parameters import Params
 from dqlite.dbapi._blob import Blob, Place
 from dqlite.dbapi._limits import limit
+from dqlite.dbapi._pep249 import ErrorAttributes, sqlite3_options
 from dqlite.dbapi.cursor import Cursor, check_cursor
 
 

@@ -15,7 +15,8 @@ from django.utils.asyncio import async_unsafe
 
 from dqlite import dbapi
 from dqlite._connect_options import options
-from dqlite._core.consistency import ReadLevel, confirming, connection_for
+from dqlite._core.consistency import ReadLevel, connection_for
+from dqlite._core.session_state import confirming
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, WriteTransactionControl
 from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation

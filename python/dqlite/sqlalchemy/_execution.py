@@ -7,7 +7,8 @@ from typing import Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
-from dqlite._core.consistency import ReadLevel, confirming, connection_for
+from dqlite._core.consistency import ReadLevel, connection_for
+from dqlite._core.session_state import confirming
 from dqlite.sqlalchemy import _foreign_keys, _transactions
 
 

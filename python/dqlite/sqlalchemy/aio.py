@@ -19,12 +19,12 @@ from sqlalchemy.util import concurrency
 
 from dqlite import dbapi
 from dqlite._connect_options import Options
-from dqlite._core.session_settings import SessionSettings
 from dqlite._core.session_state import applying_settings
 from dqlite._discovery.dial_bridge import DialBridge, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
+from dqlite.dbapi._session_settings import SessionSettings
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options

@@ -5,13 +5,10 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from dqlitedbapi._connection_base import ConnectionBase
 from dqlitedbapi.aio.cursor import AsyncCursor
-
-if TYPE_CHECKING:
-    from dqlitedbapi.aio.connection import AsyncConnection
 
 
 class AsyncConnectionCalls(ConnectionBase):
@@ -50,7 +47,7 @@ class AsyncConnectionCalls(ConnectionBase):
         self._check_caller()
         self.refuse_keywords(unsupported)
         self.check_usable()
-        cursor = AsyncCursor(cast("AsyncConnection", self))
+        cursor = AsyncCursor(cast("Any", self))
         self._cursors.add(cursor)
         return cursor
 

@@ -13,7 +13,6 @@ from dqlite._connect_options import BYTES_MAX, TLS, Secret, Target, Types
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import RUN
-from dqlite._core.pep249 import ErrorAttributes, sqlite3_options
 from dqlite._core.script import run_script
 from dqlite._core.transaction_control import (
     AiosqliteControl,
@@ -29,6 +28,7 @@ from dqlite.aio._pending import PendingResult, PendingValue
 from dqlite.aio.connection import Connection as Native
 from dqlite.aio.dbapi.cursor import Cursor
 from dqlite.dbapi._adapters import adapted
+from dqlite.dbapi._pep249 import ErrorAttributes, sqlite3_options
 from dqlite.rows import RowFactory
 
 T = TypeVar("T")
