@@ -1,4 +1,4 @@
-"""The version of the engine. No library is loaded into this process."""
+"""The version of libdqlite. No library is loaded into this process."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from dqlitepy.exceptions import DqliteLibraryNotFound
 
 
 def configure(path: str | None) -> None:
-    """Do nothing: the engine is part of the executable."""
+    """Do nothing: libdqlite is part of the executable."""
     del path
 
 
 def get_version() -> tuple[int, str]:
-    """Return the engine's version as number and text, such as ``(11807, "1.18.7")``.
+    """Return libdqlite's version as number and text, such as ``(11807, "1.18.7")``.
 
     DqliteLibraryNotFound names the executable if it does not answer.
     """

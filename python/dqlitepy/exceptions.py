@@ -139,7 +139,7 @@ class DqliteError(canonical.Error, RuntimeError):
 
 
 class DqliteLibraryNotFound(DqliteError, canonical.EngineNotFoundError):  # noqa: N818 - published
-    """No usable engine was found; `attempts` lists each path with the reason."""
+    """No usable executable was found; `attempts` lists each path with the reason."""
 
     severity = ErrorSeverity.FATAL
     recoverable = False
@@ -272,7 +272,7 @@ class MemoryError(ResourceError):  # noqa: A001 - the published name
 
 
 class SegmentationFault(DqliteError):  # noqa: N818 - the published name
-    """Never raised, as the engine runs in its own process; exists for code that catches it."""
+    """Never raised, as the node runs in its own process; exists for code that catches it."""
 
     severity = ErrorSeverity.FATAL
     recoverable = False

@@ -92,9 +92,9 @@ class BlockingExecutor(Executor):
             if taken:
                 lock.give()
 
-    def end_lease(self) -> None:
+    def forget_borrower(self) -> None:
         """Forget the borrower, also if it is still inside a transaction block."""
-        super().end_lease()
+        super().forget_borrower()
         self.lock = ConnectionLock(self.options.name, self.callee)
         self.readonly, self._calls = 0, {}
 

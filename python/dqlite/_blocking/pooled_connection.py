@@ -67,7 +67,7 @@ class PooledConnection(Connection):
         """Give up the session; any further use of this object is an InterfaceError."""
         self._origin = None
         self.close_others()
-        self._core.end_lease()
+        self._core.forget_borrower()
         self._lent = None
 
     def open_by(self, deadline: float | None) -> None:

@@ -47,8 +47,8 @@ class Executor(SessionState, ABC):
         """The number of read-only blocks around the running code."""
         self.is_managed = False
         """Whether a framework has blocks of its own around the transactions."""
-        self.lease = 0
-        """The number of times that the executor was returned to a pool."""
+        self.borrower = 0
+        """Identifies the current borrower; each return to a pool increments the number."""
         self.loggers: list[Logger] = []
         self.trace: Callable[[str], object] | None = None
         self.on_connect: Callable[[Any], Awaitable[None]] | None = None
@@ -119,9 +119,9 @@ class Executor(SessionState, ABC):
             self.give_turn(turn)
 
     async def wait(self, wait: _native.Wait, *, may_reconnect: bool) -> tuple[bool, str] | None:
-        """Send a WAIT. Return whether it has happened, and a position; None if it is not known.
+        """Send a WAIT. Return whether its event occurred, and a position; None if unsupported.
 
-        Without `may_reconnect`, the loss of the session counts as happened.
+        Without `may_reconnect`, the loss of the session counts as the event.
         """
         seconds = self.seconds(...)
         turn = await self.take_turn(seconds)
@@ -148,7 +148,7 @@ class Executor(SessionState, ABC):
         self.close()
 
     async def imply_begin(self, sql: str, control: TransactionControl | None) -> bool:
-        """Send the BEGIN that must precede `sql`; return whether there is one."""
+        """Send the BEGIN that must precede `sql`; return whether a BEGIN was needed."""
         if control is None or not control.manual:
             return False
         begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
@@ -167,7 +167,7 @@ class Executor(SessionState, ABC):
             if self.in_transaction:
                 await self.perform(RUN, "ROLLBACK", ())
         except exceptions.OperationalError:
-            if self.in_transaction:  # otherwise the server had ended it
+            if self.in_transaction:  # otherwise the server had ended the transaction
                 raise
 
     async def end_if_aborted(self, error: BaseException, timeout: Timeout) -> None:
@@ -188,9 +188,9 @@ class Executor(SessionState, ABC):
         except exceptions.Error:
             self.terminate()
 
-    def end_lease(self) -> None:
+    def forget_borrower(self) -> None:
         """Forget the borrower: its loggers, and its transaction blocks. For pools."""
-        self.lease += 1
+        self.borrower += 1
         if self.trace is not None or self.loggers:
             self.trace, self.loggers = None, []
             self.settings_changed()

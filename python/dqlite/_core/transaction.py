@@ -61,7 +61,7 @@ class Block:
         """Made by `Connection.transaction`; nothing is sent."""
         self._begin = begin(mode)
         self._core = core
-        self._lease = core.lease
+        self._borrower = core.borrower
         self._readonly = readonly
         self._name = None if savepoint_name is None else quoted(savepoint_name)
         self._force_rollback = force_rollback
@@ -81,7 +81,7 @@ class Block:
         if self._open:
             text = "this transaction was started before"
             raise exceptions.InterfaceError(text)
-        self._check_lease()
+        self._check_borrower()
         self._block = await self._core.enter_block(self._begin_timeout)
         inside = self._core.in_transaction
         self._savepoint = (self._name or savepoint()) if inside else None
@@ -155,20 +155,20 @@ class Block:
                 raise
 
     async def _send(self, sql: str) -> None:
-        self._check_lease()
+        self._check_borrower()
         await self._core.perform(RUN, sql, (), self._timeout)
 
     def _in_transaction(self) -> bool:
-        return self._lease == self._core.lease and self._core.in_transaction
+        return self._borrower == self._core.borrower and self._core.in_transaction
 
     def _count_readers(self, more: int) -> None:
-        if self._readonly and self._lease == self._core.lease:
+        if self._readonly and self._borrower == self._core.borrower:
             self._core.readonly += more
             self._core.settings_changed()
 
-    def _check_lease(self) -> None:
+    def _check_borrower(self) -> None:
         """Raise if the pool may have lent the connection to someone else since."""
-        if self._lease != self._core.lease and not self._core.closed:
+        if self._borrower != self._core.borrower and not self._core.closed:
             refuse_released()
 
     def _check(self) -> None:

@@ -59,7 +59,7 @@ class OwnConnection:
 
     @property
     def address(self) -> str | None:
-        """The node that serves it, or None."""
+        """The node of the current session, or None."""
         return self._core.address
 
     @property
@@ -68,7 +68,7 @@ class OwnConnection:
         return self._core.closed
 
     def close(self) -> None:
-        """Close its connection. A loop over it ends, also in another task or thread."""
+        """Close the connection. A loop over this object ends, also in another task or thread."""
         self._core.close()
 
     def __del__(self) -> None:
@@ -96,7 +96,7 @@ class LiveQuery(OwnConnection):
         self._sql, self._args, self._row_factory = sql, args, row_factory
         self._last: list[_native.Record] | None = None
         self._next_step: Literal["query", "wait"] = "query"
-        """It may wait only while the last result is that of the last query of the session."""
+        """A wait is valid only while `_last` is the result of the session's last query."""
 
     async def _next(self, timeout: float | None) -> list[Any] | None:
         deadline = deadline_after(timeout)

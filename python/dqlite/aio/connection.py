@@ -274,7 +274,7 @@ class Connection(ConnectionCalls):
         core, self._lent = self._lent, None
         self._close_others()
         if core is not None:
-            core.end_lease()
+            core.forget_borrower()
         self._submit = refuse_released
         return core
 

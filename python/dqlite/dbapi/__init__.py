@@ -8,7 +8,7 @@
 
 Rows are tuples, writes begin a transaction, and ``with`` commits or rolls back without closing.
 `threadsafety` is 2: threads may share the module and connections. `sqlite_version` is the lowest
-version of all supported engines; `server_version` of a connection asks the server.
+version of all supported servers; `server_version` of a connection asks the server.
 """
 
 from __future__ import annotations

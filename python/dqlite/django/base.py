@@ -58,7 +58,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     display_name = "dqlite"
     data_types: ClassVar[Any] = {
         **sqlite.DatabaseWrapper.data_types,
-        # Released engines return wrong values for NULL in columns declared BOOLEAN, DATE or
+        # Upstream servers return wrong values for NULL in columns declared BOOLEAN, DATE or
         # DATETIME.
         "BooleanField": "BOOL",
         "DateField": "DATE_CHAR",
