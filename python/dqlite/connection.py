@@ -1,16 +1,20 @@
-"""`Connection` and `connect`: the synchronous API."""
+# Generated from dqlite/aio/connection.py by tools/generate-python. Do not edit.
+# Its overrides are in python/overrides/connection.py.
+"""`Connection` and `connect`."""
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from copy import copy
+from functools import partial
 from types import EllipsisType, TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from dqlite import _native, exceptions
-from dqlite._blocking.connection_calls import ConnectionCalls
-from dqlite._blocking.executor import finish
+from dqlite import _compat, _native, exceptions
+from dqlite._blocking.companions import Companions
+from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._connect_options import (
     BYTES_MAX,
     TLS,
@@ -19,26 +23,42 @@ from dqlite._connect_options import (
     Target,
     Timeout,
     Types,
+    deadline_after,
     options_among,
+    seconds_left,
 )
+from dqlite._core import batch, changes, watch
+from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.batch import LAST_ROWID
-from dqlite._core.consistency import Consistency
+from dqlite._core.connection import SharedConnection
+from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import RUN
+from dqlite._core.lease import LeaseCore
+from dqlite._core.queue import QueueCore
 from dqlite._core.script import run_script
+from dqlite._core.transaction import Mode, begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._sql.parameters import Params
 from dqlite._sql.text import CHANGING
+from dqlite._statement_batch import Statement, StatementResult
+from dqlite.changes import ChangeFeed
 from dqlite.cursor import Cursor
+from dqlite.leases import Lease
+from dqlite.queues import Queue
 from dqlite.rows import RowFactory, Shape, record_row
+from dqlite.statement import PreparedStatement
+from dqlite.transaction import Transaction
+from dqlite.watch import Watch
 
 if TYPE_CHECKING:
     from dqlite import bulk
+    from dqlite._backup.copies import BackupTarget
 
 T = TypeVar("T")
 
 
-class Connection(ConnectionCalls):
+class Connection(SharedConnection[BlockingExecutor]):
     """A connection to the leader of a cluster; threads may share it.
 
     Threads run their statements one after the other. If the session is lost outside a transaction,
@@ -51,10 +71,43 @@ class Connection(ConnectionCalls):
     """
 
     def __init__(self, checked: Options, control: TransactionControl | None = None) -> None:
-        """Made by `connect`."""
-        super().__init__(checked, control)
+        """Made by `connect`; nothing is sent."""
+        super().__init__(self._executor(checked))
+        self._control = TransactionControl() if control is None else control
+        self._on_connect: Callable[[Any], object] | None = None
+        self._others: dict[ReadLevel, Connection] = {}
+        """The connections that `with_consistency` has made."""
         self._row_factory: RowFactory | None = record_row
-        self._others = {}
+
+    @property
+    def on_connect(self) -> Callable[[Any], object] | None:
+        """The function that is called for each new session; see `connect`."""
+        return self._on_connect
+
+    @on_connect.setter
+    def on_connect(self, callback: Callable[[Any], object] | None) -> None:
+        self._on_connect = callback
+        self._core.on_connect = None if callback is None else partial(self._greet, callback)
+
+    @property
+    def statements(self) -> int:
+        """The number of statements so far. For cursors."""
+        return self._core.statements
+
+    @property
+    def readonly(self) -> int:
+        """The number of read-only blocks around the running code. Private."""
+        return self._core.readonly
+
+    @property
+    def transaction_broken(self) -> bool:
+        """Whether the open transaction can only be rolled back."""
+        return self._core.broken
+
+    @property
+    def closed(self) -> bool:
+        """Whether the connection is closed."""
+        return self._core.closed
 
     @property
     def autocommit(self) -> bool | int:
@@ -95,6 +148,29 @@ class Connection(ConnectionCalls):
         self._control.session_mode = value
 
     @property
+    def timeout(self) -> float | None:
+        """The default timeout of a call in seconds; None for no limit."""
+        return self._core.options.timeout
+
+    @timeout.setter
+    def timeout(self, value: float | None) -> None:
+        self._core.options = self._core.options._replace(timeout=value)
+
+    @property
+    def busy_timeout(self) -> float:
+        """How long a statement waits for the write lock, in seconds."""
+        return self._core.options.busy_timeout
+
+    @busy_timeout.setter
+    def busy_timeout(self, value: float) -> None:
+        self._core.options = self._core.options._replace(busy_timeout=value)
+
+    @property
+    def server_version(self) -> tuple[int, ...]:
+        """The SQLite version of the server. Each session asks for it once."""
+        return finish(self._server_version())
+
+    @property
     def row_factory(self) -> RowFactory | None:
         """The type of rows that cursors return: see `dqlite.rows`; None for tuples."""
         return self._row_factory
@@ -103,34 +179,10 @@ class Connection(ConnectionCalls):
     def row_factory(self, value: RowFactory | None) -> None:
         self._row_factory = value
 
-    def execute(
-        self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
-    ) -> Cursor:
-        """Run one statement and return its `Cursor`::
-
-            conn.execute("INSERT INTO users(name) VALUES (?)", ["ann"]).lastrowid
-
-        Parameters are one sequence or mapping, or separate values: ``execute(sql, 1, 2)``.
-        """
-        return self.cursor().execute(sql, params, *more, timeout=timeout)
-
-    def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
-        """Run a statement once for each set of parameters; `rowcount` is the sum.
-
-        All sets take effect or none: outside a transaction, this call begins one. An error has the
-        number of its set in `.index`. `timeout` limits each statement.
-        """
-        return self.cursor().executemany(sql, sets, timeout=timeout)
-
-    def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
-        """Run the statements of a script one after the other, and ignore their rows.
-
-        An error has the number of the statement in `.index` (from 0) and its line in `.line`.
-        Earlier statements stay in effect. With `LEGACY_TRANSACTION_CONTROL`, an open transaction is
-        committed first. `timeout` limits each statement.
-        """
-        finish(run_script(self._core, script, timeout, self._control, self.count_changes))
-        return self.cursor()
+    def with_row_factory(self, row_factory: RowFactory | None) -> Connection:
+        """Set `row_factory`, and return this connection."""
+        self.row_factory = row_factory
+        return self
 
     def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[_native.Record]:
         """Return all rows::
@@ -159,15 +211,57 @@ class Connection(ConnectionCalls):
         cursor = self.cursor().with_row_factory(record_row)
         return cursor.executemany(sql, sets, timeout=timeout).fetchall()
 
-    def with_row_factory(self, row_factory: RowFactory | None) -> Connection:
-        """Set the type of rows that cursors return, and return this connection."""
-        self.row_factory = row_factory
-        return self
+    def execute(
+        self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
+    ) -> Cursor:
+        """Run one statement and return its `Cursor`::
 
-    def _like(self, checked: Options) -> Connection:
-        other = Connection(checked, copy(self._control))
-        other.row_factory, other.on_connect = self._row_factory, self.on_connect
-        return other
+            conn.execute("INSERT INTO users(name) VALUES (?)", ["ann"]).lastrowid
+
+        Parameters are one sequence or mapping, or separate values: ``execute(sql, 1, 2)``.
+        """
+        return self.cursor().execute(sql, params, *more, timeout=timeout)
+
+    def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
+        """Run a statement once for each set of parameters; `rowcount` is the sum.
+
+        All sets take effect or none: outside a transaction, this call begins one. An error has the
+        number of its set in `.index`. `timeout` limits each statement.
+        """
+        return self.cursor().executemany(sql, sets, timeout=timeout)
+
+    def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
+        """Run the statements of a script one after the other, and ignore their rows.
+
+        An error has the number of the statement in `.index` (from 0) and its line in `.line`.
+        Earlier statements stay in effect. With `LEGACY_TRANSACTION_CONTROL`, an open transaction is
+        committed first. `timeout` limits each statement.
+        """
+        finish(run_script(self._core, script, timeout, self._implicit(), self.count_changes))
+        return self.cursor()
+
+    def execute_batch(
+        self,
+        statements: Iterable[Statement],
+        /,
+        *,
+        timeout: Timeout = ...,
+    ) -> list[StatementResult]:
+        """Run a whole transaction in one call, and return the result of each statement::
+
+            order, line = conn.execute_batch([
+                ("INSERT INTO orders (customer) VALUES (?)", ["ann"]),
+                ("INSERT INTO lines (order_id, item) VALUES (last_insert_rowid(), ?)", ["tea"]),
+            ])
+            print(order.lastrowid)
+
+        All statements take effect or none. An error has the number of the statement in `.index`,
+        and its outcome is that of a single write. Our nodes get all statements at once, so that
+        this takes one round trip. Inside a transaction, the statements become part of it.
+        """
+        results = finish(batch.execute_batch(self._core, statements, timeout, self._implicit()))
+        self._total_changes += sum(max(result.rowcount, 0) for result in results)
+        return results
 
     def bulk_load(
         self,
@@ -201,12 +295,276 @@ class Connection(ConnectionCalls):
         strict = self._core.options.types == "strict"
         plan = bulk.Plan(table, source, columns, strict=strict, progress=progress)
         commits = not self._control.manual
-        with self.one_call():
+        with self._core.one_call():
             return bulk.bulk_load(self, plan, commits=commits, atomic=atomic, timeout=timeout)
 
     def cursor(self) -> Cursor:
         """Return a new cursor without a result."""
         return Cursor(self)
+
+    def prepare(self, sql: str) -> PreparedStatement:
+        """Return a statement that can be run many times; ProgrammingError if it is invalid."""
+        return PreparedStatement(self, sql)
+
+    def transaction(
+        self,
+        mode: Mode = "immediate",
+        *,
+        readonly: bool = False,
+        savepoint_name: str | None = None,
+        force_rollback: bool = False,
+        timeout: Timeout = ...,
+    ) -> Transaction:
+        """Return a block that commits at its end, and rolls back after an exception.
+
+        `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
+        first write. Inside another block this is a savepoint with the name `savepoint_name`. With
+        `readonly` the transaction is deferred, and a write is a ProgrammingError.
+        """
+        return Transaction(
+            self,
+            "deferred" if readonly else mode,
+            readonly=readonly,
+            savepoint_name=savepoint_name,
+            force_rollback=force_rollback,
+            timeout=timeout,
+        )
+
+    def run_transaction(
+        self,
+        fn: Callable[..., T],
+        /,
+        *args: Any,
+        mode: Mode = "immediate",
+        attempts: int = 8,
+        timeout: float = 30.0,
+        token: str | bytes | None = None,
+        if_applied: Any = _transaction_retry.UNSET,
+    ) -> T:
+        """Run ``fn(connection, *args)`` in a transaction and return its result.
+
+        `fn` may run several times, so it must have no side effects outside the database. It is
+        retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
+        `timeout` seconds.
+
+        If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
+        a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
+        necessary, and applied exactly once. If an earlier call has used the token, this returns
+        `if_applied`, or raises AlreadyAppliedError if that is not given.
+        """
+
+        async def work() -> T:
+            return fn(self, *args)
+
+        limits = _transaction_retry.TransactionAttempts(attempts, timeout, token, if_applied)
+        done: T = finish(_transaction_retry.run_transaction(self._core, work, mode, limits))
+        return done
+
+    def begin(self, mode: Mode = "immediate") -> None:
+        """Begin a transaction that `commit` or `rollback` ends; all callers take part in it."""
+        finish(self._core.perform(RUN, begin(mode), ()))
+        self._begun = True
+
+    def commit(self) -> None:
+        """Commit the open transaction; nothing happens without one.
+
+        Raises AmbiguousCommitError if the response is lost.
+        """
+        if self._has_own_transaction():
+            finish(self._core.commit())
+            self._begun = False
+
+    def rollback(self) -> None:
+        """Roll back the open transaction; nothing happens without one."""
+        if self._has_own_transaction():
+            finish(self._core.rollback())
+            self._begun = False
+
+    def with_consistency(
+        self,
+        consistency: Consistency,
+        *,
+        max_staleness: float | None = None,
+        leader_fallback: bool = False,
+    ) -> Connection:
+        """Return a connection like this one with another consistency level::
+
+            conn.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
+
+        It has a separate session, so it is not part of this connection's transactions. It is cached
+        for later calls, and closed with this connection.
+        """
+        self._core.check()
+        level = ReadLevel(consistency, max_staleness, leader_fallback)
+        if level not in self._others:
+            other = self._others[level] = self._like(self._core.options.at_level(level))
+            other._core.callee.table = self._core.callee.table  # noqa: SLF001 - of this class
+        return self._others[level]
+
+    def staleness(self, timeout: Timeout = ...) -> float | None:
+        """Return the maximum staleness of the next read, in seconds.
+
+        The read includes all writes older than that. Returns None if the node cannot tell, because
+        it has lost contact with the leader.
+        """
+        seconds = self._core.seconds(timeout)
+        deadline = deadline_after(seconds)
+        with self._core.connected(seconds, deadline) as session:
+            return session.staleness(seconds_left(deadline))
+
+    def position(self) -> str:
+        """Return a position that includes all that this connection has written or read.
+
+        Another process can give it to `wait_for_position`. NotSupportedError on upstream servers
+        and older nodes.
+        """
+        return finish(watch.position(self._core))
+
+    def wait_for_position(self, position: str, *, timeout: Timeout = ...) -> None:
+        """Wait until the node has reached `position`, for at most 5 seconds.
+
+        Later reads see the commits up to there, also those of connections from
+        `with_consistency`. StatementTimeoutError if the node lags, ProgrammingError if the text is
+        no position.
+        """
+        finish(watch.wait_for_position(self._core, position, timeout))
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Return a live query: its result at once, and again whenever that has changed::
+
+            for rows in conn.watch("SELECT name FROM users WHERE age > ?", 30):
+                print(rows)
+
+        It opens a connection of its own at the same consistency level, and outlives this one.
+        """
+        return Watch(
+            self._core,
+            sql,
+            args,
+            _native.Record,
+        )
+
+    def track_changes(self, table: str) -> None:
+        """Make the leader record the changes of a table from now on, whichever client makes them.
+
+        Nothing happens if it does so already. NotSupportedError on upstream servers and older
+        nodes.
+        """
+        finish(changes.track(self._core, table, self._implicit()))
+
+    def untrack_changes(self, table: str) -> None:
+        """Stop recording the changes of a table. Those in the feed stay."""
+        finish(changes.untrack(self._core, table, self._implicit()))
+
+    def set_change_retention(self, size: int) -> None:
+        """Set how many bytes of the newest changes the database keeps; 64 MiB by default."""
+        finish(changes.retain(self._core, size, self._implicit()))
+
+    def change_cursor(self) -> str:
+        """Return the end of the change feed, as this connection or its transaction sees it."""
+        return finish(changes.cursor(self._core))
+
+    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+        """Return the transactions after a cursor, or all that are retained::
+
+            for transaction in conn.changes(after=cursor):
+                for change in transaction.changes:
+                    print(change.operation, change.table, change.old, change.new)
+                cursor = transaction.cursor
+
+        The loop ends when it has caught up; with `follow` it waits for more. The feed opens a
+        connection of its own at the same consistency level, and outlives this one.
+        """
+        return ChangeFeed(self._core, after, follow=follow)
+
+    def lease(self, name: str, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
+        """Return a block that waits until this caller is the only holder of a lease::
+
+            with conn.lease("scheduler", ttl=10) as lease:
+                with lease.transaction():
+                    conn.execute("DELETE FROM sessions WHERE expired")
+
+        The lease is renewed in the background. If the renewals stop, a waiter takes it over after
+        `ttl` seconds. A wait of more than `timeout` seconds raises StatementTimeoutError.
+        """
+        return Lease(self, LeaseCore(self._companions(), name, ttl), timeout)
+
+    def queue(
+        self,
+        name: str,
+        *,
+        ttl: float = 30.0,
+        attempts: int = 5,
+        backoff: float = 1.0,
+        history: int = 1000,
+        max_dead: int = 10_000,
+    ) -> Queue:
+        """Return the job queue with this name; nothing is sent.
+
+        The options apply to the jobs that `Queue.get` returns. A job goes to another worker after
+        `ttl` seconds without a renewal. After a failed attempt it waits for `backoff` seconds,
+        which double each time; after `attempts` attempts it is a dead letter. The queue keeps
+        `history` completed jobs and `max_dead` dead letters.
+        """
+        options = _native.QueueOptions(attempts, backoff, history, max_dead)
+        return Queue(self, QueueCore(self._companions(), name, ttl, options))
+
+    def iterdump(self, *, filter: str | None = None) -> Iterator[str]:
+        """Yield the database as SQL text, line by line, as ``sqlite3`` does.
+
+        All lines come from one consistent copy. `filter` is a LIKE pattern for names.
+        """
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+
+        return copies.iterdump(self._files(), filter)
+
+    def backup(
+        self,
+        target: BackupTarget,
+        *,
+        pages: int = -1,
+        progress: Callable[[int, int, int], object] | None = None,
+        name: str = "main",
+        sleep: float = 0.25,
+    ) -> None:
+        """Copy the database into a ``sqlite3.Connection`` or a file.
+
+        The committed state of the leader is fetched first, then copied by Python's own ``sqlite3``;
+        `pages`, `progress` ``(status, remaining, total)`` and `sleep` (seconds) are options of its
+        ``backup``. A file is written under a temporary name and renamed at the end. With asyncio
+        or trio, another thread uses `target` and calls `progress`.
+        """
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+
+        options: Any = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
+        copies.backup(self._files(), target, **options)
+
+    def serialize(self, *, name: str = "main") -> bytes:
+        """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+
+        return copies.serialize(self._files(), name)
+
+    def ping(self, timeout: Timeout = ...) -> bool:
+        """Return whether the node of this connection is the live leader; False after `close`."""
+        if self.closed:
+            return False
+        cell, control = self._core.projections.cell(0), self._implicit()
+        try:
+            return bool(finish(self._core.perform(cell, "SELECT 1", (), timeout, control)) == 1)
+        except (exceptions.OperationalError, exceptions.ProtocolError):
+            return False
+
+    def interrupt(self) -> None:
+        """End the call that is running in another thread; nothing happens if there is none.
+
+        This also ends calls of several statements, such as `executemany`, `executescript`,
+        `bulk_load` and `run_transaction`, but not a `transaction` block. The call raises
+        StatementTimeoutError with the text "interrupted", the code of SQLITE_INTERRUPT, and the
+        same outcome as after a timeout. Our nodes also stop the statement; other servers finish it
+        first. The connection stays usable; an open transaction can only be rolled back.
+        """
+        self._core.interrupt()
 
     def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""
@@ -231,7 +589,7 @@ class Connection(ConnectionCalls):
         exc: BaseException | None,
         tb: TracebackType | None,
     ) -> None:
-        """Close it."""
+        """Close the connection."""
         self.close()
 
     def __repr__(self) -> str:
@@ -246,7 +604,7 @@ class Connection(ConnectionCalls):
         if state is None or state.closed or state.session is None:
             return
         self.close()
-        if state.session.foreign:  # a copy made by fork: the parent closes it
+        if state.session.foreign:  # a copy made by fork: the parent closes the session
             return
         warnings.warn(
             f"{state.options.name!r} was garbage-collected open; use close() or 'with'",
@@ -255,7 +613,22 @@ class Connection(ConnectionCalls):
             stacklevel=1,
         )
 
-    # For cursors.
+    def open(self) -> None:
+        """Find the leader and open the database, unless there is a session. Private."""
+        with self._core.connected(None, None):
+            pass
+
+    def perform(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        timeout: Timeout = ...,
+        *,
+        begins: bool = True,
+    ) -> Any:
+        """Run one statement and return its result in the shape of `projection`. Private."""
+        return self._core.run(projection, sql, args, timeout, self._control if begins else None)
 
     def run(
         self, sql: str, params: tuple[Any, ...], shape: Shape, timeout: Timeout
@@ -267,6 +640,18 @@ class Connection(ConnectionCalls):
         self.count_changes(answer)
         return answer, core.session
 
+    def run_each(
+        self, sql: str, sets: Iterable[Params], shape: Shape, timeout: Timeout
+    ) -> BatchResult:
+        """Run one statement with each set of parameters; all take effect or none. For cursors."""
+        if _native.statement_verb(sql) not in CHANGING:
+            text = "executemany() takes INSERT, REPLACE, UPDATE and DELETE"
+            raise exceptions.ProgrammingError(text, outcome="not_sent")
+        result, projection = BatchResult(), self._core.projections.shaped(shape)
+        result.add(self._core.run_many(projection, sql, sets, timeout, self._control))
+        self._total_changes += result.rowcount
+        return result
+
     def last_insert_rowid(self, statement: int) -> int | None:
         """Return the last row id, if statement number `statement` was the last. For cursors."""
         if self.closed or statement != self.statements:
@@ -275,21 +660,60 @@ class Connection(ConnectionCalls):
         rowid: int | None = self.perform(cell, LAST_ROWID, (), begins=False)
         return rowid
 
-    def run_line(self, sql: str, timeout: Timeout, *, begins: bool) -> None:
-        """Run one statement and ignore its rows. For scripts."""
-        self.count_changes(self.perform(RUN, sql, (), timeout, begins=begins))
+    def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
+        """Wait until a stream has more rows or ends. For cursors."""
+        core = self._core
+        with core.lock.turn(core.seconds(...)):
+            core.read_on(session, stream)
 
-    def run_each(
-        self, sql: str, sets: Iterable[Params], shape: Shape, timeout: Timeout
-    ) -> BatchResult:
-        """Run one statement with each set of parameters; all take effect or none. For cursors."""
-        if _native.statement_verb(sql) not in CHANGING:
-            text = "executemany() takes INSERT, REPLACE, UPDATE and DELETE"
-            raise exceptions.ProgrammingError(text, outcome="not_sent")
-        result = BatchResult()
-        result.add(self.perform_many(self._core.projections.shaped(shape), sql, sets, timeout))
-        self._total_changes += result.rowcount
-        return result
+    def reader(self, session: _native.Connection, stream: _native.Stream) -> Callable[[], None]:
+        """Return `read_on` for other threads, also if this thread is in a block. For cursors."""
+        if self._core.lock.is_inside():
+            return lambda: self._core.read_on(session, stream)
+        return partial(self.read_on, session, stream)
+
+    break_transaction = _compat.break_transaction
+    dump_files = _compat.dump_files
+    dump_to = _compat.dump_to
+    enter_block = _compat.enter_block
+    leave_block = _compat.leave_block
+    one_call = _compat.one_call
+    pause = _compat.pause
+    perform_many = _compat.perform_many
+    run_line = _compat.run_line
+
+    def _like(self, checked: Options) -> Connection:
+        other = Connection(checked, copy(self._control))
+        other.row_factory, other.on_connect = self._row_factory, self.on_connect
+        return other
+
+    def _implicit(self) -> TransactionControl:
+        return self._control
+
+    def _executor(self, checked: Options) -> BlockingExecutor:
+        """Return the executor of a new connection."""
+        return BlockingExecutor(checked)
+
+    @classmethod
+    async def _greet(cls, callback: Callable[[Any], object], core: BlockingExecutor) -> None:
+        """Call `on_connect` with a temporary connection that uses a new session."""
+        guest = cls(core.options)
+        guest._lent = core
+        try:
+            callback(guest)
+        finally:
+            core.session, core.closed = None, True
+
+    def _any_connection(self) -> AbstractContextManager[Connection]:
+        return nullcontext(self)
+
+    def _companions(self) -> Companions:
+        if self._made_companions is None:
+            if self._core.closed:
+                self._core.check()
+            # `setdefault` keeps the companions of a thread that was faster.
+            vars(self).setdefault("_made_companions", Companions(self._core.options))
+        return cast("Companions", self._made_companions)
 
 
 def connect(
@@ -329,12 +753,14 @@ def connect(
 
     Times are in seconds: `timeout` limits each call (default: that of the URL, or 60),
     `connect_timeout` the search for the leader (10), `busy_timeout` the wait for the write lock
-    (5). `autocommit` and `isolation_level` are those of `dqlite.dbapi.connect`. `row_factory` sets
-    the type of rows. Without `reconnect`, the connection ends with its first session. `on_connect`
-    is called with a temporary connection for each new session, before other statements. Foreign
-    keys are enforced, unless `foreign_keys` is off. `consistency` is the
-    consistency level: ``"leader"``, ``"linearizable"`` or ``"local"``; `max_staleness` and
-    `leader_fallback` are options of the last one.
+    (5). `row_factory` sets the type of rows. Without `reconnect`, the connection ends with its
+    first session. `on_connect` is called with a temporary connection for each new session, before
+    other statements. Foreign keys are enforced, unless `foreign_keys` is off. `consistency` is
+    ``"leader"``, ``"linearizable"`` or ``"local"``; `max_staleness` and `leader_fallback` are
+    options of ``"local"``.
+
+    `autocommit` and `isolation_level` are those of `dqlite.dbapi.connect`. With asyncio or trio
+    they accept only their defaults here, and `on_connect` may be a coroutine function.
 
     Statements that are used repeatedly stay prepared, up to `statement_cache_size` per session. A
     result of more than `max_rows` rows is a DataError. A message of more than `max_frame_bytes` is
@@ -344,8 +770,17 @@ def connect(
     Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """
     checked = options_among(locals(), hosts if target is None else target)
+    return _connect(checked, autocommit, isolation_level, row_factory, on_connect)
+
+
+def _connect(
+    checked: Options,
+    autocommit: bool | int,
+    isolation_level: str | None,
+    row_factory: RowFactory | None,
+    on_connect: Callable[[Connection], object] | None,
+) -> Connection:
     connection = Connection(checked, TransactionControl(autocommit, isolation_level))
-    connection.row_factory = row_factory
-    connection.on_connect = on_connect
+    connection.row_factory, connection.on_connect = row_factory, on_connect
     connection.open()
     return connection

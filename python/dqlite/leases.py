@@ -6,25 +6,37 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
+from dqlite._core.executor import Executor
 from dqlite._core.lease import LeaseCore
 
 if TYPE_CHECKING:
-    from dqlite._blocking.coordination import Coordination
     from dqlite.connection import Connection
 
 __all__ = ["Lease"]
 
 
+class Owner(Protocol):
+    """The connection or pool that has made a lease or a queue."""
+
+    def _own_executor(self) -> Executor | None:
+        """Return the executor of a connection; None for a pool."""
+        ...
+
+    def _any_connection(self) -> AbstractContextManager[Connection]:
+        """Provide this connection, or one of this pool."""
+        ...
+
+
 class Lease:
     """A lease, which is held inside its block; see `Connection.lease`."""
 
-    def __init__(self, owner: Coordination, core: LeaseCore, timeout: float | None) -> None:
+    def __init__(self, owner: Owner, core: LeaseCore, timeout: float | None) -> None:
         """Made by `Connection.lease`; nothing is sent."""
         self._owner = owner
         self._core = core

@@ -1,19 +1,25 @@
-"""`ConnectionPool`: connections that stay open and are shared by threads."""
+# Generated from dqlite/aio/pool.py by tools/generate-python. Do not edit.
+# Its overrides are in python/overrides/pool.py.
+"""`ConnectionPool`: connections that stay open and are shared."""
 
 from __future__ import annotations
 
-import selectors
 import warnings
-from collections.abc import Iterable
+from collections.abc import (
+    Callable,
+    Generator,
+    Iterable,
+)
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from time import monotonic
-from types import EllipsisType
-from typing import Any, TypeVar
+from types import EllipsisType, TracebackType
+from typing import Any, TypeVar, cast
 
-from dqlite import _native, exceptions
+from dqlite import _compat, _native, exceptions
+from dqlite._blocking.companions import Companions
 from dqlite._blocking.executor import finish
-from dqlite._blocking.pool_calls import PoolCalls
-from dqlite._blocking.pooled_connection import Hook, PooledConnection
-from dqlite._blocking.session_pool import SessionMember, SessionPool
+from dqlite._blocking.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
 from dqlite._connect_options import (
     TLS,
     Options,
@@ -21,21 +27,30 @@ from dqlite._connect_options import (
     Target,
     Timeout,
     Types,
-    deadline_after,
     options_among,
 )
-from dqlite._core.consistency import Consistency
-from dqlite._core.pool_state import PoolLimits
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.lease import LeaseCore
+from dqlite._core.pool import SharedPool
+from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
+from dqlite._core.queue import QueueCore
+from dqlite._core.transaction import Mode
 from dqlite._core.transaction_control import TransactionControl
+from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params
+from dqlite._statement_batch import Statement, StatementResult
+from dqlite.changes import ChangeFeed
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor
+from dqlite.leases import Lease
+from dqlite.queues import Queue
 from dqlite.rows import RowFactory, record_row
+from dqlite.watch import Watch
 
 T = TypeVar("T")
 
 
-class ConnectionPool(PoolCalls):
+class ConnectionPool(SharedPool[Lender]):
     """Up to `max_size` connections; each is used by one thread at a time::
 
         pool = dqlite.ConnectionPool("dqlite://h1:9001,h2:9001/app", max_size=20)
@@ -95,48 +110,32 @@ class ConnectionPool(PoolCalls):
         `dqlite.connect`.
         """
         limits = PoolLimits(min_size, max_size, max_waiting, max_idle, max_lifetime).checked()
-        super().__init__(SessionPool(options_among(locals(), target), limits), acquire_timeout)
-        TransactionControl(autocommit, isolation_level)  # raises for wrong values
-        self._control = (autocommit, isolation_level)
-        self._row_factory = row_factory
-        self._hooks = (init, check, setup, reset)
-        self._fill()
-
-    @staticmethod
-    def check_ping(connection: Connection) -> None:
-        """Raise ConnectionFailedError unless the connection's node is still the leader."""
-        if not connection.ping():
-            text = f"the session with {connection.address} does not answer"
-            raise exceptions.ConnectionFailedError(text, stage="lost")
+        checked = options_among(locals(), target)
+        control = partial(TransactionControl, autocommit, isolation_level)
+        control()  # raises for wrong values
+        settings = LendingSettings(init, check, setup, reset, row_factory, control)
+        super().__init__(Lender(checked, limits, settings), acquire_timeout)
+        self._others: dict[ReadLevel, ConnectionPool] = {}
+        """The pools that `with_consistency` has made."""
+        self._lender.fill()
 
     def acquire(self, timeout: Timeout = ...) -> Connection:
         """Borrow a connection: ``with pool.acquire() as conn``, or return it with `release`.
 
         Raises PoolTimeoutError if none is free within `timeout` seconds (default: the pool's).
         """
-        return self._borrow(self._acquire_timeout if timeout is ... else timeout)
+        return self._lender.lend(self, self._acquire_timeout if timeout is ... else timeout)
 
     connection = acquire
 
     def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        if not isinstance(connection, PooledConnection) or not connection.belongs_to(self):
+        if not isinstance(connection, PooledConnection) or not connection.belongs_to(self._lender):
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
         connection.release()
 
-    def execute(
-        self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
-    ) -> Cursor:
-        """Call `Connection.execute` on a connection of the pool; the cursor has all rows."""
-        connection = self._borrow(self._acquire_timeout)
-        with connection:
-            return connection.execute_whole(sql, (params, *more), timeout)
-
-    def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
-        """Call `Connection.executemany` on a connection of the pool."""
-        with self.acquire() as connection:
-            return connection.executemany(sql, sets, timeout=timeout)
+    take_back = _compat.take_back
 
     def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch` on a connection of the pool."""
@@ -158,33 +157,179 @@ class ConnectionPool(PoolCalls):
         with self.acquire() as connection:
             return connection.executemany(sql, sets, timeout=timeout).fetchall()
 
+    def execute(
+        self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
+    ) -> Cursor:
+        """Call `Connection.execute` on a connection of the pool; the cursor has all rows."""
+        connection = self._lender.lend(self, self._acquire_timeout)
+        with connection:
+            return connection.execute_whole(sql, (params, *more), timeout)
+
+    def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
+        """Call `Connection.executemany` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.executemany(sql, sets, timeout=timeout)
+
+    def execute_batch(
+        self,
+        statements: Iterable[Statement],
+        /,
+        *,
+        timeout: Timeout = ...,
+    ) -> list[StatementResult]:
+        """Call `Connection.execute_batch` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.execute_batch(statements, timeout=timeout)
+
+    @contextmanager
+    def transaction(
+        self, mode: Mode = "immediate", *, timeout: Timeout = ...
+    ) -> Generator[Connection]:
+        """Borrow a connection for one transaction::
+
+        with pool.transaction() as conn:
+            conn.execute("DELETE FROM log")
+        """
+        with self.acquire() as connection, connection.transaction(mode, timeout=timeout):
+            yield connection
+
+    def run_transaction(
+        self,
+        fn: Callable[..., T],
+        /,
+        *args: Any,
+        mode: Mode = "immediate",
+        attempts: int = 8,
+        timeout: float = 30.0,
+        token: str | bytes | None = None,
+        if_applied: Any = UNSET,
+    ) -> T:
+        """Call `Connection.run_transaction` on a connection of the pool.
+
+        `timeout` includes the wait for the connection.
+        """
+        started = monotonic()
+        with self.acquire(timeout=shorter(timeout, self._acquire_timeout)) as connection:
+            timeout = max(timeout - (monotonic() - started), MIN_TIMEOUT_S)
+            return connection.run_transaction(
+                fn,
+                *args,
+                mode=mode,
+                attempts=attempts,
+                timeout=timeout,
+                token=token,
+                if_applied=if_applied,
+            )
+
+    def with_consistency(
+        self,
+        consistency: Consistency,
+        *,
+        max_staleness: float | None = None,
+        leader_fallback: bool = False,
+    ) -> ConnectionPool:
+        """Return a pool like this one with another consistency level::
+
+            pool.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
+
+        It opens up to `max_size` separate connections on demand. It is cached for later calls, and
+        closed with this pool.
+        """
+        lender = self._lender
+        lender.check_open()
+        level = ReadLevel(consistency, max_staleness, leader_fallback)
+        if level not in self._others:
+            other = self._like(lender.options.at_level(level), lender.limits._replace(min_size=0))
+            self._others.setdefault(level, other)  # another thread may have been faster
+        return self._others[level]
+
+    def position(self) -> str:
+        """Call `Connection.position`, for all connections of the pool."""
+        with self.acquire() as connection:
+            return connection.position()
+
+    def wait_for_position(self, position: str, *, timeout: Timeout = ...) -> None:
+        """Call `Connection.wait_for_position`, for all connections of the pool."""
+        with self.acquire() as connection:
+            connection.wait_for_position(position, timeout=timeout)
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Call `Connection.watch`. Its connection gets `init`, but is not one of the pool."""
+        self._lender.check_open()
+        return self._unpooled().watch(sql, *args)
+
+    def track_changes(self, table: str) -> None:
+        """Call `Connection.track_changes` on a connection of the pool."""
+        with self.acquire() as connection:
+            connection.track_changes(table)
+
+    def untrack_changes(self, table: str) -> None:
+        """Call `Connection.untrack_changes` on a connection of the pool."""
+        with self.acquire() as connection:
+            connection.untrack_changes(table)
+
+    def set_change_retention(self, size: int) -> None:
+        """Call `Connection.set_change_retention` on a connection of the pool."""
+        with self.acquire() as connection:
+            connection.set_change_retention(size)
+
+    def change_cursor(self) -> str:
+        """Call `Connection.change_cursor` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.change_cursor()
+
+    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+        """Call `Connection.changes`. Its connection gets `init`, but is not one of the pool."""
+        self._lender.check_open()
+        return self._unpooled().changes(after, follow=follow)
+
+    def lease(self, name: str, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
+        """Return a lease that borrows connections of the pool; see `Connection.lease`."""
+        return Lease(self, LeaseCore(self._companions(), name, ttl), timeout)
+
+    def queue(
+        self,
+        name: str,
+        *,
+        ttl: float = 30.0,
+        attempts: int = 5,
+        backoff: float = 1.0,
+        history: int = 1000,
+        max_dead: int = 10_000,
+    ) -> Queue:
+        """Return a job queue that borrows connections of the pool; see `Connection.queue`."""
+        options = _native.QueueOptions(attempts, backoff, history, max_dead)
+        return Queue(self, QueueCore(self._companions(), name, ttl, options))
+
     def expire_connections(self) -> None:
         """Replace all sessions: idle ones at their next use, borrowed ones at their return."""
-        with self._lender.lock:
-            self._lender.expire()
+        self._lender.expire()
 
     def resize(self, min_size: int, max_size: int | None = None) -> None:
         """Change the sizes; missing connections are opened now, surplus ones closed when idle."""
         with self._lender.lock:
             self._lender.resize(min_size, max_size)
-        self._fill()
+        self._lender.fill()
 
     def wait(self, timeout: float = 30.0) -> None:
         """Wait until `min_size` connections are open; PoolTimeoutError after `timeout` seconds."""
         try:
-            self._fill(timeout)
+            self._lender.fill(timeout)
         except (exceptions.ConnectionFailedError, exceptions.NoLeaderError) as error:
             text = f"the pool is not open after {timeout} s: {error}"
             raise exceptions.PoolTimeoutError(text) from error
+
+    @staticmethod
+    def check_ping(connection: Connection) -> None:
+        """Raise ConnectionFailedError unless the connection's node is still the leader."""
+        if not connection.ping():
+            text = f"the session with {connection.address} does not answer"
+            raise exceptions.ConnectionFailedError(text, stage="lost")
 
     @property
     def closed(self) -> bool:
         """Whether `close` or `terminate` was called."""
         return self._lender.closed
-
-    def __enter__(self) -> ConnectionPool:
-        """Return the pool itself."""
-        return self
 
     def __repr__(self) -> str:
         """Return the database and the sizes."""
@@ -194,121 +339,67 @@ class ConnectionPool(PoolCalls):
         sizes = f"{sessions.size} of {sessions.limits.max_size}"
         return f"<dqlite.ConnectionPool {sessions.options.name!r} {sizes}>"
 
+    def close(self, timeout: float | None = None) -> None:
+        """Refuse further use, wait for borrowed connections, close everything; idempotent.
+
+        After `timeout` seconds, connections that are still borrowed are closed as well.
+        """
+        for other in list(self._others.values()):
+            other.close(timeout)
+        finish(self._lender.close(timeout))
+        self._close_companions()
+
+    def terminate(self) -> None:
+        """Close everything at once, including borrowed connections."""
+        for other in list(self._others.values()):
+            other.terminate()
+        self._lender.terminate()
+        self._close_companions()
+
+    def __enter__(self) -> ConnectionPool:
+        """Return the pool, which is then open."""
+        return self
+
+    def __exit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Close the pool."""
+        self.close()
+
     def __del__(self) -> None:
         """Warn if the pool was not closed."""
-        sessions = getattr(self, "_lender", None)
-        if sessions is None or sessions.closed or not sessions.size:
-            return
-        self.terminate()
-        warnings.warn(
-            "a dqlite pool was garbage-collected open; use close() or 'with'",
-            ResourceWarning,
-            source=self,
-            stacklevel=1,
-        )
+        lender = getattr(self, "_lender", None)
+        if lender is not None and not lender.closed and lender.size:
+            self.terminate()
+            warnings.warn(
+                "a dqlite pool was garbage-collected open; use close() or 'with'",
+                ResourceWarning,
+                source=self,
+                stacklevel=1,
+            )
 
     def _unpooled(self) -> Connection:
-        connection = Connection(self._lender.options, TransactionControl(*self._control))
-        connection.row_factory, connection.on_connect = self._row_factory, self._hooks[0]
+        settings = self._lender.settings
+        connection = Connection(self._lender.options, settings.new_control())
+        connection.row_factory, connection.on_connect = settings.row_factory, settings.init
         return connection
 
     def _like(self, checked: Options, limits: PoolLimits) -> ConnectionPool:
         other = object.__new__(type(self))
-        vars(other).update(vars(self))
-        PoolCalls.__init__(other, SessionPool(checked, limits), self._acquire_timeout)
+        lender = Lender(checked, limits, self._lender.settings)
+        vars(other).update(vars(self), _lender=lender, _others={})
+        vars(other).pop("_made_companions", None)
         return other
 
-    def _wrap(self, member: SessionMember) -> PooledConnection:
-        return PooledConnection(self, self._lender, member, self._control, self._row_factory)
+    def _any_connection(self) -> AbstractContextManager[Connection]:
+        return self.acquire()
 
-    def _fill(self, timeout: float | None = None) -> None:
-        """Open the connections that are missing up to `min_size`, in parallel."""
-        config = self._lender.options.config
-        seconds = config.connect_timeout
-        if timeout is not None:
-            seconds = min(seconds, timeout)
-        members = self._lender.add_missing()
-        dials = [_native.Dial(config, seconds) for _ in members]
-        try:
-            for member, dial in zip(members, dials, strict=True):
-                _wait_readable(dial)
-                session = dial.result()
-                finish(member.connection.set_up(session, monotonic() + seconds))
-                member.connection.adopt(session)
-                self._initialise(member)
-        except BaseException:
-            for dial in dials:
-                dial.cancel()
-            for member in members:
-                self._lender.forget(member)
-            raise
-        for member in members:
-            self._lender.take_back(member)
-
-    def _initialise(self, member: SessionMember) -> None:
-        """Call `init` if the session is new."""
-        init = self._hooks[0]
-        if self._lender.note_session(member) and init is not None:
-            connection = self._wrap(member)
-            try:
-                init(connection)
-            finally:
-                connection.detach()
-
-    def _borrow(self, seconds: float | None) -> PooledConnection:
-        deadline = deadline_after(seconds)
-        member = self._lender.acquire(seconds)
-        connection = self._wrap(member)
-        try:
-            self._prepare(connection, member, deadline)
-        except BaseException:
-            connection.detach()
-            self._lender.forget(member)
-            raise
-        return connection
-
-    def _prepare(
-        self, connection: PooledConnection, member: SessionMember, deadline: float | None
-    ) -> None:
-        """Make sure that the borrower gets a working session."""
-        _, check, setup, _ = self._hooks
-        if member.is_expired():
-            member.connection.terminate()
-        self._connect(connection, member, deadline)
-        if check is not None:
-            try:
-                check(connection)
-            except exceptions.Error:
-                member.connection.terminate()
-                self._connect(connection, member, deadline)
-                check(connection)
-        if setup is not None:
-            setup(connection)
-
-    def _connect(
-        self, connection: PooledConnection, member: SessionMember, deadline: float | None
-    ) -> None:
-        connection.open_by(deadline)
-        self._initialise(member)
-
-    def take_back(self, lent: PooledConnection, member: SessionMember) -> None:
-        """Clean a connection and return it to the pool. For `PooledConnection`."""
-        reset = self._hooks[3]
-        try:
-            lent.clean()
-            if reset is not None and not member.connection.closed:
-                reset(lent)
-        except BaseException:
-            lent.detach()
-            self._lender.forget(member)
-            raise
-        lent.detach()
-        self._lender.take_back(member)
-
-
-def _wait_readable(dial: _native.Dial) -> None:
-    """Wait until a connection attempt ends. It has a timeout; signals are handled meanwhile."""
-    with selectors.DefaultSelector() as selector:
-        selector.register(dial.fileno(), selectors.EVENT_READ)
-        while not selector.select():
-            pass  # a signal
+    def _companions(self) -> Companions:
+        if self._made_companions is None:
+            self._lender.check_open()
+            # `setdefault` keeps the companions of a thread that was faster.
+            vars(self).setdefault("_made_companions", Companions(self._lender.options))
+        return cast("Companions", self._made_companions)

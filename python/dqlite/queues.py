@@ -16,8 +16,8 @@ from dqlite._core.queue import QueueCore
 from dqlite._job_record import JobRecord
 
 if TYPE_CHECKING:
-    from dqlite._blocking.coordination import Coordination
     from dqlite.connection import Connection
+    from dqlite.leases import Owner
 
 __all__ = ["Job", "Queue"]
 
@@ -28,7 +28,7 @@ class Queue:
     All calls but `get` take part in the open transaction of the connection that has made it.
     """
 
-    def __init__(self, owner: Coordination, core: QueueCore) -> None:
+    def __init__(self, owner: Owner, core: QueueCore) -> None:
         """Made by `Connection.queue`."""
         self._owner = owner
         self._core = core
@@ -111,7 +111,7 @@ class Job:
             send_mail(job.payload)
     """
 
-    def __init__(self, owner: Coordination, core: JobCore) -> None:
+    def __init__(self, owner: Owner, core: JobCore) -> None:
         """Made by `Queue.get`."""
         self._owner = owner
         self._core = core

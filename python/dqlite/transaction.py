@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from types import TracebackType
 
-from dqlite import exceptions
-from dqlite._blocking.connection_base import ConnectionBase
-from dqlite._blocking.executor import finish
+from dqlite._blocking.executor import BlockingExecutor, finish
+from dqlite._compat import in_doubt, ran_alone
 from dqlite._connect_options import Timeout
+from dqlite._core.connection import SharedConnection
 from dqlite._core.transaction import Block, Mode, begin, quoted, savepoint
 
 __all__ = ["Mode", "Transaction", "begin", "in_doubt", "quoted", "ran_alone", "savepoint"]
@@ -27,7 +27,7 @@ class Transaction:
 
     def __init__(
         self,
-        connection: ConnectionBase,
+        connection: SharedConnection[BlockingExecutor],
         mode: Mode,
         *,
         readonly: bool = False,
@@ -77,19 +77,3 @@ class Transaction:
     ) -> None:
         """Commit; after an exception, roll back and let the exception pass."""
         finish(self._block.__aexit__(exc_type, exc, tb))
-
-
-# The package does not use these two functions. They stay for programs that do.
-
-
-def ran_alone(error: BaseException, failed: exceptions.Error) -> bool:
-    """Return whether statements ran outside the transaction, because the server had ended it."""
-    gone = ("no transaction is active", "no such savepoint")
-    later = isinstance(error, exceptions.Error) and error.later_sets
-    return later and any(text in failed.raw_message for text in gone)
-
-
-def in_doubt(error: BaseException) -> exceptions.OutcomeUnknownError:
-    """Return the error of `executemany` in this case."""
-    text = f"the server rolled back on its own; later parameter sets may have stayed: {error}"
-    return exceptions.OutcomeUnknownError(text)

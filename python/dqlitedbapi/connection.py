@@ -150,13 +150,13 @@ class Connection(UnsupportedMethods, ConnectionCalls):
     @contextlib.contextmanager
     def alone(self) -> Generator[None, None, None]:
         """Make other threads wait until the end of the block."""
-        native = self._session()
-        block = native.enter_block(self._timeout)
+        core = self._session()._core  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        block = finish(core.enter_block(self._timeout))
         try:
             yield
         finally:
             if block is not None:
-                native.leave_block()
+                core.leave_block(block)
 
     def _check_caller(self) -> None:
         self.check_thread()

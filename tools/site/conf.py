@@ -10,7 +10,6 @@ from typing import Any
 from sphinx.application import Sphinx
 
 import dqlite
-from dqlite._core.unsupported import Unsupported
 
 project = "dqlite"
 release = dqlite.__version__
@@ -68,10 +67,12 @@ def mend_docstring(_app: Sphinx, *arguments: Any) -> None:
 
 
 def skip_internal(_app: Sphinx, kind: str, name: str, member: object, *_: object) -> bool | None:
-    """Leave out internal members, stubs that only raise, and a connection's exception aliases."""
+    """Leave out internal and deprecated members, stubs that only raise, and exception aliases."""
     is_internal = name in INTERNAL or FOR_THE_PACKAGE.search(member.__doc__ or "")
     is_alias = kind == "class" and isinstance(member, type)
-    return True if is_internal or is_alias or name in vars(Unsupported) else None
+    is_stub = (member.__doc__ or "").startswith("Raise NotSupportedError")
+    is_deprecated = getattr(member, "__module__", None) == "dqlite._compat"
+    return True if is_internal or is_alias or is_stub or is_deprecated else None
 
 
 def setup(app: Sphinx) -> dict[str, Any]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Coroutine, Generator, Iterable
+from collections.abc import Awaitable, Coroutine, Generator, Iterable
 from contextlib import contextmanager
 from threading import get_ident
 from time import monotonic
@@ -14,6 +14,7 @@ from dqlite._blocking.connection_lock import ConnectionLock
 from dqlite._connect_options import Options, Timeout, seconds_left
 from dqlite._core.executor import Executor
 from dqlite._core.functions import Callee
+from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
 
 T = TypeVar("T")
@@ -91,6 +92,22 @@ class BlockingExecutor(Executor):
         finally:
             if taken:
                 lock.give()
+
+    def run_many(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        sets: Iterable[Any],
+        timeout: Timeout,
+        control: TransactionControl | None,
+    ) -> Any:
+        """Run one statement with each set of parameters; all take effect or none."""
+
+        def send() -> Awaitable[Any]:
+            return self.perform_sets(projection, sql, sets, self.seconds(timeout))
+
+        with self.one_call():
+            return finish(all_or_nothing(self, sql, send, timeout, control))
 
     def forget_borrower(self) -> None:
         """Forget the borrower, also if it is still inside a transaction block."""

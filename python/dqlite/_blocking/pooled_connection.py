@@ -1,71 +1,167 @@
-"""A connection that is borrowed from a `ConnectionPool`."""
+"""The connections that a `ConnectionPool` lends: opening, callbacks and return."""
 
 from __future__ import annotations
 
+import selectors
 import warnings
 from collections.abc import Callable
+from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._connect_options import Options, Timeout
+from dqlite._blocking.session_pool import SessionMember, SessionPool
+from dqlite._connect_options import Options, Timeout, deadline_after
+from dqlite._core.pool_state import PoolLimits
 from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor
 from dqlite.rows import RowFactory
 
-if TYPE_CHECKING:
-    from dqlite._blocking.session_pool import SessionMember, SessionPool
-    from dqlite.pool import ConnectionPool
-
 Hook: TypeAlias = Callable[[Connection], object]
 """A callback of the pool. It receives a connection; its result is ignored."""
+
+
+class LendingSettings(NamedTuple):
+    """The callbacks of a pool, and the settings that each borrowed connection starts with."""
+
+    init: Hook | None
+    check: Hook | None
+    setup: Hook | None
+    reset: Hook | None
+    row_factory: RowFactory | None
+    new_control: Callable[[], TransactionControl]
+
+
+class Lender(SessionPool):
+    """Opens the sessions of a pool and calls its callbacks, without holding the lock."""
+
+    def __init__(self, options: Options, limits: PoolLimits, settings: LendingSettings) -> None:
+        """Start empty; `fill` connects."""
+        super().__init__(options, limits)
+        self.settings = settings
+
+    def fill(self, timeout: float | None = None) -> None:
+        """Open the connections that are missing up to `min_size`, in parallel."""
+        config = self.options.config
+        seconds = config.connect_timeout
+        if timeout is not None:
+            seconds = min(seconds, timeout)
+        members = self.add_missing()
+        dials = [_native.Dial(config, seconds) for _ in members]
+        try:
+            for member, dial in zip(members, dials, strict=True):
+                _wait_readable(dial)
+                session = dial.result()
+                finish(member.connection.set_up(session, monotonic() + seconds))
+                member.connection.adopt(session)
+                self._initialise(member)
+        except BaseException:
+            for dial in dials:
+                dial.cancel()
+            for member in members:
+                self.forget(member)
+            raise
+        for member in members:
+            self.take_back(member)
+
+    def lend(self, pool: object, seconds: float | None) -> PooledConnection:
+        """Return a connection with a working session; wait for up to `seconds`."""
+        deadline = deadline_after(seconds)
+        member = self.acquire(seconds)
+        connection = PooledConnection(self, member, pool)
+        try:
+            self._prepare(connection, member, deadline)
+        except BaseException:
+            connection.detach()
+            self.forget(member)
+            raise
+        return connection
+
+    def reclaim(self, lent: PooledConnection, member: SessionMember) -> None:
+        """Clean a connection and return it to the pool."""
+        reset = self.settings.reset
+        try:
+            lent.clean()
+            if reset is not None and not member.connection.closed:
+                reset(lent)
+        except BaseException:
+            lent.detach()
+            self.forget(member)
+            raise
+        lent.detach()
+        self.take_back(member)
+
+    def _initialise(self, member: SessionMember) -> None:
+        """Call `init` if the session is new."""
+        init = self.settings.init
+        if self.note_session(member) and init is not None:
+            connection = PooledConnection(self, member, None)
+            try:
+                init(connection)
+            finally:
+                connection.detach()
+
+    def _prepare(
+        self, connection: PooledConnection, member: SessionMember, deadline: float | None
+    ) -> None:
+        """Make sure that the borrower gets a working session."""
+        check, setup = self.settings.check, self.settings.setup
+        if member.is_expired():
+            member.connection.terminate()
+        self._connect(connection, member, deadline)
+        if check is not None:
+            try:
+                check(connection)
+            except exceptions.Error:
+                member.connection.terminate()
+                self._connect(connection, member, deadline)
+                check(connection)
+        if setup is not None:
+            setup(connection)
+
+    def _connect(
+        self, connection: PooledConnection, member: SessionMember, deadline: float | None
+    ) -> None:
+        connection.open_by(deadline)
+        self._initialise(member)
 
 
 class PooledConnection(Connection):
     """A borrowed connection; the end of a ``with`` block returns it to the pool."""
 
-    def __init__(
-        self,
-        pool: ConnectionPool,
-        sessions: SessionPool,
-        member: SessionMember,
-        control: tuple[bool | int, str | None],
-        row_factory: RowFactory | None,
-    ) -> None:
+    def __init__(self, lender: Lender, member: SessionMember, pool: object) -> None:
         """Wrap a member of the pool; see `ConnectionPool.acquire`."""
-        self._origin: tuple[ConnectionPool, SessionPool, SessionMember] | None = (
-            pool,
-            sessions,
-            member,
-        )
-        self._borrowed = member.connection
-        super().__init__(member.connection.options, TransactionControl(*control))
-        self._row_factory = row_factory
+        self._lender: Lender | None = lender
+        """None after the return."""
+        self._member = member
+        self._pool = pool  # garbage collection of the pool would close the session
+        super().__init__(member.connection.options, lender.settings.new_control())
+        self._row_factory = lender.settings.row_factory
 
     def _executor(self, checked: Options) -> BlockingExecutor:  # noqa: ARG002 - it has these
-        return self._borrowed
+        return self._member.connection
 
     @property
     def _core(self) -> BlockingExecutor:
         if self._lent is None:  # few connections are used after their return
-            self._lent = _ReleasedExecutor(self._borrowed.options)
+            self._lent = _ReleasedExecutor(self._member.connection.options)
         return self._lent
 
-    def belongs_to(self, pool: ConnectionPool) -> bool:
-        """Return whether `pool` lent this connection; True also after its return."""
-        return self._origin is None or self._origin[0] is pool
+    def belongs_to(self, lender: Lender) -> bool:
+        """Return whether `lender` lent this connection; True also after its return."""
+        return self._lender is None or self._lender is lender
 
     def release(self) -> None:
         """Return the connection to its pool; idempotent."""
-        if self._origin is not None:
-            pool, _, member = self._origin
-            pool.take_back(self, member)
+        if self._lender is not None:
+            self._lender.reclaim(self, self._member)
 
     def detach(self) -> None:
         """Give up the session; any further use of this object is an InterfaceError."""
-        self._origin = None
+        self._lender = self._pool = None
         self.close_others()
         self._core.forget_borrower()
         self._lent = None
@@ -102,14 +198,13 @@ class PooledConnection(Connection):
 
     def __del__(self) -> None:
         """Warn if the connection was not returned, and free its place in the pool."""
-        origin = getattr(self, "_origin", None)
-        if origin is None:
+        lender = getattr(self, "_lender", None)
+        if lender is None:
             return
-        _, sessions, member = origin
-        session = member.connection.session
-        if sessions.closed or (session is not None and session.foreign):
+        session = self._member.connection.session
+        if lender.closed or (session is not None and session.foreign):
             return
-        sessions.forget(member)
+        lender.forget(self._member)
         warnings.warn(
             f"{self.name!r} was garbage-collected before it was given back to its pool",
             ResourceWarning,
@@ -134,3 +229,11 @@ class _CompleteCursor(Cursor):
         self.execute(sql, *params, timeout=timeout)
         self._rows = iter(self.fetchall())
         return self
+
+
+def _wait_readable(dial: _native.Dial) -> None:
+    """Wait until a connection attempt ends. It has a timeout; signals are handled meanwhile."""
+    with selectors.DefaultSelector() as selector:
+        selector.register(dial.fileno(), selectors.EVENT_READ)
+        while not selector.select():
+            pass  # a signal

@@ -94,6 +94,11 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
             self.borrowed.update({member.connection: member for member in members})
             return members
 
+    def expire(self) -> None:
+        """Renew all sessions: of idle connections now, of borrowed ones after their return."""
+        with self.lock:
+            super().expire()
+
     def leader_lost(self, address: str) -> None:
         """Close the idle sessions with a node that does not lead any more."""
         with self.lock:

@@ -1,26 +1,49 @@
-"""What synchronous and asynchronous connections share: properties and query loggers."""
+"""The base class of the synchronous and the asynchronous `Connection`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Generic, TypeVar
+from functools import wraps
+from typing import Any, Final, Generic, NoReturn, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout
+from dqlite._backup.database_files import DatabaseFiles
+from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency
 from dqlite._core.executor import Executor
 from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
-from dqlite._core.unsupported import Unsupported
 from dqlite._query_log import LoggedQuery, check_callback
 
 E = TypeVar("E", bound=Executor)
 
-_CELL: Final = _native.Projection("value", "tuple")
+
+_EXTENSION: Final = "only nodes load extensions, with their option `extensions`"
+_LIMIT: Final = "limits are set on the node"
+_CONFIG: Final = "the configuration is set on the node"
+_TWO_PHASE: Final = "there are no two-phase commits"
 
 
-class SharedConnection(Unsupported, Generic[E]):
+def _unsupported(reason: str) -> Callable[[Callable[..., Any]], Callable[..., NoReturn]]:
+    """Let a method raise NotSupportedError."""
+
+    def decorate(declared: Callable[..., Any]) -> Callable[..., NoReturn]:
+        @wraps(declared)
+        def method(*_args: Any, **_options: Any) -> NoReturn:
+            text = f"{declared.__name__}() is not possible on a remote database: {reason}"
+            raise exceptions.NotSupportedError(text)
+
+        method.__doc__ = f"Raise NotSupportedError: {reason}."
+        return method
+
+    return decorate
+
+
+class SharedConnection(Generic[E]):
     """The part of a connection that does not depend on the way of waiting."""
+
+    _made_companions: Companions | None = None
+    """The connections on which leases and queues wait and renew; made on demand."""
 
     def __init__(self, core: E) -> None:
         """Use an executor, which a pool may take back."""
@@ -136,14 +159,67 @@ class SharedConnection(Unsupported, Generic[E]):
         if isinstance(answer, _native.Result) and answer.rowcount > 0:
             self._total_changes += answer.rowcount
 
+    # Methods of ``sqlite3`` and PEP 249 that a remote database cannot offer.
+
+    @_unsupported("use timeout= to end statements")
+    def set_progress_handler(self, *_args: Any, **_options: Any) -> Any: ...
+
+    @_unsupported(_EXTENSION)
+    def enable_load_extension(self, *_args: Any, **_options: Any) -> Any: ...
+
+    @_unsupported(_EXTENSION)
+    def load_extension(self, *_args: Any, **_options: Any) -> Any: ...
+
+    @_unsupported("the protocol has no incremental blobs")
+    def blobopen(self, *_args: Any, **_options: Any) -> Any: ...
+
+    @_unsupported("one connection cannot replace the data of a cluster")
+    def deserialize(self, *_args: Any, **_options: Any) -> Any: ...
+
+    @_unsupported(_LIMIT)
+    def getlimit(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_LIMIT)
+    def setlimit(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_CONFIG)
+    def getconfig(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_CONFIG)
+    def setconfig(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_TWO_PHASE)
+    def xid(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_TWO_PHASE)
+    def tpc_begin(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_TWO_PHASE)
+    def tpc_prepare(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_TWO_PHASE)
+    def tpc_commit(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_TWO_PHASE)
+    def tpc_rollback(self, *_args: Any) -> Any: ...
+
+    @_unsupported(_TWO_PHASE)
+    def tpc_recover(self, *_args: Any) -> Any: ...
+
     def __reduce__(self) -> Any:
         """Raise TypeError: sockets cannot be pickled."""
         text = "cannot pickle 'Connection': it owns a socket"
         raise TypeError(text)
 
-    def _share_functions(self, other: SharedConnection[E]) -> None:
-        """Let a connection without a session use the same functions."""
-        other._core.callee.table = self._core.callee.table
+    def _close_companions(self) -> None:
+        if self._made_companions is not None:
+            self._made_companions.close()
+
+    def _own_executor(self) -> Executor | None:
+        return self._core
+
+    def _files(self) -> DatabaseFiles:
+        return DatabaseFiles(self._core.options._replace(timeout=self._core.seconds(...)))
 
     def _implicit(self) -> TransactionControl | None:
         """Return the rules for implicit transactions; None if there are none."""
@@ -153,16 +229,9 @@ class SharedConnection(Unsupported, Generic[E]):
         """Return whether a transaction is open that `commit` and `rollback` end."""
         return self.in_transaction
 
-    async def _ping(self, timeout: Timeout) -> bool:
-        control = self._implicit()
-        try:
-            return bool(await self._core.perform(_CELL, "SELECT 1", (), timeout, control) == 1)
-        except (exceptions.OperationalError, exceptions.ProtocolError):
-            return False
-
     async def _server_version(self) -> tuple[int, ...]:
         core = self._core
         if core.server_version is None or not core.usable() or core.closed:
-            text: str = await core.perform(_CELL, "SELECT sqlite_version()", ())
+            text: str = await core.perform(core.projections.cell(0), "SELECT sqlite_version()", ())
             core.server_version = tuple(int(number) for number in text.split("."))
         return core.server_version

@@ -5,24 +5,36 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from dqlite import exceptions
+from dqlite._core.executor import Executor
 from dqlite._core.lease import LeaseCore
 
 if TYPE_CHECKING:
-    from dqlite.aio._coordination import Coordination
     from dqlite.aio.connection import Connection
 
 __all__ = ["Lease"]
 
 
+class Owner(Protocol):
+    """The connection or pool that has made a lease or a queue."""
+
+    def _own_executor(self) -> Executor | None:
+        """Return the executor of a connection; None for a pool."""
+        ...
+
+    def _any_connection(self) -> AbstractAsyncContextManager[Connection]:
+        """Provide this connection, or one of this pool."""
+        ...
+
+
 class Lease:
     """A lease, which is held inside its block; see `Connection.lease`."""
 
-    def __init__(self, owner: Coordination, core: LeaseCore, timeout: float | None) -> None:
+    def __init__(self, owner: Owner, core: LeaseCore, timeout: float | None) -> None:
         """Made by `Connection.lease`; nothing is sent."""
         self._owner = owner
         self._core = core

@@ -1,33 +1,50 @@
-"""`Pool` and `create_pool`: connections that stay open and are shared by tasks."""
+"""`Pool`: connections that stay open and are shared."""
 
 from __future__ import annotations
 
 import warnings
 from collections.abc import (
+    AsyncGenerator,
     AsyncIterable,
+    Awaitable,
+    Callable,
     Generator,
     Iterable,
 )
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from time import monotonic
 from types import EllipsisType, TracebackType
-from typing import Any, Final
+from typing import Any, Final, TypeVar, cast
 
 from dqlite import _native
 from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
-from dqlite._core.consistency import Consistency
-from dqlite._core.pool_state import PoolLimits
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.lease import LeaseCore
+from dqlite._core.pool import SharedPool
+from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
+from dqlite._core.queue import QueueCore
+from dqlite._core.transaction import Mode
+from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params
+from dqlite._statement_batch import Statement, StatementResult
+from dqlite.aio._companions import Companions
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
-from dqlite.aio._pool_calls import PoolCalls
-from dqlite.aio._pool_hooks import Hook, PoolHooks
+from dqlite.aio._pool_hooks import Hook, PoolHooks  # async only
+from dqlite.aio.changes import ChangeFeed
 from dqlite.aio.connection import Connection
 from dqlite.aio.cursor import Cursor, gathered
+from dqlite.aio.leases import Lease
+from dqlite.aio.queues import Queue
+from dqlite.aio.watch import Watch
 from dqlite.rows import RowFactory, record_row, shape_of
 
-CHECK_TIMEOUT_S: Final = 2.0
+T = TypeVar("T")
+
+CHECK_TIMEOUT_S: Final = 2.0  # async only
 
 
-class Pool(PoolCalls):
+class Pool(SharedPool[ExecutorPool]):
     """Up to `max_size` connections; each is used by one task at a time::
 
         pool = await dqlite.create_pool("dqlite://h1:9001,h2:9001/app", max_size=20)
@@ -48,6 +65,8 @@ class Pool(PoolCalls):
     ) -> None:
         """Made by `create_pool`; opened by ``await`` or ``async with``."""
         super().__init__(lender, acquire_timeout)
+        self._others: dict[ReadLevel, Pool] = {}
+        """The pools that `with_consistency` has made."""
         self._row_factory = row_factory
         shape, types = shape_of(row_factory), lender.options.types
         self._made = None if shape else row_factory
@@ -101,8 +120,8 @@ class Pool(PoolCalls):
 
     async def execute(self, sql: str, *args: Any, timeout: Timeout = ...) -> Cursor:
         """Call `Connection.execute` on a connection of the pool."""
-        errand = (self._result, sql, args, timeout)
-        return gathered(await self._lender.run(errand, self._acquire_timeout), self._made)
+        request = (self._result, sql, args, timeout)
+        return gathered(await self._lender.run(request, self._acquire_timeout), self._made)
 
     async def executemany(
         self,
@@ -115,13 +134,139 @@ class Pool(PoolCalls):
         async with self.acquire() as connection:
             return await connection.executemany(sql, sets, timeout=timeout)
 
+    async def execute_batch(
+        self,
+        statements: Iterable[Statement],  # sync too: /,
+        *,
+        timeout: Timeout = ...,
+    ) -> list[StatementResult]:
+        """Call `Connection.execute_batch` on a connection of the pool."""
+        async with self.acquire() as connection:
+            return await connection.execute_batch(statements, timeout=timeout)
+
+    @asynccontextmanager
+    async def transaction(
+        self, mode: Mode = "immediate", *, timeout: Timeout = ...
+    ) -> AsyncGenerator[Connection]:
+        """Borrow a connection for one transaction::
+
+        async with pool.transaction() as conn:
+            await conn.execute("DELETE FROM log")
+        """
+        async with self.acquire() as connection, connection.transaction(mode, timeout=timeout):
+            yield connection
+
+    async def run_transaction(
+        self,
+        fn: Callable[..., Awaitable[T]],
+        /,
+        *args: Any,
+        mode: Mode = "immediate",
+        attempts: int = 8,
+        timeout: float = 30.0,
+        token: str | bytes | None = None,
+        if_applied: Any = UNSET,
+    ) -> T:
+        """Call `Connection.run_transaction` on a connection of the pool.
+
+        `timeout` includes the wait for the connection.
+        """
+        started = monotonic()
+        async with self.acquire(timeout=shorter(timeout, self._acquire_timeout)) as connection:
+            timeout = max(timeout - (monotonic() - started), MIN_TIMEOUT_S)
+            return await connection.run_transaction(
+                fn,
+                *args,
+                mode=mode,
+                attempts=attempts,
+                timeout=timeout,
+                token=token,
+                if_applied=if_applied,
+            )
+
+    def with_consistency(
+        self,
+        consistency: Consistency,
+        *,
+        max_staleness: float | None = None,
+        leader_fallback: bool = False,
+    ) -> Pool:
+        """Return a pool like this one with another consistency level::
+
+            await pool.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
+
+        It opens up to `max_size` separate connections on demand. It is cached for later calls, and
+        closed with this pool.
+        """
+        lender = self._lender
+        lender.check_open()
+        level = ReadLevel(consistency, max_staleness, leader_fallback)
+        if level not in self._others:
+            other = self._like(lender.options.at_level(level), lender.limits._replace(min_size=0))
+            self._others.setdefault(level, other)  # another thread may have been faster
+        return self._others[level]
+
+    async def position(self) -> str:
+        """Call `Connection.position`, for all connections of the pool."""
+        async with self.acquire() as connection:
+            return await connection.position()
+
+    async def wait_for_position(self, position: str, *, timeout: Timeout = ...) -> None:
+        """Call `Connection.wait_for_position`, for all connections of the pool."""
+        async with self.acquire() as connection:
+            await connection.wait_for_position(position, timeout=timeout)
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Call `Connection.watch`. Its connection gets `init`, but is not one of the pool."""
+        self._lender.check_open()
+        return self._unpooled().watch(sql, *args)
+
+    async def track_changes(self, table: str) -> None:
+        """Call `Connection.track_changes` on a connection of the pool."""
+        async with self.acquire() as connection:
+            await connection.track_changes(table)
+
+    async def untrack_changes(self, table: str) -> None:
+        """Call `Connection.untrack_changes` on a connection of the pool."""
+        async with self.acquire() as connection:
+            await connection.untrack_changes(table)
+
+    async def set_change_retention(self, size: int) -> None:
+        """Call `Connection.set_change_retention` on a connection of the pool."""
+        async with self.acquire() as connection:
+            await connection.set_change_retention(size)
+
+    async def change_cursor(self) -> str:
+        """Call `Connection.change_cursor` on a connection of the pool."""
+        async with self.acquire() as connection:
+            return await connection.change_cursor()
+
+    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+        """Call `Connection.changes`. Its connection gets `init`, but is not one of the pool."""
+        self._lender.check_open()
+        return self._unpooled().changes(after, follow=follow)
+
+    def lease(self, name: str, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
+        """Return a lease that borrows connections of the pool; see `Connection.lease`."""
+        return Lease(self, LeaseCore(self._companions(), name, ttl), timeout)
+
+    def queue(
+        self,
+        name: str,
+        *,
+        ttl: float = 30.0,
+        attempts: int = 5,
+        backoff: float = 1.0,
+        history: int = 1000,
+        max_dead: int = 10_000,
+    ) -> Queue:
+        """Return a job queue that borrows connections of the pool; see `Connection.queue`."""
+        options = _native.QueueOptions(attempts, backoff, history, max_dead)
+        return Queue(self, QueueCore(self._companions(), name, ttl, options))
+
     async def expire_connections(self) -> None:
         """Replace all sessions: idle ones at their next use, borrowed ones at their return."""
         self._lender.expire()
-
-    def is_closed(self) -> bool:
-        """Whether `close` or `terminate` was called."""
-        return self._lender.closed
 
     def resize(self, min_size: int, max_size: int | None = None) -> None:
         """Change the sizes; missing connections are opened soon, surplus ones closed when idle."""
@@ -139,6 +284,60 @@ class Pool(PoolCalls):
         """
         await connection.fetchval("SELECT 1", timeout=CHECK_TIMEOUT_S)
 
+    def is_closed(self) -> bool:  # async only
+        """Whether `close` or `terminate` was called."""
+        return self._lender.closed
+
+    async def close(self, timeout: float | None = None) -> None:
+        """Refuse further use, wait for borrowed connections, close everything; idempotent.
+
+        After `timeout` seconds, connections that are still borrowed are closed as well.
+        """
+        for other in list(self._others.values()):
+            await other.close(timeout)
+        await self._lender.close(timeout)
+        self._close_companions()
+
+    def terminate(self) -> None:
+        """Close everything at once, including borrowed connections."""
+        for other in list(self._others.values()):
+            other.terminate()
+        self._lender.terminate()
+        self._close_companions()
+
+    def __await__(self) -> Generator[Any, Any, Pool]:  # async only
+        """Open `min_size` connections in parallel, and return the pool."""
+        return self._open().__await__()
+
+    async def __aenter__(self) -> Pool:
+        """Return the pool, which is then open."""
+        return await self._open()  # sync: return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Close the pool."""
+        await self.close()
+
+    def __del__(self) -> None:
+        """Warn if the pool was not closed."""
+        lender = getattr(self, "_lender", None)
+        if lender is not None and not lender.closed and lender.size:
+            lender.discard()  # sync: self.terminate()
+            warnings.warn(
+                "a dqlite pool was garbage-collected open; use close() or 'async with'",
+                ResourceWarning,
+                source=self,
+                stacklevel=1,
+            )
+
+    async def _open(self) -> Pool:  # async only
+        await self._lender.open()
+        return self
+
     def _unpooled(self) -> Connection:
         core, hooks = Executor(self._lender.options), self._lender.hooks
         core.on_connect = None if hooks is None else hooks.started
@@ -148,32 +347,18 @@ class Pool(PoolCalls):
         lender = ExecutorPool(checked, limits, self._lender.hooks)
         return Pool(lender, self._acquire_timeout, self._row_factory)
 
-    async def _open(self) -> Pool:
-        await self._lender.open()
-        return self
+    def _any_connection(self) -> AbstractAsyncContextManager[Connection]:
+        return self.acquire()
 
-    def __await__(self) -> Generator[Any, Any, Pool]:
-        """Open `min_size` connections in parallel, and return the pool."""
-        return self._open().__await__()
-
-    async def __aenter__(self) -> Pool:
-        """Open the pool."""
-        return await self._open()
-
-    def __del__(self) -> None:
-        """Warn if the pool was not closed."""
-        lender = getattr(self, "_lender", None)
-        if lender is not None and not lender.closed and lender.size:
-            lender.discard()
-            warnings.warn(
-                "a dqlite pool was garbage-collected open; use close() or 'async with'",
-                ResourceWarning,
-                source=self,
-                stacklevel=1,
-            )
+    def _companions(self) -> Companions:
+        if self._made_companions is None:
+            self._lender.check_open()
+            # `setdefault` keeps the companions of a thread that was faster.
+            vars(self).setdefault("_made_companions", Companions(self._lender.options))
+        return cast("Companions", self._made_companions)
 
 
-class Acquisition:
+class Acquisition:  # async only
     """The result of `Pool.acquire`: ``await`` it, or enter it with ``async with``."""
 
     __slots__ = ("_connection", "_lender", "_row_factory", "_timeout")
@@ -213,7 +398,7 @@ class Acquisition:
             self._lender.take_back(core)
 
 
-def create_pool(
+def create_pool(  # async only
     target: Target | None = None,
     /,
     *,

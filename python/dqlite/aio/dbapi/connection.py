@@ -20,7 +20,6 @@ from dqlite._core.transaction_control import (
     TransactionControl,
     WriteTransactionControl,
 )
-from dqlite._core.unsupported import Unsupported
 from dqlite._sql.parameters import Params, one_set
 from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
@@ -34,7 +33,7 @@ from dqlite.rows import RowFactory
 T = TypeVar("T")
 
 
-class Connection(Unsupported, ErrorAttributes, Coroutine[Any, Any, "Connection"]):
+class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
     """A connection with implicit transactions; rows are tuples.
 
     ``await`` or ``async with`` opens it. All tasks that use it share the event loop and the
@@ -267,6 +266,23 @@ class Connection(Unsupported, ErrorAttributes, Coroutine[Any, Any, "Connection"]
     def stop(self) -> None:
         """Call `terminate`; aiosqlite has this name."""
         self.terminate()
+
+    # These raise NotSupportedError.
+    set_progress_handler = Native.set_progress_handler
+    enable_load_extension = Native.enable_load_extension
+    load_extension = Native.load_extension
+    blobopen = Native.blobopen
+    deserialize = Native.deserialize
+    getlimit = Native.getlimit
+    setlimit = Native.setlimit
+    getconfig = Native.getconfig
+    setconfig = Native.setconfig
+    xid = Native.xid
+    tpc_begin = Native.tpc_begin
+    tpc_prepare = Native.tpc_prepare
+    tpc_commit = Native.tpc_commit
+    tpc_rollback = Native.tpc_rollback
+    tpc_recover = Native.tpc_recover
 
     def __await__(self) -> Generator[Any, Any, Connection]:
         """Find the leader and open the database, unless that was done; return the connection."""

@@ -1,0 +1,193 @@
+"""What `dqlite.pool` has in place of `dqlite.aio.pool`; see tools/generate-python."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from types import EllipsisType
+from typing import Any
+
+from dqlite import _compat, exceptions
+from dqlite._blocking.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
+from dqlite._connect_options import (
+    TLS,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    options_among,
+)
+from dqlite._core.consistency import Consistency
+from dqlite._core.pool_state import PoolLimits
+from dqlite._core.transaction_control import TransactionControl
+from dqlite._sql.parameters import Params
+from dqlite.connection import Connection
+from dqlite.cursor import Cursor
+from dqlite.rows import RowFactory, record_row
+
+
+class ConnectionPool:
+    """Up to `max_size` connections; each is used by one thread at a time::
+
+        pool = dqlite.ConnectionPool("dqlite://h1:9001,h2:9001/app", max_size=20)
+        with pool.acquire() as conn, conn.transaction():
+            conn.execute("INSERT INTO log(text) VALUES (?)", ["hello"])
+        print(pool.fetchval("SELECT count(*) FROM log"))
+        pool.close()
+
+    `dqlite.Pool` is the same for asyncio. Waiting threads are served in the order of their calls.
+    After a leader change, idle sessions with the old leader are closed, and replaced when they are
+    needed. The pool has no thread of its own: maintenance runs when a connection is borrowed or
+    returned. A forked child process can use the pool, too; it opens connections of its own.
+    """
+
+    def __init__(
+        self,
+        target: Target | None = None,
+        /,
+        *,
+        min_size: int = 1,
+        max_size: int = 10,
+        acquire_timeout: float | None = 30.0,
+        max_waiting: int = 0,
+        max_idle: float = 300.0,
+        max_lifetime: float = 3600.0,
+        check: Hook | None = None,
+        setup: Hook | None = None,
+        init: Hook | None = None,
+        reset: Hook | None = None,
+        database: str | None = None,
+        timeout: Timeout = ...,
+        tls: TLS | bool | None = None,
+        secret: Secret | None = None,
+        connect_timeout: float | EllipsisType = ...,
+        busy_timeout: float = 5.0,
+        autocommit: bool | int = True,
+        isolation_level: str | None = "IMMEDIATE",
+        row_factory: RowFactory | None = record_row,
+        types: Types = "auto",
+        name: str | None = None,
+        foreign_keys: bool = True,
+        consistency: Consistency | EllipsisType = ...,
+        max_staleness: float | None = None,
+        leader_fallback: bool = False,
+    ) -> None:
+        """Open `min_size` connections in parallel, all or none.
+
+        The pool grows up to `max_size` connections. If all are in use, a caller waits for up to
+        `acquire_timeout` seconds; `max_waiting` limits the number of waiting callers (0: no limit).
+        Connections above `min_size` are closed after `max_idle` seconds without use. Sessions are
+        renewed after `max_lifetime` seconds.
+
+        Callbacks: `init` receives each connection that has a new session, `check` and then `setup`
+        each connection that is borrowed, and `reset` each connection that is returned, after an
+        open transaction was rolled back. If `check` raises an Error, the connection gets a new
+        session; `ConnectionPool.check_ping` is such a function. The other options are those of
+        `dqlite.connect`.
+        """
+        limits = PoolLimits(min_size, max_size, max_waiting, max_idle, max_lifetime).checked()
+        checked = options_among(locals(), target)
+        control = partial(TransactionControl, autocommit, isolation_level)
+        control()  # raises for wrong values
+        settings = LendingSettings(init, check, setup, reset, row_factory, control)
+        super().__init__(Lender(checked, limits, settings), acquire_timeout)
+        self._others: dict[ReadLevel, ConnectionPool] = {}
+        """The pools that `with_consistency` has made."""
+        self._lender.fill()
+
+    def acquire(self, timeout: Timeout = ...) -> Connection:
+        """Borrow a connection: ``with pool.acquire() as conn``, or return it with `release`.
+
+        Raises PoolTimeoutError if none is free within `timeout` seconds (default: the pool's).
+        """
+        return self._lender.lend(self, self._acquire_timeout if timeout is ... else timeout)
+
+    def release(self, connection: Connection) -> None:
+        """Return a borrowed connection; an open transaction in it is rolled back."""
+        if not isinstance(connection, PooledConnection) or not connection.belongs_to(self._lender):
+            text = "this connection is not one of this pool"
+            raise exceptions.InterfaceError(text)
+        connection.release()
+
+    take_back = _compat.take_back
+
+    def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
+        """Call `Connection.fetch` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.fetch(sql, *args, timeout=timeout)
+
+    def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
+        """Call `Connection.fetchrow` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.fetchrow(sql, *args, timeout=timeout)
+
+    def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
+        """Call `Connection.fetchval` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.fetchval(sql, *args, column=column, timeout=timeout)
+
+    def fetchmany(self, sql: str, sets: Iterable[Params], *, timeout: Timeout = ...) -> list[Any]:
+        """Run a statement with each set of parameters; return all rows of its RETURNING."""
+        with self.acquire() as connection:
+            return connection.executemany(sql, sets, timeout=timeout).fetchall()
+
+    def execute(
+        self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
+    ) -> Cursor:
+        """Call `Connection.execute` on a connection of the pool; the cursor has all rows."""
+        connection = self._lender.lend(self, self._acquire_timeout)
+        with connection:
+            return connection.execute_whole(sql, (params, *more), timeout)
+
+    def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
+        """Call `Connection.executemany` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.executemany(sql, sets, timeout=timeout)
+
+    def resize(self, min_size: int, max_size: int | None = None) -> None:
+        """Change the sizes; missing connections are opened now, surplus ones closed when idle."""
+        with self._lender.lock:
+            self._lender.resize(min_size, max_size)
+        self._lender.fill()
+
+    def wait(self, timeout: float = 30.0) -> None:
+        """Wait until `min_size` connections are open; PoolTimeoutError after `timeout` seconds."""
+        try:
+            self._lender.fill(timeout)
+        except (exceptions.ConnectionFailedError, exceptions.NoLeaderError) as error:
+            text = f"the pool is not open after {timeout} s: {error}"
+            raise exceptions.PoolTimeoutError(text) from error
+
+    @staticmethod
+    def check_ping(connection: Connection) -> None:
+        """Raise ConnectionFailedError unless the connection's node is still the leader."""
+        if not connection.ping():
+            text = f"the session with {connection.address} does not answer"
+            raise exceptions.ConnectionFailedError(text, stage="lost")
+
+    @property
+    def closed(self) -> bool:
+        """Whether `close` or `terminate` was called."""
+        return self._lender.closed
+
+    def __repr__(self) -> str:
+        """Return the database and the sizes."""
+        sessions = self._lender
+        if sessions.closed:
+            return "<dqlite.ConnectionPool closed>"
+        sizes = f"{sessions.size} of {sessions.limits.max_size}"
+        return f"<dqlite.ConnectionPool {sessions.options.name!r} {sizes}>"
+
+    def _unpooled(self) -> Connection:
+        settings = self._lender.settings
+        connection = Connection(self._lender.options, settings.new_control())
+        connection.row_factory, connection.on_connect = settings.row_factory, settings.init
+        return connection
+
+    def _like(self, checked: Options, limits: PoolLimits) -> ConnectionPool:
+        other = object.__new__(type(self))
+        lender = Lender(checked, limits, self._lender.settings)
+        vars(other).update(vars(self), _lender=lender, _others={})
+        vars(other).pop("_made_companions", None)
+        return other
