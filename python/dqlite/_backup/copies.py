@@ -6,23 +6,14 @@ import errno
 import os
 import sqlite3
 import tempfile
-import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from dqlite import exceptions
 from dqlite._backup import dump
-
-
-class HasFiles(Protocol):
-    """A source of database files."""
-
-    def dump_to(self, directory: Path) -> None:
-        """Write ``copy.db`` and ``copy.db-wal`` to a directory."""
-        ...
-
+from dqlite._backup.database_files import DatabaseFiles
 
 BackupTarget: TypeAlias = sqlite3.Connection | str | os.PathLike[str]
 
@@ -30,14 +21,11 @@ BackupTarget: TypeAlias = sqlite3.Connection | str | os.PathLike[str]
 _VERSIONS: Final = 18
 # Lines that asyncio fetches at once.
 _BATCH_CHARS: Final = 1 << 20
-# After a failover, another node leads within a second.
-_PATIENCE_S: Final = 15
-_RETRY_PAUSE_S: Final = 0.1
 _SIGNATURE: Final[str | None] = getattr(sqlite3.Connection.iterdump, "__text_signature__", None)
 
 
 def backup(
-    connection: HasFiles,
+    files: DatabaseFiles,
     target: BackupTarget,
     *,
     pages: int,
@@ -47,7 +35,7 @@ def backup(
 ) -> None:
     """Implement `Connection.backup`."""
     if isinstance(target, sqlite3.Connection):
-        with _folder() as folder, _opened(connection, name, folder) as source:
+        with _folder() as folder, _opened(files, name, folder) as source:
             source.backup(target, pages=pages, progress=progress, sleep=sleep)
         return
     place = Path(target)
@@ -55,7 +43,7 @@ def backup(
     with _folder(place.parent) as folder:
         new = folder / "new.db"
         new.touch(mode=0o600)
-        with _opened(connection, name, folder) as source, closing(sqlite3.connect(new)) as copy:
+        with _opened(files, name, folder) as source, closing(sqlite3.connect(new)) as copy:
             source.backup(copy, pages=pages, progress=progress, sleep=sleep)
         _refuse_journal(place)
         # SQLite has synced the content.
@@ -63,17 +51,17 @@ def backup(
         _sync(place.parent)
 
 
-def serialize(connection: HasFiles, name: str) -> bytes:
+def serialize(files: DatabaseFiles, name: str) -> bytes:
     """Implement `Connection.serialize`."""
     with _folder() as folder:
-        file = _fetch(connection, name, folder)
+        file = _fetch(files, name, folder)
         if _log(file).exists():
             with closing(sqlite3.connect(file)) as source:
                 source.execute("PRAGMA journal_mode = DELETE")
         return file.read_bytes()
 
 
-def iterdump(connection: HasFiles, name_filter: str | None) -> Iterator[str]:
+def iterdump(files: DatabaseFiles, name_filter: str | None) -> Iterator[str]:
     """Implement `Connection.iterdump`."""
     options: dict[str, Any] = {}
     if name_filter is not None:
@@ -81,7 +69,7 @@ def iterdump(connection: HasFiles, name_filter: str | None) -> Iterator[str]:
             text = "iterdump(filter=...): this Python's sqlite3 has no such option (3.13 has)"
             raise exceptions.NotSupportedError(text)
         options["filter"] = name_filter
-    return _lines(connection, options)
+    return _lines(files, options)
 
 
 def next_lines(lines: Iterator[str]) -> list[str]:
@@ -96,12 +84,12 @@ def next_lines(lines: Iterator[str]) -> list[str]:
     return batch
 
 
-def _lines(connection: HasFiles, options: dict[str, Any]) -> Iterator[str]:
+def _lines(files: DatabaseFiles, options: dict[str, Any]) -> Iterator[str]:
     with _folder() as folder:
         if not options:
-            yield from dump.dump(_fetch(connection, "main", folder))
+            yield from dump.dump(_fetch(files, "main", folder))
             return
-        with _opened(connection, "main", folder) as source:
+        with _opened(files, "main", folder) as source:
             yield from source.iterdump(**options)
 
 
@@ -113,20 +101,20 @@ def _folder(parent: Path | None = None) -> Generator[Path]:
 
 
 @contextmanager
-def _opened(connection: HasFiles, name: str, folder: Path) -> Generator[sqlite3.Connection]:
+def _opened(files: DatabaseFiles, name: str, folder: Path) -> Generator[sqlite3.Connection]:
     """Open a private copy of the committed state."""
-    file = _fetch(connection, name, folder)
+    file = _fetch(files, name, folder)
     # With asyncio, each batch of lines is read in another thread.
     with closing(sqlite3.connect(file, check_same_thread=False)) as source:
         yield source
 
 
-def _fetch(connection: HasFiles, name: str, folder: Path) -> Path:
+def _fetch(files: DatabaseFiles, name: str, folder: Path) -> Path:
     """Fetch the file and its WAL. Without a WAL, the file is marked as one that has none."""
     if name != "main":
         text = f"there is no attached database {name!r}: only main can be copied"
         raise exceptions.OperationalError(text, outcome="not_sent")
-    _dump_to(connection, folder)
+    files.dump_to(folder)
     file = folder / "copy.db"
     log = _log(file)
     if log.exists() and not log.stat().st_size:
@@ -136,19 +124,6 @@ def _fetch(connection: HasFiles, name: str, folder: Path) -> Path:
             header.seek(_VERSIONS)
             header.write(b"\1\1")
     return file
-
-
-def _dump_to(connection: HasFiles, folder: Path) -> None:
-    """Fetch the files from the node that leads, and from the next one if it fails."""
-    deadline = None
-    while True:
-        try:
-            return connection.dump_to(folder)
-        except exceptions.OperationalError as error:
-            deadline = deadline or time.monotonic() + _PATIENCE_S
-            if error.retry == "no" or time.monotonic() > deadline:
-                raise
-            time.sleep(_RETRY_PAUSE_S)
 
 
 def _refuse_journal(file: Path) -> None:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options
@@ -13,19 +12,22 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 PAUSE_S: Final = 0.05
-
-T = TypeVar("T")
+_MIN_RETRY_TIMEOUT_S: Final = 15.0
+"""A copy outlasts a failover, even if its connection has a shorter timeout."""
 
 
 def fetch(
     config: _native.Config, seconds: float, database: str, address: str | None = None
 ) -> dict[str, bytes]:
     """Return the files by name, from the leader or from the node at `address`."""
-
-    def ask(left: float) -> dict[str, bytes]:
-        return _native.Admin(config, left).dump(database, address)
-
-    return _repeat(ask, seconds, is_repeatable=address is None)
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            left = max(deadline - time.monotonic(), 0.0)
+            return _native.Admin(config, left).dump(database, address)
+        except exceptions.OperationalError as error:
+            if address is not None or not _is_leader_lost(error) or not _paused(deadline):
+                raise
 
 
 class DatabaseFiles(NamedTuple):
@@ -41,30 +43,31 @@ class DatabaseFiles(NamedTuple):
 
     def dump_to(self, directory: Path) -> None:
         """Write the leader's files to ``copy.db`` and ``copy.db-wal`` in `directory`."""
-        config = self.options.config
+        config, deadline = self.options.config, None
+        while True:
+            try:
+                return _native.Admin(config, self.seconds).dump_to(config.database, directory)
+            except exceptions.OperationalError as error:
+                # A large copy can fail late, so the time for retries starts at the first failure.
+                deadline = deadline or time.monotonic() + max(self.seconds, _MIN_RETRY_TIMEOUT_S)
+                may_retry = _is_leader_lost(error) or (error.retry != "no" and not _is_tls(error))
+                if not may_retry or not _paused(deadline):
+                    raise
 
-        def ask(left: float) -> None:
-            _native.Admin(config, left).dump_to(config.database, directory)
 
-        _repeat(ask, self.seconds, is_repeatable=True)
+def _is_leader_lost(error: exceptions.Error) -> bool:
+    """Return whether the next leader can be asked. A read has no effect, whatever its outcome."""
+    lost = exceptions.ConnectionFailedError, exceptions.LeadershipLostError
+    return isinstance(error, (*lost, exceptions.NotLeaderError)) and not _is_tls(error)
 
 
-def _repeat(ask: Callable[[float], T], seconds: float, *, is_repeatable: bool) -> T:
-    """Call `ask` with the time that is left.
+def _is_tls(error: exceptions.Error) -> bool:
+    return getattr(error, "stage", None) == "tls"
 
-    If the leader is lost meanwhile, the next one is asked, until `seconds` have passed: reading has
-    no effect, so it can be repeated after any error of a connection.
-    """
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            return ask(max(deadline - time.monotonic(), 0.0))
-        except (
-            exceptions.ConnectionFailedError,
-            exceptions.LeadershipLostError,
-            exceptions.NotLeaderError,
-        ) as error:
-            is_final = not is_repeatable or getattr(error, "stage", None) == "tls"
-            if is_final or time.monotonic() + PAUSE_S > deadline:
-                raise
-            time.sleep(PAUSE_S)
+
+def _paused(deadline: float) -> bool:
+    """Sleep before a retry; return False instead if the pause would pass `deadline`."""
+    if time.monotonic() + PAUSE_S > deadline:
+        return False
+    time.sleep(PAUSE_S)
+    return True
