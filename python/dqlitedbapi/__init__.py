@@ -1,4 +1,5 @@
 # Generated from dqlitedbapi/aio/__init__.py by tools/generate-python. Do not edit.
+# pyright: reportWildcardImportFromLibrary=false
 """Drop-in replacement for the package dqlite-dbapi, implemented with `dqlite`.
 
 Each statement is committed automatically unless BEGIN was executed. A lost connection is not
@@ -12,116 +13,15 @@ from typing import Any, Final
 
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc
 from dqliteclient._validate import DEFAULT_MAX_CONTINUATION_FRAMES, DEFAULT_MAX_TOTAL_ROWS
-from dqlitedbapi._module import (
-    LEGACY_TRANSACTION_CONTROL,
-    MAX_CONTINUATION_FRAMES_UPPER_BOUND,
-    PARSE_COLNAMES,
-    PARSE_DECLTYPES,
-    __version__,
-    apilevel,
-    complete_statement,
-    enable_callback_tracebacks,
-    paramstyle,
-    register_converter,
-    sqlite_version,
-    sqlite_version_info,
-    threadsafety,
-)
-from dqlitedbapi._sql import SESSION_MODES, validate_session_mode
+from dqlitedbapi import _module
+from dqlitedbapi._module import *  # noqa: F403 - one list for both modules
 from dqlitedbapi.connection import Connection
 from dqlitedbapi.cursor import Cursor
-from dqlitedbapi.exceptions import (
-    CLUSTER_POLICY_REJECTION_PREFIX,
-    FAILED_TO_CONNECT_PREFIX,
-    AdapterLookupError,
-    AmbiguousCommitError,
-    DatabaseError,
-    DataError,
-    Error,
-    IntegrityError,
-    InterfaceError,
-    InternalError,
-    NotSupportedError,
-    OperationalError,
-    ProgrammingError,
-    Warning,  # noqa: A004 - PEP 249 demands the name
-)
-from dqlitedbapi.row import Row
-from dqlitedbapi.types import (
-    BINARY,
-    DATETIME,
-    NUMBER,
-    ROWID,
-    STRING,
-    UNKNOWN,
-    Binary,
-    Date,
-    DateFromTicks,
-    DescriptionTuple,
-    PrepareProtocol,
-    Time,
-    TimeFromTicks,
-    Timestamp,
-    TimestampFromTicks,
-    register_adapter,
-    unregister_adapter,
-)
 
 __dqlite_face__: Final = True
 
-__all__ = [
-    "BINARY",
-    "CLUSTER_POLICY_REJECTION_PREFIX",
-    "DATETIME",
-    "FAILED_TO_CONNECT_PREFIX",
-    "LEGACY_TRANSACTION_CONTROL",
-    "MAX_CONTINUATION_FRAMES_UPPER_BOUND",
-    "NUMBER",
-    "PARSE_COLNAMES",
-    "PARSE_DECLTYPES",
-    "ROWID",
-    "SESSION_MODES",
-    "STRING",
-    "UNKNOWN",
-    "AdapterLookupError",
-    "AmbiguousCommitError",
-    "Binary",
-    "Connection",
-    "Cursor",
-    "DataError",
-    "DatabaseError",
-    "Date",
-    "DateFromTicks",
-    "DescriptionTuple",
-    "DialFunc",
-    "Error",
-    "IntegrityError",
-    "InterfaceError",
-    "InternalError",
-    "NotSupportedError",
-    "OperationalError",
-    "PrepareProtocol",
-    "ProgrammingError",
-    "Row",
-    "Time",
-    "TimeFromTicks",
-    "Timestamp",
-    "TimestampFromTicks",
-    "Warning",
-    "__version__",
-    "apilevel",
-    "complete_statement",
-    "connect",
-    "enable_callback_tracebacks",
-    "paramstyle",
-    "register_adapter",
-    "register_converter",
-    "sqlite_version",
-    "sqlite_version_info",
-    "threadsafety",
-    "unregister_adapter",
-    "validate_session_mode",
-]
+__all__ = ["Connection", "Cursor", "connect"]
+__all__ += _module.__all__
 
 logging.getLogger(__name__).addHandler(logging.NullHandler())
 
