@@ -1,6 +1,9 @@
 //! Writes a file from its beginning, in the aligned blocks that direct I/O needs.
 
 use std::io::{self, Write};
+use std::ops::Range;
+
+use memmap2::{Advice, MmapMut};
 
 use crate::directory::{Directory, File};
 use crate::encoding::to_usize;
@@ -9,77 +12,103 @@ use crate::names::TEMPORARY_PREFIX;
 /// Files beside the log are written in pieces of this size, so a commit finds at most one piece in
 /// front of it. Larger pieces make a snapshot faster, and the commits beside it slower.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
+/// Aligned memory for one write.
+#[derive(Debug)]
+pub(crate) struct Buffer {
+    memory: MmapMut,
+    aligned: Range<usize>,
+    block_bytes: usize,
+}
 
 /// A buffered writer. `flush` pads the last block with zeros, and the next one writes it again.
 #[derive(Debug)]
 pub(crate) struct BlockWriter {
     file: Box<dyn File>,
-    block_bytes: usize,
-    piece_bytes: usize,
-    /// The buffer never moves. Its bytes from `start` on are aligned, and belong at `offset`.
-    buffer: Vec<u8>,
-    start: usize,
+    /// The first `buffered` bytes of the buffer belong at `offset` in the file.
+    buffer: Buffer,
+    buffered: usize,
     offset: u64,
 }
 
+impl Buffer {
+    /// A large buffer uses huge pages. Direct I/O then gives the disk one contiguous range instead
+    /// of a list of pages, which is faster for small writes too.
+    pub(crate) fn new(directory: &dyn Directory, bytes: usize) -> io::Result<Self> {
+        let block_bytes = directory.block_bytes();
+        let bytes = bytes.next_multiple_of(block_bytes);
+        let is_huge = bytes >= HUGE_PAGE_BYTES;
+        let alignment = if is_huge {
+            HUGE_PAGE_BYTES
+        } else {
+            block_bytes
+        };
+        let memory = MmapMut::map_anon(bytes + alignment)?;
+        if is_huge {
+            // A kernel without huge pages refuses the advice.
+            let _ = memory.advise(Advice::HugePage);
+        }
+        let start = memory.as_ptr().addr().wrapping_neg() % alignment;
+        Ok(Self {
+            memory,
+            aligned: start..start + bytes,
+            block_bytes,
+        })
+    }
+
+    fn bytes(&mut self) -> &mut [u8] {
+        &mut self.memory[self.aligned.clone()]
+    }
+}
+
 impl BlockWriter {
-    /// No write to the file is larger than `piece_bytes`.
-    pub(crate) fn new(file: Box<dyn File>, block_bytes: usize, piece_bytes: usize) -> Self {
-        let piece_bytes = piece_bytes.next_multiple_of(block_bytes);
-        let mut buffer = Vec::<u8>::with_capacity(block_bytes + piece_bytes);
-        let start = buffer.as_ptr().addr().wrapping_neg() % block_bytes;
-        buffer.resize(start, 0);
+    /// No write to the file is larger than the buffer.
+    pub(crate) fn new(file: Box<dyn File>, buffer: Buffer) -> Self {
         Self {
             file,
-            block_bytes,
-            piece_bytes,
             buffer,
-            start,
+            buffered: 0,
             offset: 0,
         }
     }
 
     /// The number of bytes that the writer has taken.
     pub(crate) const fn position(&self) -> u64 {
-        self.offset + self.buffered() as u64
+        self.offset + self.buffered as u64
     }
 
     pub(crate) fn file(&self) -> &dyn File {
         &*self.file
     }
 
-    pub(crate) fn into_file(self) -> Box<dyn File> {
-        self.file
+    pub(crate) fn into_parts(self) -> (Box<dyn File>, Buffer) {
+        (self.file, self.buffer)
     }
 
     /// Flushes, and writes zeros up to the offset `end` with the same call.
     pub(crate) fn flush_padded(&mut self, end: u64) -> io::Result<()> {
-        let (start, buffered) = (self.start, self.buffered());
+        let (block_bytes, bytes) = (self.buffer.block_bytes, self.buffer.bytes());
         let padded = to_usize(end - self.offset)
-            .clamp(buffered, self.piece_bytes)
-            .next_multiple_of(self.block_bytes);
-        self.buffer.resize(start + padded, 0);
-        let written = self.file.write_at(&self.buffer[start..], self.offset);
-        self.buffer.truncate(start + buffered);
-        written?;
-        let whole_blocks = buffered - buffered % self.block_bytes;
-        self.buffer.drain(start..start + whole_blocks);
+            .clamp(self.buffered, bytes.len())
+            .next_multiple_of(block_bytes);
+        bytes[self.buffered..padded].fill(0);
+        self.file.write_at(&bytes[..padded], self.offset)?;
+        let whole_blocks = self.buffered - self.buffered % block_bytes;
+        bytes.copy_within(whole_blocks..self.buffered, 0);
+        self.buffered -= whole_blocks;
         self.offset += whole_blocks as u64;
         Ok(())
-    }
-
-    const fn buffered(&self) -> usize {
-        self.buffer.len() - self.start
     }
 }
 
 impl Write for BlockWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.buffered() == self.piece_bytes {
+        if self.buffered == self.buffer.aligned.len() {
             self.flush()?;
         }
-        let taken = bytes.len().min(self.piece_bytes - self.buffered());
-        self.buffer.extend_from_slice(&bytes[..taken]);
+        let taken = (&mut self.buffer.bytes()[self.buffered..]).write(bytes)?;
+        self.buffered += taken;
         Ok(taken)
     }
 
@@ -95,8 +124,8 @@ pub(crate) fn create_atomically(
     fill: impl FnOnce(&mut BlockWriter) -> io::Result<()>,
 ) -> io::Result<()> {
     let unfinished = format!("{TEMPORARY_PREFIX}{name}");
-    let file = directory.create(&unfinished)?;
-    let mut writer = BlockWriter::new(file, directory.block_bytes(), PIECE_BYTES);
+    let buffer = Buffer::new(directory, PIECE_BYTES)?;
+    let mut writer = BlockWriter::new(directory.create(&unfinished)?, buffer);
     let written = fill(&mut writer).and_then(|()| {
         writer.flush()?;
         writer.file.truncate(writer.position())?;

@@ -11,7 +11,7 @@ use std::{io, mem};
 pub use self::spares::Spares;
 
 use self::spares::Spare;
-use crate::block_writer::BlockWriter;
+use crate::block_writer::{BlockWriter, Buffer};
 use crate::directory::{Directory, context};
 use crate::encoding::{WORD, to_usize};
 use crate::entry::Entry;
@@ -33,6 +33,8 @@ pub struct Writer {
     directory: Arc<dyn Directory>,
     spares: Arc<Spares>,
     state: State,
+    /// The buffer of the last open segment, for the next one.
+    buffer: Option<Buffer>,
     next_index: u64,
 }
 
@@ -64,6 +66,7 @@ impl Writer {
             spares: Arc::new(Spares::new(Arc::clone(&directory), segment_bytes)),
             directory,
             state: State::Closed,
+            buffer: None,
             next_index,
         }
     }
@@ -153,8 +156,12 @@ impl Writer {
             directory.rename(&name, &SegmentName::Open(first).to_string())?;
             directory.sync()
         })?;
-        let piece_bytes = to_usize(size.min(MAX_WRITE_BYTES));
-        let mut output = BlockWriter::new(file, self.directory.block_bytes(), piece_bytes);
+        let buffer = match self.buffer.take() {
+            Some(buffer) => buffer,
+            None => Buffer::new(&*self.directory, to_usize(limit.min(MAX_WRITE_BYTES)))
+                .inspect_err(|_| self.state = State::Broken)?,
+        };
+        let mut output = BlockWriter::new(file, buffer);
         segment::write_format(&mut output)?;
         let synced_bytes = output.position();
         self.state = State::Open(OpenSegment {
@@ -190,6 +197,7 @@ impl Writer {
                 );
                 segment::close(&*self.directory, (name, output.file()), content)
                     .map_err(|it| context(format_args!("close the segment {name}"), &it))?;
+                self.buffer = Some(output.into_parts().1);
             }
         }
         change(&*self.directory)?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::block_writer::BlockWriter;
+use crate::block_writer::{BlockWriter, Buffer};
 use crate::directory::{Directory, File};
 use crate::encoding::WORD;
 use crate::names::TEMPORARY_PREFIX;
@@ -111,11 +111,11 @@ impl Spares {
 
     /// The format is synced before any batch, because libdqlite refuses a torn batch without it.
     fn initialize(&self, file: Box<dyn File>) -> io::Result<Box<dyn File>> {
-        let mut output = BlockWriter::new(file, self.directory.block_bytes(), WORD);
+        let mut output = BlockWriter::new(file, Buffer::new(&*self.directory, WORD)?);
         segment::write_format(&mut output)?;
         output.flush()?;
         output.file().sync()?;
-        Ok(output.into_file())
+        Ok(output.into_parts().0)
     }
 
     fn remove_if_failed<T>(&self, name: &str, result: io::Result<T>) -> io::Result<T> {
