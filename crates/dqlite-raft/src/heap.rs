@@ -29,7 +29,7 @@ pub(crate) fn zeros(bytes: usize) -> Vec<u8> {
     zeros
 }
 
-/// *Engine*: it does not fill the padding at the end of a list of members, and the padding goes to
+/// Libdqlite does not fill the padding at the end of a list of members, and the padding goes to
 /// the disk and to other nodes. So the last word of each block is zeroed.
 extern "C" fn malloc(_: *mut c_void, bytes: usize) -> *mut c_void {
     let padding = bytes.min(size_of::<u64>());

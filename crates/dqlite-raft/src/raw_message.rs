@@ -184,7 +184,7 @@ pub(crate) fn build(
 }
 
 fn build_entries(message: &AppendEntries<'_>) -> sys::raft_message_body {
-    // *Engine*: it copies the entries that it keeps, and frees their batch before it returns. So
+    // Libdqlite copies the entries that it keeps, and frees their batch before it returns. So
     // any block serves as the batch, and the data needs no second copy.
     let batch = if message.entries.is_empty() {
         ptr::null_mut()

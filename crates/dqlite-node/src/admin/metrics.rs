@@ -124,10 +124,10 @@ fn columns<const N: usize>(row: &str) -> [&str; N] {
 }
 
 fn add_identity(text: &mut Text, document: &Value) {
-    let (node, engine) = (&document["node"], &document["engine"]);
+    let (node, libdqlite) = (&document["node"], &document["engine"]);
     let versions = [
         ("version", word(&node["version"])),
-        ("engine_version", word(&engine["version"])),
+        ("engine_version", word(&libdqlite["version"])),
     ];
     text.add(
         "dqlite_build_info",

@@ -32,7 +32,7 @@ use crate::config::runtime::RuntimeOptions;
 use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
 use crate::node_context::NodeContext;
-use crate::node_state::NodeState;
+use crate::status::node_state::NodeState;
 use crate::tls::Security;
 
 /// The running listener. It ends when this is dropped.

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::replica::Replica;
-use crate::status;
+use crate::server::status_document;
 use dqlite_health::{
     Answer, Diagnosis, MemberHealth, Report, Silence, SilenceKind, Survey, Surveyor, Verdict,
 };
@@ -77,10 +77,10 @@ impl Observations {
 
     fn set_databases(&self, replica: &Replica) {
         let parts = [
-            ("databases".to_owned(), status::databases(replica)),
+            ("databases".to_owned(), status_document::databases(replica)),
             (
                 "database_count".to_owned(),
-                status::database_count(replica).into(),
+                status_document::database_count(replica).into(),
             ),
         ];
         self.0.lock().parts.extend(parts);

@@ -15,8 +15,8 @@ use super::observations::Observations;
 use super::{console, metrics};
 use crate::config::runtime::RuntimeOptions;
 use crate::membership::roles;
-use crate::node_state::NodeState;
-use crate::status;
+use crate::server::status_document;
+use crate::status::node_state::NodeState;
 use crate::tls::Security;
 
 /// The loop of the node sends a sign of life every second. After this time it hangs.
@@ -163,7 +163,7 @@ impl Pages {
 
     fn document(&self) -> Value {
         let replica = self.observations.replica();
-        let mut all = status::document(&self.state, &self.security, replica.as_deref());
+        let mut all = status_document::document(&self.state, &self.security, replica.as_deref());
         self.observations.complete(&mut all);
         if let Some(times) = self.live.statement_times() {
             all.insert("statements".to_owned(), times.to_json());

@@ -7,9 +7,9 @@ use dqlite_raft::Status;
 use dqlite_store::rusqlite::Row;
 use dqlite_store::{Connection, Error, Store, rusqlite};
 
-use crate::internal_database;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
+use crate::replica::internal_database;
 
 /// The log keeps the marks of so many leaderships.
 const MAX_MARKS: u32 = 1000;

@@ -1,7 +1,7 @@
 //! The option `archive`: this node writes the archive while it leads.
 
-pub(crate) mod feed;
 pub(crate) mod lineage;
+pub(crate) mod page_source;
 
 use std::sync::Arc;
 use std::thread;
@@ -11,12 +11,12 @@ use dqlite_archive::{Archive, Archiver, Error, Event};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use self::feed::Feed;
+use self::page_source::PageSource;
 use crate::config::runtime::RuntimeOptions;
 use crate::config::{Complaint, ExtraConfig};
 use crate::error::HostError;
-use crate::node_state::NodeState;
 use crate::replica::Replica;
+use crate::status::node_state::NodeState;
 
 /// An operator may mend the place while the node runs.
 const WRONG_PLACE_PAUSE: Duration = Duration::from_secs(30);
@@ -64,10 +64,10 @@ impl Archiving {
             Duration::from_secs_f64(keep),
             on_event,
         ));
-        let mut feed = Feed::new(Arc::clone(replica), &Handle::current());
+        let mut page_source = PageSource::new(Arc::clone(replica), &Handle::current());
         let ((end, ended), own, report) = (oneshot::channel(), Arc::clone(&archiver), warn.clone());
         let run = move || loop {
-            match own.run(&mut feed) {
+            match own.run(&mut page_source) {
                 Err(Error::Settings(why)) => report(format!("nothing is archived: {why}")),
                 // The node may have stopped waiting.
                 result => return drop(end.send(result)),

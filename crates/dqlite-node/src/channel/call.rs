@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{Cancellation, Channel, MAX_READ_AHEAD_BYTES, State, Wait, would_block};
-use crate::counters::RefusalReason;
+use crate::status::counters::RefusalReason;
 
 /// Why a call has no result.
 #[derive(Debug)]

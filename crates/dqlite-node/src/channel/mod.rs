@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use self::busy_poll::{BusyPoll, LastActive};
 use self::input::Input;
 use crate::config::NodeConfig;
-use crate::counters::{Counters, RefusalReason, add};
+use crate::status::counters::{Counters, RefusalReason, add};
 
 pub(crate) use self::call::NoResult;
 pub(crate) use self::input::Request;

@@ -9,7 +9,7 @@ use dqlite_control::options::{ExtraConfig, NodeConfig, TraceSql};
 use serde_json::Value;
 use tracing::Level;
 
-use crate::statement_times::StatementTimes;
+use crate::status::statement_times::StatementTimes;
 
 /// The current values, readable by all threads.
 #[derive(Debug)]

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use crate::command::Command;
 use crate::config::runtime::RuntimeOptions;
 use crate::config::{ExtraConfig, NodeConfig};
-use crate::node_state::NodeState;
 use crate::replica::Replica;
-use crate::status;
+use crate::server::status_document;
+use crate::status::node_state::NodeState;
 use crate::tls::{self, Security};
 
 /// State that the commands need.
@@ -59,7 +59,11 @@ impl CommandHandler {
 
     /// The status document with the settings.
     pub(crate) fn status(&self, replica: Option<&Replica>) -> Value {
-        let mut document = Value::Object(status::document(&self.state, &self.security, replica));
+        let mut document = Value::Object(status_document::document(
+            &self.state,
+            &self.security,
+            replica,
+        ));
         document["settings"] = self.live.to_json();
         document
     }

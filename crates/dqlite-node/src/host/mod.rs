@@ -8,6 +8,7 @@
 //! ```
 
 pub(crate) mod commands;
+mod freshness_probe;
 mod launch;
 mod new_address;
 pub mod offline_recovery;
@@ -15,6 +16,7 @@ pub mod offline_restore;
 mod recovery;
 mod running_node;
 pub(crate) mod stop;
+mod watchdog;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,12 +34,12 @@ use crate::admin::AdminListener;
 use crate::command::{Bye, Command};
 use crate::config::{ExtraConfig, Id, NodeConfig};
 use crate::error::HostError;
-use crate::in_flight::InFlight;
 use crate::membership::discovery::{self, NodeIdentity};
 use crate::node_context::NodeContext;
-use crate::node_state::NodeState;
 use crate::server::{Backend, Server};
 use crate::session::SessionSettings;
+use crate::status::in_flight::InFlight;
+use crate::status::node_state::NodeState;
 use crate::storage::data_dir::{self, ConfiguredIdentity, DataDir, StartPlan};
 use crate::storage::{former_data, interrupted_copy};
 use crate::tls::{CertificateReloader, Security};

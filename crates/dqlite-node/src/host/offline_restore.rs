@@ -14,8 +14,8 @@ use dqlite_log::snapshot::{self, Description};
 use dqlite_log::{Directory as _, Member, Metadata, Position, SystemDirectory, names};
 use dqlite_proto::{NodeInfo, Role};
 
+use super::offline_recovery::new_identity;
 use crate::error::HostError;
-use crate::host::offline_recovery::new_identity;
 use crate::storage::data_dir::{DataDir, DirectoryContents};
 use crate::time::unix_ms;
 

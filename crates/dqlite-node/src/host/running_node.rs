@@ -11,17 +11,21 @@ use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use super::commands::CommandHandler;
+use super::freshness_probe;
 use super::stop::StopPlan;
+use super::watchdog::Watchdog;
 use crate::admin::AdminListener;
 use crate::archive::Archiving;
 use crate::command::{Bye, Command};
 use crate::error::HostError;
+use crate::failure_detector;
+use crate::membership::disk_handover;
 use crate::membership::handover::{self, HandoverResult};
 use crate::membership::{MembershipLoop, cluster_record, leader_watch, leave, peer_check};
 use crate::node_context::NodeContext;
+use crate::resources::memory_limit;
+use crate::server::status_document;
 use crate::server::{Backend, Server};
-use crate::watchdog::Watchdog;
-use crate::{disk_handover, failure_detector, freshness, memory_limit, status};
 
 /// The interval of the signs of life for the application.
 pub(super) const BEAT: Duration = Duration::from_secs(1);
@@ -63,12 +67,15 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(failure_detector::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(peer_check::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(cluster_record::run(Arc::clone(&node)));
-        tasks.spawn(freshness::run(Arc::clone(&node)));
+        tasks.spawn(freshness_probe::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));
         tasks.spawn(disk.watch(node.dir.path().to_owned(), state));
         tasks.spawn(disk_handover::run(Arc::clone(&node)));
         let state = Arc::clone(&node.state);
-        tasks.spawn(status::watch_disk_usage(node.dir.path().into(), state));
+        tasks.spawn(status_document::watch_disk_usage(
+            node.dir.path().into(),
+            state,
+        ));
         tasks.spawn(async move { memory_limit::run(&own.replica.memory, &own.state).await });
         let membership =
             tokio::spawn(MembershipLoop::new(Arc::clone(&node), seen, known).run(joining));
@@ -102,18 +109,18 @@ impl<'a> RunningNode<'a> {
             replica,
             ..
         } = &*self.node;
-        state.set_disk_usage(status::disk_usage(dir.path()));
+        state.set_disk_usage(status_document::disk_usage(dir.path()));
         let mut document = self.handler.status(Some(replica));
         for (name, part) in self.traffic() {
             document[name] = part;
         }
-        document["databases"] = status::databases(replica);
+        document["databases"] = status_document::databases(replica);
         self.handler.reply(n, document);
     }
 
     fn traffic(&self) -> Map<String, Value> {
         let server = &self.server;
-        status::traffic(server.counters(), server.connections(), &self.node.replica)
+        status_document::traffic(server.counters(), server.connections(), &self.node.replica)
     }
 
     pub(super) async fn run_until_stopped(

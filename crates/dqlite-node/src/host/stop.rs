@@ -5,9 +5,9 @@ use std::time::Duration;
 use dqlite_control::State;
 use tokio::sync::mpsc;
 
+use super::commands::CommandHandler;
 use crate::command::{Bye, Command};
-use crate::host::commands::CommandHandler;
-use crate::node_state::NodeState;
+use crate::status::node_state::NodeState;
 
 /// The timeouts of the steps of a stop.
 #[derive(Clone, Copy, Debug)]

@@ -19,9 +19,9 @@ pub(crate) async fn run(node: Arc<NodeContext>, views: watch::Sender<ClusterView
     let (replica, state) = (&node.replica, &node.state);
     while !views.is_closed() {
         let silence = process_time().saturating_sub(replica.signals.clock.read_at());
-        state.record_engine_pause(silence.saturating_sub(replica.times.heartbeat));
+        state.record_raft_pause(silence.saturating_sub(replica.times.heartbeat));
         let view = replica.view();
-        state.set_engine_leader(
+        state.set_raft_leader(
             view.leader
                 .clone()
                 .filter(|_| replica.affiliation.is_sound()),

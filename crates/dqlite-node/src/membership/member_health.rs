@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{Metadata, NodeInfo};
 
 use crate::membership::roles::{Health, Member};
-use crate::node_state::LastContact;
+use crate::status::node_state::LastContact;
 
 /// Delay after the first failed probe; it doubles with each further failure.
 const PROBE_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -21,10 +21,10 @@ use tokio::time::{sleep, timeout};
 
 use super::clock::RaftTimes;
 use crate::config::{NodeConfig, address};
-use crate::node_state::NodeState;
 use crate::peer::affiliation::{Affiliation, Standing};
 use crate::peer::introduction::Introduction;
 use crate::peer::log_limiter::LogLimiter;
+use crate::status::node_state::NodeState;
 use crate::tls::Security;
 
 /// A lost packet costs a second, so a new attempt is as good as a longer wait.

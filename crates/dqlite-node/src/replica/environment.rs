@@ -11,8 +11,8 @@ use super::Signals;
 use super::dialer::Dialer;
 use super::machine::Machine;
 use super::snapshot_transfer;
-use crate::disk_health::DiskHealth;
-use crate::memory_budget::Need;
+use crate::resources::disk_health::DiskHealth;
+use crate::resources::memory_budget::Need;
 
 pub(super) struct Environment {
     pub(super) raft: Raft,

@@ -9,7 +9,7 @@ use dqlite_store::{Entry, Settings, Store};
 
 use super::log_limit::LogLimit;
 use crate::config::NodeConfig;
-use crate::memory_budget::{MemoryBudget, Need};
+use crate::resources::memory_budget::{MemoryBudget, Need};
 
 /// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
 /// the message, and it has as much memory as its leader.

@@ -14,7 +14,7 @@ use super::listener::{Listeners, TcpOptions};
 use super::registry::{Demand, Origin, Place};
 use super::{Shared, connection};
 use crate::channel::Socket;
-use crate::counters::{RefusalReason, add};
+use crate::status::counters::{RefusalReason, add};
 
 /// Accepting fails if no descriptor is free. This pause prevents a busy loop.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

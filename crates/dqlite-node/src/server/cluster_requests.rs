@@ -12,12 +12,12 @@ use dqlite_proto::{
 };
 
 use super::{Backend, Shared, capture, databases, dump, membership_changes, status_request};
-use crate::archive::feed::Feed;
+use crate::archive::page_source::PageSource;
 use crate::channel::{Channel, Closed, Request};
-use crate::counters::RefusalReason;
 use crate::peer::affiliation::Standing;
 use crate::replica::Replica;
 use crate::session::failures::{failure, malformed};
+use crate::status::counters::RefusalReason;
 
 /// What a client may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) struct Client<'a> {
     /// The version of the protocol.
     pub(super) version: u64,
     /// Only an archiver has one.
-    pub(super) feed: RefCell<Option<Feed>>,
+    pub(super) page_source: RefCell<Option<PageSource>>,
 }
 
 impl Client<'_> {
@@ -86,10 +86,10 @@ impl Client<'_> {
                 Some(replica),
             ) => databases::change((self.shared, &self.channel, &replica), &request)?,
             (AnyRequest::Capture { archived_ms }, Some(replica)) => {
-                capture::capture(&mut self.feed(replica), archived_ms)
+                capture::capture(&mut self.page_source(replica), archived_ms)
             }
             (AnyRequest::Pages { name, numbers }, Some(replica)) => {
-                capture::pages(&mut self.feed(replica), name, numbers)
+                capture::pages(&mut self.page_source(replica), name, numbers)
             }
             (request, Some(replica)) => self.administrate(&request, &replica),
         };
@@ -132,9 +132,11 @@ impl Client<'_> {
         }
     }
 
-    fn feed(&self, replica: Arc<Replica>) -> RefMut<'_, Feed> {
-        let new = || Feed::new(replica, &self.shared.sessions.runtime);
-        RefMut::map(self.feed.borrow_mut(), |feed| feed.get_or_insert_with(new))
+    fn page_source(&self, replica: Arc<Replica>) -> RefMut<'_, PageSource> {
+        let new = || PageSource::new(replica, &self.shared.sessions.runtime);
+        RefMut::map(self.page_source.borrow_mut(), |page_source| {
+            page_source.get_or_insert_with(new)
+        })
     }
 
     fn welcome(&self) -> Response {

@@ -21,9 +21,9 @@ use super::cluster_requests::{Client, Permission, no_cluster};
 use super::registry::{Origin, Place};
 use super::{Shared, databases, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
-use crate::counters::RefusalReason;
 use crate::session::failures::{failure, malformed, not_leader};
 use crate::session::{Session, check_schema, position};
+use crate::status::counters::RefusalReason;
 
 /// SQLite's recursion is limited to fit into this. Only the used part takes memory.
 const STACK_BYTES: usize = 8 << 20;
@@ -67,7 +67,7 @@ fn serve(
         channel: Arc::new(channel),
         permission,
         version,
-        feed: RefCell::default(),
+        page_source: RefCell::default(),
     };
     let introduced = client.serve(&place);
     if introduced.is_err() && place.is(Origin::Dismissed) {

@@ -10,10 +10,10 @@ use dqlite_store::{Error, IfExists, PAGE_BYTES, Target, Transfer, Upload};
 
 use super::Shared;
 use crate::channel::{Channel, ClientState, Closed, Request};
-use crate::memory_budget::Need;
 use crate::peer::client::PeerClient;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
+use crate::resources::memory_budget::Need;
 use crate::session::failures::{check_disks, failure, not_leader, of_store, refused};
 
 /// The time for a member to say what it supports.

@@ -6,11 +6,11 @@ use dqlite_proto::{Code, Failure, Header, ResponseKind};
 use dqlite_raft::State;
 
 use crate::channel::{Channel, Closed};
-use crate::counters::RefusalReason;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 use crate::session::failures::failure;
 use crate::session::wait_until_leading;
+use crate::status::counters::RefusalReason;
 
 pub(super) fn send(
     channel: &Channel,

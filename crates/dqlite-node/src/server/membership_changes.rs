@@ -7,10 +7,10 @@ use dqlite_raft::{Change, Error};
 
 use super::Shared;
 use crate::config::address::{advertised, canonical};
-use crate::counters::RefusalReason;
 use crate::peer::client::PeerClient;
 use crate::replica::Replica;
 use crate::session::failures::{failure, not_leader, refused};
+use crate::status::counters::RefusalReason;
 use crate::tls::Security;
 
 /// The new member may not be running yet.

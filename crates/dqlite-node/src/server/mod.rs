@@ -16,6 +16,7 @@ mod listener;
 mod membership_changes;
 mod peer_streams;
 mod registry;
+pub(crate) mod status_document;
 mod status_request;
 
 use std::io;
@@ -34,14 +35,14 @@ use self::listener::Listeners;
 use self::registry::{Capacity, Origin, Registry};
 use crate::channel::{ChannelSettings, Socket};
 use crate::config::NodeConfig;
-use crate::counters::Counters;
 use crate::error::HostError;
-use crate::node_state::NodeState;
 use crate::peer::authorization::PeerAuthorizer;
 use crate::peer::client::PeerClient;
 use crate::peer::log_limiter::LogLimiter;
 use crate::replica::Replica;
 use crate::session::SessionSettings;
+use crate::status::counters::Counters;
+use crate::status::node_state::NodeState;
 use crate::tls::Security;
 
 /// Descriptors that are reserved for everything except clients.

@@ -11,11 +11,11 @@ use tokio::time::timeout;
 use super::Shared;
 use super::registry::{Origin, Place};
 use crate::channel::{Request, Socket, Wait};
-use crate::counters::RefusalReason;
 use crate::peer::affiliation::Standing;
 use crate::peer::introduction;
 use crate::peer::link_protocol::{self, Activity, answer, question};
 use crate::replica::{Replica, snapshot_transfer};
+use crate::status::counters::RefusalReason;
 
 const BUFFER_BYTES: usize = 64 << 10;
 

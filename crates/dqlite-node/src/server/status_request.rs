@@ -7,8 +7,8 @@ use dqlite_raft::Status;
 use serde_json::{Value, json};
 
 use super::Shared;
+use super::status_document;
 use crate::replica::Replica;
-use crate::status;
 
 /// A client cannot keep its thread waiting for longer.
 const MAX_COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,9 +38,9 @@ pub(super) fn answer(
                 )
             }
         });
-    let mut document = status::document(&shared.state, &shared.security, replica);
+    let mut document = status_document::document(&shared.state, &shared.security, replica);
     if is_public {
-        document = status::public_part(&document);
+        document = status_document::public_part(&document);
     }
     document.extend(trial.map(|(name, result)| (name.to_owned(), result)));
     status_reply::encode(Value::Object(document).to_string())

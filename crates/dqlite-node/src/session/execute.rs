@@ -12,7 +12,7 @@ use super::bind::bind;
 use super::failures::{self, failure};
 use super::feed::Feed;
 use super::functions::Functions;
-use super::history::{History, Learnt};
+use super::replay::{Observed, Replay};
 use super::rows::{RowFormat, encode_rows};
 use super::transaction::Transaction;
 use super::upgrade::upgrade;
@@ -42,7 +42,7 @@ pub(super) struct Executor<'a> {
     format: RowFormat,
     buffer: RefCell<Vec<u8>>,
     /// Present while a transaction is open that has not written.
-    history: RefCell<Option<History>>,
+    replay: RefCell<Option<Replay>>,
 }
 
 impl<'a> Executor<'a> {
@@ -65,7 +65,7 @@ impl<'a> Executor<'a> {
                 has_sized_text: channel.has_sized_text(),
             },
             buffer: RefCell::default(),
-            history: RefCell::default(),
+            replay: RefCell::default(),
         }
     }
 
@@ -114,9 +114,9 @@ impl<'a> Executor<'a> {
             return self.prepare(substitute);
         }
         if prepared.is_err()
-            && let Some(history) = &mut *self.history.borrow_mut()
+            && let Some(replay) = &mut *self.replay.borrow_mut()
         {
-            history.record(sql, ParamsRef::NONE, Learnt::Other);
+            replay.record(sql, ParamsRef::NONE, Observed::NotRepeatable);
         }
         // SQLite cannot tell whether a statement that it has not understood would write.
         self.finish(prepared, true)
@@ -163,7 +163,7 @@ impl<'a> Executor<'a> {
             let step = || self.step((statement, sql), &mut output, &mut buffer);
             match self.functions.watch(may_write, step) {
                 // An upgrade cannot repeat it: a function may have effects.
-                (Ok(Learnt::Rows { .. }), true) => Ok(Learnt::Other),
+                (Ok(Observed::Rows { .. }), true) => Ok(Observed::NotRepeatable),
                 (stepped, _) => stepped,
             }
         };
@@ -199,7 +199,7 @@ impl<'a> Executor<'a> {
         if !self.in_transaction() {
             return Ok(());
         }
-        self.history.take();
+        self.replay.take();
         // It is too short for an interrupt.
         let roll_back = || self.connection.sqlite().execute_batch("ROLLBACK");
         let rolled_back = self.functions.without_calls(roll_back);
@@ -213,7 +213,7 @@ impl<'a> Executor<'a> {
         (statement, sql): (&mut Statement<'_>, &str),
         output: &mut Output<'_>,
         buffer: &mut Vec<u8>,
-    ) -> Result<Learnt, Failure> {
+    ) -> Result<Observed, Failure> {
         buffer.clear();
         match output {
             Output::None => self.step_without_rows(statement, sql)?,
@@ -226,7 +226,7 @@ impl<'a> Executor<'a> {
             }
             Output::Client => return self.step_for_client(statement, buffer),
         }
-        Ok(Learnt::without_digest(statement.column_count()))
+        Ok(Observed::without_digest(statement.column_count()))
     }
 
     fn step_without_rows(&self, statement: &mut Statement<'_>, sql: &str) -> Result<(), Failure> {
@@ -249,8 +249,8 @@ impl<'a> Executor<'a> {
         &self,
         statement: &mut Statement<'_>,
         buffer: &mut Vec<u8>,
-    ) -> Result<Learnt, Failure> {
-        let mut digest = self.history.borrow().as_ref().map(History::new_digest);
+    ) -> Result<Observed, Failure> {
+        let mut digest = self.replay.borrow().as_ref().map(Replay::new_digest);
         let instructions = statement.get_status(StatementStatus::VmStep);
         encode_rows(statement, buffer, self.format, |writer| {
             writer.end_part();
@@ -266,13 +266,13 @@ impl<'a> Executor<'a> {
             sent.map_err(|_| failures::cancelled(Cancellation::ClientGone))
         })?;
         let Some(mut digest) = digest.filter(|_| statement.column_count() > 0) else {
-            return Ok(Learnt::without_digest(statement.column_count()));
+            return Ok(Observed::without_digest(statement.column_count()));
         };
         digest.add(buffer);
         let instructions = statement
             .get_status(StatementStatus::VmStep)
             .wrapping_sub(instructions);
-        Ok(Learnt::Rows {
+        Ok(Observed::Rows {
             digest,
             instructions: instructions.cast_unsigned(),
         })
@@ -284,34 +284,34 @@ impl<'a> Executor<'a> {
         if self.will_commit() {
             return Ok(());
         }
-        let history = self.history.borrow();
+        let replay = self.replay.borrow();
         // A query that writes may have sent rows already.
-        let history = history.as_ref().filter(|_| !statement.readonly());
-        let upgraded = history.map_or(Err(dqlite_store::Error::BusySnapshot), |history| {
-            upgrade(self.connection, &self.functions, history, self.format)
+        let replay = replay.as_ref().filter(|_| !statement.readonly());
+        let upgraded = replay.map_or(Err(dqlite_store::Error::BusySnapshot), |replay| {
+            upgrade(self.connection, &self.functions, replay, self.format)
         });
         upgraded.map_err(|error| failures::of_store(error, self.replica))
     }
 
-    /// Adds a statement to the history of its transaction.
+    /// Adds a statement to the replay of its transaction.
     fn record(
         &self,
         sql: &str,
         params: ParamsRef<'_>,
-        stepped: Result<Learnt, Failure>,
+        stepped: Result<Observed, Failure>,
     ) -> Result<(), Failure> {
-        let (learnt, result) = match stepped {
-            Ok(learnt) => (learnt, Ok(())),
-            Err(failure) => (Learnt::Other, Err(failure)),
+        let (observed, result) = match stepped {
+            Ok(observed) => (observed, Ok(())),
+            Err(failure) => (Observed::NotRepeatable, Err(failure)),
         };
         let is_locked = |it: &Failure| [Code::BUSY, Code::BUSY_SNAPSHOT].contains(&it.code);
-        let mut history = self.history.borrow_mut();
+        let mut replay = self.replay.borrow_mut();
         if !self.in_transaction() || self.has_written() {
-            *history = None;
+            *replay = None;
         } else if !result.as_ref().is_err_and(is_locked) {
-            history
-                .get_or_insert_with(History::new)
-                .record(sql, params, learnt);
+            replay
+                .get_or_insert_with(Replay::new)
+                .record(sql, params, observed);
         }
         result
     }

@@ -4,8 +4,8 @@ use dqlite_proto::{Code, DecodeError, Failure};
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, rusqlite};
 
 use crate::channel::Cancellation;
-use crate::disk_health::assessment::Problem;
 use crate::replica::Replica;
+use crate::resources::disk_health::assessment::Problem;
 
 pub(crate) fn failure(code: Code, message: impl Into<String>) -> Failure {
     Failure {

@@ -12,7 +12,7 @@ mod execute;
 pub(crate) mod failures;
 pub(crate) mod feed;
 mod functions;
-mod history;
+mod replay;
 mod rows;
 mod statement_log;
 mod statements;
@@ -36,9 +36,9 @@ use self::statements::{Statements, first_statement, is_blank};
 use crate::channel::{Channel, ChannelSettings, ClientState, Request, timeout};
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
-use crate::counters::{RefusalReason, add};
-use crate::in_flight::InFlight;
 use crate::replica::Replica;
+use crate::status::counters::{RefusalReason, add};
+use crate::status::in_flight::InFlight;
 
 pub(crate) use self::consistency::{position, wait_until_leading};
 

@@ -9,7 +9,7 @@ use dqlite_proto::in_flight_record::Note;
 use tracing::Level;
 
 use crate::config::runtime::RuntimeOptions;
-use crate::in_flight::{InFlight, Recorded};
+use crate::status::in_flight::{InFlight, Recorded};
 
 /// Longer texts are cut.
 const SHOWN_BYTES: usize = 500;

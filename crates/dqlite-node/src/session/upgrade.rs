@@ -4,23 +4,23 @@ use dqlite_store::{Connection, Error};
 
 use super::bind::bind;
 use super::functions::Functions;
-use super::history::{Digest, History, Query};
+use super::replay::{Digest, Query, Replay};
 use super::rows::{RowFormat, RowsWriter, encode_rows};
 
 /// See [`Connection::upgrade`].
 pub(super) fn upgrade(
     connection: &Connection,
     functions: &Functions<'_>,
-    history: &History,
+    replay: &Replay,
     format: RowFormat,
 ) -> Result<(), Error> {
     let is_unchanged = |query: &Query| {
-        let repeat = || Ok(repeat(connection, query, history.new_digest(), format));
+        let repeat = || Ok(repeat(connection, query, replay.new_digest(), format));
         // A query that now needs a function of the client cannot be compared.
         functions.watch(false, repeat) == (Ok(Some(query.digest)), false)
     };
-    let repeat_queries = history.queries().map(|all| || all.iter().all(is_unchanged));
-    let control = history.control().ok_or(Error::BusySnapshot)?;
+    let repeat_queries = replay.queries().map(|all| || all.iter().all(is_unchanged));
+    let control = replay.control().ok_or(Error::BusySnapshot)?;
     functions.without_calls(|| connection.upgrade(control, repeat_queries))
 }
 

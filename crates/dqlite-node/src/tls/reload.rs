@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 
 use super::Security;
-use crate::node_state::NodeState;
+use crate::status::node_state::NodeState;
 
 /// How long before its expiry a certificate causes a warning.
 const AHEAD: Duration = Duration::from_hours(14 * 24);

@@ -112,7 +112,7 @@ mod tests {
     use dqlite_log::names::SegmentName;
 
     use super::*;
-    use crate::internal_database;
+    use crate::replica::internal_database;
 
     #[test]
     fn copy_that_loses_data_after_its_first_start_is_refused() {

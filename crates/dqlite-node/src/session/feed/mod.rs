@@ -1,7 +1,7 @@
 //! Writes the change feed: the changes of tracked tables go into a table of the same database.
 //!
 //! ```text
-//! statement ─► preupdate hook ─► capture ─► has SQLite kept it? ─► log ─► finish_statement
+//! statement ─► preupdate hook ─► rows ─► has SQLite kept it? ─► log ─► finish_statement
 //! ```
 //!
 //! The log is written after each statement, so that it shares the fate of transactions and
@@ -11,7 +11,7 @@
 //! The schema says which tables are tracked. The store refuses the first write under a schema that
 //! the session has not read, so a database without tracking has no hook and runs no query.
 
-mod capture;
+mod changed_rows;
 mod log;
 mod tracking;
 
@@ -26,7 +26,7 @@ use dqlite_store::rusqlite::functions::FunctionFlags;
 use dqlite_store::{ChangeCounts, Connection, Counts, PreupdateHook, rusqlite};
 use parking_lot::Mutex;
 
-use self::capture::Capture;
+use self::changed_rows::Collector;
 use self::log::Log;
 use self::tracking::Tracking;
 use super::failures::of_sqlite;
@@ -36,7 +36,7 @@ pub(crate) struct Feed<'a> {
     connection: &'a Connection,
     counts: ChangeCounts,
     /// Present while a table is tracked. The hook fills it.
-    capture: RefCell<Option<Arc<Mutex<Capture>>>>,
+    changed: RefCell<Option<Arc<Mutex<Collector>>>>,
     tracking: RefCell<Tracking>,
     log: RefCell<Log<'a>>,
     transaction: Cell<Transaction>,
@@ -77,7 +77,7 @@ impl<'a> Feed<'a> {
         Self {
             connection,
             counts: ChangeCounts::default(),
-            capture: RefCell::default(),
+            changed: RefCell::default(),
             tracking: RefCell::default(),
             log: RefCell::new(Log::new(connection.sqlite(), clock)),
             transaction: Cell::default(),
@@ -102,8 +102,8 @@ impl<'a> Feed<'a> {
         }
         let (verb, counts) = (Verb::of(sql), self.counts());
         let mut step = || {
-            if let Some(capture) = &*self.capture.borrow() {
-                capture.lock().begin(verb == Verb::Drop);
+            if let Some(changed) = &*self.changed.borrow() {
+                changed.lock().begin(verb == Verb::Drop);
             }
             step()
         };
@@ -116,7 +116,7 @@ impl<'a> Feed<'a> {
             self.connection.expect_schema(Some(version));
             result = self.with_counts(counts, step);
         }
-        if verb != Verb::Other || self.capture.borrow().is_some() {
+        if verb != Verb::Other || self.changed.borrow().is_some() {
             let logged = || self.log(verb, result.is_ok()).map_err(|it| self.abort(it));
             functions.without_calls(logged)?;
         }
@@ -142,13 +142,13 @@ impl<'a> Feed<'a> {
     /// Writes what the last statement has changed into the log.
     fn log(&self, verb: Verb, has_succeeded: bool) -> Result<(), Failure> {
         let sqlite = self.connection.sqlite();
-        let capture = self.capture.borrow().clone();
-        let captured = capture.map(|capture| capture.lock().take());
+        let changed = self.changed.borrow().clone();
+        let collected = changed.map(|changed| changed.lock().take());
         if !self.connection.has_unpublished_writes() {
             return Ok(());
         }
         let mut data = Vec::new();
-        if let Some(rows) = captured.transpose()?
+        if let Some(rows) = collected.transpose()?
             && (has_succeeded || sqlite.is_autocommit() || rows.are_kept(sqlite)?)
         {
             rows.encode(&mut data);
@@ -198,14 +198,14 @@ impl<'a> Feed<'a> {
     /// Learns which tables are tracked, and returns what was known before.
     fn read_schema(&self) -> rusqlite::Result<Tracking> {
         let tracking = Tracking::read(self.connection.sqlite())?;
-        let capture = Capture::of(&tracking).map(|capture| Arc::new(Mutex::new(capture)));
-        if capture.is_some() || self.capture.borrow().is_some() {
-            let hook = capture.clone().map(|capture| -> PreupdateHook {
-                Box::new(move |change| capture.lock().add(change))
+        let changed = Collector::of(&tracking).map(|changed| Arc::new(Mutex::new(changed)));
+        if changed.is_some() || self.changed.borrow().is_some() {
+            let hook = changed.clone().map(|changed| -> PreupdateHook {
+                Box::new(move |change| changed.lock().add(change))
             });
             self.connection.set_preupdate_hook(hook)?;
         }
-        self.capture.replace(capture);
+        self.changed.replace(changed);
         Ok(self.tracking.replace(tracking))
     }
 

@@ -12,12 +12,12 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::disk_health::INTERVAL;
-use crate::disk_health::assessment::Problem;
-use crate::disk_health::succession::{MAX_TEST_TIME, Report, successor};
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::replica::Replica;
+use crate::resources::disk_health::INTERVAL;
+use crate::resources::disk_health::assessment::Problem;
+use crate::resources::disk_health::succession::{MAX_TEST_TIME, Report, successor};
 use crate::time::process_time;
 use crate::tls::Security;
 

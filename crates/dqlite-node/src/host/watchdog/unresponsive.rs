@@ -136,19 +136,19 @@ mod tests {
     }
 
     #[test]
-    fn idle_engine_without_answer_is_stuck() {
+    fn idle_raft_without_answer_is_stuck() {
         let fell = judge(silent(100, Duration::ZERO));
         assert_eq!(fell, Some(TICK + TIMEOUT));
     }
 
     #[test]
-    fn busy_engine_gets_longer_timeout() {
+    fn busy_raft_gets_longer_timeout() {
         let fell = judge(silent(1000, TICK / 2));
         assert_eq!(fell, Some(TICK + TIMEOUT * 12));
     }
 
     #[test]
-    fn engine_idle_after_work_is_stuck() {
+    fn raft_idle_after_work_is_stuck() {
         let busy = silent(5, TICK);
         let idle = std::iter::repeat_n((TICK, false, Duration::ZERO), 1000);
         let fell = judge(busy.into_iter().chain(idle)).unwrap();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn engine_waiting_for_disk_gets_longer_timeout() {
+    fn raft_waiting_for_disk_gets_longer_timeout() {
         let mut silence = ResponseMonitor::new(TIMEOUT);
         let begun = Instant::now();
         let fell = (0..1000).find(|tick| {
@@ -195,7 +195,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn answering_engine_is_never_stuck(
+        fn answering_raft_is_never_stuck(
             gaps in proptest::collection::vec((0_u64..=1000, 0_u64..=200, 1_usize..=4), 1..200)
         ) {
             // Up to four samples without an answer, each at most a second after the last, then one
@@ -222,7 +222,7 @@ mod tests {
         }
 
         #[test]
-        fn silent_engine_always_gets_verdict(
+        fn silent_raft_always_gets_verdict(
             uses in proptest::collection::vec(0_u64..=200, 301)
         ) {
             let answer = std::iter::once((TICK, true, Duration::ZERO));

@@ -3,10 +3,11 @@
 //! Linux grants any allocation, and kills the process when it uses too much. So the node asks here
 //! before it commits a large transaction or copies a snapshot.
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dqlite_raft::memory_advice;
+
+use crate::status::process::resident_bytes;
 
 /// The share of the machine's or container's memory that the process never exceeds, in percent.
 const MAX_PERCENT: u64 = 95;
@@ -81,15 +82,6 @@ const fn reserve(limit: u64) -> u64 {
 pub(crate) fn release_free_memory() {
     dqlite_store::release_free_pages(memory_advice::page_bytes(), memory_advice::release);
     dqlite_raft::release_free_memory();
-}
-
-/// The resident memory of the process in bytes.
-pub(crate) fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let mut lines = status.lines();
-    let line = lines.find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kilobytes << 10)
 }
 
 impl Limits {

@@ -13,7 +13,7 @@ const MAX_RESULT_BYTES: usize = 16 << 20;
 const MAX_KEPT_BYTES: usize = 256 << 10;
 
 /// The statements of the open transaction, as long as it has only read.
-pub(super) struct History {
+pub(super) struct Replay {
     /// BEGIN and the statements about savepoints. `None` if there were too many.
     control: Option<Vec<Box<str>>>,
     control_bytes: usize,
@@ -44,19 +44,19 @@ pub(super) struct Digest {
     bytes: usize,
 }
 
-/// What a client has learnt from a statement.
-pub(super) enum Learnt {
+/// What a client has observed from a statement.
+pub(super) enum Observed {
     /// The statement has succeeded, and has no columns.
     Nothing,
     Rows {
         digest: Digest,
         instructions: u32,
     },
-    /// An error, for example.
-    Other,
+    /// A result that an upgrade cannot compare, such as an error.
+    NotRepeatable,
 }
 
-impl History {
+impl Replay {
     pub(super) fn new() -> Self {
         Self {
             control: Some(Vec::new()),
@@ -84,17 +84,17 @@ impl History {
         }
     }
 
-    pub(super) fn record(&mut self, sql: &str, params: ParamsRef<'_>, learnt: Learnt) {
+    pub(super) fn record(&mut self, sql: &str, params: ParamsRef<'_>, observed: Observed) {
         use StatementKind::{Begin, Pragma, Release, RollbackTo, Savepoint, Select, Values};
         let kind = sql::statements(sql).next().map(|statement| statement.kind);
-        match (kind, learnt) {
-            (Some(Begin | Savepoint | Release | RollbackTo), Learnt::Nothing) => {
+        match (kind, observed) {
+            (Some(Begin | Savepoint | Release | RollbackTo), Observed::Nothing) => {
                 self.record_control(sql);
             }
-            (Some(Pragma), Learnt::Nothing) => {}
+            (Some(Pragma), Observed::Nothing) => {}
             (
                 Some(Select | Values),
-                Learnt::Rows {
+                Observed::Rows {
                     digest,
                     instructions,
                 },
@@ -103,7 +103,7 @@ impl History {
                 self.record_query(sql, params, &digest);
             }
             // SQLite may have seen a savepoint in it.
-            (None | Some(StatementKind::Other), Learnt::Nothing) => self.control = None,
+            (None | Some(StatementKind::Other), Observed::Nothing) => self.control = None,
             _ => self.queries = None,
         }
     }
@@ -134,13 +134,13 @@ impl History {
     }
 }
 
-impl Learnt {
+impl Observed {
     /// For a statement with so many columns that has succeeded.
     pub(super) const fn without_digest(columns: usize) -> Self {
         if columns == 0 {
             Self::Nothing
         } else {
-            Self::Other
+            Self::NotRepeatable
         }
     }
 }

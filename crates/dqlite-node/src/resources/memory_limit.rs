@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::memory_budget::{MemoryBudget, release_free_memory};
 use crate::config::NodeConfig;
-use crate::memory_budget::{MemoryBudget, release_free_memory, resident_bytes};
-use crate::node_state::NodeState;
+use crate::status::node_state::NodeState;
+use crate::status::process::resident_bytes;
 use crate::time::until_next;
 
 /// The share of the machine's or container's memory that a node uses by default, in percent. The

@@ -20,9 +20,9 @@ use dqlite_control::State;
 use self::restarts::Uptime;
 use self::unresponsive::{ResponseMonitor, Sample};
 use crate::channel::timeout;
-use crate::disk_health::assessment::Problem;
 use crate::error::{HostError, WatchdogVerdict};
 use crate::node_context::NodeContext;
+use crate::resources::disk_health::assessment::Problem;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 /// How long the node's runtime may take to act on a verdict.

@@ -11,12 +11,12 @@ const MAX_EVENTS: usize = 200;
 
 /// The last events, numbered from 1.
 #[derive(Debug, Default)]
-pub(crate) struct EventHistory {
+pub(crate) struct RecentEvents {
     events: VecDeque<Value>,
     last: u64,
 }
 
-impl EventHistory {
+impl RecentEvents {
     /// Keeps an event. Replies, regular signs of life and the progress of a copy are no news.
     pub(crate) fn record(&mut self, event: &FromNode) {
         match event {
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn last_events_are_kept() {
-        let mut history = EventHistory::default();
+        let mut history = RecentEvents::default();
         for ms in 0..250 {
             history.record(&FromNode::Ready { ms });
             history.record(&FromNode::reply(1, Ok(Value::Null)));

@@ -23,7 +23,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use self::assessment::{Evidence, Problem, Test, TestResult};
-use crate::node_state::NodeState;
+use crate::status::node_state::NodeState;
 use crate::time::until_next;
 
 /// How often the disk is looked at.

@@ -20,13 +20,13 @@ use serde_json::{Map, Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::counters::Counters;
-use crate::disk_health::assessment::Problem;
-use crate::memory_budget::resident_bytes;
-use crate::node_state::{NodeState, open_fds};
 use crate::peer::affiliation::Standing;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
+use crate::resources::disk_health::assessment::Problem;
+use crate::status::counters::Counters;
+use crate::status::node_state::NodeState;
+use crate::status::process::{open_fds, resident_bytes};
 use crate::time::unix_ms;
 use crate::tls::Security;
 

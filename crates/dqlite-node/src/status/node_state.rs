@@ -9,9 +9,9 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
 
+use super::process::{open_fds, resident_bytes};
+use super::recent_events::RecentEvents;
 use crate::command::milliseconds;
-use crate::event_history::EventHistory;
-use crate::memory_budget::resident_bytes;
 use crate::time::unix_ms;
 
 /// Number of decisions kept for `explain`.
@@ -38,7 +38,7 @@ pub(crate) struct NodeState {
     /// The same in milliseconds since 1970.
     started_ms: u64,
     fields: Mutex<StateFields>,
-    history: Mutex<EventHistory>,
+    history: Mutex<RecentEvents>,
     tls_failure_logged: Mutex<Option<Instant>>,
     /// The last measurement of the data directory; null before the first.
     disk_usage: Mutex<Value>,
@@ -276,7 +276,7 @@ impl NodeState {
     }
 
     /// Stores the leader that the own raft reports. Only a voter knows the leader.
-    pub(crate) fn set_engine_leader(&self, leader: Option<(u64, String)>) {
+    pub(crate) fn set_raft_leader(&self, leader: Option<(u64, String)>) {
         let knows = self
             .fields
             .lock()
@@ -382,7 +382,7 @@ impl NodeState {
     }
 
     /// Records how long raft's thread has not run.
-    pub(crate) fn record_engine_pause(&self, pause: Duration) {
+    pub(crate) fn record_raft_pause(&self, pause: Duration) {
         let mut fields = self.fields.lock();
         fields.pause_max = fields.pause_max.max(pause);
     }
@@ -448,7 +448,7 @@ impl NodeState {
         });
         let mut known = Map::new();
         known.insert("node".to_owned(), node);
-        known.insert("engine".to_owned(), engine());
+        known.insert("engine".to_owned(), libdqlite());
         known.insert(
             "leader".to_owned(),
             fields.leader.as_ref().map(leader).into(),
@@ -465,13 +465,8 @@ impl StateFields {
     }
 }
 
-/// The number of open file descriptors.
-pub(crate) fn open_fds() -> u64 {
-    std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64)
-}
-
 /// Libdqlite is a part of the executable.
-fn engine() -> Value {
+fn libdqlite() -> Value {
     let path = std::env::current_exe().unwrap_or_default();
     json!({ "version": dqlite_raft::VERSION, "path": path.to_string_lossy(), "missing": [] })
 }

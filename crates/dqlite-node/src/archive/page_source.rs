@@ -1,6 +1,6 @@
 //! Tells an archiver what has changed.
 //!
-//! A feed keeps the states of its last capture, and compares the committed ones with them by
+//! The source keeps the states of its last capture, and compares the committed ones with them by
 //! pointer. So commits do no work for it, and a capture costs as much as has changed.
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ const PIN_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_PIN_TIME: Duration = Duration::from_millis(500);
 
 /// The leader's side of one archiver.
-pub(crate) struct Feed {
+pub(crate) struct PageSource {
     replica: Arc<Replica>,
     pinned: Arc<Mutex<Pinned>>,
 }
@@ -36,7 +36,7 @@ struct Pinned {
     is_used: bool,
 }
 
-impl Feed {
+impl PageSource {
     pub(crate) fn new(replica: Arc<Replica>, runtime: &Handle) -> Self {
         let pinned = Arc::default();
         runtime.spawn(release_when_unused(Arc::downgrade(&pinned)));
@@ -65,7 +65,7 @@ impl Feed {
     }
 }
 
-impl Source for Feed {
+impl Source for PageSource {
     fn is_responsible(&self) -> bool {
         self.replica.raft.status().state == dqlite_raft::State::Leader
             && self.replica.affiliation.cluster().is_some()

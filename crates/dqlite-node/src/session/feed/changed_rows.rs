@@ -19,7 +19,7 @@ use crate::session::failures::{failure, of_sqlite};
 /// The most that the old and new rows of one statement may take. They wait in memory.
 const MAX_STATEMENT_BYTES: usize = 128 << 20;
 
-pub(super) struct Capture {
+pub(super) struct Collector {
     tables: Vec<Arc<Table>>,
     dropped: Dropped,
     rows: Result<ChangedRows, Failure>,
@@ -56,7 +56,7 @@ struct Image {
     is_new: bool,
 }
 
-impl Capture {
+impl Collector {
     /// `None` if no table is tracked.
     pub(super) fn of(tracking: &Tracking) -> Option<Self> {
         tracking.tables.first_key_value().map(|_| Self {

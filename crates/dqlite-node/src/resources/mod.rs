@@ -1,0 +1,5 @@
+//! Watches and limits the node's use of memory and disk.
+
+pub(crate) mod disk_health;
+pub(crate) mod memory_budget;
+pub(crate) mod memory_limit;
