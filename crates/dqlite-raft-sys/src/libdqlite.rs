@@ -381,6 +381,9 @@ unsafe extern "C" {
         raft: *mut raft,
         configuration: *mut raft_configuration,
     ) -> c_int;
+    pub fn electionTimerExpired(raft: *mut raft) -> bool;
+    pub fn convertToFollower(raft: *mut raft);
+    pub fn convertToCandidate(raft: *mut raft, disrupts_leader: bool) -> c_int;
     pub fn progressMatchIndex(raft: *mut raft, position: c_uint) -> u64;
     pub fn progressRebuildArray(raft: *mut raft, members: *const raft_configuration) -> c_int;
     pub fn uvDecodeMessage(

@@ -160,3 +160,40 @@ fn voter_with_the_longer_log_and_the_older_term_is_elected() {
         world.run_until("two of three elect no leader", has_leader);
     }
 }
+
+#[test]
+fn candidate_that_cannot_win_raises_its_term_once() {
+    for mut world in clusters() {
+        let (term, candidate) = (
+            world.servers[2].status().term,
+            world.servers[2].running().own.id,
+        );
+        separate(&mut world, 1, 2);
+        world.network.link(2, LEADER).cut = FOR_EVER;
+        let raft = &world.servers[LEADER].running().raft;
+        raft.change(Change::Transfer(candidate), Box::new(drop));
+        world.settle(LEADER);
+        world.run_for(ms(3000));
+        assert_eq!(world.servers[2].status().term, term + 1);
+    }
+}
+
+#[test]
+fn entries_of_a_former_leader_never_count_as_those_of_its_successor() {
+    for mut world in clusters() {
+        (1..3).for_each(|other| separate(&mut world, LEADER, other));
+        // The second entry stays unwritten, so the first one cannot be truncated.
+        for stalled_until in [Duration::ZERO, FOR_EVER] {
+            world.servers[LEADER].stalls.disk = stalled_until;
+            world.servers[LEADER].running().raft.barrier(Box::new(drop));
+            world.settle(LEADER);
+            world.run_for(ms(70));
+        }
+        let committed = world.servers[LEADER].status().committed;
+        world.run_until("no successor", has_successor);
+        world.run_for(ms(300));
+        world.network.repair();
+        world.run_for(ms(1000));
+        assert_eq!(world.servers[LEADER].status().committed, committed);
+    }
+}

@@ -51,11 +51,3 @@ fn applications_lose_leases_and_jobs() {
         total += runs.next().expect("frozen programs lose what they hold");
     }
 }
-
-/// Another order of events gives these seeds other runs, so they guard only as long as that stays.
-#[test]
-fn seeds_that_have_found_rare_faults_pass() {
-    for seed in [22_828, 34_754, 36_374] {
-        assert!(run(seed, false).counts.terms > 1);
-    }
-}

@@ -6,6 +6,7 @@
 //! | A node votes once in a term. | A leader that hands over also votes for its successor. |
 //! | A member votes whatever its role. | A new voter that lacks its promotion blocks elections. |
 //! | A refusal tells a newer term. | One voter has the log, the other the term, and none wins. |
+//! | Each election begins with a pre-vote. | A candidate that cannot win ends each term. |
 //! | A node that still hands over does not take over. | Raft stops when it has won. |
 //! | The only voter begins a new term. | It can write two entries with one term and index. |
 
@@ -46,6 +47,21 @@ impl Driver {
     /// during its promise. The first version of the message lacks the flag.
     pub(super) fn may_count(&self, answer: VoteResult) -> bool {
         !(answer.is_pre_vote == Some(true) && self.has_promised())
+    }
+
+    /// Lets a candidate begin again with a pre-vote after its election has timed out. Raft would
+    /// raise the term at each timeout, and so depose each leader that the others elect.
+    pub(super) fn restart_expired_election(&self) {
+        let raft = self.raft();
+        // SAFETY: an initialized raft, outside of its callbacks. A candidate is a voter in its own
+        // list of members, and raft allows both changes of state.
+        unsafe {
+            if (*raft).state == sys::RAFT_CANDIDATE && sys::electionTimerExpired(raft) {
+                sys::convertToFollower(raft);
+                let code = sys::convertToCandidate(raft, false);
+                assert_eq!(code, 0, "a pre-vote needs only memory");
+            }
+        }
     }
 
     /// Returns true if this node may follow a leader's request to become its successor.

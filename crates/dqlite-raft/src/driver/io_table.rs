@@ -51,6 +51,7 @@ impl Driver {
     /// if a snapshot had failed to replace its log.
     pub(crate) fn tick(&self) {
         if self.phase.get() == Phase::Running || self.is_elected() {
+            self.restart_expired_election();
             // SAFETY: raft's own function and table, outside of its callbacks.
             unsafe { self.library.entry_points().0(self.library.io.as_ptr()) };
         }
