@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dqlite_raft::{DiskWrites, PendingWrite, WriteFailure};
 
 /// Raft reserves the space for its log in segments of this size, up to three in advance.
-pub const SEGMENT_BYTES: u64 = 8 << 20;
+pub(crate) const SEGMENT_BYTES: u64 = 8 << 20;
 /// The time for a small write.
 const STALL_TIMEOUT: Duration = Duration::from_millis(750);
 /// A large write gets the time that a very slow disk needs.
@@ -25,35 +25,35 @@ const MAX_STALL: Duration = Duration::from_secs(5);
 
 /// All that is known of the disk.
 #[derive(Clone, Debug, Default)]
-pub struct Evidence {
+pub(crate) struct Evidence {
     /// What raft writes.
-    pub writes: DiskWrites,
+    pub(crate) writes: DiskWrites,
     /// `None` if the file system does not tell.
     free_bytes: Option<u64>,
     /// While no segment fits: how much raft had written when that began.
     full_after_bytes: Option<u64>,
     /// The beginning of the test that is running.
-    pub testing_since: Option<Instant>,
+    pub(crate) testing_since: Option<Instant>,
     /// The last test that has ended.
-    pub last_test: Option<TestResult>,
+    pub(crate) last_test: Option<TestResult>,
     /// The beginning of the last test that could reserve a segment.
     reserved: Option<Instant>,
 }
 
 /// The result of a test of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TestResult {
+pub(crate) struct TestResult {
     /// What was tested.
-    pub test: Test,
+    pub(crate) test: Test,
     /// When it began.
-    pub began: Instant,
+    pub(crate) began: Instant,
     /// How long it took; `None` if it failed.
-    pub took: Option<Duration>,
+    pub(crate) took: Option<Duration>,
 }
 
 /// A test of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Test {
+pub(crate) enum Test {
     /// Writes one block, and waits until the disk has it.
     Write,
     /// Also reserves the space of a segment for a moment.
@@ -62,7 +62,7 @@ pub enum Test {
 
 /// What is wrong with a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Problem {
+pub(crate) enum Problem {
     /// A write has failed for lack of space.
     Full,
     /// A write has failed for this other reason.
@@ -79,7 +79,7 @@ pub enum Problem {
 
 impl Evidence {
     /// The worst problem at this time.
-    pub fn problem(&self, now: Instant) -> Option<Problem> {
+    pub(crate) fn problem(&self, now: Instant) -> Option<Problem> {
         let free_below = |bytes| self.free_bytes.filter(|free| *free < bytes);
         if let Some(failure) = self.failure() {
             return Some(
@@ -103,7 +103,7 @@ impl Evidence {
     }
 
     /// The test that should begin now.
-    pub fn next_test(&self, now: Instant) -> Option<Test> {
+    pub(crate) fn next_test(&self, now: Instant) -> Option<Test> {
         let age = |since| now.saturating_duration_since(since);
         if self.testing_since.is_some() {
             return None;
@@ -117,14 +117,14 @@ impl Evidence {
     }
 
     /// Records the free space.
-    pub fn measure(&mut self, free_bytes: Option<u64>) {
+    pub(crate) fn measure(&mut self, free_bytes: Option<u64>) {
         let is_full = free_bytes.is_some_and(|free| free < SEGMENT_BYTES);
         let before = self.full_after_bytes.unwrap_or(self.writes.total_bytes);
         (self.free_bytes, self.full_after_bytes) = (free_bytes, is_full.then_some(before));
     }
 
     /// Ends the running test.
-    pub fn record(&mut self, result: TestResult) {
+    pub(crate) fn record(&mut self, result: TestResult) {
         (self.testing_since, self.last_test) = (None, Some(result));
         if result.test == Test::Reserve && result.took.is_some() {
             self.reserved = Some(result.began);
@@ -151,7 +151,7 @@ impl Evidence {
 
 impl Problem {
     /// The value of `disk.state` in the status document.
-    pub const fn state(&self) -> &'static str {
+    pub(crate) const fn state(&self) -> &'static str {
         match self {
             Self::Full | Self::AlmostFull(_) | Self::ReserveLow | Self::NoRoomForSnapshot(_) => {
                 "full"
@@ -162,22 +162,22 @@ impl Problem {
     }
 
     /// Returns true if more space would end it.
-    pub const fn is_lack_of_space(&self) -> bool {
+    pub(crate) const fn is_lack_of_space(&self) -> bool {
         !matches!(self, Self::Failed(_) | Self::Stalled(_))
     }
 
     /// Returns true if the node can serve clients for a long time yet.
-    pub const fn allows_readiness(&self) -> bool {
+    pub(crate) const fn allows_readiness(&self) -> bool {
         matches!(self, Self::NoRoomForSnapshot(_))
     }
 
     /// Returns true if the next write would fail.
-    pub const fn fails_writes(&self) -> bool {
+    pub(crate) const fn fails_writes(&self) -> bool {
         matches!(self, Self::Full | Self::Failed(_))
     }
 
     /// Returns true if a client is better served by an error than by an attempt to commit.
-    pub fn refuses_writes(&self) -> bool {
+    pub(crate) fn refuses_writes(&self) -> bool {
         match self {
             Self::Full | Self::Failed(_) | Self::ReserveLow => true,
             Self::Stalled(time) => *time >= MAX_STALL,
@@ -186,7 +186,7 @@ impl Problem {
     }
 
     /// The cause, and what to do about it.
-    pub fn detail(&self) -> String {
+    pub(crate) fn detail(&self) -> String {
         let lack = match self {
             Self::Failed(reason) => return format!("{reason}; check the disk, or replace it"),
             Self::Stalled(time) => {

@@ -8,8 +8,8 @@
 //!
 //! Only the thread `dqlite-disk` touches the disk, so everything else works while that stalls.
 
-pub mod assessment;
-pub mod succession;
+pub(crate) mod assessment;
+pub(crate) mod succession;
 mod tester;
 
 use std::path::{Path, PathBuf};

@@ -8,11 +8,11 @@ use std::time::Duration;
 use super::assessment::Problem;
 
 /// A sound disk passes a test within this time.
-pub const MAX_TEST_TIME: Duration = Duration::from_millis(250);
+pub(crate) const MAX_TEST_TIME: Duration = Duration::from_millis(250);
 
 /// What another voter has said about its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Report {
+pub(crate) enum Report {
     /// Its disk has no problem, has just passed a test, and has the log up to this entry.
     Sound(u64),
     /// It is upstream or of an earlier version, and cannot tell.
@@ -25,7 +25,11 @@ pub enum Report {
 
 /// The voter that should lead, given the reports of all other voters by their ids. `committed` is
 /// the last committed entry before they were asked.
-pub fn successor(problem: &Problem, committed: u64, others: &[(u64, Report)]) -> Option<u64> {
+pub(crate) fn successor(
+    problem: &Problem,
+    committed: u64,
+    others: &[(u64, Report)],
+) -> Option<u64> {
     // A node whose disk stalls cannot store its vote.
     let own_vote = usize::from(!matches!(problem, Problem::Stalled(_)));
     let votes = others.iter().filter(|(_, it)| *it != Report::Unfit).count() + own_vote;
