@@ -365,3 +365,13 @@ def test_replaying_the_feed_gives_the_tables(conn, seed):
         if not conn.in_transaction:
             assert copy == contents(conn), sql
     assert replayed > 100
+
+
+def test_tracked_write_can_follow_a_write_to_an_r_tree(url):
+    with dqlite.connect(url) as conn:
+        conn.executescript("CREATE TABLE places (a); CREATE VIRTUAL TABLE r USING rtree(id, a, b)")
+        conn.track_changes("places")
+    with dqlite.connect(url) as conn, conn.transaction():
+        conn.execute("INSERT INTO r VALUES (1, 0, 1)")
+        conn.execute("INSERT INTO places VALUES (1), (2)")
+        assert conn.fetchval("SELECT changes()") == 2

@@ -297,3 +297,24 @@ async def test_asyncio_runs_functions_in_the_loop_and_cancels_them(url):
         with pytest.raises(dqlite.OperationalError, match="'step' method raised") as caught:
             await conn.fetchval("SELECT tenths(0)")
         assert isinstance(caught.value.__cause__, ZeroDivisionError)
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [
+        "CREATE TABLE own (x); CREATE UNIQUE INDEX i ON own (md5(x))",
+        "CREATE TABLE own (x, y AS (MD5(x)) UNIQUE)",
+    ],
+)
+def test_built_in_function_never_maintains_the_index_of_its_replacement(url, schema):
+    with dqlite.connect(url) as own, dqlite.connect(url) as plain:
+        plain.execute("CREATE TABLE other (x)")
+        own.create_function("md5", 1, str.upper, deterministic=True)
+        own.executescript(f"{schema}; INSERT INTO own VALUES ('a')")
+        for sql in "INSERT INTO own VALUES ('a')", "DELETE FROM own WHERE x = 'a'", "REINDEX":
+            with pytest.raises(dqlite.OperationalError, match=r"a client's own md5\(\)"):
+                plain.execute(sql)
+        plain.execute("INSERT INTO other VALUES (sha1('a'))")
+        assert own.fetchval("PRAGMA integrity_check") == "ok"
+        own.execute("DROP TABLE own")
+        plain.execute("INSERT INTO other VALUES (md5('a'))")

@@ -80,3 +80,25 @@ async def test_session_that_is_lost_during_its_settings_is_replaced(relay, datab
     relay.poison_once = b"PRAGMA foreign_keys"
     async with dqlite.aio.connect(relay, database=database, foreign_keys=False) as conn:
         assert (await conn.fetchval("pragma foreign_keys"), relay.poison_once) == (0, None)
+
+
+@pytest.mark.parametrize(("mode", "number"), [("NONE", 0), ("FULL", 1), ("incremental", 2)])
+def test_auto_vacuum_of_a_new_database_takes_effect(conn, url, mode, number):
+    conn.execute(f"PRAGMA auto_vacuum = {mode}")
+    with dqlite.connect(url) as other:
+        other.executescript("CREATE TABLE t AS SELECT zeroblob(1 << 20); DELETE FROM t")
+    assert conn.fetchval("PRAGMA auto_vacuum") == number
+    conn.execute("PRAGMA incremental_vacuum")
+    assert (conn.fetchval("PRAGMA page_count") < 10) == bool(number)
+    assert conn.fetchval("PRAGMA integrity_check") == "ok"
+
+
+def test_only_databases_without_a_file_can_be_attached(conn):
+    conn.execute("ATTACH ':memory:' AS scratch")
+    with conn.transaction():
+        conn.execute("CREATE TABLE scratch.a AS SELECT 1 AS x")
+        conn.execute("CREATE TABLE b AS SELECT x + 1 FROM a")
+    assert conn.fetchval("SELECT * FROM b") == 2
+    for sql in "ATTACH 'file' AS other", "VACUUM INTO 'file'":
+        with pytest.raises(dqlite.Error, match=r"cannot use the node's files.*dqlite backup"):
+            conn.execute(sql)

@@ -218,6 +218,8 @@ pub const ALREADY_OPEN: &str = "a database for this connection is already open";
 pub const TAIL: &str = "nonempty statement tail";
 /// How a refusal begins if the node has no place for another client. Its code is "not leader".
 pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
+/// How the failure of a statement begins that has exceeded the timeout of its node.
+pub const STATEMENT_TIMEOUT: &str = "interrupted: over statement_timeout";
 const EXEC_FAILED: &str = "leader exec failed";
 const CHECKPOINT: &str = "checkpoint in progress";
 const ROWS_IN_EXEC: &str = "rows yielded when none expected for EXEC request";
@@ -291,6 +293,9 @@ pub fn of_failure(failure: &Failure, call: RequestContext) -> FailureVerdict {
         failure.kind()
     };
     let (outcome, retry) = match kind {
+        FailureKind::Interrupted if failure.message.starts_with(STATEMENT_TIMEOUT) => {
+            (Outcome::Refused, Retry::No)
+        }
         FailureKind::NotLeader | FailureKind::Interrupted | FailureKind::Stale => {
             (Outcome::Refused, whole(Retry::Elsewhere, call))
         }

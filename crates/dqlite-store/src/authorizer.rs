@@ -8,30 +8,62 @@ use std::sync::Arc;
 
 use rusqlite::ffi;
 
+use crate::limits::{self, Violation};
 use crate::readers::Access;
 
-/// Pragmas that may be neither read nor set.
-const FORBIDDEN_PRAGMAS: &[&str] = &[
-    "busy_timeout",
-    "delete_database",
-    "locking_mode",
-    "read_uncommitted",
-    "wal_checkpoint",
+const MEMORY_REASON: &str = "the limit is for all databases; set the node's memory_limit_bytes";
+const DIRECTORY_REASON: &str = "the place is for all databases; set SQLITE_TMPDIR for the node";
+const DURABILITY_REASON: &str = "the raft log makes each commit durable; leave the statement out";
+
+/// Pragmas that may be neither read nor set, with the reasons.
+const FORBIDDEN_PRAGMAS: &[(&str, &str)] = &[
+    (
+        "busy_timeout",
+        "the node queues writers; set the option of the connection or of the node",
+    ),
+    (
+        "delete_database",
+        "the database would be deleted on one node only; use drop_database",
+    ),
+    (
+        "locking_mode",
+        "several clients use the database; use BEGIN IMMEDIATE or a lease",
+    ),
+    (
+        "read_uncommitted",
+        "readers never wait for the writer; leave the statement out",
+    ),
+    ("wal_checkpoint", DURABILITY_REASON),
 ];
 
-/// Pragmas that may be read but not set.
-const FIXED_PRAGMAS: &[&str] = &[
-    "case_sensitive_like",
-    "data_store_directory",
-    "hard_heap_limit",
-    "ignore_check_constraints",
-    "journal_mode",
-    "page_size",
-    "soft_heap_limit",
-    "synchronous",
-    "temp_store_directory",
-    "wal_autocheckpoint",
-    "writable_schema",
+/// Pragmas that may be read but not set, with the reasons.
+const FIXED_PRAGMAS: &[(&str, &str)] = &[
+    (
+        "case_sensitive_like",
+        "rows could break constraints and indexes that use LIKE; use GLOB",
+    ),
+    ("data_store_directory", DIRECTORY_REASON),
+    ("hard_heap_limit", MEMORY_REASON),
+    (
+        "ignore_check_constraints",
+        "CHECK constraints are always enforced; change the table",
+    ),
+    (
+        "journal_mode",
+        "the journal mode is always WAL; leave the statement out",
+    ),
+    (
+        "page_size",
+        "the page size is always 4096; leave the statement out",
+    ),
+    ("soft_heap_limit", MEMORY_REASON),
+    ("synchronous", DURABILITY_REASON),
+    ("temp_store_directory", DIRECTORY_REASON),
+    ("wal_autocheckpoint", DURABILITY_REASON),
+    (
+        "writable_schema",
+        "such changes can damage the database on all nodes; use ALTER TABLE",
+    ),
 ];
 
 /// Pragmas that only read, with or without an argument.
@@ -93,8 +125,12 @@ pub struct Action<'a> {
 
 impl Rules {
     pub(crate) fn verdict(&self, action: &Action<'_>) -> c_int {
+        if let Some(reason) = action.danger() {
+            limits::record(Violation::Forbidden(reason));
+            return ffi::SQLITE_DENY;
+        }
         match &self.client {
-            _ if !action.is_allowed(self.access) => ffi::SQLITE_DENY,
+            _ if self.access == Access::ReadOnly && !action.only_reads() => ffi::SQLITE_DENY,
             Some(client) => client(action),
             None => ffi::SQLITE_OK,
         }
@@ -102,24 +138,29 @@ impl Rules {
 }
 
 impl Action<'_> {
-    fn is_allowed(&self, access: Access) -> bool {
-        self.is_safe() && (access == Access::ReadWrite || self.only_reads())
-    }
-
-    fn is_safe(&self) -> bool {
+    /// Why no client may do this, and what to use instead.
+    fn danger(&self) -> Option<&'static str> {
+        let calls = |function| is_one_of(self.second, &[function]);
         match self.code {
-            // A temporary database has no name. VACUUM needs one.
-            ffi::SQLITE_ATTACH => self.first.is_some_and(<[u8]>::is_empty),
-            ffi::SQLITE_FUNCTION => {
-                // The first deals in addresses of the process. The second writes within a query.
-                let hides_write = is_one_of(self.second, &["optimize"]) && self.inside.is_some();
-                !is_one_of(self.second, &["fts3_tokenizer"]) && !hides_write
+            ffi::SQLITE_ATTACH if !matches!(self.first, Some(b"" | b":memory:")) => Some(
+                "statements cannot use the node's files; attach '' or ':memory:', open another \
+                 connection, or use `dqlite backup`",
+            ),
+            ffi::SQLITE_FUNCTION if calls("fts3_tokenizer") => {
+                Some("the function uses addresses of the process; use the node option extensions")
+            }
+            ffi::SQLITE_FUNCTION if calls("load_extension") => {
+                Some("clients cannot load code into a node; use the node option extensions")
+            }
+            ffi::SQLITE_FUNCTION if calls("optimize") && self.inside.is_some() => {
+                Some("the function writes; call it outside of views and triggers")
             }
             ffi::SQLITE_PRAGMA => {
-                let sets_fixed = self.second.is_some() && is_one_of(self.first, FIXED_PRAGMAS);
-                !is_one_of(self.first, FORBIDDEN_PRAGMAS) && !sets_fixed
+                let fixed = FIXED_PRAGMAS.iter().filter(|_| self.second.is_some());
+                let mut refused = FORBIDDEN_PRAGMAS.iter().chain(fixed);
+                refused.find_map(|(name, reason)| is_one_of(self.first, &[name]).then_some(*reason))
             }
-            _ => true,
+            _ => None,
         }
     }
 

@@ -12,22 +12,25 @@ use crate::database::Watch;
 use crate::error::Error;
 use crate::functions::{MAX_LENGTH_BYTES, add_functions};
 use crate::host::Interrupt;
+use crate::limits::{Client, Violation};
 use crate::readers::Access;
 use crate::schema_guard::SchemaGuard;
 use crate::store::Store;
 use crate::sync::lock;
+use crate::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
 use crate::vfs::preupdate::{self, PreupdateHook};
 use crate::view::{Ending, View};
-use crate::write_lock::WriteLock;
 use crate::{upgrade, vfs};
 
 /// Instructions of SQLite's machine between two looks at the interrupt.
-const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 1000;
+const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 100;
 /// The page cache is small, because a miss only copies a page from memory. Queries do not use it:
-/// any `mmap_size` lets them read all pages in place.
+/// any `mmap_size` lets them read all pages in place. Debian's default of `secure_delete` would
+/// rewrite and replicate each page of a dropped table.
 const SETTINGS: &str = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; \
-    PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -512; PRAGMA main.mmap_size = 1";
+    PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -512; PRAGMA main.mmap_size = 1; \
+    PRAGMA secure_delete = FAST";
 
 /// The connection of one client.
 ///
@@ -38,7 +41,8 @@ pub struct Connection {
     view: Arc<Mutex<View>>,
     access: Access,
     client_authorizer: Mutex<Option<ClientAuthorizer>>,
-    write_lock: Option<Arc<WriteLock>>,
+    client: Arc<Client>,
+    change_counts: ChangeCounts,
 }
 
 impl Connection {
@@ -71,23 +75,29 @@ impl Connection {
             busy_timeout,
             Arc::clone(&interrupt),
         )?;
-        let write_lock = view.write_lock();
+        let client = Arc::new(Client {
+            host: Arc::clone(&store.shared.host),
+            interrupt,
+            write_lock: view.write_lock(),
+            disabled_functions: Mutex::default(),
+        });
         let view = Arc::new(Mutex::new(view));
         vfs::attach(&sqlite, Arc::clone(&view))?;
 
         let busy_view = Arc::clone(&view);
         sqlite.busy_handler(Some(move |_| lock(&busy_view).should_retry()))?;
-        let leadership = write_lock.clone();
-        let must_end = move || is_closed(leadership.as_deref()) || interrupt.is_requested();
-        add_functions(&sqlite, must_end.clone())?;
+        add_functions(&sqlite)?;
+        let polled = Arc::clone(&client);
+        let must_end = move || polled.must_end();
         sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
 
         let connection = Self {
+            change_counts: ChangeCounts::install(&sqlite)?,
             sqlite,
             view,
             access,
             client_authorizer: Mutex::default(),
-            write_lock,
+            client,
         };
         connection.reset_schema()?;
         Ok(connection)
@@ -100,10 +110,34 @@ impl Connection {
         &self.sqlite
     }
 
+    /// Lets `work` prepare or run a statement of the client, within the limits on stack, memory and
+    /// time. If the statement fails after a violation, `explain` gets the error, unless the failure
+    /// was a panic. The thread needs [`THREAD_STACK_BYTES`](crate::THREAD_STACK_BYTES).
+    pub fn limit<T, E>(
+        &self,
+        may_write: bool,
+        work: impl FnOnce() -> Result<T, E>,
+        explain: impl FnOnce(Violation, Option<E>) -> E,
+    ) -> Result<T, E> {
+        // `PRAGMA threads` would let a sort use threads that have no limits.
+        let _ = self.sqlite.set_limit(Limit::SQLITE_LIMIT_WORKER_THREADS, 0);
+        self.client.limit(may_write, work, explain)
+    }
+
+    /// Makes these built-in functions fail in statements that write.
+    pub fn disable_functions(&self, names: Vec<String>) {
+        *lock(&self.client.disabled_functions) = names;
+    }
+
+    /// The results of `changes()` and `total_changes()`.
+    pub const fn change_counts(&self) -> &ChangeCounts {
+        &self.change_counts
+    }
+
     /// Returns true if the connection may write, and the leadership of its opening has ended.
     /// Its running statement is then interrupted, and it never writes again.
     pub fn is_over(&self) -> bool {
-        is_closed(self.write_lock.as_deref())
+        self.client.is_over()
     }
 
     /// Returns true if the database was deleted since the opening. No statement can read it then,
@@ -238,8 +272,4 @@ impl Connection {
         };
         vfs::authorize(&self.sqlite, Some(rules))
     }
-}
-
-fn is_closed(write_lock: Option<&WriteLock>) -> bool {
-    write_lock.is_some_and(WriteLock::is_closed)
 }

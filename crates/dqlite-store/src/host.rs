@@ -6,16 +6,32 @@ pub trait Host: Send + Sync + 'static {
     fn entry_ready(&self);
 
     /// While this is false, a transaction that makes a database larger fails with `SQLITE_FULL`.
-    /// It is asked for each new page, and must be cheap.
+    /// The store asks for each new page, so the call must be cheap.
     fn may_grow(&self) -> bool;
 
-    /// Returns true if there is memory to commit a transaction of `bytes`. It is asked now and
+    /// Returns true if there is memory to commit a transaction of `bytes`. The store asks now and
     /// then from 1 MiB on. `grows` is true if the transaction makes its database larger.
     fn has_room(&self, bytes: u64, grows: bool) -> bool;
+
+    /// Changes the memory that is granted to the statements of one session. Returns false if the
+    /// session may not have that much. A smaller grant is never refused.
+    fn resize_grant(&self, _old_bytes: u64, _new_bytes: u64) -> bool {
+        true
+    }
 }
 
 /// Ends a waiting or running statement from outside.
 pub trait Interrupt: Send + Sync + 'static {
-    /// Polled while a statement runs, and every 20 to 200 ms while it waits for the write lock.
+    /// Polled very often while a statement runs, so the call must be cheap. A statement that waits
+    /// for the write lock polls every 20 to 150 ms.
     fn is_requested(&self) -> bool;
+
+    /// Returns true if the requested interrupt may roll back the transaction around a query.
+    fn allows_rollback(&self) -> bool {
+        false
+    }
+
+    /// The running statement has crashed, and the process ends after this call. Another thread
+    /// makes the call, so it must not wait for a lock.
+    fn crashed(&self) {}
 }

@@ -29,6 +29,7 @@ mod functions;
 mod header;
 mod host;
 mod invariant;
+mod limits;
 mod page_cache;
 mod page_pool;
 mod read_set;
@@ -37,8 +38,6 @@ mod schema_guard;
 mod state;
 mod store;
 mod sync;
-#[cfg(target_os = "linux")]
-mod temp_directory;
 mod transaction;
 mod upgrade;
 mod upload;
@@ -57,17 +56,20 @@ pub use crate::exclusive::{IfExists, Target, Transfer};
 pub use crate::format::FormatError;
 pub use crate::format::entry::{Entry, check_entry, is_portable};
 pub use crate::format::snapshot::Snapshot;
-pub use crate::functions::add_functions;
+pub use crate::functions::{add_functions, built_in_function};
 pub use crate::host::{Host, Interrupt};
+#[cfg(target_os = "linux")]
+pub use crate::limits::temporary_file::set_data_directory;
+pub use crate::limits::{THREAD_STACK_BYTES, Violation, has_violation};
 pub use crate::page_pool::{prepare_blocks_with, release_free_pages, with_prefaulting};
 pub use crate::readers::Access;
 pub use crate::state::{PAGE_BYTES, State};
 pub use crate::store::{Settings, Statistics, Store};
-#[cfg(target_os = "linux")]
-pub use crate::temp_directory::set_fallback_temp_directory;
 pub use crate::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::upload::Upload;
 pub use crate::vfs::change_counts::{ChangeCounts, Counts};
+#[cfg(target_os = "linux")]
+pub use crate::vfs::crash::report_crashes;
 pub use crate::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
 pub use crate::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};

@@ -5,12 +5,17 @@
 //! nothing, so it is rolled back and opened again.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use rusqlite::{Connection, TransactionState, ffi};
 
 use crate::error::Error;
+use crate::limits;
 use crate::sync::lock;
 use crate::view::View;
+
+/// Queries are repeated under the write lock, and a cheap query can be endless on the tip.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// See [`Connection::upgrade`](crate::Connection::upgrade).
 pub(crate) fn run(
@@ -30,7 +35,7 @@ pub(crate) fn run(
     }
     let repeat_queries = repeat_queries.ok_or(Error::BusySnapshot)?;
     reopen(sqlite, control)?;
-    if repeat_queries() {
+    if limits::with_timeout(REPEAT_TIMEOUT, repeat_queries) {
         return Ok(());
     }
     lock(view).return_to(origin);

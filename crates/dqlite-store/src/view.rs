@@ -60,7 +60,7 @@ pub(crate) struct View {
     reader: Arc<Reader>,
     /// `None` if the connection only reads.
     write_lock: Option<Arc<WriteLock>>,
-    busy_timeout: Duration,
+    pub(crate) busy_timeout: Duration,
     interrupt: Arc<dyn Interrupt>,
     activity: Activity,
     cache: PageCache,

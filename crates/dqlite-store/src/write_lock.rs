@@ -13,7 +13,7 @@ use crate::sync::lock;
 /// waiters would take the CPU from the holder.
 const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
 const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
-const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(150);
 
 #[derive(Default)]
 pub(crate) struct WriteLock {

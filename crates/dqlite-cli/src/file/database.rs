@@ -36,7 +36,7 @@ impl Database {
         // SQLite's default, which rusqlite's build for macOS and Windows changes.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
         // Indexes, constraints and generated columns may use them.
-        dqlite_store::add_functions(&connection, || false)?;
+        dqlite_store::add_functions(&connection)?;
         Ok(Self(connection))
     }
 

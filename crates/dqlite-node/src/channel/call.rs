@@ -19,7 +19,7 @@ impl Channel {
     /// Sends the CALL that `message` makes for a number. Returns the body of its RETURN, without
     /// that number.
     pub(crate) fn call(&self, message: impl FnOnce(u64) -> Vec<u8>) -> Result<Vec<u8>, NoResult> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.calls += 1;
         if state.cancellation.is_none() {
             let message = message(state.calls);

@@ -5,13 +5,14 @@
 
 mod busy_poll;
 mod call;
+mod cancellation;
 mod input;
 mod sleep;
 mod socket;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus};
@@ -23,6 +24,7 @@ use crate::config::NodeConfig;
 use crate::status::counters::{Counters, RefusalReason, add};
 
 pub(crate) use self::call::NoResult;
+pub(crate) use self::cancellation::Cancellation;
 pub(crate) use self::input::Request;
 pub(crate) use self::sleep::Wakeup;
 pub(crate) use self::socket::{Socket, Wait};
@@ -30,9 +32,8 @@ pub(crate) use self::socket::{Socket, Wait};
 /// Replies are sent when so many bytes wait, or when they have waited for this long.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
 const MAX_UNSENT_TIME: Duration = Duration::from_millis(1);
-/// A running statement looks at the socket this often, and reads at most so much ahead. The end of
-/// a connection arrives only after all its data.
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+/// A running statement reads at most so much ahead. The end of a connection arrives only after all
+/// its data.
 const MAX_READ_AHEAD_BYTES: usize = 4 << 20;
 
 /// What all channels of a node share. A timeout of `None` is no limit.
@@ -102,17 +103,13 @@ impl ClientState {
     }
 }
 
-/// Why a statement must end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cancellation {
-    Interrupt,
-    Timeout(Duration),
-    ClientGone,
-}
-
 /// The connection to one client.
 #[derive(Debug)]
-pub(crate) struct Channel(Mutex<State>);
+pub(crate) struct Channel {
+    state: Mutex<State>,
+    /// The tick of the coarse clock in which the running statement was last found not cancelled.
+    polled_tick: AtomicI64,
+}
 
 #[derive(Debug)]
 struct State {
@@ -131,6 +128,8 @@ struct State {
     /// The number of the last call of the client's functions.
     calls: u64,
     has_sized_text: bool,
+    /// What the client had open when the current request arrived.
+    client: ClientState,
 }
 
 impl Channel {
@@ -142,7 +141,7 @@ impl Channel {
     ) -> io::Result<Self> {
         socket.handle().set_write_timeout(settings.progress)?;
         let now = Instant::now();
-        Ok(Self(Mutex::new(State {
+        let state = Mutex::new(State {
             settings,
             socket,
             input: Input::default(),
@@ -156,26 +155,31 @@ impl Channel {
             cancellation: None,
             calls: 0,
             has_sized_text: false,
-        })))
+            client: ClientState::New,
+        });
+        Ok(Self {
+            state,
+            polled_tick: AtomicI64::default(),
+        })
     }
 
     /// Limits the time of each later request.
     pub(crate) fn set_statement_timeout(&self, timeout: Option<Duration>) {
-        self.0.lock().statement_timeout = timeout;
+        self.state.lock().statement_timeout = timeout;
     }
 
     /// Records that the client understands text with a length.
     pub(crate) fn allow_sized_text(&self) {
-        self.0.lock().has_sized_text = true;
+        self.state.lock().has_sized_text = true;
     }
 
     pub(crate) fn has_sized_text(&self) -> bool {
-        self.0.lock().has_sized_text
+        self.state.lock().has_sized_text
     }
 
     /// Sends the waiting replies if it is time to, and waits for the next request.
     pub(crate) fn receive(&self, request: &mut Request, client: ClientState) -> Result<(), Closed> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.settings.is_draining() && state.input.missing() > 0 {
             return Err(state.stop(client));
         }
@@ -196,7 +200,7 @@ impl Channel {
         } else if now - state.unsent_since >= MAX_UNSENT_TIME {
             state.flush()?;
         }
-        (state.request_begun, state.looked) = (now, now);
+        (state.request_begun, state.looked, state.client) = (now, now, client);
         state.cancellation = request.is_cancelled.then_some(Cancellation::Interrupt);
         add(&state.settings.counters.requests, 1);
         Ok(())
@@ -204,12 +208,12 @@ impl Channel {
 
     /// Sends a message, or the beginning of one. An error shows at the next request, too.
     pub(crate) fn send(&self, bytes: &[u8]) -> Result<(), Closed> {
-        add(&self.0.lock().settings.counters.replies, 1);
+        add(&self.state.lock().settings.counters.replies, 1);
         self.send_part(bytes)
     }
 
     pub(crate) fn send_part(&self, bytes: &[u8]) -> Result<(), Closed> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.output.len() + bytes.len() < MAX_UNSENT_BYTES {
             state.output.extend_from_slice(bytes);
             return Ok(());
@@ -219,14 +223,14 @@ impl Channel {
     }
 
     pub(crate) fn reply(&self, response: &Response) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         add(&state.settings.counters.replies, 1);
         response.encode(&mut state.output);
     }
 
     /// Replies, and reports the status of the transaction if the client is one of ours.
     pub(crate) fn reply_with_status(&self, response: &Response, status: TransactionStatus) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         add(&state.settings.counters.replies, 1);
         let start = state.output.len();
         response.encode(&mut state.output);
@@ -237,38 +241,17 @@ impl Channel {
 
     /// Counts a refused request, and answers it.
     pub(crate) fn refuse(&self, reason: RefusalReason, failure: Failure) {
-        self.0.lock().settings.counters.refuse(reason);
+        self.state.lock().settings.counters.refuse(reason);
         self.reply(&Response::Failure(failure));
     }
 
     pub(crate) fn flush(&self) -> Result<(), Closed> {
-        self.0.lock().flush()
-    }
-
-    /// Why the current request must end, as far as that is known.
-    pub(crate) fn cancellation(&self) -> Option<Cancellation> {
-        self.0.lock().cancellation
-    }
-
-    /// Looks whether the current request must end.
-    pub(crate) fn poll_cancellation(&self) -> Option<Cancellation> {
-        let (mut state, now) = (self.0.lock(), Instant::now());
-        if state.cancellation.is_none() && now - state.looked >= LOOK_INTERVAL {
-            state.looked = now;
-            state.cancellation = state.look(now);
-        }
-        state.cancellation
+        self.state.lock().flush()
     }
 
     /// The socket of a channel that has received nothing but its first request.
     pub(crate) fn into_socket(self) -> Socket {
-        self.0.into_inner().socket
-    }
-}
-
-impl dqlite_store::Interrupt for Channel {
-    fn is_requested(&self) -> bool {
-        self.poll_cancellation().is_some()
+        self.state.into_inner().socket
     }
 }
 
@@ -385,53 +368,6 @@ impl State {
         self.input.filled(read);
         add(&self.settings.counters.bytes_in, read);
         Ok(read)
-    }
-
-    /// Sends earlier replies and reads ahead, while a statement runs.
-    fn look(&mut self, now: Instant) -> Option<Cancellation> {
-        if self.flush().is_err() || self.read_ahead().is_err() {
-            return Some(self.give_up());
-        }
-        self.due(now)
-    }
-
-    /// Records that the client has left during a statement.
-    fn give_up(&mut self) -> Cancellation {
-        add(&self.settings.counters.abandoned, 1);
-        self.is_broken = true;
-        Cancellation::ClientGone
-    }
-
-    /// Returns the interrupt that has arrived, or the timeout that has passed.
-    fn due(&mut self, now: Instant) -> Option<Cancellation> {
-        let counters = &self.settings.counters;
-        if self.input.find_interrupt() {
-            add(&counters.interrupts, 1);
-            return Some(Cancellation::Interrupt);
-        }
-        let timeout = self
-            .statement_timeout
-            .filter(|it| now - self.request_begun >= *it)?;
-        add(&counters.timeouts, 1);
-        // They may belong to a transaction that the timeout rolls back.
-        self.input.cancel_all();
-        Some(Cancellation::Timeout(timeout))
-    }
-
-    fn read_ahead(&mut self) -> Result<(), Closed> {
-        while self.input.unread().len() < MAX_READ_AHEAD_BYTES {
-            match self.read(usize::MAX, Wait::No) {
-                Ok(1..) => {}
-                read if would_block(&read) => return Ok(()),
-                _ => break,
-            }
-        }
-        // A node that stops has ended the input itself, and lets the statement finish.
-        if self.socket.has_ended(self.settings.is_draining()) {
-            Err(Closed)
-        } else {
-            Ok(())
-        }
     }
 
     fn flush(&mut self) -> Result<(), Closed> {

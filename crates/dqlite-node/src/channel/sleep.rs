@@ -33,7 +33,7 @@ impl Channel {
     /// Sleeps until the wakeup or the deadline. Any request ends it, too, and so does the end of
     /// the connection. The next `receive` finds those.
     pub(crate) fn sleep(&self, wakeup: &Wakeup, deadline: Instant) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let socket = state.socket.handle();
         while state.flush().is_ok()
             && state.input.unread().is_empty()

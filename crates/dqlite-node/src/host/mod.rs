@@ -70,7 +70,10 @@ pub async fn run(
     let state = Arc::new(NodeState::new(events, &config.address, process.started));
     let handler = CommandHandler::new(&state, &security, &config, &extra);
     let (dir, plan) = open((&config, &extra), &state).await?;
-    dqlite_store::set_fallback_temp_directory(dir.path());
+    dqlite_store::set_data_directory(dir.path());
+    if let Err(reason) = dqlite_store::report_crashes() {
+        tracing::warn!("start the thread that reports crashes to clients: {reason}");
+    }
     let every = Duration::from_secs_f64(config.tls_reload_interval);
     let _renewal = CertificateReloader::begin(every, &security, &state);
     let sessions = SessionSettings::new(&config, Arc::clone(&handler.live), process.in_flight);

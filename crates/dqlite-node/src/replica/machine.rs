@@ -106,6 +106,10 @@ impl dqlite_store::Host for StoreHost {
         self.memory.may_grow()
     }
 
+    fn resize_grant(&self, old_bytes: u64, new_bytes: u64) -> bool {
+        self.memory.resize_grant(old_bytes, new_bytes)
+    }
+
     fn has_room(&self, bytes: u64, grows: bool) -> bool {
         self.memory.has_room(
             bytes * COPIES,

@@ -1,11 +1,12 @@
 //! Tells whether the process has the memory for a large allocation.
 //!
 //! Linux grants any allocation, and kills the process when it uses too much. So the node asks here
-//! before it commits a large transaction or copies a snapshot.
+//! before it commits a large transaction, copies a snapshot, or lets a statement take much memory.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dqlite_raft::memory_advice;
+use parking_lot::Mutex;
 
 use crate::status::process::resident_bytes;
 
@@ -17,6 +18,15 @@ const MAX_PERCENT: u64 = 95;
 pub(crate) struct MemoryBudget {
     limits: Option<Limits>,
     is_full: AtomicBool,
+    grants: Mutex<Grants>,
+}
+
+/// The memory that is granted to the statements of sessions.
+#[derive(Debug, Default)]
+struct Grants {
+    total: u64,
+    /// An estimate of the process's other memory.
+    rest: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +72,33 @@ impl MemoryBudget {
         }
     }
 
+    /// Changes the grant of one session. Returns false if the session may not have that much.
+    pub(crate) fn resize_grant(&self, old: u64, new: u64) -> bool {
+        let Some(limits) = self.limits else {
+            return true;
+        };
+        if new <= old {
+            self.grants.lock().total -= old - new;
+            return true;
+        }
+        let grow = || {
+            let mut grants = self.grants.lock();
+            grants.measure(resident_bytes().unwrap_or(0));
+            grants.grow(old, new, limits.growth)
+        };
+        grow() || {
+            release_free_memory();
+            grow()
+        }
+    }
+
+    /// The resident memory without that of large statements, which must not stop other writers.
+    pub(crate) fn lasting_bytes(&self) -> Option<u64> {
+        let mut grants = self.grants.lock();
+        grants.measure(resident_bytes()?);
+        Some(grants.rest)
+    }
+
     /// Returns false while the limit is exceeded. Deletions, and insertions into the pages that
     /// they leave, still work then.
     pub(crate) fn may_grow(&self) -> bool {
@@ -82,6 +119,26 @@ const fn reserve(limit: u64) -> u64 {
 pub(crate) fn release_free_memory() {
     dqlite_store::release_free_pages(memory_advice::page_bytes(), memory_advice::release);
     dqlite_raft::release_free_memory();
+}
+
+impl Grants {
+    /// Any part of the grants may be resident by now. So the estimate changes only as far as the
+    /// measurement proves it wrong.
+    fn measure(&mut self, resident: u64) {
+        self.rest = self
+            .rest
+            .clamp(resident.saturating_sub(self.total), resident);
+    }
+
+    /// A session may have half of what the others leave, so the next session finds memory too.
+    const fn grow(&mut self, old: u64, new: u64, ceiling: u64) -> bool {
+        let others = self.total - old;
+        let fits = new <= ceiling.saturating_sub(self.rest + others) / 2;
+        if fits {
+            self.total = others + new;
+        }
+        fits
+    }
 }
 
 impl Limits {
@@ -106,6 +163,17 @@ impl Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn grants_count_once_whether_they_are_resident_or_not() {
+        for resident in [600, 700, 800] {
+            let mut grants = Grants::default();
+            grants.measure(600);
+            assert!(!grants.grow(0, 201, 1000) && grants.grow(0, 200, 1000));
+            grants.measure(resident);
+            assert!(!grants.grow(0, 101, 1000) && grants.grow(0, 100, 1000));
+        }
+    }
 
     #[test]
     fn growth_ends_at_the_reserve_and_changes_at_the_machine() {

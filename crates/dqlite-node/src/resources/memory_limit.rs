@@ -13,7 +13,6 @@ use tokio::time::sleep;
 use super::memory_budget::{MemoryBudget, release_free_memory};
 use crate::config::NodeConfig;
 use crate::status::node_state::NodeState;
-use crate::status::process::resident_bytes;
 use crate::time::until_next;
 
 /// The share of the machine's or container's memory that a node uses by default, in percent. The
@@ -54,7 +53,7 @@ pub(crate) async fn run(budget: &MemoryBudget, state: &NodeState) {
             trimmed = Instant::now();
         }
         let mut interval = FAR_CHECK_INTERVAL;
-        if let (Some(limit), Some(used)) = (budget.limit(), resident_bytes()) {
+        if let (Some(limit), Some(used)) = (budget.limit(), budget.lasting_bytes()) {
             if used + FAR_BYTES > limit {
                 interval = CHECK_INTERVAL;
             }

@@ -25,8 +25,6 @@ use crate::session::failures::{failure, malformed, not_leader};
 use crate::session::{Session, check_schema, position};
 use crate::status::counters::RefusalReason;
 
-/// SQLite's recursion is limited to fit into this. Only the used part takes memory.
-const STACK_BYTES: usize = 8 << 20;
 /// A fatal TLS alert that the user's client reports: `no_application_protocol`.
 const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
 
@@ -41,7 +39,7 @@ pub(super) fn spawn(
     }
     let thread = thread::Builder::new()
         .name("dqlite-client".to_owned())
-        .stack_size(STACK_BYTES);
+        .stack_size(dqlite_store::THREAD_STACK_BYTES);
     thread
         .spawn(move || serve(&shared, socket, place, certificate.as_ref()))
         .map(drop)

@@ -8,6 +8,7 @@ use dqlite_proto::{Code, Failure, ParamsRef, Response, sql};
 use dqlite_store::rusqlite::{self, Statement, StatementStatus, TransactionState};
 use dqlite_store::{Access, Connection};
 
+use super::auto_vacuum;
 use super::bind::bind;
 use super::failures::{self, failure};
 use super::feed::Feed;
@@ -92,11 +93,11 @@ impl<'a> Executor<'a> {
         if mentions_data_version(sql) {
             self.connection.keep_data_version();
         }
-        let prepare = || match self.connection.sqlite().prepare(sql) {
+        let prepare = || match self.connection.sqlite().prepare(&self.functions.mark(sql)?) {
             Err(rusqlite::Error::Empty) => Ok(None),
             prepared => prepared.map(Some).map_err(failures::of_sqlite),
         };
-        let prepared = match self.functions.watch(false, prepare).0 {
+        let prepared = match self.guard(false, prepare).0 {
             Ok(Some(statement)) if self.is_read_only && !statement.readonly() => {
                 Err(failures::read_only())
             }
@@ -159,16 +160,8 @@ impl<'a> Executor<'a> {
         if may_write && always_writes(sql) {
             self.connection.expect_write();
         }
-        let mut step_once = |statement: &mut _| {
-            let step = || self.step((statement, sql), &mut output, &mut buffer);
-            match self.functions.watch(may_write, step) {
-                // An upgrade cannot repeat it: a function may have effects.
-                (Ok(Observed::Rows { .. }), true) => Ok(Observed::NotRepeatable),
-                (stepped, _) => stepped,
-            }
-        };
         let mut step =
-            |statement: &mut _| self.feed.run(&self.functions, sql, || step_once(statement));
+            |statement: &mut _| self.step_with_feed(statement, sql, &mut output, &mut buffer);
         let mut stepped = match self.channel.cancellation() {
             Some(why) => Err(failures::cancelled(why)),
             None if !may_write => Ok(()),
@@ -200,12 +193,50 @@ impl<'a> Executor<'a> {
             return Ok(());
         }
         self.replay.take();
-        // It is too short for an interrupt.
+        // ROLLBACK ends before the interrupt check runs.
         let roll_back = || self.connection.sqlite().execute_batch("ROLLBACK");
         let rolled_back = self.functions.without_calls(roll_back);
         let finished = self.connection.finish_statement(rolled_back.is_ok());
         finished.map_err(|error| failures::of_store(error, self.replica))?;
         rolled_back.map_err(failures::of_sqlite)
+    }
+
+    /// Prepares or steps a statement of the client, within its limits. Also returns true if the
+    /// statement has called a function of the client.
+    fn guard<T>(
+        &self,
+        may_write: bool,
+        work: impl FnOnce() -> Result<T, Failure>,
+    ) -> (Result<T, Failure>, bool) {
+        let limited = || {
+            self.connection
+                .limit(may_write, work, failures::of_violation)
+        };
+        self.functions.watch(may_write, limited)
+    }
+
+    fn step_with_feed(
+        &self,
+        statement: &mut Statement<'_>,
+        sql: &str,
+        output: &mut Output<'_>,
+        buffer: &mut Vec<u8>,
+    ) -> Result<Observed, Failure> {
+        let may_write = !statement.readonly();
+        let observed = self.feed.run(&self.functions, sql, || {
+            match self.guard(may_write, || self.step((statement, sql), output, buffer)) {
+                // An upgrade cannot repeat the query, because a function may have effects.
+                (Ok(Observed::Rows { .. }), true) => Ok(Observed::NotRepeatable),
+                (stepped, _) => stepped,
+            }
+        })?;
+        if matches!(observed, Observed::Nothing) && !may_write {
+            let apply = || auto_vacuum::apply(self.connection.sqlite(), sql);
+            self.functions
+                .without_calls(apply)
+                .map_err(failures::of_sqlite)?;
+        }
+        Ok(observed)
     }
 
     fn step(
@@ -370,7 +401,7 @@ fn is_journal_mode(sql: &str, statement: &Statement<'_>) -> bool {
     statement.column_count() == 1 && pragma().is_some_and(|pragma| pragma.is("journal_mode"))
 }
 
-/// It can be a pragma or a table. A false alarm costs little.
+/// `data_version` can appear as a PRAGMA or as `pragma_data_version`. A false alarm costs little.
 fn mentions_data_version(sql: &str) -> bool {
     const NAME: &[u8] = b"data_version";
     let mut parts = sql.as_bytes().windows(NAME.len());

@@ -1,7 +1,7 @@
 //! The failures that clients get, with an upstream server's codes and texts where it has any.
 
-use dqlite_proto::{Code, DecodeError, Failure};
-use dqlite_store::{Error, MAX_TRANSACTION_BYTES, rusqlite};
+use dqlite_proto::{Code, DecodeError, Failure, outcome};
+use dqlite_store::{Error, MAX_TRANSACTION_BYTES, Violation, rusqlite};
 
 use crate::channel::Cancellation;
 use crate::replica::Replica;
@@ -102,7 +102,8 @@ pub(super) fn cancelled(why: Cancellation) -> Failure {
         Cancellation::Interrupt | Cancellation::ClientGone => "interrupted".to_owned(),
         Cancellation::Timeout(timeout) => {
             format!(
-                "interrupted: over statement_timeout, which is {} s here",
+                "{}, which is {} s here",
+                outcome::STATEMENT_TIMEOUT,
                 timeout.as_secs_f64()
             )
         }
@@ -117,6 +118,39 @@ pub(crate) fn of_sqlite(error: rusqlite::Error) -> Failure {
         | rusqlite::Error::SqlInputError { error, msg, .. } => failure(code(error), msg),
         rusqlite::Error::SqliteFailure(error, None) => failure(code(error), error.to_string()),
         other => failure(Code::ERROR, other.to_string()),
+    }
+}
+
+/// Explains the error that SQLite has reported after a violation.
+pub(super) fn of_violation(violation: Violation, reported: Option<Failure>) -> Failure {
+    let full = |bytes: u64, what: &str| {
+        let message = format!(
+            "refused: this connection needs {} MiB of {what}; check the joins of the statement, \
+             use fewer rows at a time, or drop temporary tables",
+            bytes >> 20
+        );
+        failure(Code::FULL, message)
+    };
+    match (violation, reported) {
+        // SQLite has done without what was refused. `OR FAIL` keeps rows after this error.
+        (_, Some(other)) if other.code.primary() == Code::CONSTRAINT => other,
+        (Violation::Forbidden(reason), Some(denied)) if denied.message.contains("authoriz") => {
+            failure(denied.code, format!("{}: {reason}", denied.message))
+        }
+        (Violation::Forbidden(reason), other) => other.unwrap_or_else(|| refused(reason)),
+        (Violation::Time, _) => cancelled(Cancellation::Interrupt),
+        (Violation::Stack, _) => refused(
+            "the statement is nested too deeply, with its views, triggers and common tables; \
+             store intermediate results in a temporary table",
+        ),
+        (Violation::Memory(bytes), _) => full(
+            bytes,
+            "memory, which exceeds its share of the node's memory_limit_bytes",
+        ),
+        (Violation::TemporaryFiles(bytes), _) => full(
+            bytes,
+            "temporary files, which exceeds its share of the node's free disk space",
+        ),
     }
 }
 
@@ -136,7 +170,8 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
             Code::FULL,
             format!(
                 "refused: a transaction may write {} MiB at most; \
-                 use several smaller transactions, or bulk_load",
+                 use several smaller transactions, or bulk_load; instead of VACUUM, use \
+                 `dqlite export` and `dqlite import`",
                 MAX_TRANSACTION_BYTES >> 20
             ),
         ),

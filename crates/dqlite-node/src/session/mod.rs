@@ -5,6 +5,7 @@
 //!            lease, or position                       frees the write lock, waits for the commit
 //! ```
 
+mod auto_vacuum;
 mod batch;
 mod bind;
 mod consistency;
@@ -64,6 +65,7 @@ impl SessionSettings {
         live: Arc<RuntimeOptions>,
         in_flight: Option<Arc<InFlight>>,
     ) -> Self {
+        rows::expected_panic::hide();
         let max_reply_bytes = config.max_reply_bytes.max(config.max_frame_bytes);
         Self {
             channels: Arc::new(ChannelSettings::new(config)),

@@ -3,6 +3,7 @@
 use dqlite_store::{Connection, Error};
 
 use super::bind::bind;
+use super::failures::of_violation;
 use super::functions::Functions;
 use super::replay::{Digest, Query, Replay};
 use super::rows::{RowFormat, RowsWriter, encode_rows};
@@ -16,8 +17,9 @@ pub(super) fn upgrade(
 ) -> Result<(), Error> {
     let is_unchanged = |query: &Query| {
         let repeat = || Ok(repeat(connection, query, replay.new_digest(), format));
+        let limited = || connection.limit(false, repeat, of_violation);
         // A query that now needs a function of the client cannot be compared.
-        functions.watch(false, repeat) == (Ok(Some(query.digest)), false)
+        functions.watch(false, limited) == (Ok(Some(query.digest)), false)
     };
     let repeat_queries = replay.queries().map(|all| || all.iter().all(is_unchanged));
     let control = replay.control().ok_or(Error::BusySnapshot)?;

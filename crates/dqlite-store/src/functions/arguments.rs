@@ -8,8 +8,14 @@ use rusqlite::functions::Context;
 use rusqlite::types::ValueRef;
 use rusqlite::{Error, Result, ffi};
 
+use crate::limits;
+use crate::limits::memory::Charge;
+
 /// The largest value or row. A message between nodes is limited to 500 MiB.
 pub(crate) const MAX_LENGTH_BYTES: i32 = 480 << 20;
+
+/// A function checks for an interrupt after so many bytes of its argument.
+pub(super) const PART_BYTES: usize = 256 << 10;
 
 /// The bytes of a text or blob, or the digits of a number.
 pub(super) fn bytes<'a>(call: &'a Context<'_>, index: usize) -> Cow<'a, [u8]> {
@@ -46,19 +52,47 @@ pub(super) fn real(call: &Context<'_>, index: usize) -> Result<f64> {
 }
 
 /// Call this before a result is allocated. SQLite checks its length only afterwards.
-pub(super) fn check_length(bytes: usize) -> Result<()> {
+pub(super) fn reserve_result(charge: &mut Charge, bytes: usize) -> Result<()> {
     if i32::try_from(bytes).is_ok_and(|bytes| bytes <= MAX_LENGTH_BYTES) {
-        Ok(())
+        // SQLite copies the result.
+        resize(charge, 2 * bytes)
     } else {
         Err(failure(ffi::SQLITE_TOOBIG, "string or blob too big"))
     }
+}
+
+/// Counts memory of a function for the session.
+pub(super) fn charge(bytes: usize) -> Result<Charge> {
+    let mut charge = Charge::default();
+    resize(&mut charge, bytes).map(|()| charge)
+}
+
+fn resize(charge: &mut Charge, bytes: usize) -> Result<()> {
+    charge
+        .resize(bytes)
+        .then_some(())
+        .ok_or_else(|| with_code(ffi::SQLITE_NOMEM))
+}
+
+/// A function calls this between the parts of its work.
+pub(super) fn check_interrupt() -> Result<()> {
+    if limits::must_end() {
+        Err(with_code(ffi::SQLITE_INTERRUPT))
+    } else {
+        Ok(())
+    }
+}
+
+/// SQLite keeps the code of a function's error only if the error has no text.
+fn with_code(code: c_int) -> Error {
+    Error::SqliteFailure(ffi::Error::new(code), None)
 }
 
 pub(super) fn invalid(why: impl Display) -> Error {
     failure(ffi::SQLITE_ERROR, why)
 }
 
-pub(super) fn failure(code: c_int, why: impl Display) -> Error {
+fn failure(code: c_int, why: impl Display) -> Error {
     Error::SqliteFailure(ffi::Error::new(code), Some(why.to_string()))
 }
 

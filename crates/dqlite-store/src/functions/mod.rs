@@ -7,11 +7,13 @@ mod aggregates;
 mod arguments;
 mod django;
 mod regexp;
+mod search_thread;
 #[cfg(test)]
 mod tests;
 mod text;
 
 use std::fmt::Write as _;
+use std::sync::LazyLock;
 
 use rusqlite::functions::{Context, FunctionFlags, SqlFnOutput};
 use rusqlite::types::ValueRef;
@@ -20,18 +22,16 @@ use sha2::Digest;
 use uuid::Uuid;
 
 pub(crate) use self::arguments::MAX_LENGTH_BYTES;
-use self::arguments::{bytes, integer, real};
+use self::arguments::{PART_BYTES, bytes, check_interrupt, integer, invalid, real};
+use crate::limits;
 
 /// These functions have no side effects, so schemas, views and triggers may use them.
 const VOLATILE: FunctionFlags = FunctionFlags::SQLITE_UTF8.union(FunctionFlags::SQLITE_INNOCUOUS);
 const PURE: FunctionFlags = VOLATILE.union(FunctionFlags::SQLITE_DETERMINISTIC);
 
-/// Adds the built-in functions to a connection. A long call fails once `must_end` returns true.
-pub fn add_functions(
-    sqlite: &Connection,
-    must_end: impl Fn() -> bool + Clone + Send + 'static,
-) -> Result<()> {
-    regexp::add(sqlite, must_end)?;
+/// Adds the built-in functions to a connection.
+pub fn add_functions(sqlite: &Connection) -> Result<()> {
+    regexp::add(sqlite)?;
     text::add(sqlite)?;
     aggregates::add(sqlite)?;
     django::add(sqlite)?;
@@ -58,17 +58,54 @@ pub fn add_functions(
     add_uuid("uuidv7", || Uuid::now_v7().simple().to_string())
 }
 
+/// Finds the built-in function of this name, in any case, if an index can use the function.
+pub fn built_in_function(name: &str) -> Option<&'static str> {
+    static NAMES: LazyLock<Result<Vec<String>>> = LazyLock::new(|| {
+        let sqlite = Connection::open_in_memory()?;
+        add_functions(&sqlite)?;
+        let sql = "SELECT name FROM pragma_function_list WHERE NOT builtin AND flags & ?";
+        let deterministic = FunctionFlags::SQLITE_DETERMINISTIC.bits();
+        sqlite
+            .prepare(sql)?
+            .query_map([deterministic], |row| row.get(0))?
+            .collect()
+    });
+    let names = NAMES.as_ref().expect("SQLite lists its functions");
+    names
+        .iter()
+        .map(String::as_str)
+        .find(|it| it.eq_ignore_ascii_case(name))
+}
+
+fn add_deterministic<T: SqlFnOutput>(
+    sqlite: &Connection,
+    name: &'static str,
+    arguments: i32,
+    function: impl Fn(&Context<'_>) -> Result<T> + Send + 'static,
+) -> Result<()> {
+    sqlite.create_scalar_function(name, arguments, PURE, move |call| {
+        check_interrupt()?;
+        if limits::is_disabled(name) {
+            return Err(invalid(format_args!(
+                "unknown function: {name}(); an index or a generated column of this database uses \
+                 a client's own {name}(), so define that function on this connection"
+            )));
+        }
+        function(call)
+    })
+}
+
 /// Adds a deterministic function that is not called with NULL.
 fn add_pure<T>(
     sqlite: &Connection,
-    name: &str,
+    name: &'static str,
     arguments: i32,
     function: impl Fn(&Context<'_>) -> Result<T> + Send + 'static,
 ) -> Result<()>
 where
     Option<T>: SqlFnOutput,
 {
-    sqlite.create_scalar_function(name, arguments, PURE, move |call| {
+    add_deterministic(sqlite, name, arguments, move |call| {
         let has_null = (0..call.len()).any(|index| call.get_raw(index) == ValueRef::Null);
         (!has_null).then(|| function(call)).transpose()
     })
@@ -76,9 +113,13 @@ where
 
 /// The digest in lower-case hexadecimal digits.
 fn hash<D: Digest>(call: &Context<'_>) -> Result<String> {
-    let mut digits = String::new();
-    for byte in D::digest(bytes(call, 0)) {
-        write!(digits, "{byte:02x}").map_err(arguments::invalid)?;
+    let (mut digest, mut digits) = (D::new(), String::new());
+    for part in bytes(call, 0).chunks(PART_BYTES) {
+        check_interrupt()?;
+        digest.update(part);
+    }
+    for byte in digest.finalize() {
+        write!(digits, "{byte:02x}").map_err(invalid)?;
     }
     Ok(digits)
 }

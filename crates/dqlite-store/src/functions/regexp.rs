@@ -10,21 +10,21 @@ use regex_automata::util::captures::Captures;
 use regex_automata::util::syntax;
 use regex_syntax::hir::{Hir, HirKind};
 use rusqlite::functions::Context;
-use rusqlite::{Connection, Result, ffi};
+use rusqlite::{Connection, Result};
 
-use super::add_pure;
-use super::arguments::{bytes, check_length, failure, invalid, text};
+use super::arguments::{bytes, charge, check_interrupt, invalid, reserve_result, text};
+use super::{add_pure, search_thread};
+use crate::limits::memory::Charge;
 
 const MAX_PATTERN_BYTES: usize = 64 << 10;
 /// The largest product of a pattern's size and a text's length.
 const MAX_STEPS: usize = 1 << 30;
+/// A search that may take more steps runs on another thread. So many take at most about 0.1 s.
+const MAX_QUICK_STEPS: usize = 1 << 22;
 /// Each state of the matcher has room for all groups.
 const MAX_GROUPS: usize = 100;
 
-pub(super) fn add(
-    sqlite: &Connection,
-    must_end: impl Fn() -> bool + Clone + Send + 'static,
-) -> Result<()> {
+pub(super) fn add(sqlite: &Connection) -> Result<()> {
     // `text REGEXP pattern` calls this with the pattern first.
     add_pure(sqlite, "regexp", 2, |call| {
         Pattern::of(call, 0, "")?.is_match(&bytes(call, 1))
@@ -33,22 +33,20 @@ pub(super) fn add(
         add_pure(sqlite, "regexp_like", 2 + flags, |call| {
             Pattern::of(call, 1, &flags_at(call, 2)?)?.is_match(&bytes(call, 0))
         })?;
-        let must_end = must_end.clone();
-        add_pure(sqlite, "regexp_replace", 3 + flags, move |call| {
-            replace(call, &must_end)
-        })?;
+        add_pure(sqlite, "regexp_replace", 3 + flags, replace)?;
     }
     add_pure(sqlite, "regexp_substr", 2, |call| {
         let (text, pattern) = (text(call, 0)?, Pattern::of(call, 1, "")?);
-        let found = pattern.for_length(text.len())?.find(&*text);
+        let found = pattern.first(text.as_bytes(), |regex, text| regex.find(text))?;
         Ok(found.map(|found| text[found.range()].to_owned()))
     })
 }
 
 struct Pattern {
-    regex: Regex,
+    regex: Arc<Regex>,
     flags: String,
     size: usize,
+    _charge: Charge,
 }
 
 impl Pattern {
@@ -79,16 +77,26 @@ impl Pattern {
         if parsed.properties().explicit_captures_len() > MAX_GROUPS {
             return Err(too_large());
         }
-        let regex = Regex::builder().build_from_hir(&parsed);
+        let regex = Regex::builder()
+            .build_from_hir(&parsed)
+            .map_err(|_| too_large())?;
         Ok(Self {
-            regex: regex.map_err(|_| too_large())?,
+            // The caches of the matcher are about as large again.
+            _charge: charge(2 * regex.memory_usage())?,
+            regex: Arc::new(regex),
             flags: flags.to_owned(),
             size: size(&parsed),
         })
     }
 
-    /// Returns the matcher, if a search in so many bytes is within the limit.
-    fn for_length(&self, bytes: usize) -> Result<&Regex> {
+    /// Gives `consume` each result that `search` emits. Emitting returns false to end the search.
+    fn search<T: Send + 'static>(
+        &self,
+        text: &[u8],
+        search: impl FnOnce(&Regex, &[u8], &mut dyn FnMut(T) -> bool) + Send + 'static,
+        mut consume: impl FnMut(T) -> Result<()>,
+    ) -> Result<()> {
+        let bytes = text.len();
         let most = MAX_STEPS / self.size.max(1);
         if bytes > most {
             return Err(invalid(format_args!(
@@ -96,11 +104,42 @@ impl Pattern {
                  use a shorter expression, or smaller counts in it"
             )));
         }
-        Ok(&self.regex)
+        if bytes * self.size <= MAX_QUICK_STEPS {
+            let mut consumed = Ok(());
+            search(&self.regex, text, &mut |found| {
+                consumed = consume(found);
+                consumed.is_ok()
+            });
+            return consumed;
+        }
+        let _charge = charge(bytes)?;
+        let (regex, text) = (Arc::clone(&self.regex), text.to_vec());
+        search_thread::run(
+            move |results| search(&regex, &text, &mut |found| results.send(found).is_ok()),
+            consume,
+        )
+    }
+
+    fn first<T: Default + Send + 'static>(
+        &self,
+        text: &[u8],
+        search: fn(&Regex, &[u8]) -> T,
+    ) -> Result<T> {
+        let mut first = T::default();
+        let keep = |found| {
+            first = found;
+            Ok(())
+        };
+        self.search(
+            text,
+            move |regex, text, emit| _ = emit(search(regex, text)),
+            keep,
+        )?;
+        Ok(first)
     }
 
     fn is_match(&self, text: &[u8]) -> Result<bool> {
-        Ok(self.for_length(text.len())?.is_match(text))
+        self.first(text, |regex, text| regex.is_match(text))
     }
 }
 
@@ -126,29 +165,45 @@ fn flags_at(call: &Context<'_>, index: usize) -> Result<String> {
 }
 
 /// Replaces the first match, or all with the flag `g`.
-fn replace(call: &Context<'_>, must_end: &impl Fn() -> bool) -> Result<String> {
+fn replace(call: &Context<'_>) -> Result<String> {
     let (text, template, flags) = (text(call, 0)?, text(call, 2)?, flags_at(call, 3)?);
     let pattern = Pattern::of(call, 1, &flags)?;
     let most = if flags.contains('g') { usize::MAX } else { 1 };
-    let matches = pattern.for_length(text.len())?.captures_iter(&*text);
-    let (mut result, mut copied) = (String::new(), 0);
-    for groups in matches.take(most) {
+    let (mut result, mut copied) = (Output::default(), 0);
+    let append = |groups: Captures| {
         // Each search may read the whole rest of the text.
-        if must_end() {
-            return Err(failure(ffi::SQLITE_INTERRUPT, "interrupted"));
-        }
-        let Some(found) = groups.get_match() else {
-            break;
-        };
-        result.push_str(&text[copied..found.start()]);
-        expand(&template, &groups, &text, &mut result)?;
+        check_interrupt()?;
+        let found = groups.get_match().expect("the search has matched");
+        result.push(&text[copied..found.start()])?;
         copied = found.end();
+        expand(&template, &groups, &text, &mut result)
+    };
+    pattern.search(
+        text.as_bytes(),
+        move |regex, text, emit| _ = regex.captures_iter(text).take(most).all(emit),
+        append,
+    )?;
+    result.push(&text[copied..])?;
+    Ok(result.text)
+}
+
+/// A growing result that counts for the memory of the session.
+#[derive(Default)]
+struct Output {
+    text: String,
+    charge: Charge,
+}
+
+impl Output {
+    fn push(&mut self, part: &str) -> Result<()> {
+        reserve_result(&mut self.charge, self.text.len() + part.len())?;
+        self.text.push_str(part);
+        Ok(())
     }
-    Ok(result + &text[copied..])
 }
 
 /// Appends a template, in which `\1` to `\9` are groups, `\&` is the match and `\\` a backslash.
-fn expand(template: &str, groups: &Captures, text: &str, result: &mut String) -> Result<()> {
+fn expand(template: &str, groups: &Captures, text: &str, result: &mut Output) -> Result<()> {
     let group = |index| groups.get_group(index).map_or("", |span| &text[span]);
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('\\') {
@@ -157,11 +212,9 @@ fn expand(template: &str, groups: &Captures, text: &str, result: &mut String) ->
             Some(b'&') => (group(0), 1),
             next => ("\\", usize::from(next == Some(b'\\'))),
         };
-        check_length(result.len() + before.len() + meaning.len())?;
-        result.extend([before, meaning]);
+        result.push(before)?;
+        result.push(meaning)?;
         rest = &after[escaped_bytes..];
     }
-    check_length(result.len() + rest.len())?;
-    result.push_str(rest);
-    Ok(())
+    result.push(rest)
 }

@@ -5,9 +5,9 @@ use rusqlite::Connection;
 use super::add_functions;
 
 /// The value of an expression as an SQL literal, or its error.
-fn evaluated(expression: &str, must_end: bool) -> String {
+fn evaluated(expression: &str) -> String {
     let sqlite = Connection::open_in_memory().unwrap();
-    add_functions(&sqlite, move || must_end).unwrap();
+    add_functions(&sqlite).unwrap();
     let sql = format!("SELECT quote(({expression}))");
     let value = sqlite.query_row(&sql, [], |row| row.get(0));
     value.unwrap_or_else(|error| error.to_string())
@@ -15,7 +15,7 @@ fn evaluated(expression: &str, must_end: bool) -> String {
 
 fn check(cases: &[(&str, &str)]) {
     for (expression, expected) in cases {
-        assert_eq!(evaluated(expression, false), *expected, "{expression}");
+        assert_eq!(evaluated(expression), *expected, "{expression}");
     }
 }
 
@@ -66,8 +66,7 @@ fn scalar_functions_give_known_results() {
 
 #[test]
 fn aggregates_skip_null_and_stay_accurate_far_from_zero() {
-    let of =
-        |call: &str, rows: &str| evaluated(&format!("SELECT {call} FROM (VALUES {rows})"), false);
+    let of = |call: &str, rows: &str| evaluated(&format!("SELECT {call} FROM (VALUES {rows})"));
     let far = "(NULL), (1e12 + 1), (1e12 + 3), (1e12 + 5)";
     assert_eq!(of("var_samp(column1)", far), "4.0");
     assert_eq!(of("stddev(column1)", far), "2.0");
@@ -83,7 +82,7 @@ fn aggregates_forget_rows_that_have_left_a_window() {
     let of = |function: &str, rows: &str| {
         let call = format!("{function}(column1) OVER (ROWS 1 PRECEDING)");
         let values = format!("SELECT quote({call}) AS v FROM (VALUES {rows})");
-        evaluated(&format!("SELECT group_concat(v) FROM ({values})"), false)
+        evaluated(&format!("SELECT group_concat(v) FROM ({values})"))
     };
     let outlier = of("var_pop", "(1e100 / 3), (1), (4), (4), (NULL), (NULL)");
     assert!(outlier.ends_with(",2.25,0.0,0.0,NULL'"), "{outlier}");
@@ -110,9 +109,7 @@ fn bad_and_excessive_arguments_are_errors() {
             "argument 1 of a function is not an integer",
         ),
     ] {
-        let error = evaluated(expression, false);
+        let error = evaluated(expression);
         assert!(error.contains(expected), "{expression}: {error}");
     }
-    let interrupted = evaluated("regexp_replace('a', 'a', 'b', 'g')", true);
-    assert_eq!(interrupted, "interrupted");
 }

@@ -1,10 +1,10 @@
 //! Hides the node's own statements from `changes()` and `total_changes()`.
 //!
-//! SQLite cannot set these counters. So a connection that has something to hide gets other
-//! functions of the same names.
+//! SQLite cannot set these counters. So each connection gets other functions of the same names.
+//! They are added when the connection opens: SQLite replaces no function while a statement is
+//! active, and an R-tree keeps one active until its transaction ends.
 
-use std::cell::OnceCell;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, Result};
@@ -12,8 +12,7 @@ use rusqlite::{Connection, Result};
 use crate::sync::lock;
 
 /// The counters of a connection, as its client sees them.
-#[derive(Default)]
-pub struct ChangeCounts(OnceCell<Arc<Mutex<Hidden>>>);
+pub struct ChangeCounts(Arc<OnceLock<Mutex<Hidden>>>);
 
 /// The results of `changes()` and `total_changes()`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,6 +32,13 @@ struct Hidden {
 }
 
 impl ChangeCounts {
+    pub(crate) fn install(sqlite: &Connection) -> Result<Self> {
+        let counts = Self(Arc::default());
+        replace(sqlite, "changes", &counts, |counts| counts.last)?;
+        replace(sqlite, "total_changes", &counts, |counts| counts.total)?;
+        Ok(counts)
+    }
+
     /// The present counters.
     #[inline]
     pub fn get(&self, sqlite: &Connection) -> Counts {
@@ -42,18 +48,9 @@ impl ChangeCounts {
     }
 
     /// Sets the counters. They stay until SQLite's own change.
-    pub fn set(&self, sqlite: &Connection, shown: Counts) -> Result<()> {
-        let hidden = Hidden {
-            actual: Counts::of(sqlite),
-            shown,
-        };
-        if let Some(present) = self.0.get() {
-            *lock(present) = hidden;
-            return Ok(());
-        }
-        let hidden = self.0.get_or_init(|| Arc::new(Mutex::new(hidden)));
-        replace(sqlite, "changes", hidden, |counts| counts.last)?;
-        replace(sqlite, "total_changes", hidden, |counts| counts.total)
+    pub fn set(&self, sqlite: &Connection, shown: Counts) {
+        let actual = Counts::of(sqlite);
+        *lock(self.0.get_or_init(Mutex::default)) = Hidden { actual, shown };
     }
 
     /// Lets `changes()` be SQLite's own again.
@@ -89,14 +86,14 @@ impl Hidden {
 fn replace(
     sqlite: &Connection,
     name: &str,
-    hidden: &Arc<Mutex<Hidden>>,
+    counts: &ChangeCounts,
     choose: fn(Counts) -> u64,
 ) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
-    let hidden = Arc::clone(hidden);
+    let counts = ChangeCounts(Arc::clone(&counts.0));
     sqlite.create_scalar_function(name, 0, flags, move |call| {
         // SAFETY: the reference ends with this call, and never leaves the connection's thread.
         let sqlite = unsafe { call.get_connection() }?;
-        Ok(choose(lock(&hidden).show(Counts::of(&sqlite))).cast_signed())
+        Ok(choose(counts.get(&sqlite)).cast_signed())
     })
 }

@@ -3,9 +3,10 @@
 //! SQLite calls them only with a file from [`File::create`] that it has not closed, and from one
 //! thread at a time. The SAFETY comments call this *an open file*.
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use std::{ptr, slice};
 
 use rusqlite::ffi::{self, sqlite3_file};
@@ -13,7 +14,7 @@ use rusqlite::ffi::{self, sqlite3_file};
 use crate::state::PAGE_BYTES;
 use crate::view::{Refusal, View};
 
-static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
+pub(super) static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     iVersion: 3,
     xClose: Some(close),
     xRead: Some(read),
@@ -245,7 +246,7 @@ unsafe extern "C" fn control(
     unsafe {
         match operation {
             ffi::SQLITE_FCNTL_COMMIT_PHASETWO => code(with_view(file, commit)),
-            ffi::SQLITE_FCNTL_PRAGMA => pragma(&mut *argument.cast()),
+            ffi::SQLITE_FCNTL_PRAGMA => pragma(file, &mut *argument.cast()),
             ffi::SQLITE_FCNTL_MMAP_SIZE => {
                 argument.cast::<i64>().write(0);
                 ffi::SQLITE_OK
@@ -255,23 +256,36 @@ unsafe extern "C" fn control(
     }
 }
 
-/// Answers `PRAGMA journal_mode` as upstream does. To clients, a database behaves as in WAL mode.
+/// Answers `PRAGMA journal_mode` as upstream does: to clients, a database behaves as in WAL mode.
+/// `PRAGMA dqlite_busy_timeout` sets the wait for the write lock; other servers ignore that name.
 ///
 /// # Safety
-/// The argument is that of `SQLITE_FCNTL_PRAGMA`.
-unsafe fn pragma([result, name, value]: &mut [*mut c_char; 3]) -> c_int {
-    // SAFETY: the name is a text. SQLite frees the result, which comes from its allocator.
+/// `file` is an open file, and the argument is that of `SQLITE_FCNTL_PRAGMA`.
+unsafe fn pragma(file: *mut sqlite3_file, [result, name, value]: &mut [*mut c_char; 3]) -> c_int {
+    // SAFETY: the name is a text, and the value is null or a text. SQLite frees the result, which
+    // comes from its allocator.
     unsafe {
-        if !value.is_null() || ffi::sqlite3_stricmp(*name, c"journal_mode".as_ptr()) != 0 {
-            return ffi::SQLITE_NOTFOUND;
+        let is = |known: &CStr| ffi::sqlite3_stricmp(*name, known.as_ptr()) == 0;
+        if value.is_null() && is(c"journal_mode") {
+            *result = ffi::sqlite3_mprintf(c"wal".as_ptr());
+            return if result.is_null() {
+                ffi::SQLITE_NOMEM
+            } else {
+                ffi::SQLITE_OK
+            };
         }
-        *result = ffi::sqlite3_mprintf(c"wal".as_ptr());
+        if !value.is_null()
+            && is(c"dqlite_busy_timeout")
+            && let Ok(milliseconds) = CStr::from_ptr(*value).to_string_lossy().parse()
+            && let Err(code) = with_view(file, |view| {
+                view.busy_timeout = Duration::from_millis(milliseconds);
+                Ok(())
+            })
+        {
+            return code;
+        }
     }
-    if result.is_null() {
-        ffi::SQLITE_NOMEM
-    } else {
-        ffi::SQLITE_OK
-    }
+    ffi::SQLITE_NOTFOUND
 }
 
 /// Selects SQLite's default.

@@ -1,17 +1,23 @@
 //! The boundary to SQLite's C interface: the file system, and what `rusqlite` cannot do.
 //!
 //! The main file of a connection is a [`View`]. Its journal is in SQLite's memory. Temporary files
-//! have no name, and are those of the system.
+//! have no name.
 
 #![expect(unsafe_code, reason = "SQLite calls a file system through C")]
 
+#[cfg(target_os = "linux")]
+mod allocator;
 pub(crate) mod change_counts;
+#[cfg(target_os = "linux")]
+pub(crate) mod crash;
 mod declared_types;
 pub(crate) mod extensions;
 mod file;
 // Only nodes use it, and the SQLite that `rusqlite` bundles for other systems lacks the hook.
 #[cfg(target_os = "linux")]
 pub(crate) mod preupdate;
+#[cfg(target_os = "linux")]
+mod temporary;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -112,6 +118,8 @@ fn check(code: c_int) -> rusqlite::Result<()> {
 }
 
 fn register() -> c_int {
+    #[cfg(target_os = "linux")]
+    allocator::install();
     // SAFETY: both options get the arguments that they take. SQLite refuses them without an effect
     // if it is in use already. The system's file system is static, and ours is never freed.
     unsafe {
@@ -127,10 +135,10 @@ fn register() -> c_int {
         }
         // The other methods are about time, randomness and libraries, and ignore their receiver.
         let ours = ffi::sqlite3_vfs {
-            szOsFile: (*system).szOsFile.max(File::BYTES),
+            szOsFile: File::BYTES,
             pNext: ptr::null_mut(),
             zName: NAME.as_ptr(),
-            pAppData: system.cast(),
+            pAppData: ptr::null_mut(),
             xOpen: Some(open_file),
             xDelete: Some(delete),
             xAccess: Some(access),
@@ -142,24 +150,23 @@ fn register() -> c_int {
 }
 
 unsafe extern "C" fn open_file(
-    vfs: *mut ffi::sqlite3_vfs,
+    _: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     file: *mut ffi::sqlite3_file,
     flags: c_int,
     flags_out: *mut c_int,
 ) -> c_int {
-    // SAFETY: SQLite passes our file system, whose data is the system's, and memory that is large
-    // enough for a file of either. `flags_out` is null or a place for a number.
+    // SAFETY: SQLite passes memory for a file. `flags_out` is null or a place for a number.
     unsafe {
         (*file).pMethods = ptr::null();
-        let system = (*vfs).pAppData.cast::<ffi::sqlite3_vfs>();
-        match (*system).xOpen {
-            Some(open) if name.is_null() => open(system, name, file, flags, flags_out),
-            _ if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 => {
+        if !flags_out.is_null() {
+            flags_out.write(flags);
+        }
+        match name.is_null() {
+            #[cfg(target_os = "linux")]
+            true => temporary::open(file),
+            false if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 => {
                 File::create(file);
-                if !flags_out.is_null() {
-                    flags_out.write(flags);
-                }
                 ffi::SQLITE_OK
             }
             _ => ffi::SQLITE_CANTOPEN,

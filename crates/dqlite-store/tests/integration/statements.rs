@@ -1,7 +1,7 @@
 //! What statements do, and which ones are refused.
 
 use dqlite_store::rusqlite::ffi;
-use dqlite_store::{Access, PAGE_BYTES, set_fallback_temp_directory};
+use dqlite_store::{Access, PAGE_BYTES};
 
 use crate::node::{Node, TIMEOUT, insert_pages};
 
@@ -77,7 +77,7 @@ fn dangerous_statements_are_refused() {
     for sql in [
         "ATTACH 'file' AS other",
         "ATTACH 'fi' || 'le' AS other",
-        "ATTACH ':memory:' AS other",
+        "ATTACH 'file::memory:?cache=shared' AS other",
         "VACUUM INTO 'file'",
         "PRAGMA busy_timeout",
         "PRAGMA busy_timeout = 1",
@@ -273,18 +273,5 @@ fn columns_whose_names_are_not_utf8_stay_usable() {
     assert_eq!(
         node.reader().run("SELECT * FROM t").unwrap(),
         [[1.into(), 2.into()]]
-    );
-}
-
-#[test]
-fn writable_place_of_the_system_is_preferred_for_temporary_files() {
-    let directory = tempfile::tempdir().unwrap();
-    set_fallback_temp_directory(directory.path());
-    let node = Node::leader();
-    assert!(
-        node.writer()
-            .run("PRAGMA temp_store_directory")
-            .unwrap()
-            .is_empty()
     );
 }

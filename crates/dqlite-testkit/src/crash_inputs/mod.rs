@@ -20,6 +20,7 @@ mod size_limits;
 mod sql;
 mod target;
 mod test_bed;
+mod unbounded;
 mod values;
 
 pub use target::{Fixture, Kind, Newcomer, Target};
@@ -77,6 +78,7 @@ pub const TABLE: &[&[Row]] = &[
     sql::ROWS,
     long_running::ROWS,
     size_limits::ROWS,
+    unbounded::ROWS,
     requests::ROWS,
     membership::ROWS,
 ];

@@ -25,6 +25,8 @@ pub struct Fixture {
     pub snapshots: Option<(u32, u32)>,
     /// The latency in one direction; `None` for the default.
     pub latency_ms: Option<u32>,
+    /// Options that only our nodes have.
+    pub options: &'static [(&'static str, u32)],
 }
 
 impl Fixture {
@@ -33,6 +35,7 @@ impl Fixture {
         nodes: 1,
         snapshots: None,
         latency_ms: None,
+        options: &[],
     };
     /// Three voters with default options.
     pub const THREE: Self = Self {
@@ -78,6 +81,9 @@ impl Target {
             Kind::Ours(executable) => {
                 let cluster = Cluster::start_with(executable, fixture.nodes, |builder| {
                     let mut builder = builder.option("handshake_timeout", 1.0);
+                    for &(name, value) in fixture.options {
+                        builder = builder.option(name, value);
+                    }
                     if let Some((threshold, trailing)) = fixture.snapshots {
                         builder = builder
                             .option("snapshot_threshold", threshold)

@@ -30,11 +30,11 @@ use self::changed_rows::Collector;
 use self::log::Log;
 use self::tracking::Tracking;
 use super::failures::of_sqlite;
-use super::functions::Functions;
+use super::functions::{Functions, schema_marks};
 
 pub(crate) struct Feed<'a> {
     connection: &'a Connection,
-    counts: ChangeCounts,
+    counts: &'a ChangeCounts,
     /// Present while a table is tracked. The hook fills it.
     changed: RefCell<Option<Arc<Mutex<Collector>>>>,
     tracking: RefCell<Tracking>,
@@ -76,7 +76,7 @@ impl<'a> Feed<'a> {
     pub(crate) fn new(connection: &'a Connection, clock: fn() -> SystemTime) -> Self {
         Self {
             connection,
-            counts: ChangeCounts::default(),
+            counts: connection.change_counts(),
             changed: RefCell::default(),
             tracking: RefCell::default(),
             log: RefCell::new(Log::new(connection.sqlite(), clock)),
@@ -111,8 +111,8 @@ impl<'a> Feed<'a> {
         if result.is_err()
             && let Some(version) = self.connection.take_refused_schema()
         {
-            let read = functions.without_calls(|| self.read_schema());
-            read.map_err(of_sqlite)?;
+            let read = || self.read_schema().and(schema_marks::apply(self.connection));
+            functions.without_calls(read).map_err(of_sqlite)?;
             self.connection.expect_schema(Some(version));
             result = self.with_counts(counts, step);
         }
@@ -133,7 +133,7 @@ impl<'a> Feed<'a> {
             return step();
         }
         let sqlite = self.connection.sqlite();
-        self.counts.set(sqlite, counts).map_err(of_sqlite)?;
+        self.counts.set(sqlite, counts);
         let result = step();
         self.counts.show_last();
         result
@@ -219,7 +219,8 @@ impl<'a> Feed<'a> {
         self.transaction.set(transaction);
         let appended = self.log.borrow_mut().append(tag, data, retention_bytes);
         self.connection.set_last_insert_rowid(rowid);
-        appended.and(self.counts.set(sqlite, counts))
+        self.counts.set(sqlite, counts);
+        appended
     }
 
     /// Rolls back a transaction whose changes are missing in the log.

@@ -2,8 +2,10 @@
 
 mod caller;
 mod register;
+pub(super) mod schema_marks;
 
-use std::cell::{Cell, OnceCell};
+use std::borrow::Cow;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 
 use dqlite_proto::function::{self, FunctionKind};
@@ -21,6 +23,8 @@ pub(super) struct Functions<'a> {
     /// Absent until the first definition, so that other sessions pay nothing.
     caller: OnceCell<Arc<Caller>>,
     has_authorizer: Cell<bool>,
+    /// The built-in functions that the client has replaced.
+    replaced: RefCell<Vec<&'static str>>,
 }
 
 impl<'a> Functions<'a> {
@@ -35,6 +39,7 @@ impl<'a> Functions<'a> {
             max_call_bytes,
             caller: OnceCell::new(),
             has_authorizer: Cell::new(false),
+            replaced: RefCell::new(Vec::new()),
         }
     }
 
@@ -55,9 +60,20 @@ impl<'a> Functions<'a> {
             .map_err(of_sqlite)?;
             if signature.kind == FunctionKind::Authorizer {
                 self.has_authorizer.set(id.is_some());
+            } else if signature.kind != FunctionKind::Collation
+                && let Some(name) = dqlite_store::built_in_function(&signature.name)
+            {
+                let mut replaced = self.replaced.borrow_mut();
+                replaced.retain(|it| *it != name);
+                replaced.extend(id.map(|_| name));
             }
         }
         Ok(())
+    }
+
+    /// Returns the statement with its [`schema_marks`].
+    pub(super) fn mark<'s>(&self, sql: &'s str) -> Result<Cow<'s, str>, Failure> {
+        schema_marks::add(sql, &self.replaced.borrow())
     }
 
     pub(super) const fn has_authorizer(&self) -> bool {

@@ -8,17 +8,21 @@ thread_local! {
     static IS_EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns `None` if the call panics.
-pub(crate) fn catch<T>(call: impl FnOnce() -> T) -> Option<T> {
+/// Installs the hook. It also hides the panic of rusqlite after a refused allocation.
+pub(crate) fn hide() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let report = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
-            if !IS_EXPECTED.get() {
+            if !IS_EXPECTED.get() && !dqlite_store::has_violation() {
                 report(panic);
             }
         }));
     });
+}
+
+/// Returns `None` if the call panics.
+pub(crate) fn catch<T>(call: impl FnOnce() -> T) -> Option<T> {
     let before = IS_EXPECTED.replace(true);
     let result = panic::catch_unwind(AssertUnwindSafe(call));
     IS_EXPECTED.set(before);

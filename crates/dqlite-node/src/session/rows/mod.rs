@@ -1,6 +1,6 @@
 //! Encodes the rows of a statement as messages.
 
-mod expected_panic;
+pub(super) mod expected_panic;
 
 use std::ffi::CStr;
 

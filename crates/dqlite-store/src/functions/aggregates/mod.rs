@@ -12,7 +12,8 @@ use rusqlite::{Connection, Result};
 
 use self::moments::{MAX_MAGNITUDE, Moments};
 use super::PURE;
-use super::arguments::{integer, invalid, real};
+use super::arguments::{charge, integer, invalid, real};
+use crate::limits::memory::Charge;
 
 pub(super) fn add(sqlite: &Connection) -> Result<()> {
     let spread = |name: &str, result: fn(&Moments) -> Value| {
@@ -36,7 +37,7 @@ pub(super) fn add(sqlite: &Connection) -> Result<()> {
     bits("bit_or", |it| it.combined(|ones| ones > 0))?;
     bits("bit_xor", |it| it.combined(|ones| ones % 2 == 1))?;
 
-    let newest = |it: &Newest| it.value.clone().into();
+    let newest = |it: &Newest| it.value.as_ref().map(|(value, _)| value.clone()).into();
     sqlite.create_window_function("any_value", 1, PURE, Function(newest))
 }
 
@@ -129,14 +130,15 @@ impl State for Bits {
 #[derive(Default)]
 struct Newest {
     count: i64,
-    value: Option<Value>,
+    value: Option<(Value, Charge)>,
 }
 
 impl State for Newest {
     fn update(&mut self, call: &Context<'_>, weight: i8) -> Result<()> {
         self.count += i64::from(weight);
         if weight > 0 {
-            self.value = Some(call.get(0)?);
+            let charge = charge(call.get_raw(0).as_bytes().map_or(0, <[u8]>::len))?;
+            self.value = Some((call.get(0)?, charge));
         } else if self.count == 0 {
             self.value = None;
         }

@@ -12,7 +12,7 @@ use rusqlite::{Connection, Error, Result};
 
 use self::calendar::{DAY, Moment, SECOND};
 use super::arguments::{integer, invalid, real, text};
-use super::{PURE, add_pure};
+use super::{add_deterministic, add_pure};
 
 pub(super) fn add(sqlite: &Connection) -> Result<()> {
     add_pure(sqlite, "django_date_extract", 2, |call| {
@@ -30,8 +30,8 @@ pub(super) fn add(sqlite: &Connection) -> Result<()> {
     add_pure(sqlite, "django_format_dtdelta", 3, calculate)?;
 
     // These end with two time zones, which may be NULL.
-    let add_local = |name: &str, arguments, function: fn(&Context<'_>) -> Result<_>| {
-        sqlite.create_scalar_function(name, arguments, PURE, move |call| function(call))
+    let add_local = |name, arguments, function: fn(&Context<'_>) -> Result<_>| {
+        add_deterministic(sqlite, name, arguments, function)
     };
     add_local("django_datetime_cast_date", 3, |call| {
         Ok(local(call, 0)?.map(Moment::date_text))
@@ -49,7 +49,7 @@ pub(super) fn add(sqlite: &Connection) -> Result<()> {
     add_local("django_datetime_trunc", 4, |call| {
         Ok(start(call, local(call, 1)?)?.map(Moment::text))
     })?;
-    sqlite.create_scalar_function("django_datetime_extract", 4, PURE, |call| {
+    add_deterministic(sqlite, "django_datetime_extract", 4, |call| {
         part(call, local(call, 1)?)
     })
 }

@@ -1,0 +1,119 @@
+//! Notices that the running statement must end: by an INTERRUPT, a timeout, or a lost client.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use dqlite_proto::Failure;
+use nix::time::ClockId;
+
+use super::{Channel, Closed, MAX_READ_AHEAD_BYTES, State, Wait, would_block};
+use crate::status::counters::add;
+
+/// A running statement looks at the socket at most this often.
+const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Why a statement must end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cancellation {
+    Interrupt,
+    Timeout(Duration),
+    ClientGone,
+}
+
+impl Channel {
+    /// Why the current request must end, as far as that is known.
+    pub(crate) fn cancellation(&self) -> Option<Cancellation> {
+        self.state.lock().cancellation
+    }
+
+    /// Looks whether the current request must end.
+    pub(crate) fn poll_cancellation(&self) -> Option<Cancellation> {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        if state.cancellation.is_none() && now - state.looked >= LOOK_INTERVAL {
+            state.looked = now;
+            state.cancellation = state.look(now);
+        }
+        state.cancellation
+    }
+}
+
+impl dqlite_store::Interrupt for Channel {
+    /// The coarse clock costs a fraction of the precise clock and the lock.
+    fn is_requested(&self) -> bool {
+        let tick = ClockId::CLOCK_MONOTONIC_COARSE.now().map(|it| it.tv_nsec());
+        if tick == Ok(self.polled_tick.load(Ordering::Relaxed)) {
+            return false;
+        }
+        let is_cancelled = self.poll_cancellation().is_some();
+        if let (false, Ok(tick)) = (is_cancelled, tick) {
+            self.polled_tick.store(tick, Ordering::Relaxed);
+        }
+        is_cancelled
+    }
+
+    /// A client also sends INTERRUPT when it needs no more rows, and then goes on.
+    fn allows_rollback(&self) -> bool {
+        let state = self.state.lock();
+        !state.client.has_transaction()
+            || state
+                .cancellation
+                .is_some_and(|why| why != Cancellation::Interrupt)
+    }
+
+    fn crashed(&self) {
+        let why = "this statement has crashed the node, so do not repeat it; see the node's log";
+        let Failure { code, message } = Failure::ending_session(why);
+        if let Some(mut state) = self.state.try_lock() {
+            state.close(code, message);
+        }
+    }
+}
+
+impl State {
+    /// Sends earlier replies and reads ahead, while a statement runs.
+    fn look(&mut self, now: Instant) -> Option<Cancellation> {
+        if self.flush().is_err() || self.read_ahead().is_err() {
+            return Some(self.give_up());
+        }
+        self.due(now)
+    }
+
+    /// Records that the client has left during a statement.
+    pub(super) fn give_up(&mut self) -> Cancellation {
+        add(&self.settings.counters.abandoned, 1);
+        self.is_broken = true;
+        Cancellation::ClientGone
+    }
+
+    /// Returns the interrupt that has arrived, or the timeout that has passed.
+    pub(super) fn due(&mut self, now: Instant) -> Option<Cancellation> {
+        let counters = &self.settings.counters;
+        if self.input.find_interrupt() {
+            add(&counters.interrupts, 1);
+            return Some(Cancellation::Interrupt);
+        }
+        let timeout = self
+            .statement_timeout
+            .filter(|it| now - self.request_begun >= *it)?;
+        add(&counters.timeouts, 1);
+        // The waiting requests may belong to a transaction that the timeout rolls back.
+        self.input.cancel_all();
+        Some(Cancellation::Timeout(timeout))
+    }
+
+    fn read_ahead(&mut self) -> Result<(), Closed> {
+        while self.input.unread().len() < MAX_READ_AHEAD_BYTES {
+            match self.read(usize::MAX, Wait::No) {
+                Ok(1..) => {}
+                read if would_block(&read) => return Ok(()),
+                _ => break,
+            }
+        }
+        // A node that stops has ended the input itself, and lets the statement finish.
+        if self.socket.has_ended(self.settings.is_draining()) {
+            Err(Closed)
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Counts the memory that SQLite and the built-in functions use on this thread.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+use super::{Running, Violation, record, running_client, with_running};
+use crate::host::Host;
+
+/// Each session may use this much without a grant, so small statements work on a full node.
+const BASE_BYTES: u64 = 8 << 20;
+
+thread_local! {
+    static USED_BYTES: Cell<u64> = const { Cell::new(0) };
+    static GRANT: RefCell<Option<Grant>> = const { RefCell::new(None) };
+}
+
+/// The memory above [`BASE_BYTES`] that the host has granted to this thread.
+struct Grant {
+    host: Arc<dyn Host>,
+    bytes: u64,
+}
+
+/// Memory of a built-in function. It counts for the session until this is dropped.
+#[derive(Default)]
+pub(crate) struct Charge(u64);
+
+impl Charge {
+    /// Returns false if the session may not have so many bytes.
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
+        let bytes = bytes as u64;
+        let is_admitted = admit(bytes.saturating_sub(self.0));
+        if is_admitted {
+            count(self.0, bytes);
+            self.0 = bytes;
+        }
+        is_admitted
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        count(self.0, 0);
+    }
+}
+
+impl Grant {
+    /// A grant has an eighth more than is needed, so the host is seldom asked.
+    fn resize_for(&mut self, needed: u64) -> bool {
+        let bytes = needed + needed / 8 - BASE_BYTES;
+        let is_granted = self.host.resize_grant(self.bytes, bytes);
+        if is_granted {
+            self.bytes = bytes;
+        }
+        is_granted
+    }
+}
+
+impl Drop for Grant {
+    fn drop(&mut self) {
+        self.host.resize_grant(self.bytes, 0);
+    }
+}
+
+/// Returns true if this thread may allocate so many more bytes.
+pub(crate) fn admit(bytes: u64) -> bool {
+    let checked = with_running(Running::check_stack_and_time).unwrap_or(Ok(()));
+    checked
+        .and_then(|()| reserve(USED_BYTES.get() + bytes))
+        .map_err(record)
+        .is_ok()
+}
+
+/// Records that an allocation has changed its size.
+pub(crate) fn count(old_bytes: u64, new_bytes: u64) {
+    let before = USED_BYTES.get();
+    // The node's own connections can move between threads.
+    let used = (before + new_bytes).saturating_sub(old_bytes);
+    USED_BYTES.set(used);
+    if before > BASE_BYTES / 2 && used < before {
+        // The grant is gone if the thread is ending.
+        let _ = GRANT.try_with(|grant| shrink(&mut grant.borrow_mut(), used));
+    }
+}
+
+fn reserve(needed: u64) -> Result<(), Violation> {
+    let Some(client) = (needed > BASE_BYTES).then(running_client).flatten() else {
+        return Ok(());
+    };
+    GRANT.with_borrow_mut(|grant| {
+        let grant = grant.get_or_insert_with(|| Grant {
+            host: Arc::clone(&client.host),
+            bytes: 0,
+        });
+        let fits = needed <= BASE_BYTES + grant.bytes || grant.resize_for(needed);
+        fits.then_some(()).ok_or(Violation::Memory(needed))
+    })
+}
+
+/// Returns a grant to the host when half of the allowed memory is unused.
+fn shrink(grant: &mut Option<Grant>, used: u64) {
+    match grant {
+        Some(kept) if 2 * used > BASE_BYTES + kept.bytes => {}
+        Some(kept) if used > BASE_BYTES => _ = kept.resize_for(used),
+        _ => *grant = None,
+    }
+}

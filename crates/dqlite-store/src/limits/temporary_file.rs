@@ -1,0 +1,119 @@
+//! SQLite's temporary files, for large sorts, temporary tables and VACUUM: their place and quota.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::{env, io};
+
+use super::{Violation, record};
+
+/// Where SQLite looks, in its order.
+const VARIABLES: [&str; 2] = ["SQLITE_TMPDIR", "TMPDIR"];
+const DIRECTORIES: [&str; 3] = ["/var/tmp", "/usr/tmp", "/tmp"];
+/// Temporary files leave this much free on the disk of the log.
+const LOG_RESERVE_BYTES: u64 = 64 << 20;
+/// Files count in steps of this size, and the quota is checked at each step.
+const STEP_BYTES: u64 = 1 << 20;
+
+static DATA_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+static NODE_BYTES: AtomicU64 = AtomicU64::new(0);
+thread_local! {
+    static SESSION_BYTES: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Names the directory of the log, once in a process. Temporary files leave a reserve on its disk.
+/// They go into this directory only if the system has no writable place for them.
+pub fn set_data_directory(path: &Path) {
+    DATA_DIRECTORY.get_or_init(|| path.to_owned());
+}
+
+/// A file without a name. The system frees its space when the file is closed.
+pub(crate) struct TemporaryFile {
+    file: File,
+    bytes: u64,
+    reserve_bytes: u64,
+}
+
+impl TemporaryFile {
+    pub(crate) fn create() -> Option<Self> {
+        let named = VARIABLES
+            .into_iter()
+            .filter_map(env::var_os)
+            .filter(|it| !it.is_empty());
+        let file = (named.map(PathBuf::from))
+            .chain(DIRECTORIES.map(PathBuf::from))
+            .chain(DATA_DIRECTORY.get().cloned())
+            .find_map(|place| tempfile::tempfile_in(place).ok())?;
+        let device = file.metadata().ok()?.dev();
+        let log = DATA_DIRECTORY.get().and_then(|it| it.metadata().ok());
+        let reserve_bytes = log
+            .filter(|it| it.dev() == device)
+            .map_or(0, |_| LOG_RESERVE_BYTES);
+        Some(Self {
+            file,
+            bytes: 0,
+            reserve_bytes,
+        })
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn read(&self, output: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(output, offset)
+    }
+
+    pub(crate) fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.resize(self.bytes.max(offset + bytes.len() as u64))?;
+        self.file.write_all_at(bytes, offset)
+    }
+
+    pub(crate) fn truncate(&mut self, bytes: u64) -> io::Result<()> {
+        self.resize(bytes)?;
+        self.file.set_len(bytes)
+    }
+
+    fn resize(&mut self, bytes: u64) -> io::Result<()> {
+        if let added @ 1.. = counted(bytes).saturating_sub(counted(self.bytes)) {
+            let disk = rustix::fs::fstatvfs(&self.file)?;
+            let session = SESSION_BYTES.get() + added;
+            let node = NODE_BYTES.load(Ordering::Relaxed) + added;
+            let needed = added + must_stay_free(session, node).max(self.reserve_bytes);
+            // A file system without a fixed size reports no blocks.
+            if disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+                record(Violation::TemporaryFiles(session));
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+        }
+        self.count(bytes);
+        Ok(())
+    }
+
+    fn count(&mut self, bytes: u64) {
+        let (old, new) = (counted(self.bytes), counted(bytes));
+        self.bytes = bytes;
+        if old != new {
+            SESSION_BYTES.set((SESSION_BYTES.get() + new).saturating_sub(old));
+            NODE_BYTES.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        self.count(0);
+    }
+}
+
+const fn counted(bytes: u64) -> u64 {
+    bytes.next_multiple_of(STEP_BYTES)
+}
+
+/// One session may take half of the free space, and all sessions together three quarters.
+fn must_stay_free(session_bytes: u64, node_bytes: u64) -> u64 {
+    session_bytes.max(node_bytes / 3)
+}

@@ -1,0 +1,153 @@
+"""A statement that takes too much stack, memory, disk or time fails, and harms no other client."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+import dqlite
+from dqlite.testing import Cluster
+
+ENDLESS = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c)"
+MEGABYTES = f"{ENDLESS} SELECT zeroblob(1 << 20) FROM c LIMIT 300"
+CRASHING_EXTENSION = """
+typedef int create_function(void *, char *, int, int, void *, void (*)(void), void *, void *);
+enum { UTF8 = 1, CREATE_FUNCTION = 45 /* its place in sqlite3_api_routines */ };
+static void crash(void) { *(volatile int *)8 = 1; }
+int sqlite3_extension_init(void *db, char **error, create_function **routines) {
+    return routines[CREATE_FUNCTION](db, "crash", 0, UTF8, 0, crash, 0, 0);
+}
+"""
+
+
+def single_node(tmp_path_factory, **options):
+    with Cluster(tmp_path_factory.mktemp("node"), size=1, restart="never", **options) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def small(tmp_path_factory):
+    yield from single_node(tmp_path_factory, memory_limit_bytes=150 << 20)
+
+
+@pytest.fixture(scope="module")
+def impatient(tmp_path_factory):
+    yield from single_node(tmp_path_factory, statement_timeout=0.3)
+
+
+def common_tables(levels):
+    links = "".join(f", a{i}(x) AS (SELECT x FROM a{i - 1})" for i in range(1, levels))
+    return f"WITH a0(x) AS (SELECT 1){links} SELECT x FROM a{levels - 1}"
+
+
+def test_deep_nesting_is_refused(conn):
+    assert conn.fetchval(common_tables(1000)) == 1
+    with pytest.raises(dqlite.OperationalError, match="nested too deeply"):
+        conn.fetch(common_tables(10_000))
+    assert conn.fetchval("SELECT 1" + " + 1" * 990) == 991
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"{ENDLESS} SELECT length(group_concat(zeroblob(1 << 20))) FROM c",
+        "SELECT zeroblob(300 << 20)",
+        "SELECT md5(zeroblob(300 << 20))",
+        "SELECT length(repeat('a', 300 << 20))",
+        "SELECT length(regexp_replace(repeat('a', 300), 'a', repeat('b', 1 << 20), 'g'))",
+        f"CREATE TEMP TABLE z AS {MEGABYTES}",
+        f"CREATE TABLE scratch.z AS {MEGABYTES}",
+    ],
+)
+def test_statement_beyond_its_share_of_memory_fails_alone(small, database, sql):
+    with dqlite.connect(small.url(database)) as greedy, dqlite.connect(small.url("b")) as other:
+        greedy.execute("PRAGMA temp_store = MEMORY")
+        if "scratch" in sql:
+            greedy.execute("ATTACH ':memory:' AS scratch")
+        with pytest.raises(dqlite.OperationalError, match="share of the node's memory") as raised:
+            greedy.fetch(sql)
+        assert (raised.value.outcome, raised.value.retry) == ("refused", "no")
+        other.execute(f'CREATE TABLE "{database}" AS SELECT zeroblob(100000)')
+        for conn in other, greedy:
+            assert conn.fetchval("SELECT length(hex(zeroblob(8 << 20)))") == 16 << 20
+
+
+def test_temporary_files_leave_room_for_the_log(tmp_path, addresses, until):
+    mount = 'mount -t tmpfs -o size=140m none "$0"; SQLITE_TMPDIR="$0" exec "$@"'
+    inside = ["unshare", "--map-root-user", "--mount", "sh", "-ec", mount, tmp_path]
+    if subprocess.run([*inside, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("this user may not mount in a namespace")
+    (address,) = addresses(1)
+    serve = ["-m", "dqlite", "serve", "--address", address, "--data-dir", tmp_path / "node"]
+    with subprocess.Popen([*inside, sys.executable, *serve]) as node:
+        try:
+            with until(lambda: dqlite.connect(address)) as conn:
+                conn.execute("CREATE TEMP TABLE kept AS SELECT 1")
+                with pytest.raises(dqlite.OperationalError, match="MiB of temporary files"):
+                    conn.execute(f"CREATE TEMP TABLE z AS {MEGABYTES}")
+                conn.execute("CREATE TABLE t AS SELECT randomblob(10 << 20)")
+                values = f"{ENDLESS} SELECT randomblob(2000) AS x FROM c LIMIT 3000"
+                assert conn.fetchval(f"SELECT count(DISTINCT x) FROM ({values})") == 3000
+                assert conn.fetchval("SELECT * FROM kept") == 1
+        finally:
+            node.kill()
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        r"hex(randomblob(50000)) REGEXP '[0-7].{400}[G-Z]\w'",
+        "length(sha512(zeroblob(400 << 20)))",
+        " + ".join(["length(randomblob(20 << 20))"] * 200),
+    ],
+    ids=["regexp", "hash", "many calls"],
+)
+def test_timeout_ends_a_statement_within_its_only_row(impatient, expression):
+    with (
+        dqlite.connect(impatient.url("a")) as conn,
+        pytest.raises(dqlite.OperationalError, match="statement_timeout"),
+    ):
+        conn.fetch(f"SELECT {expression}")
+
+
+def test_statement_that_has_timed_out_is_not_run_again(impatient):
+    with dqlite.connect(impatient.url("a"), timeout=10) as conn:
+        runs = []
+        conn.create_function("first", 0, lambda: runs.append(1) or 1)
+        with pytest.raises(dqlite.OperationalError, match="statement_timeout"):
+            conn.fetch(ENDLESS.replace("SELECT 1", "SELECT first()") + " SELECT count(*) FROM c")
+        assert runs == [1]
+
+
+def test_long_texts_have_the_same_matches_as_short_ones(conn):
+    text, pattern = "ü" * 30_000 + "<ab>" * 500, "<(a)b{1,100}>"
+    sql = r"SELECT ?1 REGEXP ?2, regexp_substr(?1, ?2), regexp_replace(?1, ?2, '\1', 'g')"
+    assert tuple(conn.fetchrow(sql, text, pattern)) == (1, "<ab>", "ü" * 30_000 + "a" * 500)
+
+
+def test_upgrade_gives_up_a_query_that_has_become_endless(conn, url):
+    conn.executescript("CREATE TABLE t (n); INSERT INTO t VALUES (1)")
+    conn.execute("BEGIN DEFERRED")
+    conn.fetch(f"SELECT count(*) FROM ({ENDLESS} SELECT i FROM c LIMIT (SELECT n FROM t))")
+    with dqlite.connect(url) as other:
+        other.execute("UPDATE t SET n = -1")
+        with pytest.raises(dqlite.BusyError, match="BUSY_SNAPSHOT"):
+            conn.execute("DELETE FROM t", timeout=20)
+        other.execute("UPDATE t SET n = 2")
+    assert conn.fetchval("SELECT n FROM t") == 1
+
+
+def test_query_that_crashes_a_node_is_not_sent_to_the_next(tmp_path):
+    source, extension = tmp_path / "crash.c", tmp_path / "crash.so"
+    source.write_text(CRASHING_EXTENSION)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", extension, source], check=True)
+    with (
+        Cluster(tmp_path / "nodes", restart="never", extensions=[str(extension)]) as cluster,
+        dqlite.connect(cluster.url("a")) as conn,
+    ):
+        with pytest.raises(dqlite.OperationalError, match="has crashed the node") as raised:
+            conn.fetch("SELECT crash()")
+        assert raised.value.retry == "no"
+        conn.run_transaction(lambda it: it.execute("CREATE TABLE t (x)"), token="once")
