@@ -10,11 +10,11 @@ pub(crate) const UNWANTED_ENTRY_BYTES: u64 = 1 << 44;
 pub struct Compaction {
     /// A snapshot is due after so many entries.
     pub after_entries: u32,
-    /// It is also due after entries of this size.
+    /// A snapshot is also due after entries of this size.
     pub after_bytes: u64,
     /// At most so many entries stay behind a snapshot, for members that lag.
     pub keep_entries: u32,
-    /// They have at most this size.
+    /// The kept entries have at most this size.
     pub keep_bytes: u64,
 }
 
@@ -22,8 +22,9 @@ pub struct Compaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailing {
     pub(crate) memory: u32,
-    /// The disk also keeps the entries since the snapshot before, which can then replace this one,
-    /// unless they have more than twice the size after which a snapshot is due.
+    /// The disk also keeps the entries since the previous snapshot, which can then replace a
+    /// damaged new one, unless the entries have more than twice the size after which a snapshot is
+    /// due.
     pub(crate) disk: u32,
 }
 

@@ -25,7 +25,7 @@ pub struct DiskWrites {
 pub struct PendingWrite {
     /// When they began, or when the write before them ended.
     pub since: Instant,
-    /// Their size.
+    /// The size of the entries.
     pub bytes: u64,
 }
 
@@ -34,7 +34,7 @@ pub struct PendingWrite {
 pub struct WriteFailure {
     /// When it failed.
     pub at: Instant,
-    /// Its size.
+    /// The size of the write.
     pub bytes: u64,
     /// True if the disk or the quota is full.
     pub lacks_space: bool,
@@ -45,9 +45,9 @@ pub struct WriteFailure {
 /// What the host thinks of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFitness {
-    /// It has no problem.
+    /// The disk has no problem.
     Sound,
-    /// It is almost full, or has stalled lately. Other voters get a head start in elections.
+    /// The disk is almost full, or has stalled lately. Other voters get a head start in elections.
     Doubtful,
     /// Writes fail. The node does not stand for election, and asks the leader for no entries.
     Unwritable,

@@ -18,26 +18,27 @@ const MAX_QUEUED_BYTES: u64 = MAX_DATA_BYTES;
 const MAX_QUEUED_MESSAGES: u32 = 4096;
 /// The least time that a follower gets to store a large message and to answer.
 const MIN_ANSWER_TIME: Duration = Duration::from_secs(1);
-/// It gets this many times as long as the transmission took.
+/// For its answer, a follower gets this many times as long as the transmission took.
 const ANSWER_FACTOR: u32 = 4;
 /// The log is not kept for a follower that gets no further for so long.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Flags in the answers of our followers. Upstream nodes send none, and ignore them.
 pub(crate) mod features {
-    /// It returns the leader's stamps, in the bits above this one.
+    /// The follower returns the leader's stamps, in the bits above this flag.
     pub(crate) const STAMPS: u64 = 1 << 39;
-    /// It fetches snapshots by ticket.
+    /// The follower fetches snapshots by ticket.
     pub(crate) const TICKETS: u64 = 1 << 32;
-    /// It is fetching or installing a snapshot.
+    /// The follower is fetching or installing a snapshot.
     pub(crate) const RECEIVING_SNAPSHOT: u64 = 1 << 33;
-    /// It needs another entry, because raft begins a snapshot only after it has applied one.
+    /// The follower needs another entry, because raft begins a snapshot only after it has applied
+    /// one.
     pub(crate) const WANTS_ENTRY: u64 = 1 << 34;
-    /// Its writes fail. Raft would repeat the entries at once after each failure.
+    /// The follower's writes fail. Raft would repeat the entries at once after each failure.
     pub(crate) const UNWRITABLE: u64 = 1 << 35;
-    /// Its clients wait for commits.
+    /// The follower's clients wait for commits.
     pub(crate) const WANTS_COMMITS: u64 = 1 << 36;
-    /// It acknowledges and commits only what it has compared with the leader's log.
+    /// The follower acknowledges and commits only what it has compared with the leader's log.
     pub(crate) const MATCHED_INDEX: u64 = 1 << 37;
 }
 
@@ -63,7 +64,7 @@ pub(crate) fn entries_to_send(
     (bytes <= MAX_DATA_BYTES && count <= MAX_MESSAGE_ENTRIES).then_some(count)
 }
 
-/// The time until which a majority has confirmed the leader, given that of each other voter.
+/// The time until which a majority has confirmed the leader, given the time of each other voter.
 pub(crate) fn confirmed_by_majority(mut others: Vec<Option<Duration>>) -> Option<Duration> {
     others.sort_unstable();
     others.get(others.len() / 2).copied().flatten()
@@ -102,13 +103,14 @@ impl Follower {
         (self.stored, self.noticed) = (0, 0);
     }
 
-    /// It has installed a snapshot up to this index. The leader may have taken newer ones
+    /// The follower has installed a snapshot up to this index. The leader may have taken newer ones
     /// meanwhile, and only needs a moment to take the next.
     pub(crate) const fn begin_catch_up(&mut self, index: u64, now: Instant) {
         self.catch_up = Some((index, now));
     }
 
-    /// It has stored the log up to this index. Behind the leader's `snapshot` it is like any other.
+    /// The follower has stored the log up to this index. Catching up ends at the leader's
+    /// `snapshot`.
     pub(crate) fn catch_up(&mut self, index: u64, snapshot: u64, now: Instant) {
         self.catch_up = match self.catch_up {
             _ if index >= snapshot => None,
@@ -133,8 +135,8 @@ impl Follower {
         (self.returns_stamps()? && !self.is_congested()).then(|| self.lease.renewal_time())
     }
 
-    /// Returns true if it should be told of this commit now, and then counts it as told. It can
-    /// apply only what it has stored.
+    /// Returns true if the follower should be told of this commit now, and records the notice. A
+    /// follower can apply only what it has stored.
     pub(crate) fn take_commit_notice(&mut self, committed: u64) -> bool {
         let is_wanted = (self.features).is_some_and(|it| it & features::WANTS_COMMITS != 0);
         let is_due = is_wanted && self.stored == committed && self.noticed < committed;
@@ -170,7 +172,7 @@ impl Follower {
         self.last_large.is_some_and(is_same) && self.awaits_large_message(now)
     }
 
-    /// The same for any large message.
+    /// Returns true while the follower has not answered a large message.
     pub(crate) fn awaits_large_message(&self, now: Instant) -> bool {
         self.last_large.is_some_and(|last| {
             last.written.is_none_or(|written| {
@@ -193,7 +195,8 @@ impl Follower {
         }
     }
 
-    /// Its stream has ended. Messages may be lost, and another program may listen now.
+    /// The stream to the follower has ended. Messages may be lost, and another program may listen
+    /// now.
     pub(crate) const fn forget_stream(&mut self) {
         (self.last_large, self.features) = (None, None);
     }

@@ -17,8 +17,8 @@ use crate::interface::{Change, Config, Done, Host, Snapshot, StateMachine, Ticke
 use crate::simulation::Simulation;
 use crate::status::{Peer, Status, View};
 
-/// One node of raft. It does nothing before [`start`](Self::start) and after [`stop`](Self::stop),
-/// and requests then fail with [`Error::NotLeader`].
+/// One node of raft. The node does nothing before [`start`](Self::start) and after
+/// [`stop`](Self::stop), and requests then fail with [`Error::NotLeader`].
 #[derive(Clone, Default)]
 pub struct Raft {
     shared: Arc<Shared>,

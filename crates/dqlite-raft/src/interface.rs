@@ -12,7 +12,7 @@ use crate::compaction::Compaction;
 use crate::disk_writes::DiskFitness;
 use crate::status::{Peer, Role, View};
 
-/// Takes the result of an operation. It may be called on any thread, and must not block.
+/// Takes the result of an operation. The callback may run on any thread, and must not block.
 pub type Done<T> = Box<dyn FnOnce(T) + Send>;
 
 /// The settings of a node.
@@ -20,7 +20,7 @@ pub type Done<T> = Box<dyn FnOnce(T) + Send>;
 pub struct Config {
     /// This node.
     pub own: Peer,
-    /// The directory of the log and the snapshots. It must exist.
+    /// The directory of the log and the snapshots, which must exist.
     pub directory: PathBuf,
     /// Creates a cluster of this node if the directory is empty.
     pub bootstrap: bool,
@@ -53,7 +53,7 @@ pub enum Change {
     Transfer(u64),
 }
 
-/// The whole state of a state machine after some entry. It never changes.
+/// The whole state of a state machine after some entry. A snapshot never changes.
 pub trait Snapshot: Content {
     /// Makes this the state of its state machine.
     fn install(&self);
@@ -96,13 +96,13 @@ pub trait StateMachine: Send + Sync {
 pub struct Ticket {
     /// The last entry in the snapshot.
     pub index: u64,
-    /// Its size.
+    /// The size of the snapshot.
     pub bytes: u64,
 }
 
 /// The clock and the network of a node. Raft's thread calls these functions; none may block.
 pub trait Host: Send + Sync {
-    /// The time for raft's timeouts. It never goes back.
+    /// The time for raft's timeouts. The clock never goes back.
     fn now(&self) -> Duration;
     /// The time for the lease and for promises. Only a test has another than the system's.
     fn boot_time(&self) -> Duration {
@@ -112,7 +112,8 @@ pub trait Host: Send + Sync {
     fn instant(&self) -> Instant {
         Instant::now()
     }
-    /// Opens a stream to another node. That gives its end to [`accept`](crate::Raft::accept).
+    /// Opens a stream to another node. The other node gives its end to
+    /// [`accept`](crate::Raft::accept).
     fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>);
     /// Fetches the snapshot of a ticket from the leader.
     fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>);

@@ -196,8 +196,8 @@ pub(crate) unsafe fn members(list: sys::raft_configuration) -> Vec<Member> {
         .collect()
 }
 
-/// A zeroed structure for raft to fill, with known bytes behind it. They change if the library's
-/// structure is larger than our declaration.
+/// A zeroed structure for raft to fill, with known bytes behind it. Those bytes change if the
+/// library's structure is larger than our declaration.
 pub(crate) struct Guarded<T>(*mut WithGuard<T>);
 
 #[repr(C)]

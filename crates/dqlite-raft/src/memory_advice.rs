@@ -24,8 +24,8 @@ pub fn use_huge_page(block: &mut [u8]) {
     };
 }
 
-/// Gives the memory of buffers back, and so loses their contents. They must be sorted, and fill
-/// whole pages of the system.
+/// Gives the memory of buffers back, and so loses their contents. The buffers must be sorted, and
+/// fill whole pages of the system.
 pub fn release<const N: usize>(buffers: &mut [&mut [u8; N]]) {
     for run in buffers.chunk_by_mut(|one, next| one.as_ptr_range().end == next.as_ptr()) {
         let (start, bytes) = (run[0].as_mut_ptr(), run.len() * N);

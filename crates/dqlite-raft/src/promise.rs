@@ -14,7 +14,7 @@ pub(crate) struct Promise {
     end: Duration,
     /// While the leader has told no length, each of its messages counts for an election timeout.
     assumed_end: Option<Duration>,
-    /// A request with its term. It takes effect with the leader's next message.
+    /// A request with its term. The request takes effect with the leader's next message.
     received: Option<(u64, LeaseRequest)>,
     granted: Option<LeaseRequest>,
 }

@@ -114,8 +114,8 @@ pub(crate) unsafe fn read<'a>(message: *const sys::raft_message) -> Message<'a> 
     }
 }
 
-/// A message for raft to receive. It borrows the address and the data of the entries, and raft
-/// frees the rest.
+/// A message for raft to receive. The message borrows the address and the data of the entries, and
+/// raft frees the rest.
 pub(crate) fn build(
     (server_id, address): (u64, &CStr),
     message: &Message<'_>,

@@ -25,7 +25,7 @@ pub struct Simulation {
     random: Rng,
 }
 
-/// A message between simulated nodes. It has passed through the encoder and the decoder.
+/// A message between simulated nodes, which has passed through the encoder and the decoder.
 pub struct Packet {
     /// Who has sent the message.
     pub sender: Peer,
@@ -64,7 +64,7 @@ impl Simulation {
         self.driver.receive(&packet.sender, packet.frame);
     }
 
-    /// Does what is due, and hands the new messages to `send`. That returns false if there is no
+    /// Does what is due, and hands the new messages to `send`, which returns false if there is no
     /// stream to the recipient.
     pub fn settle(&mut self, mut send: impl FnMut(Packet) -> bool) {
         self.driver.settle();

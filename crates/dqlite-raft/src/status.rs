@@ -7,9 +7,9 @@ pub use dqlite_log::{Member, Role};
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
-    /// Its id.
+    /// The id of the node.
     pub id: u64,
-    /// Its address.
+    /// The address of the node.
     pub address: String,
 }
 
@@ -20,7 +20,7 @@ impl From<&Member> for Peer {
     }
 }
 
-/// The cluster as this node sees it. It may be out of date.
+/// The cluster as this node sees it. The view may be out of date.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
     /// The leader, which may be this node.
@@ -35,26 +35,26 @@ pub enum State {
     /// Raft has not started, or has stopped.
     #[default]
     Unavailable,
-    /// It follows a leader, or waits for one.
+    /// The node follows a leader, or waits for one.
     Follower,
-    /// It asks for votes.
+    /// The node asks for votes.
     Candidate,
-    /// It has won the election, and has not applied all older entries yet.
+    /// The node has won the election, and has not applied all older entries yet.
     Elected,
-    /// It leads and accepts proposals.
+    /// The node leads and accepts proposals.
     Leader,
 }
 
 /// The progress of raft on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// What it does.
+    /// What the node does.
     pub state: State,
     /// The current term.
     pub term: u64,
     /// The last entry that is known to be committed. The state machine never shows a later one.
     pub committed: u64,
-    /// The state machine has all entries up to this one.
+    /// The state machine has all entries up to this index.
     pub applied: u64,
     /// The last entry on the disk.
     pub stored: u64,

@@ -99,7 +99,7 @@ const VALUE_PRAGMAS: &[&str] = &[
     "user_version",
 ];
 
-/// Decides about the actions that the store allows. It returns a verdict of SQLite's authorizer.
+/// Decides about the actions that the store allows, and returns a verdict of SQLite's authorizer.
 pub type ClientAuthorizer = Arc<dyn Fn(&Action<'_>) -> c_int + Send + Sync>;
 
 /// Who decides about the statements of a connection.

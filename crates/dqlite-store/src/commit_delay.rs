@@ -34,15 +34,15 @@ pub(crate) struct CommitDelay {
 struct Expected {
     since: Instant,
     answered: u32,
-    /// Those who were waiting for the next round already.
+    /// The writers that were waiting for the next round already.
     others: u32,
     returned: u32,
     round: Duration,
 }
 
 impl Expected {
-    /// Their share of the time for all writers. That is a round and a half, because half of the
-    /// rounds are saved, and with them CPU time that slows the writers.
+    /// The expected writers' share of the time for all writers. That time is a round and a half,
+    /// because half of the rounds are saved, and with those rounds CPU time that slows the writers.
     fn deadline(&self) -> Instant {
         let share = self.round * 3 / 2 * self.answered / (self.answered + self.others);
         self.since + share.min(MAX_DELAY)

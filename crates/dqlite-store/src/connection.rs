@@ -46,10 +46,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Opens a database, which need not exist. It reads no page, not even the schema.
+    /// Opens a database, which need not exist. Opening reads no page, not even the schema.
     ///
     /// A statement waits up to `busy_timeout` for the write lock, and then fails with
-    /// `SQLITE_BUSY`. It does the same if it is interrupted while it waits.
+    /// `SQLITE_BUSY`. An interrupt during the wait gives the same error.
     pub fn open(
         store: &Store,
         name: &str,
@@ -57,7 +57,7 @@ impl Connection {
         busy_timeout: Duration,
         interrupt: Arc<dyn Interrupt>,
     ) -> Result<Self, Error> {
-        // These pragmas load the schema. They run while the file is still empty.
+        // These pragmas load the schema, so they run while the file is still empty.
         let mut sqlite = vfs::open(name)?;
         sqlite.execute_batch(SETTINGS)?;
         if vfs::extensions::are_loaded() {
@@ -148,14 +148,16 @@ impl Connection {
 
     /// Returns true while the connection holds the write lock.
     ///
-    /// `PRAGMA optimize` reads before it writes, and can fail with `SQLITE_BUSY_SNAPSHOT` outside
-    /// a transaction. It then has the lock: run it again before [`Self::finish_statement`].
+    /// `PRAGMA optimize` reads before it writes, and can fail with `SQLITE_BUSY_SNAPSHOT` outside a
+    /// transaction. The connection then has the lock: run the pragma again before
+    /// [`Self::finish_statement`].
     pub fn is_writing(&self) -> bool {
         lock(&self.view).is_writing()
     }
 
-    /// Announces that the next statement writes. It then waits for the write lock before it reads.
-    /// Otherwise it begins on the committed state, and mostly has to begin again on the tip.
+    /// Announces that the next statement writes. The statement then waits for the write lock before
+    /// it reads. Otherwise a write begins on the committed state, and mostly has to begin again on
+    /// the tip.
     pub fn expect_write(&self) {
         // A write to a temporary table needs no lock.
         if vfs::has_only_main(&self.sqlite) {

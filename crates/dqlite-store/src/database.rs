@@ -38,7 +38,7 @@ pub(crate) struct Database {
     pub(crate) readers: Readers,
     blank: State,
     history: Mutex<History>,
-    /// How often the database was deleted. It changes under the lock of the history.
+    /// How often the database was deleted. The count changes under the lock of the history.
     deletions: AtomicU64,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Database {
 pub(crate) enum Presence {
     /// Only readers have asked for it, or it was deleted.
     Absent,
-    /// It was opened for writing on this node, and is still blank.
+    /// The database was opened for writing on this node, and is still blank.
     Opened,
     /// An entry or a snapshot has brought pages.
     Stored,
@@ -386,7 +386,8 @@ impl Database {
         self.limit_readers(change, 0, host);
     }
 
-    /// Commits the state of a snapshot. That hides a deletion if the database was created again.
+    /// Commits the state of a snapshot. A snapshot hides a deletion if the database was created
+    /// again.
     pub(crate) fn restore(&self, state: Option<&State>, host: &dyn Host) {
         let before = self.committed().state;
         if state
@@ -457,7 +458,7 @@ struct Change {
     is_deleted: bool,
 }
 
-/// They are woken when this is dropped, after the lock.
+/// Watchers that are woken when this value is dropped, after the lock is released.
 #[derive(Default)]
 struct Wakers(Vec<Waker>);
 

@@ -23,7 +23,7 @@ const PREFERRED_MAX_ENTRY_BYTES: u64 = 64 << 20;
 pub enum IfExists {
     /// The call fails with [`Error::NotEmpty`].
     Fail,
-    /// It is replaced.
+    /// The existing database is replaced.
     Replace,
 }
 
@@ -32,7 +32,8 @@ pub enum IfExists {
 pub enum Transfer {
     /// In one entry of format 1.
     Entry,
-    /// The entry names a database that has them already. It is not [portable](crate::is_portable).
+    /// The entry names a database that has the pages already. Such an entry is not
+    /// [portable](crate::is_portable).
     Reference,
 }
 
@@ -56,7 +57,7 @@ impl Transfer {
 pub struct Target<'a> {
     /// The store that has it.
     pub store: &'a Store,
-    /// Its name.
+    /// The name of the database.
     pub name: &'a str,
     /// How long to wait for its write lock.
     pub busy_timeout: Duration,
@@ -144,7 +145,7 @@ impl Exclusive {
         self.commit(unchanged, Some(source.to_owned()))
     }
 
-    /// Moves the tip. It waits only while too many pages are uncommitted.
+    /// Moves the tip. The call waits only while too many pages are uncommitted.
     pub(crate) fn append(&self, changes: Changes) -> Result<(), Error> {
         check_room(&*self.store.host, changes.numbers.len(), true)?;
         let published = self.database.publish(changes, &self.write_lock)?;

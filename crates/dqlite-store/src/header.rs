@@ -127,7 +127,7 @@ pub(crate) fn show(stored: &Bytes, change_counter: u32, offset: usize, copy: &mu
     copy[..bytes].copy_from_slice(&shown[..bytes]);
 }
 
-/// The first page as it is stored. It equals `before` if SQLite has only counted a change.
+/// The first page as it is stored. The result equals `before` if SQLite has only counted a change.
 pub(crate) fn stored(written: &Bytes, before: &Bytes) -> Page {
     let mut page = new_page(written);
     stamp(

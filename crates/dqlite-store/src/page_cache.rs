@@ -9,15 +9,16 @@ use crate::read_set::ReadSet;
 pub(crate) struct PageCache {
     /// The number of the state in the cache, apart from staged changes.
     pub(crate) number: Option<u64>,
-    /// SQLite empties its page cache when it finds another counter. It only compares with the last
-    /// one, so each view counts for itself, and an overflow does no harm.
+    /// SQLite empties its page cache when it finds another counter. SQLite compares only with the
+    /// last counter, so each view counts for itself, and an overflow does no harm.
     pub(crate) change_counter: u32,
-    /// All pages that SQLite has got since it has last emptied the cache. It asks for none twice
-    /// while it has it, so this is all that is known of the reads of a transaction.
+    /// All pages that SQLite has got since it has last emptied the cache. SQLite does not ask for a
+    /// cached page again, so this set is all that is known of the reads of a transaction.
     pub(crate) pages: ReadSet,
     /// The client watches `PRAGMA data_version`, which changes whenever the cache is emptied.
     pub(crate) has_data_version: bool,
-    /// The schema may be that of a lost state. Its version can come back with another meaning.
+    /// The schema may come from a lost state. The same schema version can come back with another
+    /// meaning.
     has_stale_schema: bool,
 }
 
@@ -27,7 +28,7 @@ pub(crate) enum Purpose {
     Statement,
     /// A statement that will ask for the write lock.
     Write,
-    /// A deferred transaction. It may be upgraded if it has read no page that changes meanwhile.
+    /// A deferred transaction, which may be upgraded if it has read no page that changes meanwhile.
     Transaction,
     /// A transaction moves to another state. What it has read so far still counts.
     Upgrade,

@@ -16,7 +16,8 @@ use crate::sync::lock;
 pub const PAGE_BYTES: usize = 4096;
 /// The size of a huge page.
 const BLOCK_BYTES: usize = 2 << 20;
-/// Addresses are reserved for so many blocks at a time. They take no memory before their use.
+/// Addresses are reserved for so many blocks at a time. A block takes no memory before its first
+/// use.
 const RESERVED_BLOCKS: usize = 16;
 /// While data is loaded, one block is ready for every so many that the pool has, up to the limit.
 const BLOCKS_PER_PREFAULTED: usize = 16;
@@ -55,7 +56,8 @@ pub fn with_prefaulting<T>(load: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Lets `release` return unused pages to the system. They are sorted, and fill whole system pages.
+/// Lets `release` return unused pages to the system. The pages are sorted, and fill whole system
+/// pages.
 pub fn release_free_pages(system_page_bytes: usize, release: fn(&mut [&mut [u8; PAGE_BYTES]])) {
     POOL.release(system_page_bytes, release);
 }

@@ -6,7 +6,7 @@ use crate::state::State;
 /// Page numbers that differ by a multiple of this share a bit. The set is exact up to 128 MiB.
 const BITS: usize = 32 << 10;
 
-/// It may contain more pages than were inserted, but never fewer.
+/// A set of page numbers. The set may contain more pages than were inserted, but never fewer.
 #[derive(Clone, Default)]
 pub(crate) struct ReadSet(Vec<u64>);
 
@@ -19,7 +19,7 @@ impl ReadSet {
         self.0[word] |= bit;
     }
 
-    /// Removes all pages of the slot of this one. Returns true if there was any.
+    /// Removes all pages that share a slot with this page. Returns true if there was any.
     pub(crate) fn remove(&mut self, number: u32) -> bool {
         let was_contained = self.contains(number);
         if was_contained {

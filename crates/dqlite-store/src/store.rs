@@ -102,7 +102,7 @@ impl Store {
         self.sizes_of(Presence::Opened)
     }
 
-    /// The same without the databases that were only opened. All nodes agree on these.
+    /// Names and sizes, without the databases that were only opened. All nodes agree on this list.
     pub fn stored_sizes(&self) -> Vec<(String, u64)> {
         self.sizes_of(Presence::Stored)
     }
@@ -122,7 +122,7 @@ impl Store {
             .state(Presence::Opened)
     }
 
-    /// The same, but `None` for a database that was only opened.
+    /// The committed state; `None` for a database that was only opened.
     pub fn stored_state(&self, name: &str) -> Option<State> {
         let catalog = lock(&self.shared.catalog);
         let database = catalog.databases.get(name.as_bytes())?;
@@ -233,7 +233,7 @@ impl Store {
         }
     }
 
-    /// The committed states. It copies no page.
+    /// The committed states. No page is copied.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::new(self.states(Presence::Stored))
     }
@@ -322,8 +322,9 @@ impl Shared {
         self.host.entry_ready();
     }
 
-    /// The same after a transaction, unless the host knows that it should wait for more of them.
-    /// `ready` is its database if that had no entry to propose before, and has one now.
+    /// Tells the host of a transaction, unless the next entry waits for more transactions. `ready`
+    /// is the database of the transaction, if the database had no entry to propose before, and has
+    /// one now.
     pub(crate) fn announce_transaction(&self, ready: Option<&Arc<Database>>, next_writers: u32) {
         let (now, mut outbox) = (Instant::now(), lock(&self.outbox));
         outbox.ready.extend(ready.cloned());

@@ -10,7 +10,8 @@ use crate::state::{PAGE_BYTES, Page, State, new_page, zero_page};
 /// The most that one transaction may change. Nodes drop messages of more than 500 MiB.
 pub const MAX_TRANSACTION_BYTES: u64 = 400 << 20;
 
-/// What a page counts against the limit: a frame of a WAL. That leaves room for an entry's head.
+/// What a page counts against the limit: a frame of a WAL. The surplus leaves room for an entry's
+/// head.
 const FRAME_BYTES: u64 = PAGE_BYTES as u64 + 24;
 /// Smaller transactions never lack memory, so that a full node can still delete data.
 pub(crate) const SMALL_PAGES: usize = 256;
@@ -63,7 +64,7 @@ pub(crate) struct Transaction {
     /// Pages that differ from `base`. The file has no holes: upstream cannot apply them.
     written: BTreeMap<u32, Page>,
     page_count: u32,
-    /// The change counter that SQLite has written. It does so in each commit with changes.
+    /// The change counter that SQLite writes in each commit with changes.
     change_counter: Option<u32>,
     /// Pages of earlier transactions of the same statement, which go into the same entry.
     earlier_pages: usize,

@@ -99,7 +99,8 @@ impl<'a> Upload<'a> {
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
         if let Some(staging) = &self.staging {
-            // It fails only with the leadership, and the next leader does the same.
+            // Discarding fails only if leadership has ended, and then the next leader discards the
+            // upload.
             let _ = staging.discard();
         }
     }

@@ -66,9 +66,9 @@ pub(crate) struct View {
     cache: PageCache,
     /// The pages that SQLite is reading in place: a few for each open cursor.
     fetched: Vec<Page>,
-    /// Those of the database when the view was opened.
+    /// How often the database had been deleted when the view was opened.
     deletions: u64,
-    /// That of the next SHARED lock.
+    /// The purpose of the next SHARED lock.
     purpose: Purpose,
     /// The state for the next SHARED lock, after an upgrade has failed.
     returns_to: Option<Origin>,
@@ -90,13 +90,13 @@ pub(crate) struct View {
 pub struct Ending(Awaited);
 
 enum Awaited {
-    /// Its own changes.
+    /// The statement waits for its own changes.
     Published {
         commit: Commit,
         /// The write lock, if it is kept until they are committed.
         _ticket: Option<Ticket>,
     },
-    /// The uncommitted state that it has seen, and its own failure.
+    /// The uncommitted state that the statement has seen, and the statement's failure.
     Seen(Option<Commit>, Option<Error>),
 }
 

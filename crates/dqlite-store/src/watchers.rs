@@ -17,7 +17,7 @@ pub(crate) struct Watchers {
     /// For each slot of pages, the number of the last state that has changed it.
     changed_in: Vec<u64>,
     waiting: BTreeMap<u64, (ReadSet, Waker)>,
-    /// It contains the pages of all who wait.
+    /// The pages that any waiting session has read.
     watched: ReadSet,
     last_id: u64,
 }
@@ -36,7 +36,7 @@ impl Watchers {
     /// Adds a watcher of pages that were read in the state with this number, and returns its id.
     /// Returns `None` if one of them may have changed since.
     pub(crate) fn add(&mut self, mut pages: ReadSet, number: u64, waker: Waker) -> Option<u64> {
-        // It has the version of the schema.
+        // The first page has the version of the schema.
         pages.insert(1);
         let has_changed = |slot: usize| self.changed_in.get(slot).is_some_and(|it| *it > number);
         if number < self.known_since || pages.slots().any(has_changed) {

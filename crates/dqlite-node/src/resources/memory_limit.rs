@@ -25,12 +25,13 @@ const CALM_PERCENT: u64 = 95;
 
 /// How often the memory is compared with the limit. A load can add 15 MB meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The same while the limit is further away than any load gets meanwhile.
+/// The interval while the limit is further away than any load gets meanwhile.
 const FAR_CHECK_INTERVAL: Duration = Duration::from_millis(400);
 const FAR_BYTES: u64 = 1 << 30;
 /// How often free memory is returned to the system.
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
-/// The same while databases may not grow, because the limit may be exceeded by free memory only.
+/// The interval while databases may not grow, because the limit may be exceeded by free memory
+/// only.
 const FULL_TRIM_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,7 +106,7 @@ fn report(state: &NodeState, change: (Level, Level), used: u64, limit: u64) {
 /// entries have left behind.
 async fn trim() {
     let begun = Instant::now();
-    // It cannot panic, and is only cancelled when the process ends.
+    // The task cannot panic, and is only cancelled when the process ends.
     let _ = spawn_blocking(release_free_memory).await;
     tracing::debug!("returned free memory in {:?}", begun.elapsed());
 }

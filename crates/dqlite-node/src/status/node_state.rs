@@ -35,7 +35,7 @@ pub(crate) struct LastContact {
 pub(crate) struct NodeState {
     events: mpsc::Sender<FromNode>,
     started: Instant,
-    /// The same in milliseconds since 1970.
+    /// The start in milliseconds since 1970.
     started_ms: u64,
     fields: Mutex<StateFields>,
     history: Mutex<RecentEvents>,

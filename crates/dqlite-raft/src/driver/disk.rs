@@ -68,7 +68,7 @@ impl Driver {
         self.shared.disk_writes.lock().begin(bytes, now);
     }
 
-    /// `bytes` is 0 for all writes but appends. They can succeed on a full disk.
+    /// `bytes` is 0 for all writes but appends. Those other writes can succeed on a full disk.
     pub(super) fn record_write_end(&self, bytes: u64, result: &io::Result<()>) {
         let (at, mut writes) = (self.host.instant(), self.shared.disk_writes.lock());
         writes.end(bytes, at);

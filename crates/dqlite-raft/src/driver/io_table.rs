@@ -47,8 +47,8 @@ pub(super) fn table(driver: &Driver) -> sys::raft_io {
 impl Driver {
     /// Lets raft look at its clock.
     ///
-    /// After a failure, raft may still step down, but it must not begin an election. It would abort
-    /// if a snapshot had failed to replace its log.
+    /// After a failure, raft may still step down, but it must not begin an election. Raft would
+    /// abort if a snapshot had failed to replace its log.
     pub(crate) fn tick(&self) {
         if self.phase.get() == Phase::Running || self.is_elected() {
             self.restart_expired_election();

@@ -28,7 +28,8 @@ pub(super) struct Leadership {
     /// The member that catches up to become a voter, and the time of its last answer.
     pub(super) promotion: Cell<Option<(u64, Duration)>>,
     uncommitted_bytes: Cell<u64>,
-    /// Those who wait for the next barrier. The running one may have begun before they came.
+    /// The requests that wait for the next barrier. The running barrier may have begun before they
+    /// came.
     waiters: RefCell<Vec<Waiter>>,
     has_barrier: Cell<bool>,
     last_entry: Cell<Instant>,

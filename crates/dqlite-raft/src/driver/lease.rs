@@ -26,7 +26,7 @@ pub(super) struct Lease {
     /// When this thread last ran, and from when on answers of followers count.
     last_active: Cell<Duration>,
     trusts_answers_from: Cell<Duration>,
-    /// There is no lease until an entry beyond this one is committed.
+    /// There is no lease until an entry beyond this index is committed.
     suspended_until: Cell<u64>,
     /// What this node has promised as a follower.
     promise: RefCell<Promise>,
@@ -180,7 +180,7 @@ impl Driver {
     }
 
     /// Records that this thread runs. Returns false shortly after a pause: a process that was
-    /// frozen finds old answers in its sockets, and those of upstream's nodes have no stamp.
+    /// frozen finds old answers in its sockets, and the answers of upstream's nodes have no stamp.
     pub(super) fn notice_pause(&self, now: Duration) -> bool {
         let Lease {
             last_active,

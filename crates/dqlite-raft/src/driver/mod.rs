@@ -61,7 +61,7 @@ pub(crate) struct Parts {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// All that this node keeps beside raft. It does not move while raft has its address.
+/// All that this node keeps beside raft. The driver does not move while raft has its address.
 pub(crate) struct Driver {
     pub(crate) config: Config,
     machine: Arc<dyn StateMachine>,

@@ -168,8 +168,8 @@ impl Driver {
         self.enqueue(member.clone(), (header, [data.into()]), u64::MAX, None);
     }
 
-    /// Keeps the offer of a member that works on it, and ends that of one that has its entries.
-    /// A member that is back after a broken stream may have missed the message.
+    /// Keeps the offer while the member fetches the snapshot, and ends the offer once the member
+    /// has the entries. A member that is back after a broken stream may have missed the message.
     pub(super) fn update_offer(&self, id: u64, answer: &AppendResult, is_back: bool) {
         let (now, stored) = (self.host.instant(), answer.last_index);
         let mut offers = self.shared.offers.lock();

@@ -1,7 +1,8 @@
 //! Makes a member a voter, and gives up as soon as the member is gone.
 //!
-//! Raft refuses all other changes during a promotion, and has no call that cancels one. It ends a
-//! promotion whose round of catching up is too long. So the limit becomes 0 for a silent member.
+//! Raft refuses all other changes during a promotion, and has no call that cancels one. But raft
+//! ends a promotion whose round of catching up is too long. So the limit becomes 0 for a silent
+//! member.
 
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use crate::error::Error;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(50);
 /// A member is gone after so many election timeouts without an answer.
 const SILENT_TIMEOUTS: u32 = 3;
-/// It gets at least the time to accept a stream.
+/// A member gets at least the time to accept a stream.
 const MIN_SILENCE: Duration = Duration::from_secs(1);
-/// It cannot answer while a large message is on its way, and then gets so much longer.
+/// A member cannot answer while a large message is on its way, and then gets so much longer.
 const LARGE_MESSAGE_FACTOR: u32 = 10;
 
 impl Driver {

@@ -29,7 +29,8 @@ impl Driver {
         )))
     }
 
-    /// The fields between the log and the timeouts have no accessors. These two enclose them.
+    /// The fields between the log and the timeouts have no accessors. Checking the fields on both
+    /// sides proves their place.
     fn settings_fit(&self) -> bool {
         let config = &self.config;
         let timeouts = [config.election_timeout, config.heartbeat, SNAPSHOT_REMINDER];

@@ -1,6 +1,6 @@
 //! Decides which of raft's messages are sent, and completes them.
 //!
-//! Raft is told that each message was sent. It expects messages to be lost, but after a reported
+//! Raft is told that each message was sent. Raft expects messages to be lost, but after a reported
 //! failure it forgets how far a member is, and would send a snapshot to one that lacks one entry.
 
 use std::borrow::Cow;
@@ -56,8 +56,8 @@ impl Driver {
         answer
     }
 
-    /// Sends an early heartbeat of an established leader. It names the end of the log; see
-    /// `entries_to_send`.
+    /// Sends an early heartbeat of an established leader. The heartbeat names the end of the log;
+    /// see `entries_to_send`.
     pub(super) fn send_heartbeat(&self, recipient: Peer) {
         let (term, committed) = self.read(|raft| (raft.current_term, raft.commit_index));
         // An established leader has appended an entry of its own.

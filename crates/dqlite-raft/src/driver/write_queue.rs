@@ -45,7 +45,8 @@ pub(super) struct Append {
     pub(super) report: Report,
 }
 
-/// A change of the log. It runs without the driver, but must end before the driver is dropped.
+/// A change of the log. The write runs without the driver, but must end before the driver is
+/// dropped.
 pub(crate) enum LogWrite {
     Append(u64, Vec<Entry<&'static [u8]>>),
     Truncate(u64),
@@ -209,8 +210,8 @@ impl Driver {
         }
     }
 
-    /// Raft removes the entries of a failed append from its log. That is wrong if followers have
-    /// committed them, or if they have changed the members.
+    /// Raft removes the entries of a failed append from its log. The removal is wrong if followers
+    /// have committed the entries, or if the entries have changed the members.
     fn can_undo_appends(&self) -> bool {
         let in_effect =
             self.read(|raft| raft.commit_index.max(raft.configuration_uncommitted_index));

@@ -30,13 +30,13 @@ use crate::state::{PAGE_BYTES, Page, State, new_page};
 const SUBJECT: &str = "an entry";
 const FORMAT: u8 = 1;
 const TYPE_FRAMES: u8 = 2;
-/// Old versions of upstream wrote these. They have no effect.
+/// Old versions of upstream wrote entries of these types, which have no effect.
 const TYPE_OPEN: u8 = 1;
 const TYPE_UNDO: u8 = 3;
 const TYPE_CHECKPOINT: u8 = 4;
 const TYPE_REFERENCE: u8 = 0x80;
 
-/// An entry to propose. It shares its pages with the database.
+/// An entry to propose. The entry shares its pages with the database.
 pub struct Entry {
     head: Vec<u8>,
     pages: Vec<Page>,
@@ -80,7 +80,7 @@ impl std::fmt::Debug for Entry {
     }
 }
 
-/// Checks the form of an entry. It copies no page.
+/// Checks the form of an entry without copying a page.
 pub fn check_entry(entry: &[u8]) -> Result<(), FormatError> {
     Command::parse(entry).map(drop)
 }

@@ -27,7 +27,7 @@ const WAL_HEADER_BYTES: usize = 32;
 const FRAME_HEADER_BYTES: usize = 24;
 const FRAME_BYTES: u64 = (FRAME_HEADER_BYTES + PAGE_BYTES) as u64;
 
-/// All databases at one moment. It shares their pages, and a clone is cheap.
+/// All databases at one moment. A snapshot shares their pages, so a clone is cheap.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     head: Arc<[u8]>,
@@ -63,7 +63,7 @@ impl Snapshot {
         Self::read_sharing(input, &Self::new([]))
     }
 
-    /// The same, but pages that have not changed since `older` take no more memory.
+    /// Reads a snapshot. Pages that have not changed since `older` take no more memory.
     pub fn read_sharing(input: &mut dyn Read, older: &Self) -> Result<Self, FormatError> {
         let input = &mut BufReader::with_capacity(BUFFER_BYTES, input);
         let general = |problem: Problem| problem.of(SUBJECT);

@@ -20,7 +20,7 @@ struct Grant {
     bytes: u64,
 }
 
-/// Memory of a built-in function. It counts for the session until this is dropped.
+/// Memory of a built-in function, which counts for the session until the charge is dropped.
 #[derive(Default)]
 pub(crate) struct Charge(u64);
 

@@ -47,7 +47,7 @@ impl ChangeCounts {
         hidden.map_or(actual, |hidden| lock(hidden).show(actual))
     }
 
-    /// Sets the counters. They stay until SQLite's own change.
+    /// Sets the counters. The values stay until SQLite's own counters change.
     pub fn set(&self, sqlite: &Connection, shown: Counts) {
         let actual = Counts::of(sqlite);
         *lock(self.0.get_or_init(Mutex::default)) = Hidden { actual, shown };

@@ -13,8 +13,8 @@ use super::{check, text};
 
 const NAME: &CStr = c"dqlite-preupdate";
 
-/// Sees the changes of rows in the main database. It must not use the connection. If it panics,
-/// the statement is interrupted.
+/// Sees the changes of rows in the main database. The hook must not use the connection. If the hook
+/// panics, the statement is interrupted.
 pub type PreupdateHook = Box<dyn Fn(&Preupdate<'_>) + Send>;
 
 /// The change of one row.
@@ -29,7 +29,7 @@ pub struct Preupdate<'a> {
 
 /// One version of a row. Hooks only borrow it.
 pub struct RowImage {
-    /// It means nothing in a table `WITHOUT ROWID`.
+    /// The rowid means nothing in a table `WITHOUT ROWID`.
     pub rowid: i64,
     handle: *mut ffi::sqlite3,
     read: unsafe extern "C" fn(*mut ffi::sqlite3, c_int, *mut *mut ffi::sqlite3_value) -> c_int,

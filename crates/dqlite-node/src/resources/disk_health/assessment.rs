@@ -1,7 +1,7 @@
 //! Decides what is wrong with the disk of this node. PURE.
 //!
-//! A write that takes long does not prove a stall. It may be large, or raft's thread may be too
-//! busy to notice its end. So another thread then tests the disk with a small write.
+//! A write that takes long does not prove a stall. The write may be large, or raft's thread may be
+//! too busy to notice its end. So another thread then tests the disk with a small write.
 
 use std::fmt;
 use std::time::{Duration, Instant};

@@ -28,7 +28,7 @@ use crate::time::until_next;
 
 /// How often the disk is looked at.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
-/// The same after a second without writes and problems.
+/// The interval after a second without writes and problems.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// A disk counts as sound only after so long without a problem. Many stall again and again.

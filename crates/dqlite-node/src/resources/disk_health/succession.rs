@@ -13,13 +13,13 @@ pub(crate) const MAX_TEST_TIME: Duration = Duration::from_millis(250);
 /// What another voter has said about its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
-    /// Its disk has no problem, has just passed a test, and has the log up to this entry.
+    /// The voter's disk has no problem, has just passed a test, and has the log up to this entry.
     Sound(u64),
-    /// It is upstream or of an earlier version, and cannot tell.
+    /// The voter is upstream or of an earlier version, and cannot tell.
     Unknown,
-    /// Its disk is full, but it may still vote.
+    /// The voter's disk is full, but the voter may still vote.
     Full,
-    /// Its disk is slow, stalls or has failed, or the voter does not answer.
+    /// The voter's disk is slow, stalls or has failed, or the voter does not answer.
     Unfit,
 }
 

@@ -16,7 +16,7 @@ use super::tracking::{Key, Table, Tracking};
 use crate::session::bind::{from_sqlite, to_sqlite};
 use crate::session::failures::{failure, of_sqlite};
 
-/// The most that the old and new rows of one statement may take. They wait in memory.
+/// The most that the old and new rows of one statement may take. The rows wait in memory.
 const MAX_STATEMENT_BYTES: usize = 128 << 20;
 
 pub(super) struct Collector {
@@ -26,7 +26,7 @@ pub(super) struct Collector {
 }
 
 /// With foreign keys, DROP TABLE first deletes all rows. A rebuild has copied them, so these
-/// deletions are left out. Those that cascade to other tables are real.
+/// deletions are left out. Deletions that cascade to other tables are real.
 enum Dropped {
     Nothing,
     /// The first table of the user that changes.

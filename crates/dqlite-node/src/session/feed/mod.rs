@@ -191,7 +191,8 @@ impl<'a> Feed<'a> {
         if data.is_empty() {
             return Ok(());
         }
-        // Nothing is pruned: an import may create the view of the retention after this one.
+        // Nothing is pruned: an import may create the view of the retention after the view of a
+        // tracked table.
         self.append(&data, i64::MAX)
     }
 
@@ -227,7 +228,7 @@ impl<'a> Feed<'a> {
     fn abort(&self, failure: Failure) -> Failure {
         let sqlite = self.connection.sqlite();
         let is_rolled_back = sqlite.is_autocommit() || sqlite.execute_batch("ROLLBACK").is_ok();
-        // Clients know that these two end a transaction.
+        // Clients know that these two codes end a transaction.
         if is_rolled_back && [Code::FULL, Code::INTERRUPT].contains(&failure.code) {
             return failure;
         }

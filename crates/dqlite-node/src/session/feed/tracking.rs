@@ -30,7 +30,7 @@ pub(super) struct Table {
 
 #[derive(PartialEq, Eq)]
 pub(super) struct Column {
-    /// Its place among all columns.
+    /// The place of the column among all columns.
     pub(super) number: i32,
     pub(super) has_real_affinity: bool,
 }

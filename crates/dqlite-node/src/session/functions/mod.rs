@@ -80,8 +80,8 @@ impl<'a> Functions<'a> {
         self.has_authorizer.get()
     }
 
-    /// Runs statements that the client does not expect, or that may run a second time. They fail if
-    /// they need a function, and the authorizer is not asked.
+    /// Runs statements that the client does not expect, or that may run a second time. The
+    /// statements fail if they need a function, and the authorizer is not asked.
     pub(super) fn without_calls<T>(&self, work: impl FnOnce() -> T) -> T {
         match self.caller.get() {
             Some(caller) => caller.without_calls(work),

@@ -1,4 +1,5 @@
-//! Catches a panic with which a library reports bad input. It is no fault, so it is not logged.
+//! Catches a panic with which a library reports bad input. Such a panic is no fault, and is not
+//! logged.
 
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
@@ -8,7 +9,7 @@ thread_local! {
     static IS_EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Installs the hook. It also hides the panic of rusqlite after a refused allocation.
+/// Installs the panic hook, which also hides the panic of rusqlite after a refused allocation.
 pub(crate) fn hide() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

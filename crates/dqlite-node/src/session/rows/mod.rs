@@ -26,7 +26,7 @@ pub(super) struct RowFormat {
     pub(super) has_sized_text: bool,
 }
 
-/// The tags of the integers and texts of a column. They follow from its declared type.
+/// The tags of the integers and texts of a column. The tags follow from the declared type.
 #[derive(Clone, Copy)]
 struct ColumnTags {
     integer: u8,

@@ -29,7 +29,7 @@ pub(super) fn add(sqlite: &Connection) -> Result<()> {
     })?;
     add_pure(sqlite, "django_format_dtdelta", 3, calculate)?;
 
-    // These end with two time zones, which may be NULL.
+    // The last arguments of these functions are two time zones, which may be NULL.
     let add_local = |name, arguments, function: fn(&Context<'_>) -> Result<_>| {
         add_deterministic(sqlite, name, arguments, function)
     };

@@ -16,7 +16,7 @@ const MAX_NAME_BYTES: usize = 64;
 /// No zone is further from UTC.
 const MAX_OFFSET_SECONDS: i64 = 24 * 3600;
 
-/// The seconds to add to a local time of the zone `stored`, for that of `wanted`.
+/// The seconds to add to a local time of the zone `stored`, to get the local time of `wanted`.
 ///
 /// An offset after the name `wanted` is added first. An empty name `stored` is UTC.
 pub(super) fn shift(local: i64, stored: &str, wanted: &str) -> Result<i64> {
