@@ -102,7 +102,7 @@ fn valid_files() -> io::Result<Files> {
                 members: members.clone(),
                 members_index: 1,
             };
-            snapshot::write(&directory, (&description, 0), |name| {
+            snapshot::write(&directory, &description, 0, |name| {
                 snapshot::write_data(&directory, name, &data, index == 6)
             })?;
         }

@@ -116,10 +116,7 @@ pub(crate) unsafe fn read<'a>(message: *const sys::raft_message) -> Message<'a> 
 
 /// A message for raft to receive. The message borrows the address and the data of the entries, and
 /// raft frees the rest.
-pub(crate) fn build(
-    (server_id, address): (u64, &CStr),
-    message: &Message<'_>,
-) -> sys::raft_message {
+pub(crate) fn build(server_id: u64, address: &CStr, message: &Message<'_>) -> sys::raft_message {
     use sys::raft_message_body as Body;
     let (kind, body) = match *message {
         Message::AppendEntries(ref it) => (sys::RAFT_IO_APPEND_ENTRIES, build_entries(it)),

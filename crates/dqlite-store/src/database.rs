@@ -37,8 +37,8 @@ pub(crate) struct Database {
     pub(crate) name: Vec<u8>,
     pub(crate) readers: Readers,
     blank: State,
-    history: Mutex<History>,
-    /// How often the database was deleted. The count changes under the lock of the history.
+    versions: Mutex<Versions>,
+    /// How often the database was deleted. The count changes under the lock of the versions.
     deletions: AtomicU64,
 }
 
@@ -81,7 +81,7 @@ struct Batch {
     commit: Commit,
 }
 
-struct History {
+struct Versions {
     presence: Presence,
     committed: State,
     committed_number: u64,
@@ -95,7 +95,7 @@ struct History {
     watchers: Option<Watchers>,
 }
 
-impl History {
+impl Versions {
     fn batches(&self) -> impl DoubleEndedIterator<Item = &Batch> {
         self.proposed.as_deref().into_iter().chain(&self.queued)
     }
@@ -164,7 +164,7 @@ impl History {
 
 impl Database {
     pub(crate) fn new(name: &[u8], blank: &State) -> Self {
-        let history = History {
+        let versions = Versions {
             presence: Presence::Absent,
             committed: blank.clone(),
             committed_number: 0,
@@ -179,15 +179,15 @@ impl Database {
             name: name.to_owned(),
             readers: Readers::default(),
             blank: blank.clone(),
-            history: Mutex::new(history),
+            versions: Mutex::new(versions),
             deletions: AtomicU64::new(0),
         }
     }
 
     /// The committed state, if the database is at least that present.
     pub(crate) fn state(&self, presence: Presence) -> Option<State> {
-        let history = lock(&self.history);
-        (history.presence >= presence).then(|| history.committed.clone())
+        let versions = lock(&self.versions);
+        (versions.presence >= presence).then(|| versions.committed.clone())
     }
 
     /// How often the database was deleted. Read the count after taking a version, to detect a drop
@@ -198,28 +198,29 @@ impl Database {
 
     /// What readers see.
     pub(crate) fn committed(&self) -> Version {
-        lock(&self.history).version(None)
+        lock(&self.versions).version(None)
     }
 
     pub(crate) fn committed_number(&self) -> u64 {
-        lock(&self.history).committed_number
+        lock(&self.versions).committed_number
     }
 
     /// What the writer sees.
     pub(crate) fn tip(&self) -> Version {
-        let history = lock(&self.history);
-        history.version(history.batches().next_back())
+        let versions = lock(&self.versions);
+        versions.version(versions.batches().next_back())
     }
 
     /// Watches pages that were read in the state with this number, or else in the present one.
     pub(crate) fn watch(
         self: &Arc<Self>,
-        (pages, number): (ReadSet, Option<u64>),
+        pages: ReadSet,
+        number: Option<u64>,
         waker: Waker,
     ) -> Option<Watch> {
-        let mut history = lock(&self.history);
-        let committed = history.committed_number;
-        let watchers = (history.watchers).get_or_insert_with(|| Watchers::new(committed));
+        let mut versions = lock(&self.versions);
+        let committed = versions.committed_number;
+        let watchers = (versions.watchers).get_or_insert_with(|| Watchers::new(committed));
         Some(Watch {
             id: watchers.add(pages, number.unwrap_or(committed), waker)?,
             database: Arc::clone(self),
@@ -229,9 +230,9 @@ impl Database {
     /// Returns the write lock of the present leadership, and raises the database's presence to at
     /// least `presence`.
     pub(crate) fn open_for_writing(&self, presence: Presence) -> Arc<WriteLock> {
-        let mut history = lock(&self.history);
-        history.presence = history.presence.max(presence);
-        Arc::clone(history.write_lock.get_or_insert_default())
+        let mut versions = lock(&self.versions);
+        versions.presence = versions.presence.max(presence);
+        Arc::clone(versions.write_lock.get_or_insert_default())
     }
 
     /// Moves the tip. The caller holds `write_lock`, and has made its changes to the tip.
@@ -240,26 +241,26 @@ impl Database {
         changes: Changes,
         write_lock: &WriteLock,
     ) -> Result<Published, Error> {
-        let mut history = lock(&self.history);
+        let mut versions = lock(&self.versions);
         if write_lock.is_closed() {
             return Err(Error::NotLeader);
         }
-        let is_current = history
+        let is_current = versions
             .write_lock
             .as_deref()
             .is_some_and(|it| std::ptr::eq(it, write_lock));
         invariant(is_current, "only a writer of this leadership moves the tip");
-        let was_ready = history.is_ready();
-        let number = history.next_number();
-        let commit = history.enqueue(changes, number).commit.clone();
-        let backlog: usize = history
+        let was_ready = versions.is_ready();
+        let number = versions.next_number();
+        let commit = versions.enqueue(changes, number).commit.clone();
+        let backlog: usize = versions
             .batches()
             .map(|batch| batch.changes.numbers.len())
             .sum();
         Ok(Published {
             number,
             commit,
-            became_ready: history.is_ready() && !was_ready,
+            became_ready: versions.is_ready() && !was_ready,
             has_backlog: backlog > MAX_BACKLOG_PAGES,
         })
     }
@@ -268,34 +269,35 @@ impl Database {
     /// committed tip until the outcome.
     pub(crate) fn publish_alone(
         &self,
-        (changes, source): (Changes, Option<Vec<u8>>),
+        changes: Changes,
+        source: Option<Vec<u8>>,
         write_lock: &WriteLock,
     ) -> Result<Commit, Error> {
-        let mut history = lock(&self.history);
+        let mut versions = lock(&self.versions);
         if write_lock.is_closed() {
             return Err(Error::NotLeader);
         }
-        invariant(history.batches().next().is_none(), "the tip is committed");
-        let number = history.next_number();
-        let batch = history.enqueue(changes, number);
+        invariant(versions.batches().next().is_none(), "the tip is committed");
+        let number = versions.next_number();
+        let batch = versions.enqueue(changes, number);
         batch.source = source;
         Ok(batch.commit.clone())
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        lock(&self.history).is_ready()
+        lock(&self.versions).is_ready()
     }
 
     /// Closes the oldest batch, unless an entry is on its way.
     pub(crate) fn propose(&self) -> Option<Entry> {
-        let mut history = lock(&self.history);
-        if !history.is_ready() {
+        let mut versions = lock(&self.versions);
+        if !versions.is_ready() {
             return None;
         }
-        let batch = Arc::new(history.queued.pop_front()?);
-        history.proposed = Some(Arc::clone(&batch));
-        history.proposed_at = Instant::now();
-        drop(history);
+        let batch = Arc::new(versions.queued.pop_front()?);
+        versions.proposed = Some(Arc::clone(&batch));
+        versions.proposed_at = Instant::now();
+        drop(versions);
         Some(match &batch.source {
             Some(source) => Entry::reference(&self.name, source),
             None => Entry::new(&self.name, batch.changes.pages()),
@@ -311,7 +313,7 @@ impl Database {
         before_waking: impl FnOnce(u32, Duration),
     ) -> Option<()> {
         // Only this thread makes proposals, so the comparison needs no lock.
-        let batch = lock(&self.history).proposed.clone()?;
+        let batch = lock(&self.versions).proposed.clone()?;
         let pages = batch
             .changes
             .pages()
@@ -321,12 +323,12 @@ impl Database {
         }
         let state = &batch.changes.state;
         let kept = (header::page_count(state.first_page()) > 0).then_some(state);
-        let mut history = lock(&self.history);
+        let mut versions = lock(&self.versions);
         // Another thread may have ended the leadership meanwhile.
-        history.proposed.take()?;
-        let change = self.commit(&mut history, kept.cloned(), batch.number);
-        let round = history.proposed_at.elapsed();
-        drop(history);
+        versions.proposed.take()?;
+        let change = self.commit(&mut versions, kept.cloned(), batch.number);
+        let round = versions.proposed_at.elapsed();
+        drop(versions);
         before_waking(batch.transactions, round);
         batch.commit.end(Outcome::Committed);
         self.limit_readers(change, batch.changes.numbers.len(), host);
@@ -335,17 +337,17 @@ impl Database {
 
     /// Applies an entry that gives this database the pages of `source`, if that still exists.
     pub(crate) fn apply_reference(&self, source: Option<State>, host: &dyn Host) {
-        let mut history = lock(&self.history);
-        let own = history.proposed.take_if(|batch| batch.source.is_some());
-        let _abandoned = own.is_none().then(|| history.abandon());
+        let mut versions = lock(&self.versions);
+        let own = versions.proposed.take_if(|batch| batch.source.is_some());
+        let _abandoned = own.is_none().then(|| versions.abandon());
         let change = source.map(|source| {
             let (state, number) = (
-                replacing(&source, &history.committed),
-                history.next_number(),
+                replacing(&source, &versions.committed),
+                versions.next_number(),
             );
-            self.commit(&mut history, Some(state), number)
+            self.commit(&mut versions, Some(state), number)
         });
-        drop(history);
+        drop(versions);
         if let Some(batch) = own {
             let outcome = change.as_ref().map(|_| Outcome::Committed);
             batch.commit.end(outcome.unwrap_or(Outcome::NoSource));
@@ -369,20 +371,20 @@ impl Database {
 
     /// Commits a state that no writer here has made; `None` deletes the database.
     pub(crate) fn replace(&self, state: Option<State>, new_pages: usize, host: &dyn Host) {
-        let mut history = lock(&self.history);
-        let _abandoned = history.abandon();
-        let number = history.next_number();
-        let change = self.commit(&mut history, state, number);
-        drop(history);
+        let mut versions = lock(&self.versions);
+        let _abandoned = versions.abandon();
+        let number = versions.next_number();
+        let change = self.commit(&mut versions, state, number);
+        drop(versions);
         self.limit_readers(change, new_pages, host);
     }
 
     /// Deletes the database, but keeps its write lock, whose holder has nothing uncommitted.
     pub(crate) fn forget(&self, host: &dyn Host) {
-        let mut history = lock(&self.history);
-        let number = history.next_number();
-        let change = self.commit(&mut history, None, number);
-        drop(history);
+        let mut versions = lock(&self.versions);
+        let number = versions.next_number();
+        let change = self.commit(&mut versions, None, number);
+        drop(versions);
         self.limit_readers(change, 0, host);
     }
 
@@ -404,27 +406,27 @@ impl Database {
 
     /// Forgets what is not committed. If raft commits it after all, it arrives as a foreign entry.
     pub(crate) fn abandon(&self) {
-        let _abandoned = lock(&self.history).abandon();
+        let _abandoned = lock(&self.versions).abandon();
     }
 
     /// Sets the committed state; `None` deletes the database.
-    fn commit(&self, history: &mut History, state: Option<State>, number: u64) -> Change {
+    fn commit(&self, versions: &mut Versions, state: Option<State>, number: u64) -> Change {
         invariant(
-            number > history.committed_number,
+            number > versions.committed_number,
             "commits keep their order",
         );
-        let is_deleted = state.is_none() && history.presence == Presence::Stored;
+        let is_deleted = state.is_none() && versions.presence == Presence::Stored;
         if is_deleted {
             self.deletions.fetch_add(1, Ordering::Release);
         }
-        history.presence = match state {
+        versions.presence = match state {
             Some(_) => Presence::Stored,
             None => Presence::Absent,
         };
-        history.committed_number = number;
+        versions.committed_number = number;
         let after = state.unwrap_or_else(|| self.blank.clone());
-        let before = mem::replace(&mut history.committed, after.clone());
-        let woken = (history.watchers.as_mut()).map(|it| it.commit(&before, &after, number));
+        let before = mem::replace(&mut versions.committed, after.clone());
+        let woken = (versions.watchers.as_mut()).map(|it| it.commit(&before, &after, number));
         Change {
             _woken: Wakers(woken.unwrap_or_default()),
             before,
@@ -477,14 +479,14 @@ pub struct Watch {
 impl Watch {
     /// Returns true once its waker is woken, or about to be.
     pub fn has_ended(&self) -> bool {
-        let history = lock(&self.database.history);
-        !history.watchers.iter().any(|it| it.contains(self.id))
+        let versions = lock(&self.database.versions);
+        !versions.watchers.iter().any(|it| it.contains(self.id))
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if let Some(watchers) = &mut lock(&self.database.history).watchers {
+        if let Some(watchers) = &mut lock(&self.database.versions).watchers {
             watchers.remove(self.id);
         }
     }

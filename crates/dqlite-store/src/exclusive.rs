@@ -174,7 +174,7 @@ impl Exclusive {
     }
 
     fn commit(&self, changes: Changes, source: Option<Vec<u8>>) -> Result<(), Error> {
-        let commit = (self.database).publish_alone((changes, source), &self.write_lock)?;
+        let commit = (self.database).publish_alone(changes, source, &self.write_lock)?;
         self.store.announce(&self.database);
         commit.wait()
     }

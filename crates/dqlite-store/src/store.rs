@@ -147,7 +147,7 @@ impl Store {
         let left = left.filter(|staging| staging.state(Presence::Stored).is_some());
         if let Some(staging) = &left {
             let write_lock = staging.open_for_writing(Presence::Absent);
-            let published = staging.publish_alone((Changes::deletion(), None), &write_lock);
+            let published = staging.publish_alone(Changes::deletion(), None, &write_lock);
             invariant(published.is_ok(), "a new write lock is open");
         }
         catalog.is_leader = true;

@@ -164,8 +164,8 @@ impl View {
     }
 
     pub(crate) fn watch(&self, waker: Waker) -> Option<Watch> {
-        let read = (self.cache.pages.clone(), self.cache.number);
-        self.database.watch(read, waker)
+        self.database
+            .watch(self.cache.pages.clone(), self.cache.number, waker)
     }
 
     pub(crate) const fn has_unpublished_writes(&self) -> bool {

@@ -90,8 +90,8 @@ fn repair_segment(directory: &dyn Directory, placed: &Placed, fate: &Fate) -> io
             if *fate != Fate::Used {
                 copy(directory, name, &aside(name))?;
             }
-            let content = (placed.first..placed.end(), segment.bytes);
-            segment::close(directory, (segment.name, &*directory.edit(name)?), content)?;
+            let (file, entries) = (directory.edit(name)?, placed.first..placed.end());
+            segment::close(directory, segment.name, &*file, entries, segment.bytes)?;
         }
         Fate::Used if segment.ending == Ending::Clean => return Ok(()),
         Fate::Used | Fate::Cut(_) => {

@@ -81,8 +81,10 @@ pub(crate) fn create_closed(
 /// Closes an open segment whose first `bytes` hold these entries. The caller syncs the directory.
 pub(crate) fn close(
     directory: &dyn Directory,
-    (name, file): (SegmentName, &dyn File),
-    (entries, bytes): (Range<u64>, u64),
+    name: SegmentName,
+    file: &dyn File,
+    entries: Range<u64>,
+    bytes: u64,
 ) -> io::Result<()> {
     if entries.is_empty() {
         return directory.remove(&name.to_string());

@@ -65,7 +65,8 @@ pub type Decode<'a, T> = &'a (dyn Fn(&mut dyn Read, bool) -> io::Result<T> + Syn
 /// Writes a durable snapshot. `write_data` creates the data, usually with [`write_data()`].
 pub fn write(
     directory: &dyn Directory,
-    (description, time_ms): (&Description, u64),
+    description: &Description,
+    time_ms: u64,
     write_data: impl FnOnce(SnapshotName) -> io::Result<()>,
 ) -> io::Result<()> {
     let name = SnapshotName {

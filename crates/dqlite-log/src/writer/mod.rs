@@ -191,11 +191,8 @@ impl Writer {
                 synced_bytes,
                 ..
             }) => {
-                let (name, content) = (
-                    SegmentName::Open(first),
-                    (first..self.next_index, synced_bytes),
-                );
-                segment::close(&*self.directory, (name, output.file()), content)
+                let (name, entries) = (SegmentName::Open(first), first..self.next_index);
+                segment::close(&*self.directory, name, output.file(), entries, synced_bytes)
                     .map_err(|it| context(format_args!("close the segment {name}"), &it))?;
                 self.buffer = Some(output.into_parts().1);
             }

@@ -281,7 +281,7 @@ impl Node {
 
 /// Snapshots with an even index are compressed.
 pub(crate) fn write_snapshot(directory: &dyn Directory, last: Position) -> io::Result<()> {
-    snapshot::write(directory, (&description(last), 7), |name| {
+    snapshot::write(directory, &description(last), 7, |name| {
         snapshot::write_data(
             directory,
             name,

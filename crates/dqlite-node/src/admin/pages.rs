@@ -142,7 +142,7 @@ impl Pages {
         let follows = replica.raft.view().leader.is_some() && replica.raft.status().is_restored;
         let members = self.state.members();
         let wanted_voters = replica.wanted_voters as usize;
-        replication_lack((self.state.id(), follows), &members, wanted_voters)
+        replication_lack(self.state.id(), follows, &members, wanted_voters)
     }
 
     /// Succeeds on the leader only, so that a load balancer finds it.
@@ -175,7 +175,8 @@ impl Pages {
 
 /// Decides for the node `id`, whose raft `follows` a leader or leads. PURE.
 fn replication_lack(
-    (id, follows): (u64, bool),
+    id: u64,
+    follows: bool,
     members: &[NodeInfo],
     wanted_voters: usize,
 ) -> Option<&'static str> {
@@ -250,7 +251,7 @@ mod tests {
                 role,
             };
             let members: Vec<NodeInfo> = roles.iter().zip(1..).map(member).collect();
-            let lack = replication_lack((1, follows), &members, 3);
+            let lack = replication_lack(1, follows, &members, 3);
             assert_eq!(lack.is_none(), replicates, "{roles:?}, {follows}: {lack:?}");
         }
     }

@@ -97,7 +97,8 @@ impl Source for PageSource {
             else {
                 continue;
             };
-            let change = describe(name, state, before.get(name).cloned().unwrap_or_default());
+            let (older, checksum) = before.get(name).cloned().unwrap_or_default();
+            let change = describe(name, state, &older, checksum);
             pinned
                 .databases
                 .insert(name.to_owned(), (state.clone(), change.checksum));
@@ -147,9 +148,9 @@ fn boot_id() -> Option<u64> {
 }
 
 /// Describes a state by its difference from an older one with this checksum.
-fn describe(name: &str, state: &State, (older, checksum): (State, u64)) -> Change {
+fn describe(name: &str, state: &State, older: &State, checksum: u64) -> Change {
     let hashed = |(number, page): (u32, &[u8; PAGE_BYTES])| (number, page_hash(number, page));
-    let pages: Vec<_> = state.pages_not_in(&older).map(hashed).collect();
+    let pages: Vec<_> = state.pages_not_in(older).map(hashed).collect();
     let removed = older.pages_not_in(state).map(hashed);
     let checksum = removed.fold(checksum, |sum, (_, hash)| sum.wrapping_sub(hash));
     Change {

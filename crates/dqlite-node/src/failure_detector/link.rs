@@ -190,8 +190,8 @@ impl Task {
                         if activity == Activity::Stopping {
                             return Ok(activity);
                         }
-                        let asked = pending.pop_front().ok_or(io::ErrorKind::InvalidData)?;
-                        self.record(asked, activity);
+                        let (asked, own_busy) = pending.pop_front().ok_or(io::ErrorKind::InvalidData)?;
+                        self.record(asked, own_busy, activity);
                     }
                     continue;
                 }
@@ -213,7 +213,7 @@ impl Task {
     }
 
     /// An answer proves that the other node was alive when it was asked, not later.
-    fn record(&self, (asked, own_busy): (Duration, bool), activity: Activity) {
+    fn record(&self, asked: Duration, own_busy: bool, activity: Activity) {
         if activity == Activity::LargeMessage {
             self.node.replica.signals.clock.record_progress();
         }

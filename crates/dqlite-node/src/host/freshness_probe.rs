@@ -75,8 +75,10 @@ async fn confirm(node: &NodeContext, peers: &mut Peers) -> Option<Duration> {
             .filter(|leader| leader.id != node.id)?
             .address;
         let peer = peers.remove(&address);
-        let own = (&node.security, node.replica.affiliation.cluster());
-        let (peer, answer) = ask(own, &address, peer, LEADER_AGE).await.ok()?;
+        let cluster = node.replica.affiliation.cluster();
+        let (peer, answer) = ask(&node.security, cluster, &address, peer, LEADER_AGE)
+            .await
+            .ok()?;
         peers.insert(address, peer);
         (started.checked_sub(answer.age?)?, answer.log_end)
     };
@@ -106,7 +108,7 @@ async fn ask_voters(
         let (address, peer) = (voter.address.clone(), peers.remove(&voter.address));
         let (security, cluster) = (node.security.clone(), node.replica.affiliation.cluster());
         questions.spawn(async move {
-            let answer = ask((&security, cluster), &address, peer, Duration::ZERO).await;
+            let answer = ask(&security, cluster, &address, peer, Duration::ZERO).await;
             (address, answer)
         });
     }
@@ -136,14 +138,15 @@ struct PeerPosition {
 /// Asks another node. It answers at once if `max_age` is zero; otherwise when its databases are at
 /// most so old, or after the timeout.
 async fn ask(
-    own: (&Security, Option<ClusterId>),
+    security: &Security,
+    cluster: Option<ClusterId>,
     address: &str,
     peer: Option<PeerClient>,
     max_age: Duration,
 ) -> Result<(PeerClient, PeerPosition), PeerError> {
     let mut peer = match peer {
         Some(peer) => peer,
-        None => connect(own, address).await?,
+        None => connect(security, cluster, address).await?,
     };
     let limit = if max_age.is_zero() {
         Duration::ZERO
@@ -162,7 +165,8 @@ async fn ask(
 
 /// Opens a connection for questions. Other servers would open a database instead.
 async fn connect(
-    (security, cluster): (&Security, Option<ClusterId>),
+    security: &Security,
+    cluster: Option<ClusterId>,
     address: &str,
 ) -> Result<PeerClient, PeerError> {
     let mut peer = PeerClient::connect(security, address, LIMIT).await?;

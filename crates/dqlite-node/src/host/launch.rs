@@ -20,9 +20,11 @@ use crate::storage::data_dir::DataDir;
 /// Starts the replica. If its data is damaged, reports which files were put aside, or lets the node
 /// join again with a new identity.
 pub(super) async fn launch_or_rejoin(
-    (config, identity): (&mut NodeConfig, &mut NodeIdentity),
+    config: &mut NodeConfig,
+    identity: &mut NodeIdentity,
     dir: &DataDir,
-    (handler, server): (&CommandHandler, &Server),
+    handler: &CommandHandler,
+    server: &Server,
 ) -> Result<Replica, HostError> {
     let (state, security) = (&*handler.state, &handler.security);
     let aside = || aside::names(dir.path()).unwrap_or_default();
@@ -35,8 +37,9 @@ pub(super) async fn launch_or_rejoin(
         Ok(replica) => return Ok(replica),
         Err(refused) => refused,
     };
-    let (node, reach) = ((&*config, dir, state), (&server.backend, security));
-    (*identity, *config) = recovery::rejoin(refused, &identity.members, node, reach).await?;
+    let (members, backend) = (&identity.members, &server.backend);
+    (*identity, *config) =
+        recovery::rejoin(refused, members, config, dir, state, backend, security).await?;
     state.set_identity(identity.id, &config.address, false);
     launch(config, dir, identity, handler).await
 }

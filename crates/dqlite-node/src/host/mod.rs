@@ -87,14 +87,16 @@ pub async fn run(
             joining,
         } => (NodeIdentity::known(info.id, members), joining),
         StartPlan::NewAddress { info, members } => (
-            new_address::change(&config, &dir, (info, members)).await?,
+            new_address::change(&config, &dir, info, members).await?,
             false,
         ),
         first => {
             let identified = start_anew(
                 (&config, &extra),
-                (&dir, first),
-                (&state, &security),
+                &dir,
+                first,
+                &state,
+                &security,
                 &mut server,
             );
             let identity = tokio::select! {
@@ -105,14 +107,13 @@ pub async fn run(
             (identity, joining)
         }
     };
-    let parts = (&handler, &mut server, admin.as_ref());
-    serve(
-        (config, Arc::new(dir)),
-        (identity, joining),
-        parts,
-        commands,
-    )
-    .await
+    let start = Start {
+        config,
+        dir: Arc::new(dir),
+        identity,
+        joining,
+    };
+    serve(start, &handler, &mut server, admin.as_ref(), commands).await
 }
 
 fn load_extensions(paths: &[PathBuf]) -> Result<(), HostError> {
@@ -123,19 +124,33 @@ fn load_extensions(paths: &[PathBuf]) -> Result<(), HostError> {
     })
 }
 
+/// What a replica starts from.
+struct Start {
+    config: NodeConfig,
+    dir: Arc<DataDir>,
+    identity: NodeIdentity,
+    joining: bool,
+}
+
 /// Runs the replica until the node stops. If its data turns out to be lost, runs one with a new id.
 async fn serve(
-    (mut config, dir): (NodeConfig, Arc<DataDir>),
-    (mut identity, mut joining): (NodeIdentity, bool),
-    (handler, server, admin): (&CommandHandler, &mut Server, Option<&AdminListener>),
+    start: Start,
+    handler: &CommandHandler,
+    server: &mut Server,
+    admin: Option<&AdminListener>,
     mut commands: mpsc::Receiver<Command>,
 ) -> Result<Bye, HostError> {
+    let Start {
+        mut config,
+        dir,
+        mut identity,
+        mut joining,
+    } = start;
     let state = &handler.state;
     loop {
         state.set_identity(identity.id, &config.address, identity.bootstraps);
         let known = identity.id;
-        let launched =
-            launch::launch_or_rejoin((&mut config, &mut identity), &dir, (handler, server));
+        let launched = launch::launch_or_rejoin(&mut config, &mut identity, &dir, handler, server);
         let replica = Arc::new(with_beats(state, launched).await?);
         joining |= identity.id != known;
         dir.formed()?;
@@ -154,7 +169,7 @@ async fn serve(
             security: handler.security.clone(),
             live: Arc::clone(&handler.live),
         });
-        let running = RunningNode::new(node, (handler, server, admin), identity.members, joining);
+        let running = RunningNode::new(node, handler, server, admin, identity.members, joining);
         let members = match running.run_until_stopped(&mut commands).await? {
             End::Stopped(bye) => return Ok(bye),
             End::DataLost(members) => members,
@@ -189,8 +204,10 @@ async fn with_beats<T>(state: &NodeState, work: impl Future<Output = T>) -> T {
 /// Finds or bootstraps a cluster and writes the new identity to the directory.
 async fn start_anew(
     (config, extra): (&NodeConfig, &ExtraConfig),
-    (dir, plan): (&DataDir, StartPlan),
-    (state, security): (&NodeState, &Security),
+    dir: &DataDir,
+    plan: StartPlan,
+    state: &NodeState,
+    security: &Security,
     server: &mut Server,
 ) -> Result<NodeIdentity, HostError> {
     if let StartPlan::Lost { id } = plan {
@@ -201,11 +218,8 @@ async fn start_anew(
     if !discovery::others(config).is_empty() {
         server.open(config);
     }
-    let (all, reach) = (
-        extra.discovery_address.as_deref(),
-        (&server.backend, security),
-    );
-    let identity = discovery::identify((config, all), state, reach).await?;
+    let all = extra.discovery_address.as_deref();
+    let identity = discovery::identify(config, all, state, &server.backend, security).await?;
     identity.store(dir, &config.address)?;
     Ok(identity)
 }

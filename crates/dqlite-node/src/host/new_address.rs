@@ -25,7 +25,8 @@ use crate::storage::raft_log::force_only_member;
 pub(super) async fn change(
     config: &NodeConfig,
     dir: &DataDir,
-    (info, members): (StoredIdentity, Vec<NodeInfo>),
+    info: StoredIdentity,
+    members: Vec<NodeInfo>,
 ) -> Result<NodeIdentity, HostError> {
     let former = NodeConfig {
         address: info.address.clone(),

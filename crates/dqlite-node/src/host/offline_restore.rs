@@ -82,7 +82,7 @@ fn create_log(path: &Path, data: &Path, member: &NodeInfo) -> io::Result<()> {
         members: vec![Member { id, address, role }],
         members_index: 1,
     };
-    snapshot::write(&directory, (&description, unix_ms()), |name| {
+    snapshot::write(&directory, &description, unix_ms(), |name| {
         fs::rename(data, path.join(name.data())).and_then(|()| directory.sync())
     })?;
     Metadata::default().store(&directory, 1, 0)

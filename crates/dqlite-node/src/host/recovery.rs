@@ -48,8 +48,11 @@ pub(crate) fn check(dir: &DataDir) -> Result<(), HostError> {
 pub(crate) async fn rejoin(
     refused: HostError,
     members: &[NodeInfo],
-    (config, dir, state): (&NodeConfig, &DataDir, &NodeState),
-    reach: (&watch::Sender<Backend>, &Security),
+    config: &NodeConfig,
+    dir: &DataDir,
+    state: &NodeState,
+    backend: &watch::Sender<Backend>,
+    security: &Security,
 ) -> Result<(NodeIdentity, NodeConfig), HostError> {
     let HostError::Damaged { path, reason } = refused else {
         return Err(refused);
@@ -69,7 +72,7 @@ pub(crate) async fn rejoin(
             "on_damage is \"fail\": move the directory aside to join again with an empty one",
         ));
     }
-    if timeout(LEADER_TIMEOUT, wait_for_leader(reach.1, &others))
+    if timeout(LEADER_TIMEOUT, wait_for_leader(security, &others))
         .await
         .is_err()
     {
@@ -78,7 +81,7 @@ pub(crate) async fn rejoin(
         ));
     }
     // The data stays until then. With an empty directory, the next start might found a cluster.
-    let (identity, config) = identify_again(config, others, state, reach).await?;
+    let (identity, config) = identify_again(config, others, state, backend, security).await?;
     let aside = damaged_data::move_aside(dir.path());
     let aside = aside.map_err(|reason| HostError::data_dir(dir.path(), &reason))?;
     identity.store(dir, &config.address)?;
@@ -93,13 +96,14 @@ async fn identify_again(
     config: &NodeConfig,
     others: Vec<String>,
     state: &NodeState,
-    reach: (&watch::Sender<Backend>, &Security),
+    backend: &watch::Sender<Backend>,
+    security: &Security,
 ) -> Result<(NodeIdentity, NodeConfig), HostError> {
     let mut config = config.clone();
     config.cluster.extend(others);
     config.initial_state = InitialState::Existing;
     config.node_id = None;
-    let identified = discovery::identify((&config, None), state, reach);
+    let identified = discovery::identify(&config, None, state, backend, security);
     let found = timeout(REJOIN_TIMEOUT, identified).await;
     let late = |_| HostError::Identity("the other members no longer respond".to_owned());
     let identity = found.map_err(late)??;

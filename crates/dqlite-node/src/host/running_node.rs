@@ -53,11 +53,9 @@ pub(super) struct RunningNode<'a> {
 impl<'a> RunningNode<'a> {
     pub(super) fn new(
         node: Arc<NodeContext>,
-        (handler, server, admin): (
-            &'a CommandHandler,
-            &'a mut Server,
-            Option<&'a AdminListener>,
-        ),
+        handler: &'a CommandHandler,
+        server: &'a mut Server,
+        admin: Option<&'a AdminListener>,
         known: Vec<NodeInfo>,
         joining: bool,
     ) -> Self {

@@ -67,7 +67,8 @@ pub(super) enum ChangeOutcome {
 pub(crate) async fn adjust(
     node: &NodeContext,
     leader: &mut LeaderClient,
-    (probes, vacancy): (&mut MemberProbes, &mut Vacancy),
+    probes: &mut MemberProbes,
+    vacancy: &mut Vacancy,
     pending: &mut Option<Promotion>,
 ) -> RoleAdjustment {
     let mut round = RoleAdjustment::default();
@@ -94,7 +95,7 @@ pub(crate) async fn adjust(
             break;
         }
         made += 1;
-        match apply(&change, &members, (node, leader), probes, &mut round).await {
+        match apply(&change, &members, node, leader, probes, &mut round).await {
             ApplyResult::Done => {}
             ApplyResult::Declined => break,
             ApplyResult::Begun(promotion) => {
@@ -144,7 +145,8 @@ fn finish(
 async fn apply(
     change: &ProposedChange,
     members: &[NodeInfo],
-    (node, leader): (&NodeContext, &mut LeaderClient),
+    node: &NodeContext,
+    leader: &mut LeaderClient,
     probes: &mut MemberProbes,
     round: &mut RoleAdjustment,
 ) -> ApplyResult {

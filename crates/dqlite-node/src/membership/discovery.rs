@@ -74,9 +74,11 @@ impl NodeIdentity {
 
 /// Decides the identity of a node with an empty directory. Runs until it is decided.
 pub(crate) async fn identify(
-    (config, discovery_address): (&NodeConfig, Option<&str>),
+    config: &NodeConfig,
+    discovery_address: Option<&str>,
     state: &NodeState,
-    (backend, security): (&watch::Sender<Backend>, &Security),
+    backend: &watch::Sender<Backend>,
+    security: &Security,
 ) -> Result<NodeIdentity, HostError> {
     let own = address::canonical(&config.address);
     let list = config.canonical_cluster();
@@ -127,7 +129,7 @@ pub(crate) async fn identify(
                 let members = members_of(&round);
                 // Raft would create a cluster under a bootstrap id.
                 return match asked.filter(|_| bootstrap.is_none()) {
-                    Some(id) if may_take(id, &members, (config, state, security)).await => {
+                    Some(id) if may_take(id, &members, config, state, security).await => {
                         Ok(NodeIdentity::known(id, members))
                     }
                     _ => NodeIdentity::drawn(members),
@@ -166,7 +168,9 @@ fn members_of(round: &[(String, ProbedNode)]) -> Vec<NodeInfo> {
 async fn may_take(
     id: u64,
     members: &[NodeInfo],
-    (config, state, security): (&NodeConfig, &NodeState, &Security),
+    config: &NodeConfig,
+    state: &NodeState,
+    security: &Security,
 ) -> bool {
     let mut members = members.to_vec();
     let mut pause = RetryDelay::default();

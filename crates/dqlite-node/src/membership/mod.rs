@@ -390,8 +390,9 @@ impl MembershipLoop {
         let Some(leader) = self.leader.as_mut() else {
             return;
         };
-        let known = (&mut self.probes, &mut self.vacancy);
-        let round = adjust_roles::adjust(&self.node, leader, known, &mut self.promotion).await;
+        let (probes, vacancy) = (&mut self.probes, &mut self.vacancy);
+        let round =
+            adjust_roles::adjust(&self.node, leader, probes, vacancy, &mut self.promotion).await;
         if round.is_over {
             (self.leader, self.promotion) = (None, None);
         }

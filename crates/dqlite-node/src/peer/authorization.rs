@@ -53,14 +53,16 @@ impl PeerAuthorizer {
     pub(crate) async fn authorize(
         &self,
         own: &Peer,
-        (view, first): (&ClusterView, &FirstStream),
-        (claim, has_forgotten): (&Peer, bool),
+        view: &ClusterView,
+        first: &FirstStream,
+        claim: &Peer,
+        has_forgotten: bool,
     ) -> Result<(), String> {
         if !first.is_accepted() {
             let (mut peer, members) = self.ask_back(own, claim).await?;
             let leader = peer.leader().await.map_err(|reason| reason.to_string())?;
             let leads = leader.is_some_and(|(id, _)| id == claim.id);
-            let is_admitted = first.admit(own.id, (members, leads), has_forgotten);
+            let is_admitted = first.admit(own.id, members, leads, has_forgotten);
             let why = "this node has no log, and takes none from it";
             return is_admitted.then_some(()).ok_or_else(|| why.to_owned());
         }

@@ -62,7 +62,8 @@ impl FirstStream {
     pub(crate) fn admit(
         &self,
         id: u64,
-        (members, sender_leads): (Vec<NodeInfo>, bool),
+        members: Vec<NodeInfo>,
+        sender_leads: bool,
         has_forgotten: bool,
     ) -> bool {
         self.0.send_modify(|state| {
@@ -106,16 +107,16 @@ mod tests {
     #[test]
     fn new_member_accepts_the_leader_and_may_then_vote() {
         let first = FirstStream::new(false);
-        assert!(!first.admit(7, (listed_as(Role::Spare), false), false));
-        assert!(first.admit(7, (listed_as(Role::StandBy), true), false));
-        assert!(first.admit(7, (listed_as(Role::Voter), false), false));
+        assert!(!first.admit(7, listed_as(Role::Spare), false, false));
+        assert!(first.admit(7, listed_as(Role::StandBy), true, false));
+        assert!(first.admit(7, listed_as(Role::Voter), false, false));
     }
 
     #[tokio::test]
     async fn voter_without_a_log_accepts_nobody() {
         let first = FirstStream::new(false);
-        assert!(!first.admit(7, (listed_as(Role::Voter), false), false));
-        assert!(!first.admit(7, (listed_as(Role::Spare), true), false));
+        assert!(!first.admit(7, listed_as(Role::Voter), false, false));
+        assert!(!first.admit(7, listed_as(Role::Spare), true, false));
         assert_eq!(first.data_lost().await, listed_as(Role::Voter));
     }
 }

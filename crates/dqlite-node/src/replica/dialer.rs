@@ -63,7 +63,8 @@ impl Dialer {
     pub(super) fn new(
         network: Network,
         config: &NodeConfig,
-        (own, affiliation): (Peer, Arc<Affiliation>),
+        own: Peer,
+        affiliation: Arc<Affiliation>,
     ) -> Arc<Self> {
         Arc::new(Self {
             network,

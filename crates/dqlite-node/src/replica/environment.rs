@@ -48,9 +48,7 @@ impl Host for Environment {
             (self.raft.clone(), Arc::clone(&self.machine), leader.clone());
         dialer.network.runtime.clone().spawn_blocking(move || {
             done(snapshot_transfer::fetch(
-                (&dialer, &raft, &*machine),
-                &leader,
-                ticket,
+                &dialer, &raft, &*machine, &leader, ticket,
             ));
         });
     }

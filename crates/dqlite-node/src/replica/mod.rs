@@ -144,13 +144,13 @@ impl Replica {
             archived_ms: AtomicU64::new(0),
             wanted_voters: config.voters,
         };
-        let own = (replica.own.clone(), Arc::clone(&replica.affiliation));
+        let (own, affiliation) = (replica.own.clone(), Arc::clone(&replica.affiliation));
         let environment = Environment {
             raft: replica.raft.clone(),
             machine: Arc::clone(&machine),
             signals: Arc::clone(&replica.signals),
             disk: Arc::clone(&replica.disk),
-            dialer: network.map(|network| dialer::Dialer::new(network, &config, own)),
+            dialer: network.map(|network| dialer::Dialer::new(network, &config, own, affiliation)),
         };
         (replica, raft_config, machine, Arc::new(environment))
     }

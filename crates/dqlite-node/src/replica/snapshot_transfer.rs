@@ -53,7 +53,9 @@ pub(crate) fn send(raft: &Raft, member: u64, socket: &mut Socket) -> io::Result<
 
 /// Fetches and checks a snapshot. Gives up when another node leads, or raft stops.
 pub(super) fn fetch(
-    (dialer, raft, machine): (&Dialer, &Raft, &dyn StateMachine),
+    dialer: &Dialer,
+    raft: &Raft,
+    machine: &dyn StateMachine,
     leader: &Peer,
     ticket: Ticket,
 ) -> io::Result<Arc<dyn Snapshot>> {

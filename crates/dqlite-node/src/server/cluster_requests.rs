@@ -84,7 +84,7 @@ impl Client<'_> {
                 | AnyRequest::CopyDatabase { .. }
                 | AnyRequest::Restore { .. }),
                 Some(replica),
-            ) => databases::change((self.shared, &self.channel, &replica), &request)?,
+            ) => databases::change(self.shared, &self.channel, &replica, &request)?,
             (AnyRequest::Capture { archived_ms }, Some(replica)) => {
                 capture::capture(&mut self.page_source(replica), archived_ms)
             }

@@ -147,16 +147,23 @@ impl Client<'_> {
                 return Ok(());
             }
         };
-        let (settings, database) = (&self.shared.sessions, (name.as_str(), access));
+        let settings = &self.shared.sessions;
         let replica = self.shared.replica().ok_or_else(no_cluster);
         let opened =
-            replica.and_then(|it| Ok((settings.connect(&it, &self.channel, database)?, it)));
+            replica.and_then(|it| Ok((settings.connect(&it, &self.channel, &name, access)?, it)));
         let Ok((connection, replica)) = opened.map_err(|why| self.fail(why)) else {
             return Ok(());
         };
         self.channel
             .reply_with_status(&Response::Db { id: 0 }, TransactionStatus::Idle);
-        let mut session = Session::new(settings, (&replica, &self.channel, &connection), database);
+        let mut session = Session::new(
+            settings,
+            &replica,
+            &self.channel,
+            &connection,
+            &name,
+            access,
+        );
         loop {
             self.channel.receive(request, session.client_state())?;
             match request.kind() {

@@ -41,7 +41,9 @@ pub(super) fn list(replica: &Replica) -> Response {
 
 /// Runs `DROP_DATABASE`, `COPY_DATABASE` or all requests of a RESTORE, and returns the last reply.
 pub(super) fn change(
-    (shared, channel, replica): (&Shared, &Channel, &Replica),
+    shared: &Shared,
+    channel: &Channel,
+    replica: &Replica,
     request: &AnyRequest<'_>,
 ) -> Result<Response, Closed> {
     let leader = Leader {

@@ -125,10 +125,12 @@ async fn check(
     if let Standing::OldCopy(why) = affiliation.checked().await {
         return Err(why);
     }
-    let known = (&replica.view(), &replica.first_stream);
+    let (view, first) = (&replica.view(), &replica.first_stream);
     let has_forgotten = said.has_answered && replica.raft.status().term == 0;
-    let claim = (&said.sender, has_forgotten);
-    shared.authorizer.authorize(own, known, claim).await
+    shared
+        .authorizer
+        .authorize(own, view, first, &said.sender, has_forgotten)
+        .await
 }
 
 /// Raft reads a plain socket itself. With TLS this thread decrypts for it.

@@ -8,7 +8,7 @@ use dqlite_store::rusqlite::{Connection, Result};
 
 /// Call this after a statement has succeeded, and before its end in the store.
 pub(super) fn apply(sqlite: &Connection, sql: &str) -> Result<()> {
-    let read = |pragma| sqlite.query_row(pragma, [], |row| row.get::<i64>(0));
+    let read = |pragma| sqlite.query_row(pragma, [], |row| row.get::<_, i64>(0));
     if is_set_by(sql)
         && sqlite.is_autocommit()
         && read("PRAGMA page_count")? == 1

@@ -48,7 +48,9 @@ pub(super) struct Executor<'a> {
 
 impl<'a> Executor<'a> {
     pub(super) fn new(
-        (replica, channel, connection): (&'a Replica, &'a Arc<Channel>, &'a Connection),
+        replica: &'a Replica,
+        channel: &'a Arc<Channel>,
+        connection: &'a Connection,
         access: Access,
         max_reply_bytes: usize,
     ) -> Self {

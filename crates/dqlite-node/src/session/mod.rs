@@ -83,7 +83,8 @@ impl SessionSettings {
         &self,
         replica: &Replica,
         channel: &Arc<Channel>,
-        (name, access): (&str, Access),
+        name: &str,
+        access: Access,
     ) -> Result<Connection, Failure> {
         let local_timeout = matches!(access, Access::ReadOnly).then_some(LOCAL_QUERY_TIMEOUT);
         if local_timeout.is_none() {
@@ -117,13 +118,18 @@ pub(crate) struct Session<'a> {
 impl<'a> Session<'a> {
     pub(crate) fn new(
         settings: &'a SessionSettings,
-        (replica, channel, connection): (&'a Replica, &'a Arc<Channel>, &'a Connection),
-        (name, access): (&str, Access),
+        replica: &'a Replica,
+        channel: &'a Arc<Channel>,
+        connection: &'a Connection,
+        name: &str,
+        access: Access,
     ) -> Self {
         Self {
             settings,
             executor: Executor::new(
-                (replica, channel, connection),
+                replica,
+                channel,
+                connection,
                 access,
                 settings.max_reply_bytes,
             ),

@@ -168,6 +168,7 @@ fn candidate_that_cannot_win_raises_its_term_once() {
             world.servers[2].status().term,
             world.servers[2].running().own.id,
         );
+        world.run_for(ms(300));
         separate(&mut world, 1, 2);
         world.network.link(2, LEADER).cut = FOR_EVER;
         let raft = &world.servers[LEADER].running().raft;
@@ -180,20 +181,29 @@ fn candidate_that_cannot_win_raises_its_term_once() {
 
 #[test]
 fn entries_of_a_former_leader_never_count_as_those_of_its_successor() {
-    for mut world in clusters() {
-        (1..3).for_each(|other| separate(&mut world, LEADER, other));
-        // The second entry stays unwritten, so the first one cannot be truncated.
-        for stalled_until in [Duration::ZERO, FOR_EVER] {
-            world.servers[LEADER].stalls.disk = stalled_until;
-            world.servers[LEADER].running().raft.barrier(Box::new(drop));
-            world.settle(LEADER);
-            world.run_for(ms(70));
-        }
-        let committed = world.servers[LEADER].status().committed;
-        world.run_until("no successor", has_successor);
+    for (mut world, lacks_majority) in clusters().zip([false, true].into_iter().cycle()) {
         world.run_for(ms(300));
+        (1..3).for_each(|other| separate(&mut world, LEADER, other));
+        let committed = world.servers[LEADER].status().committed;
+        world.servers[LEADER].running().raft.barrier(Box::new(drop));
+        world.settle(LEADER);
+        world.run_for(ms(70));
+        // A second entry stays unwritten, so the first one cannot be truncated.
+        world.servers[LEADER].stalls.disk = FOR_EVER;
+        let change = Change::Remove(world.servers[2].running().own.id);
+        world.servers[LEADER]
+            .running()
+            .raft
+            .change(change, Box::new(drop));
+        world.settle(LEADER);
+        if lacks_majority {
+            world.servers[2].stalls.disk = FOR_EVER;
+        }
+        world.run_until("no successor", has_successor);
         world.network.repair();
         world.run_for(ms(1000));
-        assert_eq!(world.servers[LEADER].status().committed, committed);
+        for server in &world.servers[..if lacks_majority { 3 } else { 1 }] {
+            assert_eq!(server.status().committed, committed);
+        }
     }
 }

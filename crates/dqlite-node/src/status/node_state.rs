@@ -146,7 +146,7 @@ impl NodeState {
         let mut fields = self.fields.lock();
         match (&mut fields.after_copy, to) {
             (None, _) | (_, State::Draining | State::Removed | State::Detached) => {
-                self.change_state(fields, (to, why), missing);
+                self.change_state(fields, to, why, missing);
             }
             (Some(later), _) => *later = (to, why.to_owned(), missing),
         }
@@ -169,7 +169,8 @@ impl NodeState {
     fn change_state(
         &self,
         mut fields: MutexGuard<'_, StateFields>,
-        (to, why): (State, &str),
+        to: State,
+        why: &str,
         missing: Vec<Missing>,
     ) {
         let from = fields.state;
@@ -237,14 +238,14 @@ impl NodeState {
         let Some((text, figures)) = progress else {
             fields.copy = Value::Null;
             if let Some((state, why, missing)) = fields.after_copy.take() {
-                self.change_state(fields, (state, &why), missing);
+                self.change_state(fields, state, &why, missing);
             }
             return;
         };
         let before = (fields.state, fields.why.clone(), fields.missing.clone());
         fields.after_copy.get_or_insert(before);
         fields.copy = figures;
-        self.change_state(fields, (State::Joining, &text), Vec::new());
+        self.change_state(fields, State::Joining, &text, Vec::new());
     }
 
     pub(crate) fn set_disk_usage(&self, usage: Value) {

@@ -61,7 +61,7 @@ impl Driver {
     pub(super) fn deliver(&self, sender: &Peer, message: &Message<'_>) {
         // Raft asserts that the sender of a message has an id.
         if let (1.., Ok(address)) = (sender.id, memory::c_string(sender.address.as_str())) {
-            let mut raw = raw_message::build((sender.id, &address), message);
+            let mut raw = raw_message::build(sender.id, &address, message);
             // SAFETY: raft's own function and table. What the message borrows outlives the call.
             unsafe { self.library.entry_points().1(self.library.io.as_ptr(), &raw mut raw) };
         }

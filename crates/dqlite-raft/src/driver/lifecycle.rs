@@ -69,7 +69,7 @@ impl Running {
             parts.config.segment_bytes,
         );
         heap::install();
-        let driver = Rc::new(Driver::new(parts, (directory, loaded), random));
+        let driver = Rc::new(Driver::new(parts, directory, loaded, random));
         let Library { raft, io, fsm, .. } = &driver.library;
         let (raft, io, fsm) = (raft.as_ptr(), io.as_ptr(), fsm.as_ptr());
         // SAFETY: the structures belong to the driver, which stays in place until raft is closed.
@@ -147,7 +147,8 @@ fn load(parts: &Parts, directory: &dyn Directory) -> Result<Loaded<Arc<dyn Snaps
 impl Driver {
     fn new(
         parts: Parts,
-        (directory, loaded): (Arc<dyn Directory>, Loaded<Arc<dyn Snapshot>>),
+        directory: Arc<dyn Directory>,
+        loaded: Loaded<Arc<dyn Snapshot>>,
         random: Rng,
     ) -> Self {
         let Parts {

@@ -25,7 +25,7 @@ impl SnapshotJob {
     /// Writes the snapshot, and removes the files that it replaces.
     pub(crate) fn write(&self) -> io::Result<()> {
         let (directory, index) = (&*self.directory, self.description.last.index);
-        let written = snapshot::write(directory, (&self.description, self.time_ms), |name| {
+        let written = snapshot::write(directory, &self.description, self.time_ms, |name| {
             self.host.writing_snapshot();
             snapshot::write_data(directory, name, &*self.data, self.compress)
         });
