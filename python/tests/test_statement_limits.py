@@ -74,6 +74,15 @@ def test_statement_beyond_its_share_of_memory_fails_alone(small, database, sql):
             assert conn.fetchval("SELECT length(hex(zeroblob(8 << 20)))") == 16 << 20
 
 
+@pytest.mark.parametrize("sql", ["DROP TABLE t", "DELETE FROM t"])
+def test_emptying_a_table_writes_few_pages(conn, sql):
+    conn.execute(f"CREATE TABLE t AS {ENDLESS} SELECT printf('%.900c', 'x') FROM c LIMIT 4000")
+    pages = "SELECT pgno, md5(data) FROM sqlite_dbpage"
+    before = set(map(tuple, conn.fetch(pages)))
+    conn.execute(sql)
+    assert len(before - set(map(tuple, conn.fetch(pages)))) < 10 < len(before) / 50
+
+
 def test_temporary_files_leave_room_for_the_log(tmp_path, addresses, until):
     mount = 'mount -t tmpfs -o size=140m none "$0"; SQLITE_TMPDIR="$0" exec "$@"'
     inside = ["unshare", "--map-root-user", "--mount", "sh", "-ec", mount, tmp_path]
@@ -91,6 +100,7 @@ def test_temporary_files_leave_room_for_the_log(tmp_path, addresses, until):
                 values = f"{ENDLESS} SELECT randomblob(2000) AS x FROM c LIMIT 3000"
                 assert conn.fetchval(f"SELECT count(DISTINCT x) FROM ({values})") == 3000
                 assert conn.fetchval("SELECT * FROM kept") == 1
+                conn.executescript("INSERT INTO kept VALUES (zeroblob(25e6)); DROP TABLE kept")
         finally:
             node.kill()
 
@@ -133,8 +143,9 @@ def test_upgrade_gives_up_a_query_that_has_become_endless(conn, url):
     conn.fetch(f"SELECT count(*) FROM ({ENDLESS} SELECT i FROM c LIMIT (SELECT n FROM t))")
     with dqlite.connect(url) as other:
         other.execute("UPDATE t SET n = -1")
-        with pytest.raises(dqlite.BusyError, match="BUSY_SNAPSHOT"):
+        with pytest.raises(dqlite.BusyError) as raised:
             conn.execute("DELETE FROM t", timeout=20)
+        assert raised.value.sqlite_errorname == "SQLITE_BUSY_SNAPSHOT"
         other.execute("UPDATE t SET n = 2")
     assert conn.fetchval("SELECT n FROM t") == 1
 

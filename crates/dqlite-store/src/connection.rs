@@ -12,7 +12,7 @@ use crate::database::Watch;
 use crate::error::Error;
 use crate::functions::{MAX_LENGTH_BYTES, add_functions};
 use crate::host::Interrupt;
-use crate::limits::{Client, Violation};
+use crate::limits::{Client, Violation, has_violation};
 use crate::readers::Access;
 use crate::schema_guard::SchemaGuard;
 use crate::store::Store;
@@ -88,7 +88,8 @@ impl Connection {
         sqlite.busy_handler(Some(move |_| lock(&busy_view).should_retry()))?;
         add_functions(&sqlite)?;
         let polled = Arc::clone(&client);
-        let must_end = move || polled.must_end();
+        // Some aggregates go on after a failed allocation, and report it only with their result.
+        let must_end = move || polled.must_end() || has_violation();
         sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
 
         let connection = Self {
@@ -122,6 +123,18 @@ impl Connection {
         // `PRAGMA threads` would let a sort use threads that have no limits.
         let _ = self.sqlite.set_limit(Limit::SQLITE_LIMIT_WORKER_THREADS, 0);
         self.client.limit(may_write, work, explain)
+    }
+
+    /// Keeps the file of the temporary tables small. Call this after a statement that may have
+    /// created the file, or has filled it.
+    pub fn trim_temporary_database(&self) {
+        // With `secure_delete`, a DROP would copy the table into the journal. And SQLite undoes a write
+        // that has found no space only at the next read.
+        let sql = "PRAGMA temp.secure_delete = FAST; PRAGMA temp.schema_version";
+        if !vfs::has_only_main(&self.sqlite) {
+            // A failure only leaves the file larger.
+            let _ = self.sqlite.execute_batch(sql);
+        }
     }
 
     /// Makes these built-in functions fail in statements that write.

@@ -225,20 +225,29 @@ impl<'a> Executor<'a> {
         buffer: &mut Vec<u8>,
     ) -> Result<Observed, Failure> {
         let may_write = !statement.readonly();
-        let observed = self.feed.run(&self.functions, sql, || {
+        let vacuum = || auto_vacuum::apply(self.connection.sqlite(), sql);
+        let stepped = self.feed.run(&self.functions, sql, || {
             match self.guard(may_write, || self.step((statement, sql), output, buffer)) {
                 // An upgrade cannot repeat the query, because a function may have effects.
                 (Ok(Observed::Rows { .. }), true) => Ok(Observed::NotRepeatable),
+                (Ok(Observed::Nothing), _) if !may_write => {
+                    self.functions
+                        .without_calls(vacuum)
+                        .map_err(failures::of_sqlite)?;
+                    Ok(Observed::Nothing)
+                }
                 (stepped, _) => stepped,
             }
-        })?;
-        if matches!(observed, Observed::Nothing) && !may_write {
-            let apply = || auto_vacuum::apply(self.connection.sqlite(), sql);
+        });
+        let needs_trim = match &stepped {
+            Ok(_) => may_write && !always_writes(sql),
+            Err(failure) => failure.code == Code::FULL,
+        };
+        if needs_trim {
             self.functions
-                .without_calls(apply)
-                .map_err(failures::of_sqlite)?;
+                .without_calls(|| self.connection.trim_temporary_database());
         }
-        Ok(observed)
+        stepped
     }
 
     fn step(

@@ -170,8 +170,8 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
             Code::FULL,
             format!(
                 "refused: a transaction may write {} MiB at most; \
-                 use several smaller transactions, or bulk_load; instead of VACUUM, use \
-                 `dqlite export` and `dqlite import`",
+                 use several smaller transactions, or bulk_load; for a VACUUM, vacuum a backup \
+                 and restore it",
                 MAX_TRANSACTION_BYTES >> 20
             ),
         ),

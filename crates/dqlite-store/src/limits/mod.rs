@@ -135,14 +135,17 @@ pub(crate) fn with_timeout<T>(timeout: Duration, work: impl FnOnce() -> T) -> T 
     result
 }
 
-/// Returns true if something was refused to the running statement of this thread.
+/// Returns true if the running statement of this thread has exceeded a limit.
 pub fn has_violation() -> bool {
-    with_running(|it| it.violation.get()).flatten().is_some()
+    let violation = with_running(|it| it.violation.get()).flatten();
+    !matches!(violation, None | Some(Violation::Forbidden(_)))
 }
 
 /// Keeps the reason for the error of the running statement.
 pub(crate) fn record(violation: Violation) {
-    with_running(|it| it.violation.set(Some(violation)));
+    if !has_violation() {
+        with_running(|it| it.violation.set(Some(violation)));
+    }
 }
 
 /// Returns true if the running statement is cancelled.
