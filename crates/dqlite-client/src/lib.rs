@@ -164,8 +164,8 @@ pub use local_copy::{Lag, LocalCopy, Stamp};
 pub use mode::tokio::TransactionFuture;
 #[cfg(feature = "tokio")]
 pub use pool::Pool;
-pub use statement::batch::BatchResult;
 pub use statement::execution::ExecResult;
+pub use statement::many::BatchResult;
 pub use statement::params::{self, Params};
 pub use transaction::Behavior;
 pub use transaction::batch::{Batch, QueryResult};
@@ -214,7 +214,10 @@ pub type Work<'t, T, E = Error> = TransactionFuture<'t, T, E>;
 #[doc(hidden)]
 pub mod fd {
     pub use crate::leader::blocking::dial;
-    pub use crate::statement::prepared_cache::{Advice, Cache};
+    pub use crate::statement::many::{Executions, Grouping, Refusal};
+    pub use crate::statement::parse::{Form, Statement};
+    pub use crate::statement::prepared_cache::{Advice, Cache, finalize};
+    pub use crate::transport::exchange::{INTERRUPT_TIMEOUT, interrupt};
     pub use crate::transport::nonblocking::{
         Closer, Filled, Interrupt, Link, Ready, never, wait, wait_or,
     };

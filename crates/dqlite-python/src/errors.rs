@@ -216,7 +216,8 @@ pub(crate) fn lost(
     py: Python<'_>,
     why: &Loss,
     address: &str,
-    (outcome, retry): (Outcome, Retry),
+    outcome: Outcome,
+    retry: Retry,
     context: RequestContext,
 ) -> PyErr {
     let lost_class = lost_class(outcome, context.in_transaction);

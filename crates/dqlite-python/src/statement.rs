@@ -1,14 +1,14 @@
-//! Parsed statements: kind, parameters and effect. They are cached, because programs repeat their
-//! statements.
+//! Parsed statements with the names of their parameters. They are cached, because programs repeat
+//! their statements.
 
 use std::collections::HashMap;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dqlite_proto::outcome::Effect;
+use dqlite_client::fd::{self, Form};
 use dqlite_proto::sql::{
     self, MixedParameters, Parameters, PositionalValues, StatementKind, TokenKind, Tokens,
 };
-use dqlite_proto::wait::Wait;
 use pyo3::exceptions::PyUnicodeEncodeError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
@@ -24,38 +24,26 @@ const MAX_CACHED_SQL_BYTES: usize = 4096;
 
 static CACHE: Mutex<Option<HashMap<String, Arc<Statement>>>> = Mutex::new(None);
 
-/// The request that carries a statement.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Form {
-    Sql,
-    /// Several statements that are sent as one request.
-    Batch,
-    Wait(Wait),
-}
-
-/// A parsed statement.
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "independent facts, read from the text once"
-)]
+/// A statement of the Rust client, and what is needed to bind Python's values to it.
 #[derive(Debug)]
 pub(crate) struct Statement {
-    sql: String,
-    kind: Option<StatementKind>,
-    returns_rows: bool,
-    returning: bool,
-    or_rollback: bool,
-    may_write: bool,
-    repeatable: bool,
-    form: Form,
-    effect: Effect,
-    /// The effect if a transaction stays open behind it.
-    nested_effect: Effect,
-    names: Vec<Option<String>>,
-    positional: Result<PositionalValues, MixedParameters>,
+    facts: fd::Statement<'static>,
+    /// The names of the parameters in order, without the prefix; `None` for those without a name.
+    pub(crate) names: Vec<Option<String>>,
+    /// Which positional value each parameter takes.
+    pub(crate) positional: Result<PositionalValues, MixedParameters>,
     /// The first parameter that takes its value from a mapping only.
-    needs_mapping: Option<String>,
-    savepoint: String,
+    pub(crate) needs_mapping: Option<String>,
+    /// The name of the savepoint, if the statement has one.
+    pub(crate) savepoint: String,
+}
+
+impl Deref for Statement {
+    type Target = fd::Statement<'static>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.facts
+    }
 }
 
 impl Statement {
@@ -87,7 +75,9 @@ impl Statement {
         }
         let mut statements = sql::statements(sql);
         let Some(first) = statements.next() else {
-            return Ok(Self::empty());
+            return Ok(Self::without_parameters(fd::Statement::of_form(
+                Form::Empty,
+            )));
         };
         if statements.next().is_some() {
             return Err(errors::programming(
@@ -96,16 +86,7 @@ impl Statement {
             ));
         }
         Ok(Self {
-            sql: sql.to_owned(),
-            kind: Some(first.kind),
-            returns_rows: first.is_query(),
-            returning: first.returning,
-            or_rollback: first.or_rollback,
-            may_write: first.may_write(),
-            repeatable: first.is_preparable() && sql.len() <= MAX_CACHED_SQL_BYTES,
-            form: Form::Sql,
-            effect: first.effect(false),
-            nested_effect: first.effect(true),
+            facts: fd::Statement::new(sql.to_owned(), &first),
             names: names(py, &first.parameters)?,
             positional: first.parameters.positional_values(),
             needs_mapping: needs_mapping(&first.parameters),
@@ -113,42 +94,9 @@ impl Statement {
         })
     }
 
-    /// Several statements that are sent as one request, which writes.
-    pub(crate) fn batch(sql: String) -> Self {
+    pub(crate) fn without_parameters(facts: fd::Statement<'static>) -> Self {
         Self {
-            sql,
-            kind: Some(StatementKind::Insert),
-            returns_rows: true,
-            returning: true,
-            may_write: true,
-            form: Form::Batch,
-            effect: Effect::Write,
-            nested_effect: Effect::Write,
-            ..Self::empty()
-        }
-    }
-
-    /// A wait, which takes the path of a statement that reads.
-    pub(crate) fn wait(wait: Wait) -> Self {
-        Self {
-            form: Form::Wait(wait),
-            ..Self::empty()
-        }
-    }
-
-    /// A text that has only blanks and comments.
-    fn empty() -> Self {
-        Self {
-            sql: String::new(),
-            kind: None,
-            returns_rows: false,
-            returning: false,
-            or_rollback: false,
-            may_write: false,
-            repeatable: false,
-            form: Form::Sql,
-            effect: Effect::Read,
-            nested_effect: Effect::Read,
+            facts,
             names: Vec::new(),
             positional: Parameters::default().positional_values(),
             needs_mapping: None,
@@ -156,105 +104,33 @@ impl Statement {
         }
     }
 
-    /// The request that carries it.
-    pub(crate) const fn form(&self) -> Form {
-        self.form
-    }
-
-    /// The text that is sent.
-    pub(crate) fn sql(&self) -> &str {
-        &self.sql
-    }
-
-    /// Returns true if the text has only blanks and comments.
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.kind.is_none() && matches!(self.form, Form::Sql)
-    }
-
-    /// Returns true if it must be sent with QUERY.
-    pub(crate) const fn returns_rows(&self) -> bool {
-        self.returns_rows
-    }
-
-    /// Returns true if it has a RETURNING clause.
-    pub(crate) const fn is_returning(&self) -> bool {
-        self.returning
-    }
-
-    /// Returns true if a conflict rolls the whole transaction back.
-    pub(crate) const fn rolls_back(&self) -> bool {
-        self.or_rollback
-    }
-
     /// Returns true if the text is short enough for caches.
-    pub(crate) const fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         self.sql.len() <= MAX_CACHED_SQL_BYTES
     }
 
-    /// Returns true if it may stay prepared.
-    pub(crate) const fn is_repeatable(&self) -> bool {
-        self.repeatable
-    }
-
-    /// The names of its parameters in order, without the prefix; `None` for those without a name.
-    pub(crate) fn names(&self) -> &[Option<String>] {
-        &self.names
-    }
-
-    /// Returns which positional value each parameter takes.
-    pub(crate) const fn positional_values(&self) -> Result<&PositionalValues, MixedParameters> {
-        match &self.positional {
-            Ok(values) => Ok(values),
-            Err(error) => Err(*error),
-        }
-    }
-
-    /// The name of the first parameter that takes its value from a mapping only.
-    pub(crate) fn needs_mapping(&self) -> Option<&str> {
-        self.needs_mapping.as_deref()
-    }
-
-    /// The name of its savepoint, if it has one.
-    pub(crate) fn savepoint(&self) -> &str {
-        &self.savepoint
-    }
-
-    /// The kind of the statement; `None` if it is empty.
-    pub(crate) const fn kind(&self) -> Option<StatementKind> {
-        self.kind
-    }
-
     /// The kind as a word for `statement_kind`.
-    pub(crate) const fn word(&self) -> &'static str {
+    pub(crate) fn word(&self) -> &'static str {
         match self.kind {
-            None => "empty",
-            Some(StatementKind::Begin) => "begin",
-            Some(StatementKind::Commit) => "commit",
-            Some(StatementKind::Rollback) => "rollback",
-            Some(_) if !self.may_write => "read",
-            Some(kind) if kind.counts_rows() => "write",
-            Some(_) => "other",
+            StatementKind::Begin | StatementKind::Commit | StatementKind::Rollback => self.verb(),
+            _ if self.sql.is_empty() => "empty",
+            _ if !self.may_write => "read",
+            kind if kind.counts_rows() => "write",
+            _ => "other",
         }
     }
 
     /// The verb in lower case, for `statement_verb`.
     pub(crate) fn verb(&self) -> &'static str {
-        self.kind.map_or("empty", StatementKind::verb)
-    }
-
-    /// Returns the effect on the database; `is_nested` if a transaction stays open behind it.
-    pub(crate) const fn effect(&self, is_nested: bool) -> Effect {
-        if is_nested {
-            self.nested_effect
-        } else {
-            self.effect
+        match self.form {
+            Form::Empty => "empty",
+            _ => self.kind.verb(),
         }
     }
 
     /// Returns `rowcount` and `lastrowid` for the numbers of a reply.
     pub(crate) fn numbers(&self, rows_affected: u64, last_insert_id: i64) -> (i64, Option<i64>) {
-        let kind = self.kind.unwrap_or(StatementKind::Other);
-        let (rows, row_id) = kind.own_numbers(rows_affected, last_insert_id);
+        let (rows, row_id) = self.kind.own_numbers(rows_affected, last_insert_id);
         (
             rows.map_or(-1, |rows| i64::try_from(rows).unwrap_or(i64::MAX)),
             row_id,

@@ -13,7 +13,7 @@ use crate::connection::blocking::{
 use crate::discovery::cache::single_flight::Unpark;
 use crate::error::{Error, Result};
 use crate::mode::blocking::{self as mode, complete, output};
-use crate::statement::batch::BatchResult;
+use crate::statement::many::BatchResult;
 use crate::statement::methods::statement_methods;
 use crate::statement::params::Params;
 use crate::transaction::idempotency_token::Token;

@@ -15,7 +15,7 @@ use crate::connection::tokio::{
 };
 use crate::error::{Error, Result};
 use crate::mode::tokio::{self as mode, TransactionFuture, complete, output};
-use crate::statement::batch::BatchResult;
+use crate::statement::many::BatchResult;
 use crate::statement::methods::statement_methods;
 use crate::statement::params::{EncodedParams, Params};
 use crate::transaction::idempotency_token::Token;

@@ -1,7 +1,7 @@
-//! Statements: parameters, execution, batches, and the cache of prepared statements.
+//! Statements: parameters, execution, and the cache of prepared statements.
 
-pub(crate) mod batch;
 pub(crate) mod execution;
+pub(crate) mod many;
 pub(crate) mod methods;
 pub mod params;
 pub(crate) mod parse;

@@ -15,7 +15,7 @@ pub trait Params {
 
 /// Encoded parameters. They are `Send` even if the values are not.
 #[derive(Clone)]
-pub(crate) struct EncodedParams(dqlite_proto::Params);
+pub(crate) struct EncodedParams(pub(crate) dqlite_proto::Params);
 
 impl EncodedParams {
     /// Encodes the parameters of a statement.
@@ -24,13 +24,6 @@ impl EncodedParams {
         let mut values = dqlite_proto::Params::new();
         params.write(&statement.parameters, &mut values)?;
         Ok(Self(values))
-    }
-}
-
-impl EncodedParams {
-    /// The values.
-    pub(crate) const fn values(&self) -> &dqlite_proto::Params {
-        &self.0
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use dqlite_proto::{Request, Session};
+
 /// The default number of prepared statements per session.
 pub(crate) const MAX_PREPARED: usize = 64;
 /// The number of remembered texts per prepared statement.
@@ -138,6 +140,12 @@ impl Cache {
         self.prepared -= usize::from(id.is_some());
         id
     }
+}
+
+/// Queues a FINALIZE whose reply is not awaited. Returns false if the session takes no request now.
+pub fn finalize(session: &mut Session, statement: u32) -> bool {
+    let queued = session.queue(&Request::Finalize { statement });
+    queued.map(|ticket| session.abandon(ticket)).is_ok()
 }
 
 #[cfg(test)]

@@ -1,14 +1,13 @@
 //! The statements of a transaction that are known in advance. No I/O.
 
-use dqlite_proto::batch::{self, StatementReply};
-use dqlite_proto::sql::StatementKind;
-use dqlite_proto::{DecodeError, Params as Tuple};
+use dqlite_proto::DecodeError;
+use dqlite_proto::batch::StatementReply;
 
 use crate::error::{Error, Result};
-use crate::statement::execution::is_upsert;
+use crate::statement::execution::{Plan, is_upsert};
 use crate::statement::params::{EncodedParams, Params};
-use crate::statement::parse::only_statement;
-use crate::transaction_state::Behavior;
+use crate::statement::parse::{Statement, only_statement};
+use crate::transaction_state::{Behavior, TransactionState};
 use crate::types::row::{Pages, Row};
 
 /// The statements of a transaction that are known in advance; see
@@ -30,11 +29,8 @@ pub struct Batch {
 
 #[derive(Clone)]
 pub(crate) struct BatchStatement {
-    pub(crate) sql: String,
+    pub(crate) statement: Statement<'static>,
     pub(crate) params: EncodedParams,
-    kind: StatementKind,
-    may_write: bool,
-    or_rollback: bool,
 }
 
 /// The result of a statement of a [`Batch`].
@@ -67,11 +63,8 @@ impl Batch {
             return Err(Error::usage(text));
         }
         self.statements.push(BatchStatement {
-            kind: statement.kind,
-            may_write: statement.may_write(),
-            or_rollback: statement.or_rollback,
+            statement: Statement::new(sql.to_owned(), &statement),
             params: EncodedParams::of(sql, params)?,
-            sql: sql.to_owned(),
         });
         Ok(self)
     }
@@ -90,44 +83,31 @@ impl Batch {
         &self.statements
     }
 
-    /// The texts of all statements.
-    pub(crate) fn text(&self) -> String {
-        let texts: Vec<_> = self.statements.iter().map(|one| one.sql.as_str()).collect();
-        texts.join("; ")
-    }
-
     /// The locking behavior that its transaction needs.
     pub(crate) fn behavior(&self) -> Behavior {
-        if self.statements.iter().any(|one| one.may_write) {
+        if self.statements.iter().any(|one| one.statement.may_write) {
             Behavior::Immediate
         } else {
             Behavior::Deferred
         }
     }
 
-    /// The parameters of a BATCH request; `None` if the statements must be sent one by one.
-    pub(crate) fn request(&self) -> Result<Option<Tuple>> {
-        let statements = self.statements.iter();
-        if !batch::may_group(statements.map(|one| (one.kind, one.or_rollback))) {
-            return Ok(None);
-        }
-        let mut tuple = Tuple::new();
-        for one in &self.statements {
-            batch::push_statement(&mut tuple, &one.sql, one.params.values())?;
-        }
-        let fits = tuple.as_ref().size(1) < batch::REQUEST_BYTES_MAX;
-        Ok(fits.then_some(tuple))
+    /// Plans a BATCH request; `None` if the statements must be sent one by one.
+    pub(crate) fn plan(&self) -> Option<Plan<'static>> {
+        let parts = self.statements.iter();
+        let (whole, params) = Statement::batch(parts.map(|one| (&one.statement, &one.params.0)));
+        Some(Plan::of(whole, params?, TransactionState::None))
     }
 
-    /// Converts the reply to a BATCH request. `last_row_id` is that of the connection before, if it
-    /// is known.
+    /// Converts the reply to a BATCH request. `last_row_id` is the connection's last row id before
+    /// the batch, if known.
     pub(crate) fn results(
         &self,
         reply: &[Row],
         mut last_row_id: Option<i64>,
     ) -> Result<Vec<QueryResult>, DecodeError> {
         let mut results = Vec::new();
-        for (statement, row) in self.statements.iter().zip(reply) {
+        for (BatchStatement { statement, .. }, row) in self.statements.iter().zip(reply) {
             let values: Vec<_> = (0..row.len())
                 .map_while(|at| row.get_ref(at).ok())
                 .collect();
@@ -143,34 +123,21 @@ impl Batch {
             // `ON CONFLICT .. DO UPDATE` leaves the id of the connection as it was.
             let is_new = !is_upsert(&statement.sql) || (last_row_id.is_some() && last_row_id != id);
             last_row_id = id;
-            results.push(statement.result(reply.rows_affected, id.filter(|_| is_new), rows.take()));
+            let changed = u64::try_from(reply.rows_affected).unwrap_or_default();
+            let (changed, id) = statement.kind.own_numbers(changed, reply.last_insert_id);
+            results.push(QueryResult {
+                last_insert_id: id.filter(|_| is_new),
+                rows_affected: changed.unwrap_or_default(),
+                rows: rows.take(),
+            });
         }
         Ok(results)
     }
 }
 
-impl BatchStatement {
-    /// The server reports the last numbers of the connection, even if this statement did not set
-    /// them.
-    fn result(&self, rows_affected: i64, id: Option<i64>, rows: Vec<Row>) -> QueryResult {
-        let counts = self.kind.counts_rows();
-        let rows_affected = u64::try_from(rows_affected).unwrap_or_default();
-        QueryResult {
-            last_insert_id: id.filter(|_| self.inserts() && rows_affected > 0),
-            rows_affected: if counts { rows_affected } else { 0 },
-            rows,
-        }
-    }
-
-    /// Returns true if the statement may insert rows.
-    pub(crate) const fn inserts(&self) -> bool {
-        self.kind.sets_last_insert_id()
-    }
-}
-
 impl std::fmt::Debug for Batch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let texts = self.statements.iter().map(|one| &one.sql);
+        let texts = self.statements.iter().map(|one| &one.statement.sql);
         f.debug_list().entries(texts).finish()
     }
 }

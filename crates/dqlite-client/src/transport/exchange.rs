@@ -45,15 +45,16 @@ pub(crate) trait Exchange {
 }
 
 /// The extra time after a deadline in which a server can report how it ended the statement.
-pub(crate) const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(200);
+pub const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Abandons all outstanding requests. Returns true if an INTERRUPT must be sent.
 pub(crate) fn abandon_all(session: &mut Session) -> bool {
     session.abandon_all() && interrupt(session)
 }
 
-/// Asks the server to end the running statement, if it supports that. Its reply is still awaited.
-pub(crate) fn interrupt(session: &mut Session) -> bool {
+/// Asks the server to end the running statement, whose reply is still awaited. Returns false if the
+/// server cannot be asked.
+pub fn interrupt(session: &mut Session) -> bool {
     if !session.capabilities().interrupts() || session.is_lost() {
         return false;
     }

@@ -14,7 +14,7 @@ use crate::drivers::event_loop::{self, backpressure, cancellation, executemany};
 use crate::errors;
 use crate::session::connection::{Connection, SocketState};
 use crate::session::functions::Definitions;
-use crate::session::pending_statement::{PendingStatement, SendOptions};
+use crate::session::pending_statement::SendOptions;
 use crate::session::row_stream::Stream;
 use crate::statement::{self, Statement};
 use crate::values::result_shape::ResultShape;
@@ -253,16 +253,15 @@ impl Connection {
         };
         for waiting in &state.waiting {
             visit.call(&waiting.future)?;
-            if let Some(rows) = waiting.call.as_ref().and_then(PendingStatement::rows_list) {
-                visit.call(rows)?;
-            }
+            visit.call(waiting.call.rows_list())?;
         }
         for streaming in &state.streams {
             visit.call(&streaming.stream)?;
         }
-        if let Some(batch) = &state.batch {
-            batch.batch.traverse(&visit)?;
-            visit.call(&batch.future)?;
+        if let Some(pending) = &state.many {
+            visit.call(&pending.many.sets)?;
+            visit.call(pending.many.call.rows_list())?;
+            visit.call(&pending.future)?;
         }
         for object in state.drained.iter().chain(&state.callee) {
             visit.call(object)?;
@@ -280,7 +279,7 @@ impl Connection {
             let drained = std::mem::take(&mut state.drained);
             (
                 std::mem::take(&mut state.waiting),
-                state.batch.take(),
+                state.many.take(),
                 std::mem::take(&mut state.streams),
                 drained,
                 state.callee.take(),

@@ -59,15 +59,13 @@ fn begins_transaction(sql: &str) -> bool {
 /// Returns the names of the parameters in order, None for those without a name.
 #[pyfunction]
 fn parameters(sql: &Bound<'_, PyString>) -> PyResult<Vec<Option<String>>> {
-    Ok(parse(sql)?.names().to_vec())
+    Ok(parse(sql)?.names.clone())
 }
 
 /// Returns true if a linearizable statement outside a transaction needs a fence.
 #[pyfunction]
 fn needs_fence(sql: &Bound<'_, PyString>) -> PyResult<bool> {
-    let statement = parse(sql)?;
-    let needs = |kind| fence::is_needed(kind, statement.effect(false), statement.sql());
-    Ok(statement.kind().is_some_and(needs))
+    Ok(parse(sql)?.needs_fence())
 }
 
 /// Returns the first `limit` tokens of a text, without comments and semicolons.

@@ -56,8 +56,5 @@ impl CircuitBreaker {
 
 /// The fingerprint of a statement; `None` for those that cannot crash a server.
 fn of(statement: &Statement) -> Option<Fingerprint> {
-    let harmless = statement
-        .kind()
-        .is_none_or(dqlite_proto::sql::StatementKind::controls_transaction);
-    (!harmless).then(|| Fingerprint::of(statement.sql(), statement.names().len()))
+    statement.fingerprint(statement.names.len())
 }

@@ -2,34 +2,33 @@
 
 use std::sync::Arc;
 
+use dqlite_client::fd::Form;
 use dqlite_proto::outcome::{self, FailureKind, Retry, Verdict};
-use dqlite_proto::sql::StatementKind;
 use dqlite_proto::wait::Waited;
 use dqlite_proto::{
-    AnyRequest, DecodeError, Failure, Params, ParamsRef, Progress, Request, Response, RowsFrame,
-    Session, Ticket, ValueRef,
+    DecodeError, Failure, ParamsRef, Progress, Request, Response, RowsFrame, Session, Ticket,
+    ValueRef,
 };
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
 use crate::errors::{self, Loss};
-use crate::statement::{Form, Statement};
-use crate::values::arrow::RetainedFrames;
+use crate::statement::Statement;
 use crate::values::decode::{Collector, Rowcount};
 use crate::values::record::CachedHeader;
 use crate::values::result::Result;
-use crate::values::result_shape::{ResultShape, Take, Types};
+use crate::values::result_shape::{ResultShape, Take};
 
 /// A statement that was sent, and its reply so far.
 pub(crate) struct PendingStatement {
     pub(crate) statement: Arc<Statement>,
-    /// The transaction around it and its effect; both decide the outcome of a failure.
-    context: outcome::Call,
-    projection: ResultShape,
-    collector: Option<Collector>,
-    /// True if it was sent by the id of a prepared statement.
-    by_id: bool,
+    /// The open transaction and the statement's effect, which decide the outcome of a failure.
+    pub(crate) context: outcome::Call,
+    pub(crate) projection: ResultShape,
+    pub(crate) collector: Option<Collector>,
+    /// True if the request has the id of a prepared statement instead of the text.
+    pub(crate) by_id: bool,
     /// The id of the last inserted row, which a reply with rows does not contain. Only asyncio
     /// asks for it in advance.
     row_id: Option<i64>,
@@ -47,31 +46,6 @@ pub(crate) struct SendOptions {
 const ROW_ID: &str = "SELECT last_insert_rowid()";
 
 impl PendingStatement {
-    /// Queues the statement behind earlier requests, and behind a barrier if that is wanted. After
-    /// an error nothing was queued.
-    pub(crate) fn queue(
-        session: &mut Session,
-        statement: &Statement,
-        params: &Params,
-        id: Option<u32>,
-        barrier: bool,
-    ) -> std::result::Result<Ticket, dqlite_proto::Violation> {
-        let (sql, params) = (statement.sql(), params.as_ref());
-        let request = match (statement.form(), statement.returns_rows(), id) {
-            (Form::Batch, ..) => AnyRequest::Batch { statements: params },
-            (Form::Wait(wait), ..) => wait.request(),
-            (Form::Sql, true, None) => AnyRequest::QuerySql { sql, params },
-            (Form::Sql, false, None) => AnyRequest::ExecSql { sql, params },
-            (Form::Sql, true, Some(statement)) => AnyRequest::Query { statement, params },
-            (Form::Sql, false, Some(statement)) => AnyRequest::Exec { statement, params },
-        };
-        if barrier {
-            session.queue_linearizable(&request)
-        } else {
-            session.queue_any(&request)
-        }
-    }
-
     pub(crate) fn new(
         statement: Arc<Statement>,
         projection: ResultShape,
@@ -87,10 +61,13 @@ impl PendingStatement {
         }
     }
 
-    /// Remembers that it was sent by the id of a prepared statement.
-    pub(crate) const fn by(mut self, id: Option<u32>) -> Self {
-        self.by_id = id.is_some();
-        self
+    /// A copy that can still judge a failure of the statement.
+    pub(crate) fn without_rows(&self) -> Self {
+        Self {
+            statement: Arc::clone(&self.statement),
+            collector: None,
+            ..*self
+        }
     }
 
     /// Decodes the rows of a message.
@@ -110,11 +87,8 @@ impl PendingStatement {
     /// caller asked for rows only. This is for asyncio, where the property `lastrowid` cannot wait
     /// for a reply. Synchronous cursors send the query when `lastrowid` is read.
     pub(crate) fn queue_row_id(&self, session: &mut Session) -> Option<Ticket> {
-        let inserts = self
-            .statement
-            .kind()
-            .is_some_and(StatementKind::sets_last_insert_id);
-        if !(inserts && self.statement.is_returning() && self.projection.take.is_described()) {
+        let inserts = self.statement.kind.sets_last_insert_id();
+        if !(inserts && self.statement.returning && self.projection.take.is_described()) {
             return None;
         }
         let params = ParamsRef::NONE;
@@ -136,10 +110,10 @@ impl PendingStatement {
         }
     }
 
-    /// Returns true if its rows may be handed out before the last one has arrived. Rows of a write
+    /// Returns true if rows may be handed out before the last row has arrived. Rows of a write
     /// may not: only the end of the reply proves that the write took effect.
     pub(crate) fn is_stream(&self) -> bool {
-        matches!(self.projection.take, Take::Stream) && !self.statement.is_returning()
+        matches!(self.projection.take, Take::Stream) && !self.statement.returning
     }
 
     /// The number of rows that have arrived.
@@ -147,19 +121,14 @@ impl PendingStatement {
         self.collector.as_ref().map_or(0, Collector::seen)
     }
 
-    /// Takes the rows that have arrived.
-    pub(crate) fn take_collector(&mut self) -> Option<Collector> {
-        self.collector.take()
-    }
-
     /// Returns the result when all rows have arrived.
-    pub(crate) fn finish_rows(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let rowcount = if self.statement.is_returning() {
+    pub(crate) fn finish_rows(&mut self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let rowcount = if self.statement.returning {
             Rowcount::Rows
         } else {
             Rowcount::None
         };
-        match self.collector {
+        match self.collector.take() {
             Some(collector) => {
                 let row_id = self.row_id.filter(|_| collector.seen() > 0);
                 collector.finish(py, rowcount, row_id)
@@ -169,8 +138,8 @@ impl PendingStatement {
     }
 
     /// Returns the result of a statement without rows.
-    pub(crate) fn finish(self, py: Python<'_>, response: &Response) -> PyResult<Py<PyAny>> {
-        if let (Form::Wait(_), Some(waited)) = (self.statement.form(), Waited::of(response)) {
+    pub(crate) fn finish(&self, py: Python<'_>, response: &Response) -> PyResult<Py<PyAny>> {
+        if let (Form::Wait(_), Some(waited)) = (self.statement.form, Waited::of(response)) {
             return (waited.has_happened, waited.position.to_string()).into_py_any(py);
         }
         match *response {
@@ -194,26 +163,17 @@ impl PendingStatement {
         rows_affected: u64,
         last_insert_id: i64,
     ) -> PyResult<Py<PyAny>> {
-        let rows = PyList::empty(py).unbind();
         match projection.take {
-            Take::All => Ok(rows.into_any()),
+            Take::All => PyList::empty(py).into_py_any(py),
             Take::First | Take::Value => Ok(py.None()),
             Take::Result | Take::Stream => {
                 let (rowcount, lastrowid) = statement.numbers(rows_affected, last_insert_id);
-                let result = Result {
-                    columns: None,
-                    tags: Vec::new(),
-                    rows,
-                    rowcount,
-                    lastrowid,
-                    kept: RetainedFrames::new(Types::Auto),
-                };
-                Ok(Py::new(py, result)?.into_any())
+                Result::without_rows(py, rowcount, lastrowid).into_py_any(py)
             }
         }
     }
 
-    /// Returns outcome and retry advice for the failure that answered it.
+    /// Returns outcome and retry advice for a failure of the statement.
     pub(crate) fn verdict(&self, failure: &Failure) -> Verdict {
         let mut context = self.context;
         context.one_query &= !self.by_id;
@@ -230,14 +190,8 @@ impl PendingStatement {
     }
 
     /// Returns the exception for a failure that the server sent.
-    pub(crate) fn failure(
-        &self,
-        py: Python<'_>,
-        failure: &Failure,
-        verdict: Verdict,
-        address: &str,
-    ) -> PyErr {
-        errors::failure(py, failure, verdict, self.context, address)
+    pub(crate) fn failure(&self, py: Python<'_>, failure: &Failure, address: &str) -> PyErr {
+        errors::failure(py, failure, self.verdict(failure), self.context, address)
     }
 
     /// Returns the exception for a reply that will not arrive.
@@ -248,8 +202,8 @@ impl PendingStatement {
         why: &Loss,
         address: &str,
     ) -> PyErr {
-        let outcome = outcome::of_loss(progress, self.context);
-        errors::lost(py, why, address, outcome, self.context)
+        let (outcome, retry) = outcome::of_loss(progress, self.context);
+        errors::lost(py, why, address, outcome, retry, self.context)
     }
 
     /// Returns the exception after the server was asked to end the statement, because of `why`, and
@@ -269,7 +223,8 @@ impl PendingStatement {
             py,
             why,
             address,
-            (verdict.outcome, verdict.retry),
+            verdict.outcome,
+            verdict.retry,
             self.context,
         )
     }

@@ -54,10 +54,9 @@ impl Stream {
     /// Creates a stream with the rows of the first message.
     pub(crate) fn of(
         py: Python<'_>,
-        call: &mut PendingStatement,
+        collector: Option<Collector>,
         max_buffered_bytes: usize,
     ) -> PyResult<Py<Self>> {
-        let collector = call.take_collector();
         let (columns, tags) = collector
             .as_ref()
             .map_or_else(Default::default, |collector| collector.described(py));

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use dqlite_proto::batch::{self, StatementReply};
-use dqlite_proto::sql::StatementKind;
+use dqlite_client::fd::{self, Form};
+use dqlite_proto::batch::StatementReply;
 use dqlite_proto::{Params, RequestKind, RowsFrame};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
@@ -12,7 +12,7 @@ use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 use crate::errors;
 use crate::session::commit_wait::CommitWait;
 use crate::session::connection::Connection;
-use crate::statement::{self, Form, Statement};
+use crate::statement::{self, Statement};
 use crate::values::decode::{Collector, Rowcount};
 use crate::values::encode;
 use crate::values::result_shape::ResultShape;
@@ -24,9 +24,13 @@ type StatementResult = (Py<PyAny>, i64, Option<i64>);
 #[pyclass(frozen, name = "Batch", module = "dqlite._native")]
 pub(crate) struct StatementBatch {
     statements: Vec<Arc<Statement>>,
-    /// All of them, as one statement that writes.
+    /// All statements, as one statement that writes.
     whole: Arc<Statement>,
-    params: Params,
+    /// The parameters of the request; `None` if the statements must be sent one by one.
+    params: Option<Params>,
+    /// The number of parameters of all statements.
+    #[pyo3(get)]
+    params_count: usize,
 }
 
 /// Returns the statement to send for the arguments of a call, and its parameters.
@@ -38,20 +42,24 @@ pub(crate) fn statement_and_params(
     if args.len() == 1 {
         let only = args.get_item(0)?;
         if let Ok(batch) = only.cast::<StatementBatch>().map(Bound::get) {
-            return Ok((Arc::clone(&batch.whole), batch.params.clone()));
+            let refused = || errors::interface(args.py(), "this batch is not one request");
+            let params = batch.params.clone().ok_or_else(refused)?;
+            return Ok((Arc::clone(&batch.whole), params));
         }
         if let Ok(CommitWait(wait)) = only.cast().map(Bound::get) {
-            return Ok((Arc::new(Statement::wait(*wait)), Params::new()));
+            let wait = Statement::without_parameters(fd::Statement::of_form(Form::Wait(*wait)));
+            return Ok((Arc::new(wait), Params::new()));
         }
     }
     let params = encode::parameters(&statement, args, strict)?;
     Ok((statement, params))
 }
 
-/// Returns true if the statement needs a request that this server does not know.
-pub(crate) fn is_unsupported(connection: &Connection, statement: &Statement) -> bool {
-    let kind = match statement.form() {
-        Form::Sql => return false,
+/// Returns true if the statement is empty, or needs a request that this server does not know.
+pub(crate) fn is_skipped(connection: &Connection, statement: &Statement) -> bool {
+    let kind = match statement.form {
+        Form::Empty => return true,
+        Form::Exec | Form::Query => return false,
         Form::Batch => RequestKind::BATCH,
         Form::Wait(_) => RequestKind::WAIT,
     };
@@ -66,56 +74,43 @@ impl StatementBatch {
         statements: Vec<(Bound<'_, PyString>, Bound<'_, PyTuple>)>,
         strict: bool,
     ) -> PyResult<Self> {
-        let (mut parsed, mut all) = (Vec::new(), Params::new());
+        let (mut parsed, mut all) = (Vec::new(), Vec::new());
         for (index, (sql, args)) in statements.into_iter().enumerate() {
             let mut add = || {
                 let statement = Statement::parse(py, statement::text(&sql)?)?;
-                if statement
-                    .kind()
-                    .is_some_and(StatementKind::controls_transaction)
-                {
+                if statement.kind.controls_transaction() {
                     let text = "a batch cannot contain transaction control statements";
                     return Err(errors::programming(py, text));
                 }
-                let params = encode::parameters(&statement, &args, strict)?;
-                batch::push_statement(&mut all, statement.sql(), &params)
-                    .map_err(|violation| errors::violation(py, &violation))?;
+                all.push(encode::parameters(&statement, &args, strict)?);
                 Ok(statement)
             };
             let added = add().inspect_err(|error: &PyErr| {
-                // It fails only for exceptions without attributes.
+                // Setting the index fails only for exceptions without attributes.
                 let _ = error.value(py).setattr("index", index);
             });
             parsed.push(added?);
         }
-        let texts: Vec<_> = parsed.iter().map(|one| one.sql()).collect();
+        let facts = parsed.iter().map(|one| &***one);
+        let (whole, params) = fd::Statement::batch(facts.zip(&all));
         Ok(Self {
-            whole: Arc::new(Statement::batch(texts.join("; "))),
+            whole: Arc::new(Statement::without_parameters(whole)),
             statements: parsed,
-            params: all,
+            params,
+            params_count: all.iter().map(Params::len).sum(),
         })
     }
 
     /// The texts of all statements.
     #[getter]
     fn sql(&self) -> &str {
-        self.whole.sql()
+        &self.whole.sql
     }
 
-    /// The number of parameters of all statements.
-    #[getter]
-    fn params_count(&self) -> usize {
-        // Each statement has two values of its own.
-        self.params.len().saturating_sub(2 * self.statements.len())
-    }
-
-    /// Returns true if a server may be able to run it as one request.
+    /// Returns true if a server may be able to run the batch as one request.
     #[getter]
     fn is_one_request(&self) -> bool {
-        let kind = |one: &Statement| one.kind().unwrap_or(StatementKind::Other);
-        let statements = self.statements.iter();
-        batch::may_group(statements.map(|one| (kind(one), one.rolls_back())))
-            && self.params.as_ref().size(1) < batch::REQUEST_BYTES_MAX
+        self.params.is_some()
     }
 
     /// Converts the rows of the reply.

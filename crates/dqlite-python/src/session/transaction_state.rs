@@ -1,4 +1,7 @@
 //! The transaction of a session, as it follows from the statements and their replies.
+//!
+//! Python programs control transactions with SQL, so this state follows their statements. The state
+//! of the Rust client follows its `Transaction` values instead.
 
 use dqlite_proto::outcome::{self, After};
 use dqlite_proto::sql::StatementKind;
@@ -23,7 +26,7 @@ enum Status {
     #[default]
     Closed,
     Open,
-    /// It may have been rolled back. A ROLLBACK makes the state known again.
+    /// The transaction may have been rolled back. A ROLLBACK makes the state known again.
     Unknown,
 }
 
@@ -43,27 +46,27 @@ impl TransactionState {
         outcome::Call {
             effect: statement.effect(self.is_open() && !self.is_ended_by(statement)),
             in_transaction: self.is_open(),
-            one_query: statement.returns_rows(),
+            one_query: statement.is_query(),
         }
     }
 
-    /// Returns true if this releases the savepoint that began the transaction, which commits it.
+    /// Returns true if the statement commits by releasing the savepoint that began the transaction.
     fn is_ended_by(&self, statement: &Statement) -> bool {
-        let releases = statement.kind() == Some(StatementKind::Release);
-        releases && self.by_savepoint && self.find(statement.savepoint()) == Some(0)
+        let releases = statement.kind == StatementKind::Release;
+        releases && self.by_savepoint && self.find(&statement.savepoint) == Some(0)
     }
 
     /// Records that a statement succeeded.
     pub(crate) fn succeeded(&mut self, statement: &Statement) {
-        match statement.kind() {
-            Some(StatementKind::Begin) => {
+        match statement.kind {
+            StatementKind::Begin => {
                 *self = Self {
                     status: Status::Open,
                     ..Self::default()
                 };
             }
-            Some(StatementKind::Commit | StatementKind::Rollback) => *self = Self::default(),
-            Some(StatementKind::Savepoint) => {
+            StatementKind::Commit | StatementKind::Rollback => *self = Self::default(),
+            StatementKind::Savepoint => {
                 if !self.is_open() {
                     *self = Self {
                         status: Status::Open,
@@ -71,15 +74,15 @@ impl TransactionState {
                         ..Self::default()
                     };
                 }
-                self.savepoints.push(statement.savepoint().to_owned());
+                self.savepoints.push(statement.savepoint.clone());
             }
-            Some(StatementKind::RollbackTo) => {
-                if let Some(at) = self.find(statement.savepoint()) {
+            StatementKind::RollbackTo => {
+                if let Some(at) = self.find(&statement.savepoint) {
                     self.savepoints.truncate(at + 1);
                 }
             }
-            Some(StatementKind::Release) => {
-                if let Some(at) = self.find(statement.savepoint()) {
+            StatementKind::Release => {
+                if let Some(at) = self.find(&statement.savepoint) {
                     self.savepoints.truncate(at);
                 }
                 if self.savepoints.is_empty() && self.by_savepoint {
@@ -104,7 +107,7 @@ impl TransactionState {
 
     /// Records that a statement failed, and the state of the session after it.
     pub(crate) fn failed(&mut self, statement: &Statement, after: After) {
-        let is_rollback = statement.kind() == Some(StatementKind::Rollback);
+        let is_rollback = statement.kind == StatementKind::Rollback;
         match (after, self.reported) {
             // A ROLLBACK fails if there is no transaction.
             (After::Ok, None) if is_rollback => *self = Self::default(),

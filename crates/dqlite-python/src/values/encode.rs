@@ -65,7 +65,7 @@ pub(crate) fn set(statement: &Statement, set: &Bound<'_, PyAny>, strict: bool) -
     let py = set.py();
     if let Ok(encoded) = set.cast::<Encoded>() {
         let params = encoded.get().take();
-        let fits = |params: &Params| params.len() == statement.names().len();
+        let fits = |params: &Params| params.len() == statement.names.len();
         let refused = || errors::programming(py, "rows of one length are needed");
         return params.filter(fits).ok_or_else(refused);
     }
@@ -80,8 +80,8 @@ fn by_position(
     strict: bool,
 ) -> PyResult<Params> {
     let (py, given) = (values.py(), values.len());
-    let positional = statement.positional_values();
-    let needed = positional.map_or(statement.names().len(), |values| {
+    let positional = statement.positional.as_ref();
+    let needed = positional.map_or(statement.names.len(), |values| {
         usize::try_from(values.count()).unwrap_or(usize::MAX)
     });
     if given != needed {
@@ -92,7 +92,7 @@ fn by_position(
         );
         return Err(errors::programming(py, text));
     }
-    if let Some(name) = statement.needs_mapping() {
+    if let Some(name) = &statement.needs_mapping {
         let text = format!("the statement has a parameter named {name:?}: give a mapping");
         return Err(errors::programming(py, text));
     }
@@ -110,7 +110,7 @@ fn by_position(
 fn by_name(statement: &Statement, mapping: &Bound<'_, PyDict>, strict: bool) -> PyResult<Params> {
     let py = mapping.py();
     let mut params = Params::new();
-    for (at, name) in statement.names().iter().enumerate() {
+    for (at, name) in statement.names.iter().enumerate() {
         let Some(name) = name else {
             let text = format!("parameter {} has no name: give a sequence", at + 1);
             return Err(errors::programming(py, text));

@@ -4,6 +4,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyList, PyString};
 
 use crate::values::arrow::{ArrowOptions, ArrowTable, BatchBuilder, RetainedFrames};
+use crate::values::result_shape::Types;
 
 /// The complete result of a statement.
 #[pyclass(frozen, module = "dqlite._native")]
@@ -15,6 +16,20 @@ pub(crate) struct Result {
     pub(crate) lastrowid: Option<i64>,
     /// The messages behind the rows of a cursor.
     pub(crate) kept: RetainedFrames,
+}
+
+impl Result {
+    /// The result of a statement that returns no rows.
+    pub(crate) fn without_rows(py: Python<'_>, rowcount: i64, lastrowid: Option<i64>) -> Self {
+        Self {
+            columns: None,
+            tags: Vec::new(),
+            rows: PyList::empty(py).unbind(),
+            rowcount,
+            lastrowid,
+            kept: RetainedFrames::new(Types::Auto),
+        }
+    }
 }
 
 #[pymethods]

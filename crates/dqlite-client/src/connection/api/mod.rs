@@ -13,8 +13,8 @@ use crate::connection::shared::{
     ConnectHook, ConnectionCore, ConnectionHandle, PreparedConnection,
 };
 use crate::error::{Error, Result};
-use crate::statement::batch::BatchResult;
 use crate::statement::execution::{Plan, StatementResult};
+use crate::statement::many::{BatchResult, Grouping};
 use crate::statement::methods::statement_methods;
 use crate::statement::params::Params;
 use crate::transaction::batch::{Batch, QueryResult};
@@ -99,7 +99,8 @@ impl Connection {
         where
             I: IntoIterator<Item: Params, IntoIter: Send>,
         {
-            self.core.execute_many(sql, sets.into_iter()).await
+            let sets = sets.into_iter();
+            self.core.execute_many(sql, sets, Grouping::Never).await
         }
 
         /// Runs a transaction whose statements are known in advance, and returns the result of

@@ -6,10 +6,10 @@ use super::Rows;
 use super::mode::{Callback, Link, calls, complete, example, output};
 use crate::connection::shared::{ConnectionCore, ConnectionHandle, TransactionAttempts};
 use crate::error::{Error, Result};
-use crate::statement::batch::BatchResult;
 use crate::statement::execution::{Plan, StatementResult};
+use crate::statement::many::{BatchResult, Grouping};
 use crate::statement::methods::statement_methods;
-use crate::statement::params::Params;
+use crate::statement::params::{EncodedParams, Params};
 use crate::transaction::batch::{Batch, QueryResult};
 use crate::transaction::idempotency_token::Token;
 use crate::transaction::retry_policy::Policy;
@@ -65,7 +65,20 @@ impl Transaction<'_> {
         where
             I: IntoIterator<Item: Params, IntoIter: Send>,
         {
-            self.core().execute_many(sql, sets.into_iter()).await
+            let sets = sets.into_iter();
+            self.core().execute_many(sql, sets, Grouping::Never).await
+        }
+
+        /// Like [`execute_many`](Self::execute_many) for a plain INSERT and encoded rows, but
+        /// with many rows in each statement. An error does not tell which row has failed.
+        #[doc(hidden)]
+        pub async fn insert_many(
+            &mut self,
+            sql: &str,
+            rows: Vec<dqlite_proto::Params>,
+        ) -> Result<BatchResult> {
+            let rows = rows.into_iter().map(EncodedParams);
+            self.core().execute_many(sql, rows, Grouping::Bulk).await
         }
 
         /// As [`Connection::run_batch`](super::Connection::run_batch), in a savepoint.

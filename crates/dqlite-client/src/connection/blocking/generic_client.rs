@@ -3,7 +3,7 @@
 use super::mode::{complete, output};
 use super::{Connection, Transaction};
 use crate::error::Result;
-use crate::statement::batch::BatchResult;
+use crate::statement::many::BatchResult;
 use crate::statement::methods::statement_methods;
 use crate::statement::params::Params;
 

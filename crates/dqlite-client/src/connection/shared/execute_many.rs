@@ -5,111 +5,83 @@ use std::time::Instant;
 use dqlite_proto::outcome::Effect;
 
 use super::{ConnectionCore, PendingStatement};
-use crate::circuit_breaker::Fingerprint;
 use crate::clock;
 use crate::connection::shared::driver::Driver;
-use crate::error::Result;
-use crate::statement::batch::{BatchExecution, BatchResult};
+use crate::error::{Error, Result};
+use crate::statement::many::{BatchResult, ExecuteMany, Executions, Grouping};
 use crate::statement::params::Params;
-use crate::transaction_state::{Behavior, TransactionState};
+use crate::statement::parse::{Statement, only_statement};
+use crate::transaction_state::Behavior;
 
 impl<D: Driver> ConnectionCore<D> {
     /// Runs all executions or none: in a transaction of its own, or in a savepoint.
-    pub(crate) async fn execute_many<I>(&mut self, sql: &str, sets: I) -> Result<BatchResult>
+    pub(crate) async fn execute_many<I>(
+        &mut self,
+        sql: &str,
+        sets: I,
+        grouping: Grouping,
+    ) -> Result<BatchResult>
     where
         I: Iterator<Item: Params> + Send,
     {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
         self.state.check()?;
-        if self.state == TransactionState::None {
-            self.run_sets_in_transaction(sql, sets, deadline).await
-        } else {
-            self.run_sets_in_savepoint(sql, sets, deadline).await
-        }
+        let savepoint = self.begin_atomic(Behavior::Immediate, deadline).await?;
+        let result = self.run_sets(sql, sets, grouping, deadline).await;
+        self.end_atomic(savepoint, result, deadline).await
     }
 
-    async fn run_sets_in_transaction<I>(
+    async fn run_sets<I>(
         &mut self,
         sql: &str,
         sets: I,
+        grouping: Grouping,
         deadline: Instant,
     ) -> Result<BatchResult>
     where
         I: Iterator<Item: Params> + Send,
     {
-        self.limit_next_call(deadline);
-        self.begin(Behavior::Immediate).await?;
-        self.rolls_back_if_dropped = true;
-        let result = self.run_sets(sql, sets, deadline).await;
-        let result = match result {
-            Ok(many) => {
-                self.limit_next_call(deadline);
-                self.commit().await.map(|()| many)
-            }
-            Err(error) => {
-                // The time of the call may be used up, but the rollback is still needed. If it
-                // fails, the next statement repeats it.
-                let _ = self.roll_back(clock::after(self.config.timeout)).await;
-                Err(error)
-            }
-        };
-        self.rolls_back_if_dropped = false;
-        self.schedule_rollback(0);
-        result
-    }
-
-    async fn run_sets_in_savepoint<I>(
-        &mut self,
-        sql: &str,
-        sets: I,
-        deadline: Instant,
-    ) -> Result<BatchResult>
-    where
-        I: Iterator<Item: Params> + Send,
-    {
-        self.limit_next_call(deadline);
-        let number = self.save().await?;
-        match self.run_sets(sql, sets, deadline).await {
-            Ok(many) => {
-                self.limit_next_call(deadline);
-                self.release(number).await.map(|()| many)
-            }
-            Err(error) => {
-                self.schedule_rollback(number);
-                Err(error)
-            }
+        let parsed = only_statement(sql)?;
+        if !parsed.kind.counts_rows() || parsed.returning {
+            let text = "only INSERT, REPLACE, UPDATE and DELETE can be run many times, \
+                        without RETURNING";
+            return Err(Error::usage(text));
         }
-    }
-
-    async fn run_sets<I>(&mut self, sql: &str, sets: I, deadline: Instant) -> Result<BatchResult>
-    where
-        I: Iterator<Item: Params> + Send,
-    {
-        let address = self.driver.address().to_string();
-        let session = self.driver.session();
-        let mut batch = BatchExecution::new(sql, sets, session, &mut self.cache, address)?;
-        let statement = Fingerprint::of(sql, 0);
-        self.check_breaker(Some(statement))?;
+        let statement = Statement::new(sql, &parsed);
+        let fingerprint = statement.fingerprint(0);
+        self.check_breaker(fingerprint)?;
         self.driver.ready(deadline).await?;
         self.forget_lost_statements();
+        let (width, known) = (parsed.parameters.count as usize, self.cache.id(sql));
+        let session = self.driver.session_mut();
+        let mut many = ExecuteMany {
+            executions: Executions::start(session, &statement, width, known, grouping)?,
+            parameters: parsed.parameters,
+            sets,
+            address: self.driver.address().to_string(),
+            error: None,
+        };
         let call = PendingStatement {
             before: self.state,
             effect: Effect::Write,
-            statement: Some(statement),
+            statement: fingerprint,
         };
         self.state = self.state_if_dropped(Effect::Write);
         self.last_row_id = None;
-        let result = match batch.start(self.driver.session_mut()) {
-            Ok(Some(many)) => Ok(many),
-            Ok(None) => self.driver.run(&mut batch, deadline).await,
+        let result = match many.advance(self.driver.session_mut()) {
+            Ok(Some(total)) => Ok(total),
+            Ok(None) => self.driver.run(&mut many, deadline).await,
             Err(error) => Err(error),
         };
-        if let Some(id) = batch.prepared() {
+        // The next statement finalizes the statements of groups, because the cache lacks them.
+        if known.is_none()
+            && let Some(id) = many.executions.prepared().next()
+        {
             self.keep(id, sql);
         }
         self.settle(call, result.as_ref().err());
-        result.map_err(|error| batch.first_error(error))
+        result.map_err(|error| many.first_error(error))
     }
 
     /// Limits the next step to the remaining time of the call.

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::function::FunctionKind;
 use dqlite_proto::outcome::Effect;
-use dqlite_proto::{Outcome, Request, Retry, Violation};
+use dqlite_proto::{Outcome, Retry, Violation};
 use tracing::Instrument as _;
 
 use crate::circuit_breaker::Fingerprint;
@@ -31,7 +31,7 @@ use crate::statement::execution::{
     Chunk, Plan, RunningStatement, StatementResult, StreamingStatement,
 };
 use crate::statement::params::Params;
-use crate::statement::prepared_cache::{Cache, MAX_PREPARED};
+use crate::statement::prepared_cache::{Cache, MAX_PREPARED, finalize};
 use crate::transaction_state::TransactionState;
 use connect_hook::SessionSetup;
 use driver::Driver;
@@ -387,7 +387,7 @@ impl<D: Driver> ConnectionCore<D> {
         if self.driver.session().statement(id).is_some()
             && let Some(evicted) = self.cache.keep(sql, id)
         {
-            self.finalize(evicted);
+            finalize(self.driver.session_mut(), evicted);
         }
     }
 
@@ -415,15 +415,8 @@ impl<D: Driver> ConnectionCore<D> {
             let lost = session.statements().filter(|id| !self.cache.holds(*id));
             let lost: Vec<u32> = lost.collect();
             for id in lost {
-                self.finalize(id);
+                finalize(self.driver.session_mut(), id);
             }
-        }
-    }
-
-    fn finalize(&mut self, statement: u32) {
-        let session = self.driver.session_mut();
-        if let Ok(ticket) = session.queue(&Request::Finalize { statement }) {
-            session.abandon(ticket);
         }
     }
 }

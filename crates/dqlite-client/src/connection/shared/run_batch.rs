@@ -9,10 +9,8 @@ use std::time::Instant;
 use dqlite_proto::{ProtocolError, ResponseKind};
 
 use super::ConnectionCore;
-use crate::clock;
 use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Loss, Result};
-use crate::statement::execution::Plan;
 use crate::transaction::batch::{Batch, BatchStatement, QueryResult};
 use crate::transaction_state::TransactionState;
 
@@ -25,13 +23,14 @@ impl<D: Driver> ConnectionCore<D> {
         if batch.is_empty() {
             return Ok(Vec::new());
         }
-        if self.state != TransactionState::None {
-            return self.run_in_savepoint(batch, deadline).await;
-        }
-        if let Some(results) = self.request_batch(batch, deadline).await? {
+        if self.state == TransactionState::None
+            && let Some(results) = self.request_batch(batch, deadline).await?
+        {
             return Ok(results);
         }
-        self.run_in_transaction(batch, deadline).await
+        let savepoint = self.begin_atomic(batch.behavior(), deadline).await?;
+        let results = self.run_each(batch, deadline).await;
+        self.end_atomic(savepoint, results, deadline).await
     }
 
     /// Sends the statements as one request. Returns `None` if the server has not run them.
@@ -43,12 +42,12 @@ impl<D: Driver> ConnectionCore<D> {
         if !self.driver.session().capabilities().runs_batches() {
             return Ok(None);
         }
-        let Some(tuple) = batch.request()? else {
+        let Some(plan) = batch.plan() else {
             return Ok(None);
         };
         let last_row_id = self.last_row_id;
         self.limit_next_call(deadline);
-        let reply = self.run(Plan::batch(batch.text(), tuple)).await?;
+        let reply = self.run(plan).await?;
         if reply.rows.is_empty() {
             self.last_row_id = last_row_id;
             return Ok(None);
@@ -61,58 +60,13 @@ impl<D: Driver> ConnectionCore<D> {
         })
     }
 
-    async fn run_in_transaction(
-        &mut self,
-        batch: &Batch,
-        deadline: Instant,
-    ) -> Result<Vec<QueryResult>> {
-        self.limit_next_call(deadline);
-        self.begin(batch.behavior()).await?;
-        self.rolls_back_if_dropped = true;
-        let results = match self.run_each(batch, deadline).await {
-            Ok(results) => {
-                self.limit_next_call(deadline);
-                self.commit().await.map(|()| results)
-            }
-            Err(error) => {
-                // The time of the call may be used up, but the rollback is still needed. If it
-                // fails, the session is lost, which also rolls back.
-                let limit = clock::after(self.config.timeout);
-                let _ = self.roll_back(limit).await;
-                Err(error)
-            }
-        };
-        self.rolls_back_if_dropped = false;
-        self.schedule_rollback(0);
-        results
-    }
-
-    async fn run_in_savepoint(
-        &mut self,
-        batch: &Batch,
-        deadline: Instant,
-    ) -> Result<Vec<QueryResult>> {
-        self.limit_next_call(deadline);
-        let number = self.save().await?;
-        match self.run_each(batch, deadline).await {
-            Ok(results) => {
-                self.limit_next_call(deadline);
-                self.release(number).await.map(|()| results)
-            }
-            Err(error) => {
-                self.schedule_rollback(number);
-                Err(error)
-            }
-        }
-    }
-
     /// Runs the statements one after the other until one fails.
     async fn run_each(&mut self, batch: &Batch, deadline: Instant) -> Result<Vec<QueryResult>> {
         let mut results = Vec::new();
-        for (index, statement) in (0..).zip(batch.statements()) {
-            let result = self.run_one(statement, deadline).await;
+        for (index, one) in (0..).zip(batch.statements()) {
+            let result = self.run_one(one, deadline).await;
             results.push(result.map_err(|error| {
-                let text = format!(" (statement {index} of the batch: {})", statement.sql);
+                let text = format!(" (statement {index} of the batch: {})", one.statement.sql);
                 error.with_index(index).with_suffix(&text)
             })?);
         }
@@ -121,14 +75,14 @@ impl<D: Driver> ConnectionCore<D> {
 
     async fn run_one(
         &mut self,
-        statement: &BatchStatement,
+        BatchStatement { statement, params }: &BatchStatement,
         deadline: Instant,
     ) -> Result<QueryResult> {
         self.limit_next_call(deadline);
-        let plan = self.plan(&statement.sql, statement.params.clone())?;
+        let plan = self.plan(&statement.sql, params.clone())?;
         let result = self.run(plan).await?;
         let mut last_insert_id = result.done.last_insert_id;
-        if statement.inserts() && !result.rows.is_empty() {
+        if statement.kind.sets_last_insert_id() && !result.rows.is_empty() {
             // A reply with rows does not contain the id.
             self.limit_next_call(deadline);
             let plan = self.internal_plan("SELECT last_insert_rowid()", ())?;

@@ -6,6 +6,7 @@ use dqlite_proto::outcome::Effect;
 use dqlite_proto::transaction_status::{PROBE, proves_open};
 
 use super::ConnectionCore;
+use crate::clock;
 use crate::connection::shared::driver::Driver;
 use crate::error::Result;
 use crate::statement::execution::{Plan, StatementResult};
@@ -77,6 +78,46 @@ impl<D: Driver> ConnectionCore<D> {
         self.send(plan, deadline).await?;
         (self.savepoints, self.wanted_savepoints) = (number - 1, number - 1);
         Ok(())
+    }
+
+    /// Begins a call whose statements take effect together: a transaction, or a savepoint in the
+    /// open transaction. Returns the number of the savepoint, or 0, for
+    /// [`end_atomic`](Self::end_atomic).
+    pub(super) async fn begin_atomic(
+        &mut self,
+        behavior: Behavior,
+        deadline: Instant,
+    ) -> Result<u32> {
+        self.limit_next_call(deadline);
+        if self.state != TransactionState::None {
+            return self.save().await;
+        }
+        self.begin(behavior).await?;
+        self.rolls_back_if_dropped = true;
+        Ok(0)
+    }
+
+    /// Keeps the changes of such a call if it has succeeded, and undoes them otherwise.
+    pub(super) async fn end_atomic<T>(
+        &mut self,
+        number: u32,
+        mut result: Result<T>,
+        deadline: Instant,
+    ) -> Result<T> {
+        if result.is_ok() {
+            self.limit_next_call(deadline);
+            if number > 0 {
+                return self.release(number).await.and(result);
+            }
+            result = self.commit().await.and(result);
+        } else if number == 0 {
+            // The time of the call may be used up, but the rollback is still needed. If the
+            // rollback fails, the next statement repeats it.
+            let _ = self.roll_back(clock::after(self.config.timeout)).await;
+        }
+        self.rolls_back_if_dropped &= number > 0;
+        self.schedule_rollback(number);
+        result
     }
 
     /// Rolls back to a savepoint.
@@ -183,7 +224,7 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     /// Sends a statement that begins or ends a transaction. If the call is dropped, the state
-    /// becomes `meanwhile`.
+    /// becomes `state_if_dropped`.
     async fn send_as(
         &mut self,
         plan: Plan<'_>,

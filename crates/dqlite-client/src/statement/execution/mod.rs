@@ -8,7 +8,7 @@ use dqlite_proto::{Outcome, Retry};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::row::Row;
 
-pub(crate) use plan::{Plan, check_server_support, is_upsert};
+pub(crate) use plan::{Plan, is_upsert};
 pub(crate) use running::{Chunk, RunningStatement, StreamingStatement};
 
 /// The result of a statement.

@@ -1,47 +1,37 @@
 //! The plan of a statement: its requests and its possible effect.
 
-use std::borrow::Cow;
-
 use dqlite_proto::ServerClass;
 use dqlite_proto::outcome::{Call, Effect};
 use dqlite_proto::session::Progress;
-use dqlite_proto::sql::{Statement, StatementKind, Tokens};
+use dqlite_proto::sql::{self, StatementKind, Tokens};
 
 use crate::circuit_breaker::Fingerprint;
 use crate::consistency::Consistency;
 use crate::error::{Error, Result};
 use crate::statement::params::Params;
-use crate::statement::parse::only_statement;
+use crate::statement::parse::{Form, Statement, only_statement};
 use crate::statement::prepared_cache::{Advice, Cache};
 use crate::transaction_state::TransactionState;
 
 /// A statement that is ready to be sent.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan<'s> {
-    pub(super) sql: Cow<'s, str>,
+    pub(super) statement: Statement<'s>,
     pub(super) params: dqlite_proto::Params,
     pub(super) route: Route,
-    pub(super) kind: StatementKind,
     pub(super) call: Call,
-    /// True for `ON CONFLICT .. DO UPDATE`, which may update a row instead of inserting one.
-    is_upsert: bool,
-    is_cacheable: bool,
     /// `Linearizable` if a barrier precedes the first request.
     pub(super) consistency: Consistency,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
-    /// `EXEC_SQL`.
-    Exec,
-    /// `QUERY_SQL`.
-    Query,
-    /// PREPARE, then EXEC or QUERY.
-    Prepare { rows: bool, keep: bool },
-    /// EXEC or QUERY of a prepared statement.
-    Run { rows: bool, id: u32 },
-    /// Several statements in one request.
-    Batch,
+    /// One request with the text.
+    Text,
+    /// PREPARE, then EXEC or QUERY. With `keep`, the statement stays in the cache.
+    Prepare { keep: bool },
+    /// EXEC or QUERY of the prepared statement with this id.
+    Run(u32),
 }
 
 impl<'s> Plan<'s> {
@@ -53,82 +43,62 @@ impl<'s> Plan<'s> {
         class: Option<ServerClass>,
     ) -> Result<Self> {
         state.check()?;
-        let statement = only_statement(text)?;
-        check_server_support(&statement, state, class.unwrap_or_default())?;
+        let parsed = only_statement(text)?;
+        check_server_support(&parsed, state, class.unwrap_or_default())?;
         let mut values = dqlite_proto::Params::new();
-        params.write(&statement.parameters, &mut values)?;
-        let optimizes = statement
-            .pragma
-            .is_some_and(|p| p.is("optimize") && !p.has_value);
-        let route = match statement.returns_rows() {
-            _ if optimizes => Route::Exec,
-            // PREPARE reports the true reason of a failure, which matters for writes.
-            true if statement.returning => Route::Prepare {
-                rows: true,
-                keep: false,
-            },
-            true => Route::Query,
-            false => Route::Exec,
-        };
-        // The plain form blocks servers if it has work to do.
-        let sql = if optimizes {
-            "PRAGMA optimize=0x10002"
+        params.write(&parsed.parameters, &mut values)?;
+        let mut statement = Statement::new(text, &parsed);
+        match parsed.pragma.filter(|pragma| pragma.is("optimize")) {
+            Some(pragma) if pragma.has_value => statement.form = Form::Query,
+            // The plain PRAGMA blocks upstream servers if it has work to do.
+            Some(_) => statement.sql = "PRAGMA optimize=0x10002".into(),
+            None => {}
+        }
+        Ok(Self::of(statement, values, state))
+    }
+
+    /// Chooses the requests for a statement that is checked already.
+    pub(crate) fn of(
+        statement: Statement<'s>,
+        params: dqlite_proto::Params,
+        state: TransactionState,
+    ) -> Self {
+        // PREPARE reports the true reason of a failure, which matters for writes.
+        let route = if statement.returning {
+            Route::Prepare { keep: false }
         } else {
-            text
+            Route::Text
         };
-        Ok(Self {
-            sql: Cow::Borrowed(sql),
-            params: values,
-            route,
-            kind: statement.kind,
+        Self {
             call: Call {
                 // RELEASE of the outermost savepoint commits. Only transactions of this crate are
                 // known here, so a savepoint without one counts as the outermost.
                 effect: statement.effect(state != TransactionState::None),
                 in_transaction: state.is_open(),
-                one_query: route == Route::Query,
+                one_query: statement.is_query() && route == Route::Text,
             },
-            is_upsert: statement.kind == StatementKind::Insert && is_upsert(text),
-            is_cacheable: statement.is_preparable(),
-            consistency: Consistency::Leader,
-        })
-    }
-
-    /// Sends the statements of a transaction as one request; see [`dqlite_proto::batch`]. The
-    /// outcome is that of a single write.
-    pub(crate) const fn batch(text: String, statements: dqlite_proto::Params) -> Self {
-        Self {
-            sql: Cow::Owned(text),
-            params: statements,
-            route: Route::Batch,
-            kind: StatementKind::Other,
-            call: Call {
-                effect: Effect::Write,
-                in_transaction: false,
-                one_query: false,
-            },
-            is_upsert: false,
-            is_cacheable: false,
+            statement,
+            params,
+            route,
             consistency: Consistency::Leader,
         }
     }
 
     /// Uses a prepared statement if the text is used repeatedly.
     pub(crate) fn with(mut self, cache: &mut Cache) -> Self {
-        if !self.is_cacheable {
+        if !self.statement.is_preparable {
             return self;
         }
-        let rows = self.route != Route::Exec;
-        self.route = match cache.advise(&self.sql) {
+        self.route = match cache.advise(self.sql()) {
             Advice::Text => self.route,
-            Advice::Prepare => Route::Prepare { rows, keep: true },
-            Advice::Run(id) => Route::Run { rows, id },
+            Advice::Prepare => Route::Prepare { keep: true },
+            Advice::Run(id) => Route::Run(id),
         };
-        self.call.one_query &= self.route == Route::Query;
+        self.call.one_query &= self.route == Route::Text;
         self
     }
 
-    /// Sends a barrier in front of the first request. A PREPARE needs it, too: it reads the schema.
+    /// Sends a barrier in front of the first request, even a PREPARE, which reads the schema.
     pub(crate) const fn add_barrier(&mut self) {
         self.consistency = Consistency::Linearizable;
     }
@@ -136,7 +106,7 @@ impl<'s> Plan<'s> {
     /// Copies the SQL text.
     pub(crate) fn into_owned(self) -> Plan<'static> {
         Plan {
-            sql: Cow::Owned(self.sql.into_owned()),
+            statement: self.statement.into_owned(),
             ..self
         }
     }
@@ -148,35 +118,37 @@ impl<'s> Plan<'s> {
 
     /// The key for the circuit breaker; `None` for statements that cannot crash a server.
     pub(crate) fn fingerprint(&self) -> Option<Fingerprint> {
-        let harmless = self.kind.controls_transaction();
-        (!harmless).then(|| Fingerprint::of(&self.sql, self.params.len()))
+        self.statement.fingerprint(self.params.len())
     }
 
     /// Returns true if the statement may update a row instead of inserting one.
-    pub(crate) const fn is_upsert(&self) -> bool {
-        self.is_upsert
+    pub(crate) fn is_upsert(&self) -> bool {
+        self.statement.kind == StatementKind::Insert && is_upsert(self.sql())
     }
 
     /// The SQL text.
     pub(crate) fn sql(&self) -> &str {
-        &self.sql
+        &self.statement.sql
     }
 
-    /// Returns true if it needs a fence at the consistency level `linearizable`.
+    /// Returns true if the statement needs a fence at the consistency level `linearizable`.
     pub(crate) fn needs_fence(&self) -> bool {
-        dqlite_proto::fence::is_needed(self.kind, self.effect(), &self.sql)
+        self.statement.needs_fence()
     }
 
     /// Returns true if the SQL of the caller begins a transaction or savepoint.
     pub(crate) const fn begins(&self) -> bool {
-        matches!(self.kind, StatementKind::Begin | StatementKind::Savepoint)
+        matches!(
+            self.statement.kind,
+            StatementKind::Begin | StatementKind::Savepoint
+        )
     }
 
     /// Rejects SQL that would begin or end a transaction behind an open
     /// [`Transaction`](crate::Transaction).
     pub(crate) fn check_control(&self, state: TransactionState) -> Result<()> {
         let controls = matches!(
-            self.kind,
+            self.statement.kind,
             StatementKind::Begin | StatementKind::Commit | StatementKind::Rollback
         );
         if controls && state.is_open() {
@@ -203,8 +175,8 @@ pub(crate) fn is_upsert(text: &str) -> bool {
 }
 
 /// Rejects statements that would damage a server of this class.
-pub(crate) fn check_server_support(
-    statement: &Statement<'_>,
+fn check_server_support(
+    statement: &sql::Statement<'_>,
     state: TransactionState,
     class: ServerClass,
 ) -> Result<()> {

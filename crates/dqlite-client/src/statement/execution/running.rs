@@ -1,12 +1,14 @@
 //! A statement from its first request to its last reply.
 
 use dqlite_proto::outcome::{self, Call, Effect};
-use dqlite_proto::{AnyRequest, Event, ParamsRef, Request, Response, RowsFrame, Session, Ticket};
+use dqlite_proto::{AnyRequest, Event, Response, RowsFrame, Session, Ticket};
 
 use super::plan::{Plan, Route};
 use super::{ExecResult, StatementResult};
 use crate::consistency::Consistency;
 use crate::error::{Error, Loss, Result};
+use crate::statement::parse::Form;
+use crate::statement::prepared_cache::finalize;
 use crate::transport::exchange::{Exchange, unexpected};
 use crate::types::row::{Pages, Row};
 
@@ -17,13 +19,10 @@ impl<'s> Plan<'s> {
         session: &mut Session,
         address: &str,
     ) -> Result<RunningStatement<'s>> {
-        let (sql, params) = (&*self.sql, self.params.as_ref());
         let request = match self.route {
-            Route::Exec => AnyRequest::ExecSql { sql, params },
-            Route::Query => AnyRequest::QuerySql { sql, params },
-            Route::Prepare { .. } => AnyRequest::Prepare { sql },
-            Route::Run { rows, id } => run(rows, id, params).to_any(),
-            Route::Batch => AnyRequest::Batch { statements: params },
+            Route::Text => self.statement.request(None, &self.params),
+            Route::Prepare { .. } => AnyRequest::Prepare { sql: self.sql() },
+            Route::Run(id) => self.statement.request(Some(id), &self.params),
         };
         let ticket = match self.consistency {
             Consistency::Linearizable => session.queue_linearizable(&request),
@@ -42,14 +41,6 @@ impl<'s> Plan<'s> {
     }
 }
 
-const fn run(rows: bool, statement: u32, params: ParamsRef<'_>) -> Request<'_> {
-    if rows {
-        Request::Query { statement, params }
-    } else {
-        Request::Exec { statement, params }
-    }
-}
-
 /// A statement that was queued or sent.
 #[derive(Debug)]
 pub(crate) struct RunningStatement<'s> {
@@ -65,18 +56,10 @@ pub(crate) struct RunningStatement<'s> {
     rows: Pages,
 }
 
-/// The progress after an event.
-enum StatementStep {
-    /// More events follow. Rows may have arrived.
-    More,
-    /// The statement has ended.
-    End(ExecResult),
-}
-
 impl<'s> RunningStatement<'s> {
     /// The id and text of a statement for the cache, after its end.
     pub(crate) fn kept(&self) -> Option<(u32, &str)> {
-        Some((self.kept?, &self.plan.sql))
+        Some((self.kept?, self.plan.sql()))
     }
 
     /// Returns the rows as they arrive.
@@ -84,7 +67,8 @@ impl<'s> RunningStatement<'s> {
         StreamingStatement(self)
     }
 
-    fn step(&mut self, session: &mut Session, event: Event) -> Result<StatementStep> {
+    /// Handles an event, which may add rows. Returns the result if the statement has ended.
+    fn step(&mut self, session: &mut Session, event: Event) -> Result<Option<ExecResult>> {
         match event {
             Event::Reply {
                 response:
@@ -95,25 +79,25 @@ impl<'s> RunningStatement<'s> {
                 ..
             } => {
                 self.last_row_id = Some(last_insert_id);
-                Ok(StatementStep::End(self.done(last_insert_id, rows_affected)))
+                Ok(Some(self.done(last_insert_id, rows_affected)))
             }
             Event::Reply {
                 response: Response::Stmt { id, .. },
                 ..
-            } if self.preparing => self.run(session, id).map(|()| StatementStep::More),
+            } if self.preparing => self.run(session, id).map(|()| None),
             Event::Reply {
                 response: Response::Empty,
                 ..
-            } if self.plan.route == Route::Batch => Ok(StatementStep::End(ExecResult::default())),
+            } if matches!(self.plan.statement.form, Form::Batch) => Ok(Some(ExecResult::default())),
             Event::Reply { .. } => Err(unexpected(&self.address)),
             Event::Rows { frame, done, .. } => {
                 self.rows(&frame)?;
                 if !done {
-                    return Ok(StatementStep::More);
+                    return Ok(None);
                 }
                 self.forget(session);
-                let counts = self.plan.kind.counts_rows();
-                Ok(StatementStep::End(ExecResult {
+                let counts = self.plan.statement.kind.counts_rows();
+                Ok(Some(ExecResult {
                     last_insert_id: None,
                     rows_affected: if counts { self.rows.seen() } else { 0 },
                 }))
@@ -133,7 +117,7 @@ impl<'s> RunningStatement<'s> {
 
     /// Executes the prepared statement and finalizes it right afterwards.
     fn run(&mut self, session: &mut Session, statement: u32) -> Result<()> {
-        let Route::Prepare { rows, keep } = self.plan.route else {
+        let Route::Prepare { keep } = self.plan.route else {
             return Err(unexpected(&self.address));
         };
         if keep {
@@ -141,7 +125,8 @@ impl<'s> RunningStatement<'s> {
         } else {
             self.prepared = Some(statement);
         }
-        let queued = session.queue(&run(rows, statement, self.plan.params.as_ref()));
+        let plan = &self.plan;
+        let queued = session.queue_any(&plan.statement.request(Some(statement), &plan.params));
         self.forget(session);
         self.ticket = queued?;
         self.preparing = false;
@@ -150,12 +135,7 @@ impl<'s> RunningStatement<'s> {
 
     /// Queues the FINALIZE. If the send window is full, this happens after the statement has ended.
     fn forget(&mut self, session: &mut Session) {
-        if let Some(statement) = self.prepared
-            && let Ok(finalize) = session.queue(&Request::Finalize { statement })
-        {
-            session.abandon(finalize);
-            self.prepared = None;
-        }
+        self.prepared.take_if(|id| finalize(session, *id));
     }
 
     fn rows(&mut self, frame: &RowsFrame) -> Result<()> {
@@ -167,25 +147,15 @@ impl<'s> RunningStatement<'s> {
     }
 
     fn done(&self, last_insert_id: i64, rows_affected: u64) -> ExecResult {
-        let (rows, last_insert_id) = self.plan.kind.own_numbers(rows_affected, last_insert_id);
+        let (rows, last_insert_id) = self
+            .plan
+            .statement
+            .kind
+            .own_numbers(rows_affected, last_insert_id);
         ExecResult {
             last_insert_id,
             rows_affected: rows.unwrap_or_default(),
         }
-    }
-
-    const fn ticket(&self) -> Ticket {
-        self.ticket
-    }
-
-    const fn call(&self) -> Call {
-        if self.preparing {
-            return Call {
-                effect: Effect::Read,
-                ..self.plan.call
-            };
-        }
-        self.plan.call
     }
 }
 
@@ -193,22 +163,23 @@ impl Exchange for RunningStatement<'_> {
     type Output = StatementResult;
 
     fn event(&mut self, session: &mut Session, event: Event) -> Result<Option<StatementResult>> {
-        Ok(match self.step(session, event)? {
-            StatementStep::More => None,
-            StatementStep::End(done) => Some(StatementResult {
-                done,
-                last_row_id: self.last_row_id,
-                rows: self.rows.take(),
-            }),
-        })
+        Ok(self.step(session, event)?.map(|done| StatementResult {
+            done,
+            last_row_id: self.last_row_id,
+            rows: self.rows.take(),
+        }))
     }
 
     fn ticket(&self) -> Option<Ticket> {
-        Some(self.ticket())
+        Some(self.ticket)
     }
 
     fn call(&self) -> Call {
-        self.call()
+        let mut call = self.plan.call;
+        if self.preparing {
+            call.effect = Effect::Read;
+        }
+        call
     }
 
     fn stop(&mut self) -> bool {
@@ -238,17 +209,14 @@ impl Exchange for StreamingStatement<'_> {
     type Output = Chunk;
 
     fn event(&mut self, session: &mut Session, event: Event) -> Result<Option<Chunk>> {
-        let end = match self.0.step(session, event)? {
-            StatementStep::More => None,
-            StatementStep::End(done) => Some(done),
-        };
+        let end = self.0.step(session, event)?;
         let rows = self.0.rows.take();
         let something = end.is_some() || !rows.is_empty();
         Ok(something.then_some(Chunk { rows, end }))
     }
 
     fn ticket(&self) -> Option<Ticket> {
-        Some(self.0.ticket())
+        self.0.ticket()
     }
 
     fn call(&self) -> Call {

@@ -12,12 +12,9 @@ use crate::transaction_state::TransactionState;
 fn route(sql: &str, class: ServerClass, state: TransactionState) -> Result<RequestKind> {
     let plan = Plan::new(sql, (), state, Some(class))?;
     Ok(match plan.route {
-        Route::Exec => RequestKind::EXEC_SQL,
-        Route::Query => RequestKind::QUERY_SQL,
-        Route::Batch => RequestKind::BATCH,
+        Route::Text => plan.statement.request(None, &plan.params).kind(),
         Route::Prepare { .. } => RequestKind::PREPARE,
-        Route::Run { rows: true, .. } => RequestKind::QUERY,
-        Route::Run { rows: false, .. } => RequestKind::EXEC,
+        Route::Run(id) => plan.statement.request(Some(id), &plan.params).kind(),
     })
 }
 

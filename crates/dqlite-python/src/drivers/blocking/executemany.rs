@@ -10,7 +10,7 @@ use super::socket_io::WaitError;
 use crate::errors::Loss;
 use crate::interpreter::wait::duration;
 use crate::session::connection::Connection;
-use crate::session::executemany::{Batch, Step};
+use crate::session::executemany::ExecuteMany;
 use crate::statement::Statement;
 use crate::values::result_shape::ResultShape;
 
@@ -24,68 +24,57 @@ pub(crate) fn run_many(
 ) -> PyResult<Py<PyAny>> {
     let (py, started) = (sets.py(), Instant::now());
     connection.affinity.check_process(py)?;
-    connection.circuit_breaker.check(py, &statement)?;
-    let context = connection.state().transaction.context(&statement);
-    let mut batch = Batch::new(statement, projection, sets, context)?;
+    let mut many = connection.plan_many(statement, projection, sets)?;
     let mut borrowed = BorrowedSocket::new(connection, py)?;
     let seconds = timeout.unwrap_or_default();
     let until = timeout.map(|seconds| started + duration(seconds));
     borrowed.drain(py, until, seconds)?;
     borrowed.notice_end(py)?;
-    borrowed.queue(py, |link| batch.start(link.session_mut()))?;
-    borrowed.answer_many(py, batch, until, seconds)
+    borrowed.queue(py, |link| many.start(link.session_mut()))?;
+    borrowed.answer_many(py, many, until, seconds)
 }
 
 impl BorrowedSocket<'_> {
-    /// Sends the executions of a batch and waits for all replies.
+    /// Sends the executions and waits for all replies.
     fn answer_many(
         &mut self,
         py: Python<'_>,
-        mut batch: Batch,
+        mut many: ExecuteMany,
         until: Option<Instant>,
         seconds: f64,
     ) -> PyResult<Py<PyAny>> {
         let why = loop {
-            if batch.wants_more_sets() {
-                while let Some(link) = self.link.as_deref_mut().filter(|_| batch.pull(py)) {
-                    if !batch.queue(py, link.session_mut()) {
-                        break;
-                    }
+            if let Some(link) = self.link.as_deref_mut() {
+                many.fill(py, |executions| executions.queue(link.session_mut()));
+                if many.executions.is_over() {
+                    many.finalize(link.session_mut());
+                    return many.finish(py);
                 }
-            }
-            if matches!(batch.step(), Step::Done) {
-                if let Some(link) = self.link.as_deref_mut() {
-                    batch.finalize(link.session_mut());
-                }
-                return batch.finish(py);
             }
             match self.next_event(py, until, None) {
                 Ok(Some(event)) => {
-                    if let Err(why) = self.home.batch_event(py, &mut batch, event) {
+                    if let Err(why) = self.home.step_many(py, &mut many, &event) {
                         break why;
                     }
                 }
                 Ok(None) => break Loss::Closed,
                 Err(WaitError::Lost(why)) => break why,
                 Err(WaitError::Raised(error)) => {
-                    self.abandon_all(&batch);
+                    self.abandon_all(&many);
                     return Err(error);
                 }
                 Err(wait @ (WaitError::TimedOut | WaitError::Interrupted)) => {
-                    self.abandon_all(&batch);
-                    return Err(self.home.fail_batch(py, &mut batch, &wait.loss(seconds)));
+                    self.abandon_all(&many);
+                    return self.home.lose_many(py, &mut many, &wait.loss(seconds));
                 }
             }
         };
-        let link = self.link.take();
-        if why.must_park() {
-            std::mem::forget(link);
-        }
-        Err(self.home.fail_batch(py, &mut batch, &why))
+        self.close(&why);
+        self.home.lose_many(py, &mut many, &why)
     }
 
-    fn abandon_all(&mut self, batch: &Batch) {
-        for ticket in batch.tickets() {
+    fn abandon_all(&mut self, many: &ExecuteMany) {
+        for ticket in many.executions.tickets().rev() {
             self.abandon(ticket);
         }
     }

@@ -8,8 +8,8 @@ mod staleness;
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_client::fd::{Filled, Link};
-use dqlite_proto::outcome::{After, FailureKind};
+use dqlite_client::fd::{Filled, INTERRUPT_TIMEOUT, Link};
+use dqlite_proto::outcome::After;
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{Abandoned, Event, Progress, Ticket, Violation};
 use pyo3::prelude::*;
@@ -20,13 +20,13 @@ use crate::interpreter::detach::detach;
 use crate::interpreter::interrupt::Waker;
 use crate::interpreter::wait::duration;
 use crate::session::connection::{
-    Connection, DRAIN_TIMEOUT, INTERRUPT_TIMEOUT, SocketState, StreamEvent, cancel_request,
-    end_statement, stream_event,
+    Connection, DRAIN_TIMEOUT, SocketState, Step, StreamEvent, cancel_request, end_statement,
+    stream_event,
 };
 use crate::session::functions;
 use crate::session::pending_statement::{PendingStatement, SendOptions};
-use crate::session::row_stream::{OpenStream, Stream};
-use crate::session::statement_batch::{is_unsupported, statement_and_params};
+use crate::session::row_stream::Stream;
+use crate::session::statement_batch::{is_skipped, statement_and_params};
 use crate::statement::Statement;
 use crate::values::result_shape::ResultShape;
 
@@ -55,7 +55,7 @@ pub(crate) fn run(
     }
     let statement = Statement::parse(py, sql)?;
     let (statement, params) = statement_and_params(statement, args, projection.is_strict())?;
-    if statement.is_empty() || is_unsupported(connection, &statement) {
+    if is_skipped(connection, &statement) {
         return PendingStatement::nothing(py, &statement, projection, 0, 0);
     }
     connection.circuit_breaker.check(py, &statement)?;
@@ -64,15 +64,12 @@ pub(crate) fn run(
     let until = timeout.map(|seconds| started + duration(seconds));
     borrowed.drain(py, until, seconds)?;
     borrowed.notice_end(py)?;
-    let (id, context) = {
-        let mut state = connection.state();
-        let context = state.transaction.context(&statement);
-        (state.prepared.id(&statement), context)
-    };
+    let context = connection.state().transaction.context(&statement);
+    let mut call = PendingStatement::new(Arc::clone(&statement), projection, context);
     let ticket = borrowed.queue(py, |link| {
-        PendingStatement::queue(link.session_mut(), &statement, &params, id, barrier)
+        let prepared = &mut connection.state().prepared;
+        call.queue(link.session_mut(), prepared, &params, barrier)
     })?;
-    let call = PendingStatement::new(Arc::clone(&statement), projection, context).by(id);
     let answer = borrowed.answer(py, call, ticket, until, seconds)?;
     borrowed.prepare(py, &statement, until)?;
     Ok(answer)
@@ -221,51 +218,21 @@ impl<'a> BorrowedSocket<'a> {
         let mut ending = None;
         loop {
             match self.next_event(py, until, None) {
-                Ok(Some(Event::Rows { frame, done, .. })) => {
-                    let mut known = self.home.state().header.clone();
-                    let taken = call.rows(py, &frame, &mut known);
-                    self.home.state().header = known;
-                    let taken = taken.map_err(|error| Loss::Protocol(error.to_string()));
-                    if let Err(why) = taken.and_then(|()| self.home.check_rows(call.seen())) {
-                        return Err(self.lost(py, &call, ticket, &why));
+                Ok(Some(event)) => match self.home.step(py, &mut call, event, ending.as_ref()) {
+                    Step::MoreRows if call.is_stream() => {
+                        return Ok(self.home.open_stream(py, ticket, &mut call)?.into_any());
                     }
-                    if done {
-                        self.home.succeeded(&call.statement);
-                        return call.finish_rows(py);
+                    Step::MoreRows => {}
+                    Step::LastRows => return call.finish_rows(py),
+                    Step::Reply(response) => return call.finish(py, &response),
+                    Step::Failed(error, after) => {
+                        if after == After::Lost {
+                            self.link = None;
+                        }
+                        return Err(error);
                     }
-                    if call.is_stream() {
-                        let stream = Stream::of(py, &mut call, self.home.limits.buffered_bytes)?;
-                        let home = stream.clone_ref(py);
-                        self.home.state().streams.push_back(OpenStream {
-                            ticket,
-                            call,
-                            stream: home,
-                        });
-                        return Ok(stream.into_any());
-                    }
-                }
-                Ok(Some(Event::Reply { response, .. })) => {
-                    self.home.succeeded(&call.statement);
-                    return call.finish(py, &response);
-                }
-                Ok(Some(Event::Failed { failure, .. })) => {
-                    let verdict = call.verdict(&failure);
-                    self.home.circuit_breaker.record_success(&call.statement);
-                    if let Some(why) = &ending
-                        && verdict.kind == FailureKind::Interrupted
-                    {
-                        self.home.state().transaction.doubt();
-                        return Err(call.ended(py, verdict, why, &self.home.address));
-                    }
-                    self.home
-                        .state()
-                        .transaction
-                        .failed(&call.statement, verdict.after);
-                    if verdict.after == After::Lost {
-                        self.link = None;
-                    }
-                    return Err(call.failure(py, &failure, verdict, &self.home.address));
-                }
+                    Step::Broken(why) => return Err(self.lost(py, &call, ticket, &why)),
+                },
                 Ok(None) => return Err(self.lost(py, &call, ticket, &Loss::Closed)),
                 Err(WaitError::Lost(why)) => return Err(self.lost(py, &call, ticket, &why)),
                 Err(WaitError::Raised(error)) => {
@@ -273,12 +240,10 @@ impl<'a> BorrowedSocket<'a> {
                     return Err(error);
                 }
                 Err(wait @ (WaitError::TimedOut | WaitError::Interrupted)) => {
-                    if let Some(why) = ending {
-                        return Err(self.given_up(py, &call, ticket, &why));
-                    }
-                    let why = wait.loss(seconds);
-                    if !self.end_statement(ticket) {
-                        return Err(self.given_up(py, &call, ticket, &why));
+                    let was_asked = ending.is_some();
+                    let why = ending.unwrap_or_else(|| wait.loss(seconds));
+                    if was_asked || !self.end_statement(ticket) {
+                        return Err(self.home.lose(py, &call, self.abandon(ticket), &why));
                     }
                     until = Some(Instant::now() + INTERRUPT_TIMEOUT);
                     ending = Some(why);
@@ -301,18 +266,6 @@ impl<'a> BorrowedSocket<'a> {
         asked
     }
 
-    /// Cancels the request of a call and returns its error.
-    fn given_up(
-        &mut self,
-        py: Python<'_>,
-        call: &PendingStatement,
-        ticket: Ticket,
-        why: &Loss,
-    ) -> PyErr {
-        let progress = self.abandon(ticket);
-        call.loss(py, progress, why, &self.home.address)
-    }
-
     /// Closes the socket and returns the error of the call.
     fn lost(
         &mut self,
@@ -321,16 +274,16 @@ impl<'a> BorrowedSocket<'a> {
         ticket: Ticket,
         why: &Loss,
     ) -> PyErr {
-        let link = self.link.take();
-        let progress = link
-            .as_ref()
-            .and_then(|link| link.session().progress(ticket));
-        if why.must_park() {
-            std::mem::forget(link);
-        }
-        let progress = progress.unwrap_or(Progress::Sent);
-        self.home.record_crash(&call.statement, progress, why);
-        call.loss(py, progress, why, &self.home.address)
+        let link = self.link.as_ref();
+        let progress = link.and_then(|link| link.session().progress(ticket));
+        self.close(why);
+        self.home
+            .lose(py, call, progress.unwrap_or(Progress::Sent), why)
+    }
+
+    /// Gives the socket up. It stays open only if closing it would crash the server.
+    fn close(&mut self, why: &Loss) {
+        std::mem::forget(self.link.take().filter(|_| why.must_park()));
     }
 
     /// Prepares a statement that has succeeded twice, and waits for the reply: a synchronous
@@ -389,19 +342,16 @@ impl<'a> BorrowedSocket<'a> {
         let Some(link) = self.link.as_deref_mut() else {
             return Err(WaitError::Lost(Loss::Closed));
         };
-        let ending = (&self.home.interrupt_flag, &self.waker);
+        let (interrupt_flag, waker) = (&self.home.interrupt_flag, &self.waker);
         loop {
             match link.session_mut().event() {
                 Ok(Some(event)) => {
-                    let (Event::Rows { ticket, .. }
-                    | Event::Reply { ticket, .. }
-                    | Event::Failed { ticket, .. }) = event;
                     let mut home = self.home.state();
                     home.transaction.observe(&event, link.session());
-                    let event = home.prepared.event(ticket, event, link.session_mut());
+                    let event = home.prepared.event(event, link.session_mut());
                     drop(home);
                     let Some(event) = event else { continue };
-                    match stream_event(py, self.home, ticket, event) {
+                    match stream_event(py, self.home, event) {
                         StreamEvent::Unrelated(event) => return Ok(Some(event)),
                         StreamEvent::Handled => {}
                         StreamEvent::ConnectionBroken(why) => return Err(WaitError::Lost(why)),
@@ -429,7 +379,7 @@ impl<'a> BorrowedSocket<'a> {
                     return Err(WaitError::TimedOut);
                 }
             }
-            detach(py, || exchange(link, until, ending))?;
+            detach(py, || exchange(link, until, interrupt_flag, waker))?;
             self.reads = self.reads.wrapping_add(1);
             if self.reads.is_multiple_of(READS_PER_SIGNAL_CHECK) {
                 py.check_signals().map_err(WaitError::Raised)?;

@@ -35,10 +35,7 @@ pub(crate) fn wait_more(
             Err(end(connection, py, stream, &wait.loss(seconds)))
         }
         Err(WaitError::Lost(why)) => {
-            let link = borrowed.link.take();
-            if why.must_park() {
-                std::mem::forget(link);
-            }
+            borrowed.close(&why);
             let streams = std::mem::take(&mut connection.state().streams);
             fail_streams(py, streams, &why, &connection.address);
             Ok(())

@@ -32,7 +32,8 @@ impl WaitError {
 pub(super) fn exchange(
     link: &mut Link,
     until: Option<Instant>,
-    (interrupt_flag, waker): (&InterruptFlag, &Waker),
+    interrupt_flag: &InterruptFlag,
+    waker: &Waker,
 ) -> Result<(), WaitError> {
     let broken = |error: dqlite_client::Error| WaitError::Lost(Loss::of_socket(&error));
     let flushed = match link.flush() {

@@ -2,7 +2,7 @@
 //! again when they are taken or another statement is outstanding.
 
 use dqlite_client::platform::AsRawFd as _;
-use dqlite_proto::{Event, Ticket};
+use dqlite_proto::Event;
 use pyo3::intern;
 use pyo3::prelude::*;
 
@@ -80,8 +80,8 @@ pub(crate) fn leave(slf: PyConnection<'_, '_>, stream: &Bound<'_, Stream>) -> Py
 }
 
 /// Handles an event of a stream, and closes the connection if necessary. Returns any other event.
-pub(crate) fn act(slf: PyConnection<'_, '_>, ticket: Ticket, event: Event) -> Option<Event> {
-    match stream_event(slf.py(), slf.get(), ticket, event) {
+pub(crate) fn act(slf: PyConnection<'_, '_>, event: Event) -> Option<Event> {
+    match stream_event(slf.py(), slf.get(), event) {
         StreamEvent::Unrelated(event) => return Some(event),
         StreamEvent::Handled => {}
         StreamEvent::ConnectionBroken(why) => close_with(slf, &why),

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use dqlite_client::fd::INTERRUPT_TIMEOUT;
 use dqlite_proto::Progress;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -11,7 +12,7 @@ use crate::drivers::event_loop::socket::{close, flush_or_report};
 use crate::drivers::event_loop::timer::{arm, is_silent, next_check};
 use crate::interpreter::future::resolve;
 use crate::session::connection::{
-    ConnectionState, DRAIN_TIMEOUT, INTERRUPT_TIMEOUT, PyConnection, SocketState, end_statement,
+    ConnectionState, DRAIN_TIMEOUT, PyConnection, SocketState, end_statement,
 };
 
 /// A silent server is observed for this time if the call has no deadline. The timer repeats it.
@@ -100,13 +101,7 @@ pub(crate) fn on_timer(slf: PyConnection<'_, '_>) -> PyResult<()> {
     drop(timer);
     for (mut waiting, progress) in overdue {
         let why = waiting.ending.take().unwrap_or_else(|| waiting.overdue());
-        if let Some(call) = waiting.call.take() {
-            if waiting.is_complete {
-                waiting.answer(py, call.finish_rows(py));
-                continue;
-            }
-            waiting.refuse(py, call.loss(py, progress, &why, &connection.address));
-        }
+        waiting.lose(py, connection, progress, &why);
     }
     executemany::expire(slf, now);
     flush_or_report(slf);
@@ -153,10 +148,10 @@ fn end_overdue(state: &mut ConnectionState, now: Instant) {
 /// The start and the deadline of each outstanding call.
 fn calls(state: &ConnectionState) -> impl Iterator<Item = (Instant, Option<Instant>)> {
     let waiting = state.waiting.iter();
-    let batch = state.batch.iter();
+    let many = state.many.iter();
     waiting
         .map(|waiting| (waiting.sent, waiting.deadline))
-        .chain(batch.map(|batch| (batch.sent, batch.deadline)))
+        .chain(many.map(|many| (many.sent, many.deadline)))
 }
 
 /// Reports a server that has not answered a call for a while. Another node may lead now.

@@ -1,9 +1,10 @@
-//! `executemany` on an event loop: one future for the whole batch.
+//! `executemany` on an event loop: one future for all executions.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_proto::{Event, Ticket, Violation};
+use dqlite_client::fd::Link;
+use dqlite_proto::{Event, Violation};
 use pyo3::prelude::*;
 
 use crate::drivers::event_loop::socket::{close, close_with, flush_or_report, resume_reading};
@@ -11,12 +12,11 @@ use crate::drivers::event_loop::timer;
 use crate::errors::{self, Loss};
 use crate::interpreter::future::resolve;
 use crate::interpreter::wait::duration;
-use crate::session::connection::{PendingBatch, PyConnection, SocketState};
-use crate::session::executemany::{Batch, Step};
+use crate::session::connection::{PendingMany, PyConnection, SocketState};
 use crate::statement::Statement;
 use crate::values::result_shape::ResultShape;
 
-/// Starts a batch. Returns `None` if the session is closed or still reads cancelled replies;
+/// Starts the call. Returns `None` if the session is closed or still reads cancelled replies;
 /// nothing was sent then.
 pub(crate) fn submit<'py>(
     slf: PyConnection<'_, 'py>,
@@ -28,9 +28,7 @@ pub(crate) fn submit<'py>(
     let (py, connection) = (slf.py(), slf.get());
     connection.affinity.check_process(py)?;
     connection.affinity.check_loop(py)?;
-    connection.circuit_breaker.check(py, &statement)?;
-    let context = connection.state().transaction.context(&statement);
-    let mut batch = Batch::new(statement, projection, sets, context)?;
+    let mut many = connection.plan_many(statement, projection, sets)?;
     let future = connection.affinity.future(py)?;
     let sent = Instant::now();
     let deadline = timeout.map(|seconds| sent + duration(seconds));
@@ -40,12 +38,12 @@ pub(crate) fn submit<'py>(
         let SocketState::Available(link) = &mut state.link else {
             return Ok(None);
         };
-        if state.drain_until.is_some() || state.batch.is_some() {
+        if state.drain_until.is_some() || state.many.is_some() {
             return Ok(None);
         }
-        batch.start(link.session_mut()).map(|()| {
-            state.batch = Some(Box::new(PendingBatch {
-                batch,
+        many.start(link.session_mut()).map(|()| {
+            state.many = Some(Box::new(PendingMany {
+                many,
                 future: future.clone().unbind(),
                 sent,
                 deadline,
@@ -66,16 +64,17 @@ pub(crate) fn submit<'py>(
     Ok(Some(future))
 }
 
-/// Handles a reply to one of its requests. Returns any other event.
-pub(crate) fn event(slf: PyConnection<'_, '_>, ticket: Ticket, event: Event) -> Option<Event> {
+/// Handles a reply to the running `executemany`. Returns any other event.
+pub(crate) fn event(slf: PyConnection<'_, '_>, event: Event) -> Option<Event> {
     let (py, connection) = (slf.py(), slf.get());
     let mut state = connection.state();
-    let Some(mut pending) = state.batch.take_if(|pending| pending.batch.expects(ticket)) else {
+    let next = |pending: &PendingMany| pending.many.executions.tickets().next();
+    let Some(mut pending) = state.many.take_if(|it| next(it) == Some(event.ticket())) else {
         return Some(event);
     };
     drop(state);
-    let handled = connection.batch_event(py, &mut pending.batch, event);
-    connection.state().batch = Some(pending);
+    let handled = connection.step_many(py, &mut pending.many, &event);
+    connection.state().many = Some(pending);
     if let Err(why) = handled {
         close_with(slf, &why);
     }
@@ -83,47 +82,41 @@ pub(crate) fn event(slf: PyConnection<'_, '_>, ticket: Ticket, event: Event) -> 
 }
 
 /// Sends more executions, and resolves the future when all are answered.
-pub(crate) fn feed(slf: PyConnection<'_, '_>) {
+pub(crate) fn advance(slf: PyConnection<'_, '_>) {
     let (py, connection) = (slf.py(), slf.get());
-    let taken = connection.state().batch.take();
+    let taken = connection.state().many.take();
     let Some(mut pending) = taken else { return };
-    if pending.batch.wants_more_sets() {
-        while pending.batch.pull(py) {
-            let mut state = connection.state();
-            let Some(link) = state.link() else { break };
-            if !pending.batch.queue(py, link.session_mut()) {
-                break;
-            }
-        }
-    }
+    pending.many.fill(py, |executions| {
+        let queue = |link: &mut Link| executions.queue(link.session_mut());
+        connection.state().link().map_or(Ok(false), queue)
+    });
     let mut state = connection.state();
     let Some(link) = state.link() else {
         drop(state);
         // The iterator of the caller has closed the connection.
-        let lost = connection.fail_batch(py, &mut pending.batch, &Loss::Closed);
-        resolve(py, &pending.future, Err(lost));
+        let lost = connection.lose_many(py, &mut pending.many, &Loss::Closed);
+        resolve(py, &pending.future, lost);
         return;
     };
-    if matches!(pending.batch.step(), Step::Wait) {
-        state.batch = Some(pending);
+    if !pending.many.executions.is_over() {
+        state.many = Some(pending);
         drop(state);
         flush_or_report(slf);
         return;
     }
-    pending.batch.finalize(link.session_mut());
+    pending.many.finalize(link.session_mut());
     drop(state);
     flush_or_report(slf);
-    let PendingBatch { batch, future, .. } = *pending;
-    resolve(py, &future, batch.finish(py));
+    resolve(py, &pending.future, pending.many.finish(py));
 }
 
-/// Cancels the batch of a cancelled future. Returns false if there is none.
+/// Cancels the `executemany` of a cancelled future. Returns false if there is none.
 pub(crate) fn forget(slf: PyConnection<'_, '_>, future: &Bound<'_, PyAny>) -> bool {
     let connection = slf.get();
     let mut state = connection.state();
-    let taken = state.batch.take_if(|pending| pending.future.is(future));
+    let taken = state.many.take_if(|pending| pending.future.is(future));
     let Some(pending) = taken else { return false };
-    for ticket in pending.batch.tickets() {
+    for ticket in pending.many.executions.tickets().rev() {
         state.abandon(ticket);
     }
     drop(state);
@@ -131,21 +124,21 @@ pub(crate) fn forget(slf: PyConnection<'_, '_>, future: &Bound<'_, PyAny>) -> bo
     true
 }
 
-/// Fails a batch whose deadline has passed.
+/// Fails an `executemany` whose deadline has passed.
 pub(crate) fn expire(slf: PyConnection<'_, '_>, now: Instant) {
     let (py, connection) = (slf.py(), slf.get());
     let overdue =
-        |pending: &mut Box<PendingBatch>| pending.deadline.is_some_and(|deadline| deadline <= now);
+        |pending: &mut Box<PendingMany>| pending.deadline.is_some_and(|deadline| deadline <= now);
     let mut state = connection.state();
-    let Some(mut pending) = state.batch.take_if(overdue) else {
+    let Some(mut pending) = state.many.take_if(overdue) else {
         return;
     };
-    for ticket in pending.batch.tickets() {
+    for ticket in pending.many.executions.tickets().rev() {
         state.abandon(ticket);
     }
     drop(state);
     let deadline = pending.deadline.unwrap_or(now);
     let why = Loss::Deadline((deadline - pending.sent).as_secs_f64());
-    let error = connection.fail_batch(py, &mut pending.batch, &why);
-    resolve(py, &pending.future, Err(error));
+    let error = connection.lose_many(py, &mut pending.many, &why);
+    resolve(py, &pending.future, error);
 }

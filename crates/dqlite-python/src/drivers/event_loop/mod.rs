@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_client::fd::{Filled, Link};
-use dqlite_proto::outcome::{After, FailureKind};
-use dqlite_proto::{Event, Failure, RowsFrame, Ticket, Violation};
+use dqlite_proto::outcome::After;
+use dqlite_proto::{Event, Violation};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -20,11 +20,10 @@ use pyo3::types::PyTuple;
 use crate::errors::{self, Loss};
 use crate::interpreter::future::{StatementFuture, in_callback, resolve};
 use crate::interpreter::wait::duration;
-use crate::session::connection::{Connection, PendingReply, PyConnection, SocketState};
+use crate::session::connection::{PendingReply, PyConnection, SocketState, Step};
 use crate::session::functions;
 use crate::session::pending_statement::{PendingStatement, SendOptions};
-use crate::session::row_stream::{OpenStream, Stream};
-use crate::session::statement_batch::{is_unsupported, statement_and_params};
+use crate::session::statement_batch::{is_skipped, statement_and_params};
 use crate::session::statement_queue::StatementLockGuard;
 use crate::statement::Statement;
 use crate::values::result_shape::ResultShape;
@@ -77,7 +76,7 @@ pub(crate) fn submit<'py>(
         None => Bound::new(py, StatementFuture::new(event_loop.clone().unbind(), trio))?,
     }
     .into_any();
-    if statement.is_empty() || is_unsupported(connection, &statement) {
+    if is_skipped(connection, &statement) {
         let nothing = PendingStatement::nothing(py, &statement, projection, 0, 0)?;
         release(py, held);
         resolve(py, future.as_unbound(), Ok(nothing));
@@ -95,18 +94,17 @@ pub(crate) fn submit<'py>(
         if state.drain_until.is_some() {
             return Ok(None);
         }
-        let id = state.prepared.id(&statement);
-        let queued = PendingStatement::queue(link.session_mut(), &statement, &params, id, barrier);
+        let context = state.transaction.context(&statement);
+        let mut call = PendingStatement::new(statement, projection, context);
+        let queued = call.queue(link.session_mut(), &mut state.prepared, &params, barrier);
         let queued = queued.map(|ticket| {
-            let context = state.transaction.context(&statement);
-            let call = PendingStatement::new(statement, projection, context).by(id);
             let row_id = call.queue_row_id(link.session_mut());
             let future = future.clone().unbind();
             state.waiting.push_back(PendingReply {
                 ticket,
                 row_id,
                 is_complete: false,
-                call: Some(call),
+                call,
                 future,
                 sent,
                 deadline,
@@ -225,138 +223,87 @@ fn answer_call(slf: PyConnection<'_, '_>) {
     }
 }
 
+/// Passes an event to the statement cache, a stream, an `executemany` or a statement.
 fn act(slf: PyConnection<'_, '_>, event: Event) {
-    let (py, connection) = (slf.py(), slf.get());
-    let (Event::Rows { ticket, .. } | Event::Reply { ticket, .. } | Event::Failed { ticket, .. }) =
-        event;
-    let mut state = connection.state();
-    state.observe(&event);
-    let Some(event) = state.prepared_event(ticket, event) else {
-        return;
-    };
-    drop(state);
-    let others = backpressure::act(slf, ticket, event);
-    match others.and_then(|event| executemany::event(slf, ticket, event)) {
-        Some(Event::Rows { frame, done, .. }) => rows(slf, ticket, &frame, done),
-        Some(Event::Reply { response, .. }) => {
-            if let Some((waiting, call)) = take_first(connection, ticket) {
-                connection.succeeded(&call.statement);
-                waiting.answer(py, call.finish(py, &response));
-            }
-        }
-        Some(Event::Failed { failure, .. }) => failed(slf, ticket, &failure),
-        None => {}
-    }
-}
-
-fn take_first(connection: &Connection, ticket: Ticket) -> Option<(PendingReply, PendingStatement)> {
-    let mut state = connection.state();
-    let at = state
-        .waiting
-        .iter()
-        .position(|waiting| waiting.ticket == ticket)?;
-    let mut waiting = state.waiting.remove(at)?;
-    let call = waiting.call.take()?;
-    Some((waiting, call))
-}
-
-fn rows(slf: PyConnection<'_, '_>, ticket: Ticket, frame: &RowsFrame, done: bool) {
-    let (py, connection) = (slf.py(), slf.get());
-    let Some((mut waiting, mut call)) = take_first(connection, ticket) else {
-        return;
-    };
-    if waiting.is_complete {
-        call.set_row_id(frame);
-        return waiting.answer(py, call.finish_rows(py));
-    }
-    let mut known = connection.state().header.clone();
-    let taken = call.rows(py, frame, &mut known);
-    connection.state().header = known;
-    let taken = taken.map_err(|error| Loss::Protocol(error.to_string()));
-    if let Err(why) = taken.and_then(|()| connection.check_rows(call.seen())) {
-        waiting.call = Some(call);
-        connection.state().waiting.push_front(waiting);
-        return close_with(slf, &why);
-    }
-    if done {
-        connection.succeeded(&call.statement);
-        let Some(row_id) = waiting.row_id.take() else {
-            return waiting.answer(py, call.finish_rows(py));
+    let event = {
+        let state = &mut *slf.get().state();
+        let SocketState::Available(link) = &mut state.link else {
+            return;
         };
-        waiting.ticket = row_id;
-        waiting.is_complete = true;
-        waiting.call = Some(call);
-        connection.state().waiting.push_front(waiting);
+        state.transaction.observe(&event, link.session());
+        state.prepared.event(event, link.session_mut())
+    };
+    let event = event.and_then(|event| backpressure::act(slf, event));
+    let Some(event) = event.and_then(|event| executemany::event(slf, event)) else {
         return;
+    };
+    let (ticket, mut state) = (event.ticket(), slf.get().state());
+    let at = state.waiting.iter().position(|one| one.ticket == ticket);
+    if let Some(waiting) = at.and_then(|at| state.waiting.remove(at)) {
+        drop(state);
+        statement_event(slf, waiting, event);
     }
-    if call.is_stream() {
-        return begin_stream(slf, waiting, call);
+}
+
+/// Resolves the future of a statement, or lets the statement wait for its next event.
+fn statement_event(slf: PyConnection<'_, '_>, mut waiting: PendingReply, event: Event) {
+    let (py, connection) = (slf.py(), slf.get());
+    if waiting.is_complete {
+        if let Event::Rows { frame, .. } = &event {
+            waiting.call.set_row_id(frame);
+        }
+        return waiting.answer_with_rows(py);
     }
-    waiting.call = Some(call);
-    let mut state = connection.state();
-    // Decoding may have run Python code that closed the connection or cancelled the statement.
-    let wanted = state
-        .link()
-        .is_some_and(|link| link.session().progress(ticket).is_some());
-    if wanted {
-        state.waiting.push_front(waiting);
-        return;
+    match connection.step(py, &mut waiting.call, event, waiting.ending.as_ref()) {
+        Step::MoreRows if waiting.call.is_stream() => begin_stream(slf, waiting),
+        Step::MoreRows => {
+            let mut state = connection.state();
+            // Decoding may have run Python code that closed the connection or cancelled the call.
+            let progress = |link: &mut Link| link.session().progress(waiting.ticket);
+            if state.link().and_then(progress).is_some() {
+                return state.waiting.push_front(waiting);
+            }
+            drop(state);
+            waiting.refuse(py, connection.closed_error(py));
+        }
+        Step::LastRows => {
+            let Some(row_id) = waiting.row_id.take() else {
+                return waiting.answer_with_rows(py);
+            };
+            (waiting.ticket, waiting.is_complete) = (row_id, true);
+            connection.state().waiting.push_front(waiting);
+        }
+        Step::Reply(response) => {
+            let result = waiting.call.finish(py, &response);
+            waiting.answer(py, result);
+        }
+        Step::Failed(error, after) => {
+            connection.state().discard(waiting.row_id);
+            if after == After::Lost {
+                close(slf);
+            }
+            waiting.refuse(py, error);
+        }
+        Step::Broken(why) => {
+            connection.state().waiting.push_front(waiting);
+            close_with(slf, &why);
+        }
     }
-    drop(state);
-    let lost = connection.closed_error(py);
-    waiting.refuse(py, lost);
 }
 
 /// Hands out the first rows of an unfinished result.
-fn begin_stream(slf: PyConnection<'_, '_>, waiting: PendingReply, mut call: PendingStatement) {
+fn begin_stream(slf: PyConnection<'_, '_>, mut waiting: PendingReply) {
     let py = slf.py();
-    let made = Stream::of(py, &mut call, slf.get().limits.buffered_bytes);
-    if let Ok(stream) = &made {
-        let (ticket, stream) = (waiting.ticket, stream.clone_ref(py));
-        slf.get().state().streams.push_back(OpenStream {
-            ticket,
-            call,
-            stream,
-        });
-    }
+    let made = slf.get().open_stream(py, waiting.ticket, &mut waiting.call);
     let future = waiting.future.clone_ref(py);
     let stream = made.as_ref().ok().map(|stream| stream.clone_ref(py));
     waiting.answer(py, made.map(Py::into_any));
     let given_up = future.bind(py).call_method0(intern!(py, "cancelled"));
     let given_up = given_up.and_then(|answer| answer.is_truthy());
     if let (Ok(true), Some(stream)) = (given_up, stream) {
-        // It fails only if the event loop is closed.
+        // Leaving fails only if the event loop is closed.
         let _ = backpressure::leave(slf, stream.bind(py));
     }
-}
-
-fn failed(slf: PyConnection<'_, '_>, ticket: Ticket, failure: &Failure) {
-    let (py, connection) = (slf.py(), slf.get());
-    let Some((waiting, call)) = take_first(connection, ticket) else {
-        return;
-    };
-    if waiting.is_complete {
-        return waiting.answer(py, call.finish_rows(py));
-    }
-    connection.state().discard(waiting.row_id);
-    let verdict = call.verdict(failure);
-    connection.circuit_breaker.record_success(&call.statement);
-    if let Some(why) = &waiting.ending
-        && verdict.kind == FailureKind::Interrupted
-    {
-        connection.state().transaction.doubt();
-        let error = call.ended(py, verdict, why, &connection.address);
-        return waiting.refuse(py, error);
-    }
-    connection
-        .state()
-        .transaction
-        .failed(&call.statement, verdict.after);
-    let error = call.failure(py, failure, verdict, &connection.address);
-    if verdict.after == After::Lost {
-        close(slf);
-    }
-    waiting.refuse(py, error);
 }
 
 /// After events: resolves the futures of `drained`, and sends the next requests.
@@ -384,8 +331,8 @@ fn settle(slf: PyConnection<'_, '_>) -> bool {
         return false;
     }
     backpressure::pause_reading(slf);
-    if connection.state().batch.is_some() {
-        executemany::feed(slf);
+    if connection.state().many.is_some() {
+        executemany::advance(slf);
         return connection.state().link().is_some();
     }
     flush_or_report(slf);

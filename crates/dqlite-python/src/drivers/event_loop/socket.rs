@@ -112,7 +112,7 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
             std::mem::take(&mut state.waiting),
             drained,
             state.timer.take(),
-            state.batch.take(),
+            state.many.take(),
             std::mem::take(&mut state.streams),
         )
     };
@@ -125,21 +125,13 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
     if let Some(timer) = timer {
         let _ = timer.handle.call_method0(py, intern!(py, "cancel"));
     }
-    for mut waiting in waiting {
+    for waiting in waiting {
         let progress = link.session().progress(waiting.ticket);
-        if let Some(call) = waiting.call.take() {
-            if waiting.is_complete {
-                waiting.answer(py, call.finish_rows(py));
-                continue;
-            }
-            let progress = progress.unwrap_or(Progress::Sent);
-            connection.record_crash(&call.statement, progress, why);
-            waiting.refuse(py, call.loss(py, progress, why, &connection.address));
-        }
+        waiting.lose(py, connection, progress.unwrap_or(Progress::Sent), why);
     }
     if let Some(mut pending) = pending {
-        let error = connection.fail_batch(py, &mut pending.batch, why);
-        resolve(py, &pending.future, Err(error));
+        let error = connection.lose_many(py, &mut pending.many, why);
+        resolve(py, &pending.future, error);
     }
     fail_streams(py, streams, why, &connection.address);
     for future in drained {

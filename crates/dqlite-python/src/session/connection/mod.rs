@@ -6,16 +6,16 @@
 
 mod pending;
 mod prepared;
+mod statements;
 mod streams;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dqlite_client::fd::{Closer, Link};
-use dqlite_proto::outcome::After;
+use dqlite_client::fd::{Closer, Link, interrupt};
 use dqlite_proto::reply_matching::closing_reason;
-use dqlite_proto::{Abandoned, Event, Progress, Request, Session, Ticket};
+use dqlite_proto::{Abandoned, Progress, Session, Ticket};
 use pyo3::prelude::*;
 
 use crate::errors::{self, Loss};
@@ -23,7 +23,6 @@ use crate::interpreter::affinity::Affinity;
 use crate::interpreter::interrupt::InterruptFlag;
 use crate::session::circuit_breaker::CircuitBreaker;
 use crate::session::config::{Config, ConnectionLimits};
-use crate::session::executemany::Batch;
 use crate::session::row_stream::OpenStream;
 use crate::session::transaction_state::TransactionState;
 use crate::statement::Statement;
@@ -31,14 +30,12 @@ use crate::values::record::CachedHeader;
 
 use prepared::Prepared;
 
-pub(crate) use pending::{PendingBatch, PendingReply};
+pub(crate) use pending::{PendingMany, PendingReply};
+pub(crate) use statements::Step;
 pub(crate) use streams::{StreamEvent, fail_streams, stream_event};
 
-/// The time for the replies to cancelled statements. After it the session is closed.
+/// The time for the replies to cancelled statements. After this time the session is closed.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The extra time after a deadline in which a server can report how it ended the statement.
-pub(crate) const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// One server session over one socket; the stub has the documentation.
 #[pyclass(frozen, module = "dqlite._native")]
@@ -62,7 +59,7 @@ pub(crate) struct ConnectionState {
     pub(crate) link: SocketState,
     pub(crate) waiting: VecDeque<PendingReply>,
     /// A running `executemany`.
-    pub(crate) batch: Option<Box<PendingBatch>>,
+    pub(crate) many: Option<Box<PendingMany>>,
     /// Unfinished results whose rows are handed out already, in the order of the statements.
     pub(crate) streams: VecDeque<OpenStream>,
     /// True while the socket is not read, because enough rows wait.
@@ -109,24 +106,6 @@ impl ConnectionState {
         }
     }
 
-    /// Keeps the status of the transaction that has arrived with an event.
-    pub(crate) fn observe(&mut self, event: &Event) {
-        if let SocketState::Available(link) = &self.link {
-            self.transaction.observe(event, link.session());
-        }
-    }
-
-    /// Handles the reply to a PREPARE request of the statement cache. Returns any other event.
-    pub(crate) fn prepared_event(&mut self, ticket: Ticket, event: Event) -> Option<Event> {
-        if !self.prepared.is_due() {
-            return Some(event);
-        }
-        match &mut self.link {
-            SocketState::Available(link) => self.prepared.event(ticket, event, link.session_mut()),
-            SocketState::Borrowed(_) | SocketState::Closed => Some(event),
-        }
-    }
-
     /// Stores the reason that the server sent before it closed the connection, if there is one.
     pub(crate) fn store_close_reason(&mut self) {
         let link = self.link();
@@ -168,28 +147,20 @@ impl ConnectionState {
 pub(crate) fn cancel_request(session: &mut Session, ticket: Ticket, first: bool) -> Abandoned {
     let abandoned = session.abandon(ticket);
     if abandoned == Abandoned::Draining && first {
-        queue_interrupt(session);
+        interrupt(session);
     }
     abandoned
 }
 
 /// Asks the server to end the statement of a call whose time is up. Its reply is still awaited, for
-/// [`INTERRUPT_TIMEOUT`]. Returns false if the server does not support that, or has not received
+/// `INTERRUPT_TIMEOUT`. Returns false if the server does not support that, or has not received
 /// the whole statement.
 pub(crate) fn end_statement(session: &mut Session, ticket: Ticket) -> bool {
     let is_sent = matches!(
         session.progress(ticket),
         Some(Progress::Sent | Progress::Streaming)
     );
-    is_sent && queue_interrupt(session)
-}
-
-fn queue_interrupt(session: &mut Session) -> bool {
-    if !session.capabilities().interrupts() {
-        return false;
-    }
-    let interrupt = session.queue(&Request::Interrupt {});
-    interrupt.is_ok_and(|ticket| session.abandon(ticket) == Abandoned::Draining)
+    is_sent && interrupt(session)
 }
 
 impl Connection {
@@ -201,7 +172,7 @@ impl Connection {
         let state = ConnectionState {
             link: SocketState::Available(Box::new(link)),
             waiting: VecDeque::new(),
-            batch: None,
+            many: None,
             streams: VecDeque::new(),
             paused: false,
             transaction: TransactionState::default(),
@@ -228,7 +199,7 @@ impl Connection {
         }
     }
 
-    /// Locks the state. It is consistent between statements, so a panic elsewhere does no harm.
+    /// Locks the state. A panic leaves the state consistent, so a poisoned lock does no harm.
     pub(crate) fn state(&self) -> MutexGuard<'_, ConnectionState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -259,51 +230,10 @@ impl Connection {
         }
     }
 
-    /// Records that the session ended while a statement ran, unless we closed it.
-    pub(crate) fn record_crash(&self, statement: &Statement, progress: Progress, why: &Loss) {
-        let sent = matches!(progress, Progress::Sent | Progress::Streaming);
-        if sent && matches!(why, Loss::Connection(_)) {
-            self.circuit_breaker.record_crash(statement, self.opened);
-        }
-    }
-
     /// The error for a closed connection on which nothing was sent.
     pub(crate) fn closed_error(&self, py: Python<'_>) -> PyErr {
         let reason = self.state().close_reason.clone();
         errors::not_sent(py, &self.address, reason.as_deref())
-    }
-
-    /// Passes a reply to the batch that expects it. After an error the session must be closed.
-    pub(crate) fn batch_event(
-        &self,
-        py: Python<'_>,
-        batch: &mut Batch,
-        event: Event,
-    ) -> Result<(), Loss> {
-        match event {
-            Event::Reply { ticket, response } => batch.reply(py, ticket, &response),
-            Event::Rows { frame, done, .. } => {
-                let mut known = self.state().header.clone();
-                let taken = batch.rows(py, &frame, done, &mut known);
-                self.state().header = known;
-                taken.map_err(|error| Loss::Protocol(error.to_string()))?;
-            }
-            Event::Failed { ticket, failure } => {
-                let mut transaction = std::mem::take(&mut self.state().transaction);
-                let after = batch.failed(py, ticket, &failure, &mut transaction, &self.address);
-                self.state().transaction = transaction;
-                if after == After::Lost {
-                    return Err(Loss::Closed);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the error of a batch whose replies will not arrive.
-    pub(crate) fn fail_batch(&self, py: Python<'_>, batch: &mut Batch, why: &Loss) -> PyErr {
-        self.record_crash(batch.statement(), batch.progress(), why);
-        batch.lost(py, why, &self.address)
     }
 
     /// Returns true if the session is open and idle: no transaction, no statement, no cancelled
@@ -311,7 +241,7 @@ impl Connection {
     pub(crate) fn is_clean(&self) -> bool {
         let mut state = self.state();
         let idle = state.waiting.is_empty()
-            && state.batch.is_none()
+            && state.many.is_none()
             && state.streams.is_empty()
             && state.drain_until.is_none()
             && !state.transaction.is_open();

@@ -3,7 +3,7 @@
 //! A statement is prepared after it has succeeded twice. The PREPARE request follows the reply, so
 //! no call waits for it.
 
-use dqlite_client::fd::{Advice, Cache};
+use dqlite_client::fd::{Advice, Cache, finalize};
 use dqlite_proto::{Event, Request, Response, Session, Ticket};
 
 use crate::statement::Statement;
@@ -25,21 +25,16 @@ impl Prepared {
 
     /// The id of a prepared statement.
     pub(crate) fn id(&mut self, statement: &Statement) -> Option<u32> {
-        self.cache.id(statement.sql())
-    }
-
-    /// Returns true if a PREPARE request is outstanding.
-    pub(crate) const fn is_due(&self) -> bool {
-        self.due.is_some()
+        self.cache.id(&statement.sql)
     }
 
     /// Records a success, and queues a PREPARE request after the second one. Returns true if it was
     /// queued.
     pub(crate) fn succeeded(&mut self, statement: &Statement, session: &mut Session) -> bool {
-        if self.due.is_some() || !statement.is_repeatable() {
+        if self.due.is_some() || !statement.is_preparable || !statement.is_short() {
             return false;
         }
-        let sql = statement.sql();
+        let sql = &*statement.sql;
         if self.cache.advise(sql) != Advice::Prepare {
             return false;
         }
@@ -50,13 +45,8 @@ impl Prepared {
     }
 
     /// Handles the reply to its PREPARE request. Returns any other event.
-    pub(crate) fn event(
-        &mut self,
-        ticket: Ticket,
-        event: Event,
-        session: &mut Session,
-    ) -> Option<Event> {
-        let Some((_, sql)) = self.due.take_if(|(due, _)| *due == ticket) else {
+    pub(crate) fn event(&mut self, event: Event, session: &mut Session) -> Option<Event> {
+        let Some((_, sql)) = self.due.take_if(|(due, _)| *due == event.ticket()) else {
             return Some(event);
         };
         match event {
@@ -64,17 +54,15 @@ impl Prepared {
                 response: Response::Stmt { id, .. },
                 ..
             } => self.keep(&sql, id, session),
-            // It is sent as text from now on, and prepared again after two more successes.
+            // The statement is sent as text, and prepared again after two more successes.
             _ => self.cache.forget(&sql),
         }
         None
     }
 
     fn keep(&mut self, sql: &str, id: u32, session: &mut Session) {
-        if let Some(statement) = self.cache.keep(sql, id)
-            && let Ok(ticket) = session.queue(&Request::Finalize { statement })
-        {
-            session.abandon(ticket);
+        if let Some(evicted) = self.cache.keep(sql, id) {
+            finalize(session, evicted);
         }
     }
 }

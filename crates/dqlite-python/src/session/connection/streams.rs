@@ -8,13 +8,14 @@ use pyo3::prelude::*;
 
 use super::{Connection, ConnectionState, DRAIN_TIMEOUT, cancel_request};
 use crate::errors::Loss;
-use crate::session::row_stream::OpenStream;
+use crate::session::pending_statement::PendingStatement;
+use crate::session::row_stream::{OpenStream, Stream};
 
 /// The effect of an event on the streams of a connection.
 pub(crate) enum StreamEvent {
-    /// It belongs to no stream.
+    /// The event belongs to no stream.
     Unrelated(Event),
-    /// It was handled.
+    /// The event was handled.
     Handled,
     /// The connection cannot be used any more.
     ConnectionBroken(Loss),
@@ -23,12 +24,8 @@ pub(crate) enum StreamEvent {
 }
 
 /// Handles an event if it belongs to a stream.
-pub(crate) fn stream_event(
-    py: Python<'_>,
-    connection: &Connection,
-    ticket: Ticket,
-    event: Event,
-) -> StreamEvent {
+pub(crate) fn stream_event(py: Python<'_>, connection: &Connection, event: Event) -> StreamEvent {
+    let ticket = event.ticket();
     let mut state = connection.state();
     let Some(at) = state.streams.iter().position(|one| one.ticket == ticket) else {
         return StreamEvent::Unrelated(event);
@@ -79,7 +76,7 @@ pub(crate) fn stream_event(
                 && state.transaction.reported().is_none();
             let callee = state.callee.as_ref().map(|it| it.clone_ref(py));
             drop(state);
-            let error = call.failure(py, &failure, verdict, &connection.address);
+            let error = call.failure(py, &failure, &connection.address);
             if let Some(callee) = callee {
                 // The error is complete without its cause.
                 let _ = callee.call_method1(py, "add_cause", (error.value(py),));
@@ -104,6 +101,24 @@ pub(crate) fn fail_streams(
     for OpenStream { call, stream, .. } in streams {
         let error = call.loss(py, Progress::Streaming, why, address);
         stream.bind(py).get().fail(py, error);
+    }
+}
+
+impl Connection {
+    /// Moves the first rows of an unfinished result into a stream, which gets the later events.
+    pub(crate) fn open_stream(
+        &self,
+        py: Python<'_>,
+        ticket: Ticket,
+        call: &mut PendingStatement,
+    ) -> PyResult<Py<Stream>> {
+        let stream = Stream::of(py, call.collector.take(), self.limits.buffered_bytes)?;
+        self.state().streams.push_back(OpenStream {
+            ticket,
+            call: call.without_rows(),
+            stream: stream.clone_ref(py),
+        });
+        Ok(stream)
     }
 }
 
