@@ -15,13 +15,9 @@ use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
 
-use crate::LogPosition;
-use crate::capture::{AnyItem, CaptureItem, CaptureReader};
-use crate::framing::{HANDSHAKE, Header};
-use crate::function::Call;
-use crate::membership::Role;
-use crate::message::{AnyRequest, FieldValue, Response, ResponseKind};
-use crate::params::ParamsRef;
+use crate::capture::{AnyItem, CaptureItem, CaptureReader, Message, Part};
+use crate::framing::HANDSHAKE;
+use crate::message::{FieldValue, Request};
 use crate::rows::RowsFrame;
 use crate::value::ValueRef;
 
@@ -29,6 +25,9 @@ pub use crate::capture::Direction;
 
 /// The number of bytes that are shown of a blob.
 const BLOB_BYTES_SHOWN: usize = 32;
+
+/// What precedes each row, node or file of a message.
+const NEW_LINE: &str = "\n            ";
 
 /// One message of a capture.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,157 +68,75 @@ impl Iterator for Trace {
     type Item = Entry;
 
     fn next(&mut self) -> Option<Entry> {
-        let (at, found) = self.walk.next_any(&self.capture)?;
-        let text = match found {
-            AnyItem::Standard(item) => match self.walk.call(&self.capture, at) {
-                Some(call) => describe_call(&call),
-                None => describe(&item, self.rows_shown),
-            },
-            AnyItem::Extension(header, request) => describe_request(&request, header),
-            AnyItem::LogPosition(position) => describe_position(&position),
-        };
+        let message = self.walk.next_message(&self.capture)?;
+        let (at, mut text) = (message.at, String::new());
+        // Writing to a string cannot fail.
+        let _ = describe(&mut text, &message, self.rows_shown);
         Some(Entry { at, text })
     }
 }
 
-fn describe(found: &CaptureItem<'_>, rows_shown: usize) -> String {
-    match found {
-        CaptureItem::Handshake(HANDSHAKE) => "handshake version=1".to_owned(),
-        CaptureItem::Handshake(_) => "handshake version=legacy".to_owned(),
-        CaptureItem::Request(header, request) => describe_request(&request.to_any(), *header),
-        CaptureItem::Reply(_, Response::Rows(frame)) => describe_rows(frame, rows_shown),
-        CaptureItem::Reply(header, response) => describe_response(response, *header),
-        CaptureItem::Malformed {
-            name,
-            header,
-            error,
-        } => format!(
-            "{name} malformed: {error} ({} bytes, schema {})",
-            header.body_bytes(),
-            header.schema
-        ),
-        CaptureItem::Cut {
-            message,
-            bytes,
-            whole,
-        } => {
-            let what = message.as_ref().map_or("a header", |(name, _)| name);
-            format!("{what} cut off: {bytes} of {whole} bytes")
-        }
-        CaptureItem::Stopped(error) => format!("stopped: {error}"),
-    }
-}
-
-fn describe_request(request: &AnyRequest<'_>, header: Header) -> String {
-    let mut text = request.kind().to_string();
-    if header.schema != 0 {
-        push(&mut text, "schema", header.schema);
-    }
-    for field in request.fields().into_iter().filter(|f| !f.is_default) {
-        match field.value {
-            FieldValue::Number(number) => push(&mut text, field.name, number),
-            FieldValue::Statement(id) => push(&mut text, field.name, id),
-            FieldValue::Text(value) => push_text(&mut text, field.name, value),
-            FieldValue::Params(params) => push_params(&mut text, field.name, params),
-            FieldValue::Role(role) => push(&mut text, field.name, role),
-        }
-    }
-    if matches!(request, AnyRequest::Promote { .. }) {
-        push(&mut text, "role", Role::Voter);
-    }
-    text
-}
-
-fn describe_response(response: &Response, header: Header) -> String {
-    let mut text = response.kind().to_string();
-    if header.schema != 0 {
-        push(&mut text, "schema", header.schema);
-    }
-    match response {
-        Response::Failure(failure) => {
-            push(&mut text, "code", failure.code);
-            push_text(&mut text, "message", &failure.message);
-        }
-        Response::Server { id, address } => {
-            push(&mut text, "id", id);
-            push_text(&mut text, "address", address);
-        }
-        Response::ServerLegacy { address } => push_text(&mut text, "address", address),
-        Response::Welcome {
-            heartbeat_timeout_ms,
-        } => {
-            push(&mut text, "heartbeat_timeout_ms", heartbeat_timeout_ms);
-        }
-        Response::Servers(nodes) => {
-            for node in nodes {
-                let _ = write!(
-                    text,
-                    "\n            {} {} {}",
-                    node.id, node.address, node.role
-                );
+fn describe(text: &mut String, message: &Message<'_>, rows_shown: usize) -> fmt::Result {
+    let ((name, schema), mut suffix) = (message.name(), "");
+    if let AnyItem::Standard(item) = &message.item {
+        match (item, message.error()) {
+            (CaptureItem::Handshake(HANDSHAKE), _) => return write!(text, "handshake version=1"),
+            (CaptureItem::Handshake(_), _) => return write!(text, "handshake version=legacy"),
+            (CaptureItem::Malformed { header, .. }, Some(error)) => {
+                let size = format!("{} bytes, schema {schema}", header.body_bytes());
+                return write!(text, "{name} malformed: {error} ({size})");
             }
-        }
-        Response::Addresses(nodes) => {
-            for (id, address) in nodes {
-                let _ = write!(text, "\n            {id} {address}");
-            }
-        }
-        Response::Db { id } => push(&mut text, "id", id),
-        Response::Stmt { id, params, tail } => {
-            push(&mut text, "id", id);
-            push(&mut text, "params", params);
-            if let Some(tail) = tail {
-                push(&mut text, "tail", tail);
-            }
-        }
-        Response::Result {
-            last_insert_id,
-            rows_affected,
-        } => {
-            push(&mut text, "last_insert_id", last_insert_id);
-            push(&mut text, "rows_affected", rows_affected);
-        }
-        Response::Rows(_) | Response::Empty => {}
-        Response::Files(files) => {
-            for file in files {
-                let _ = write!(
-                    text,
-                    "\n            {} {} bytes",
-                    file.name,
-                    file.content.len()
-                );
-            }
-        }
-        Response::Metadata(metadata) => {
-            push(&mut text, "failure_domain", metadata.failure_domain);
-            push(&mut text, "weight", metadata.weight);
+            (CaptureItem::Stopped(error), _) => return write!(text, "stopped: {error}"),
+            (_, Some(error)) if name.is_empty() => return write!(text, "a header {error}"),
+            (_, Some(error)) => return write!(text, "{name} {error}"),
+            (CaptureItem::Request(_, Request::Promote { .. }), _) => suffix = " role=voter",
+            _ => {}
         }
     }
-    text
-}
-
-fn describe_position(position: &LogPosition) -> String {
-    let mut text = ResponseKind::LOG_POSITION.to_string();
-    for (name, number) in position.fields() {
-        push(&mut text, name, number);
+    text.push_str(&name);
+    if schema != 0 {
+        write!(text, " schema={schema}")?;
     }
-    text
+    for (name, part) in message.fields() {
+        describe_field(text, name, part, rows_shown)?;
+    }
+    text.write_str(suffix)
 }
 
-fn describe_call(call: &Call) -> String {
-    let mut text = ResponseKind::CALL.to_string();
-    push(&mut text, "call", call.number);
-    push(&mut text, "function", call.function);
-    push(&mut text, "method", format_args!("{:?}", call.method));
-    push(&mut text, "state", call.state);
-    push_params(&mut text, "arguments", call.arguments());
-    text
+fn describe_field(text: &mut String, name: &str, part: Part<'_>, rows_shown: usize) -> fmt::Result {
+    match part {
+        Part::Default(_) | Part::Absent => Ok(()),
+        Part::Field(FieldValue::Number(number)) => write!(text, " {name}={number}"),
+        Part::Field(FieldValue::Statement(id)) => write!(text, " {name}={id}"),
+        Part::Field(FieldValue::Text(value)) => write!(text, " {name}={value:?}"),
+        Part::Field(FieldValue::Role(role)) => write!(text, " {name}={role}"),
+        Part::Field(FieldValue::Params(params)) => {
+            write!(text, " {name}=[")?;
+            for (index, value) in params.values().enumerate() {
+                text.push_str(if index == 0 { "" } else { ", " });
+                push_value(text, value);
+            }
+            text.write_char(']')
+        }
+        Part::Signed(number) => write!(text, " {name}={number}"),
+        Part::Code(code) => write!(text, " {name}={code}"),
+        Part::Method(method) => write!(text, " {name}={method:?}"),
+        Part::Nodes(nodes) => nodes
+            .iter()
+            .try_for_each(|it| write!(text, "{NEW_LINE}{} {} {}", it.id, it.address, it.role)),
+        Part::Addresses(nodes) => nodes
+            .iter()
+            .try_for_each(|(id, address)| write!(text, "{NEW_LINE}{id} {address}")),
+        Part::Files(files) => files
+            .iter()
+            .try_for_each(|it| write!(text, "{NEW_LINE}{} {} bytes", it.name, it.content.len())),
+        Part::Rows(frame) => describe_rows(text, frame, rows_shown),
+    }
 }
 
-fn describe_rows(frame: &RowsFrame, shown: usize) -> String {
-    let mut text = ResponseKind::ROWS.to_string();
+fn describe_rows(text: &mut String, frame: &RowsFrame, shown: usize) -> fmt::Result {
     let end = if frame.is_done() { "DONE" } else { "PART" };
-    let _ = write!(text, " columns={:?}", frame.columns().names());
+    write!(text, " columns={:?}", frame.columns().names())?;
     let mut cursor = frame.rows();
     let mut rows = 0_usize;
     let mut listed = String::new();
@@ -233,47 +150,24 @@ fn describe_rows(frame: &RowsFrame, shown: usize) -> String {
         if rows > shown {
             continue;
         }
-        listed.push_str("\n            ");
+        listed.push_str(NEW_LINE);
         for (column, value) in row.enumerate() {
             listed.push_str(if column == 0 { "" } else { " | " });
             match value {
                 Ok(value) => push_value(&mut listed, value),
-                Err(error) => {
-                    let _ = write!(listed, "malformed: {error}");
-                }
+                Err(error) => write!(listed, "malformed: {error}")?,
             }
         }
     };
-    let _ = write!(text, " rows={rows} {end}");
+    write!(text, " rows={rows} {end}")?;
     if let Some(error) = broken {
-        let _ = write!(text, " malformed: {error}");
+        write!(text, " malformed: {error}")?;
     }
     text.push_str(&listed);
     if rows > shown {
-        let _ = write!(
-            text,
-            "\n            and {} more",
-            rows.saturating_sub(shown)
-        );
+        write!(text, "{NEW_LINE}and {} more", rows.saturating_sub(shown))?;
     }
-    text
-}
-
-fn push(text: &mut String, name: &str, value: impl fmt::Display) {
-    let _ = write!(text, " {name}={value}");
-}
-
-fn push_text(text: &mut String, name: &str, value: &str) {
-    let _ = write!(text, " {name}={value:?}");
-}
-
-fn push_params(text: &mut String, name: &str, params: ParamsRef<'_>) {
-    push(text, name, '[');
-    for (index, value) in params.values().enumerate() {
-        text.push_str(if index == 0 { "" } else { ", " });
-        push_value(text, value);
-    }
-    text.push(']');
+    Ok(())
 }
 
 fn push_value(text: &mut String, value: ValueRef<'_>) {

@@ -3,6 +3,8 @@
 //! Unlike a [`Session`](crate::Session), which stops at the first malformed message, this reports
 //! the error and continues with the next message.
 
+mod message;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +16,9 @@ use crate::framing::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY, Header, Limits};
 use crate::function::Call;
 use crate::message::{AnyRequest, DecodeContext, Request, RequestKind, Response, ResponseKind};
 use crate::rows::Columns;
+
+#[doc(hidden)]
+pub use message::{Message, Part};
 
 /// The direction of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +125,14 @@ impl CaptureReader {
                 .map(AnyItem::LogPosition),
         };
         Some((at, extension.unwrap_or(AnyItem::Standard(item))))
+    }
+
+    /// Like [`next_any`](Self::next_any), but describes all kinds of messages in one way.
+    #[doc(hidden)]
+    pub fn next_message<'a>(&mut self, capture: &'a Bytes) -> Option<Message<'a>> {
+        let (at, item) = self.next_any(capture)?;
+        let call = self.call(capture, at);
+        Some(Message { at, item, call })
     }
 
     /// Returns the item that was just read from the offset `at`, if it is a CALL. Programs match

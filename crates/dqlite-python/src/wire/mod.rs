@@ -2,15 +2,16 @@
 //!
 //! Names, numbers and fields of the messages come from `dqlite_proto`.
 
+mod decode;
 mod fields;
 mod replies;
 mod requests;
 mod values;
 
-use dqlite_proto::capture::{AnyItem, Direction, Found, Walk};
+use dqlite_proto::capture::{CaptureReader, Direction};
 use dqlite_proto::frame::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::trace::Trace;
-use dqlite_proto::{Bytes, Header, ResponseKind};
+use dqlite_proto::{Bytes, Header};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict};
@@ -20,8 +21,6 @@ use fields::Fields;
 
 /// The first bytes that a client sends.
 pub(crate) const HANDSHAKE_BYTES: [u8; 8] = HANDSHAKE.to_le_bytes();
-
-const HANDSHAKE_NAME: &str = "HANDSHAKE";
 
 /// Offset, name, schema, fields, error.
 type Message<'py> = (usize, String, u8, Bound<'py, PyDict>, Option<String>);
@@ -33,18 +32,14 @@ pub(crate) fn wire_decode<'py>(
     capture: PyBackedBytes,
     direction: &str,
 ) -> PyResult<Vec<Message<'py>>> {
-    let direction = way(py, direction, &capture)?;
+    let direction = direction_of(py, direction, &capture)?;
     let capture = Bytes::from_owner(capture);
-    let mut walk = Walk::new(direction);
+    let mut reader = CaptureReader::new(direction);
     let mut messages = Vec::new();
-    while let Some((at, found)) = walk.next_any(&capture) {
-        messages.push(match walk.call(&capture, at) {
-            Some(call) => {
-                let fields = replies::show_call(py, &call)?;
-                (at, ResponseKind::CALL.to_string(), 0, fields, None)
-            }
-            None => message(py, at, found)?,
-        });
+    while let Some(message) = reader.next_message(&capture) {
+        let ((name, schema), fields) = (message.name(), PyDict::new(py));
+        let error = decode::fields(&message, &fields)?;
+        messages.push((message.at, name, schema, fields, error));
     }
     Ok(messages)
 }
@@ -61,7 +56,7 @@ pub(crate) fn wire_encode<'py>(
     if let Some(bytes) = requests::encode(message, schema, &mut fields)? {
         return Ok(PyBytes::new(py, &bytes));
     }
-    let (bytes, only) = if message == HANDSHAKE_NAME {
+    let (bytes, only) = if message == "HANDSHAKE" {
         (handshake(&mut fields)?.to_vec(), 0)
     } else if let Some(bytes) = replies::encode(message, &mut fields)? {
         let header = bytes.first_chunk().copied().map(Header::decode);
@@ -85,7 +80,7 @@ pub(crate) fn wire_trace(
     direction: &str,
     rows: usize,
 ) -> PyResult<String> {
-    let direction = way(py, direction, &capture)?;
+    let direction = direction_of(py, direction, &capture)?;
     let mut text = String::new();
     for entry in Trace::new(direction, Bytes::from_owner(capture), rows) {
         text.push_str(&entry.to_string());
@@ -94,7 +89,7 @@ pub(crate) fn wire_trace(
     Ok(text)
 }
 
-fn way(py: Python<'_>, direction: &str, capture: &[u8]) -> PyResult<Direction> {
+fn direction_of(py: Python<'_>, direction: &str, capture: &[u8]) -> PyResult<Direction> {
     Ok(match direction {
         "auto" => Direction::guess(capture),
         "requests" => Direction::Requests,
@@ -103,58 +98,6 @@ fn way(py: Python<'_>, direction: &str, capture: &[u8]) -> PyResult<Direction> {
             let text = format!("direction must be auto, requests or replies, got {other:?}");
             return Err(errors::programming(py, text));
         }
-    })
-}
-
-fn message<'py>(py: Python<'py>, at: usize, item: AnyItem<'_>) -> PyResult<Message<'py>> {
-    let fields = PyDict::new(py);
-    let (name, schema, error) = match item {
-        AnyItem::Standard(found) => show(found, &fields)?,
-        AnyItem::Extension(header, request) => {
-            requests::show(&request, &fields)?;
-            (request.kind().to_string(), header.schema, None)
-        }
-        AnyItem::LogPosition(position) => {
-            for (name, number) in position.fields() {
-                fields.set_item(name, number)?;
-            }
-            (ResponseKind::LOG_POSITION.to_string(), 0, None)
-        }
-    };
-    Ok((at, name, schema, fields, error))
-}
-
-/// Writes the fields of an item into a dict. Returns its name, schema and error.
-fn show(found: Found<'_>, fields: &Bound<'_, PyDict>) -> PyResult<(String, u8, Option<String>)> {
-    Ok(match found {
-        Found::Handshake(version) => {
-            fields.set_item("version", version)?;
-            (HANDSHAKE_NAME.to_owned(), 0, None)
-        }
-        Found::Request(header, request) => {
-            requests::show(&request.to_any(), fields)?;
-            (request.kind().to_string(), header.schema, None)
-        }
-        Found::Reply(header, response) => {
-            let broken = replies::show(&response, fields)?;
-            let error = broken.map(|error| error.to_string());
-            (response.kind().to_string(), header.schema, error)
-        }
-        Found::Malformed {
-            name,
-            header,
-            error,
-        } => (name, header.schema, Some(error)),
-        Found::Cut {
-            message,
-            bytes,
-            whole,
-        } => {
-            let (name, schema) = message.unwrap_or_default();
-            let error = format!("cut off: {bytes} of {whole} bytes");
-            (name, schema, Some(error))
-        }
-        Found::Stopped(error) => (String::new(), 0, Some(error.to_string())),
     })
 }
 

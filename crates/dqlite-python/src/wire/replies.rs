@@ -1,107 +1,16 @@
-//! Replies as Python values, and back.
+//! Encodes replies from Python values.
 
 use dqlite_proto::function::{Call, Method};
 use dqlite_proto::wire::WORD;
 use dqlite_proto::{
-    Code, Columns, DecodeError, Failure, File, LogPosition, Metadata, NodeInfo, Params, Response,
-    ResponseKind, Role, RowsFrame,
+    Code, Columns, Failure, File, LogPosition, Metadata, NodeInfo, Params, Response, ResponseKind,
+    Role, RowsFrame,
 };
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 
 use super::fields::{Field as _, Fields, items};
-use super::values::{self, Cell};
-
-/// Writes the fields of a reply into a dict. If its rows are malformed, the error is returned and
-/// the rows before it are in the dict.
-pub(super) fn show(
-    response: &Response,
-    shown: &Bound<'_, PyDict>,
-) -> PyResult<Option<DecodeError>> {
-    match response {
-        Response::Failure(Failure { code, message }) => {
-            shown.set_item("code", code.0)?;
-            shown.set_item("name", code.name())?;
-            shown.set_item("message", message)?;
-        }
-        Response::Server { id, address } => {
-            shown.set_item("id", id)?;
-            shown.set_item("address", address)?;
-        }
-        Response::ServerLegacy { address } => shown.set_item("address", address)?,
-        Response::Welcome {
-            heartbeat_timeout_ms,
-        } => shown.set_item("heartbeat_timeout_ms", heartbeat_timeout_ms)?,
-        Response::Servers(nodes) => {
-            let nodes = nodes
-                .iter()
-                .map(|node| (node.id, node.address.as_str(), node.role.name()));
-            shown.set_item("nodes", nodes.collect::<Vec<_>>())?;
-        }
-        Response::Addresses(nodes) => shown.set_item("nodes", nodes)?,
-        Response::Db { id } => shown.set_item("id", id)?,
-        Response::Stmt { id, params, tail } => {
-            shown.set_item("id", id)?;
-            shown.set_item("params", params)?;
-            shown.set_item("tail", tail)?;
-        }
-        Response::Result {
-            last_insert_id,
-            rows_affected,
-        } => {
-            shown.set_item("last_insert_id", last_insert_id)?;
-            shown.set_item("rows_affected", rows_affected)?;
-        }
-        Response::Rows(frame) => return show_rows(frame, shown),
-        Response::Empty => {}
-        Response::Files(files) => {
-            let py = shown.py();
-            let files = files
-                .iter()
-                .map(|file| (file.name.as_str(), PyBytes::new(py, &file.content)));
-            shown.set_item("files", files.collect::<Vec<_>>())?;
-        }
-        Response::Metadata(metadata) => {
-            shown.set_item("failure_domain", metadata.failure_domain)?;
-            shown.set_item("weight", metadata.weight)?;
-        }
-    }
-    Ok(None)
-}
-
-pub(super) fn show_call<'py>(py: Python<'py>, call: &Call) -> PyResult<Bound<'py, PyDict>> {
-    let shown = PyDict::new(py);
-    shown.set_item("call", call.number)?;
-    shown.set_item("function", call.function)?;
-    shown.set_item("method", call.method as u64)?;
-    shown.set_item("state", call.state)?;
-    let arguments = call.arguments().values().map(|it| values::show(py, it));
-    shown.set_item("arguments", arguments.collect::<PyResult<Vec<_>>>()?)?;
-    Ok(shown)
-}
-
-fn show_rows(frame: &RowsFrame, shown: &Bound<'_, PyDict>) -> PyResult<Option<DecodeError>> {
-    let py = shown.py();
-    let rows = PyList::empty(py);
-    shown.set_item("columns", frame.columns().names())?;
-    shown.set_item("rows", &rows)?;
-    shown.set_item("done", frame.is_done())?;
-    let (mut cursor, mut row) = (frame.rows(), Vec::new());
-    loop {
-        match cursor.next_into(&mut row) {
-            Ok(true) => {
-                let values: Vec<_> = row
-                    .iter()
-                    .map(|value| values::show(py, *value))
-                    .collect::<PyResult<_>>()?;
-                rows.append(PyTuple::new(py, values)?)?;
-            }
-            Ok(false) => return Ok(None),
-            Err(error) => return Ok(Some(error)),
-        }
-    }
-}
+use super::values::Cell;
 
 /// Returns the bytes of a reply; `None` if no reply has this name.
 pub(super) fn encode(name: &str, fields: &mut Fields<'_, '_>) -> PyResult<Option<Vec<u8>>> {

@@ -1,20 +1,10 @@
-//! Requests as Python values, and back. Names and types come from the table of `dqlite_proto`.
+//! Encodes requests from Python values. Names and types come from the table of `dqlite_proto`.
 
 use dqlite_proto::message::{FieldType, FieldValue, RequestForm};
 use dqlite_proto::{AnyRequest, Params, Role, ServerClass};
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyInt, PyList, PyString};
 
 use super::fields::Fields;
-use super::values;
-
-/// Writes the fields of a request into a dict.
-pub(super) fn show(request: &AnyRequest<'_>, shown: &Bound<'_, PyDict>) -> PyResult<()> {
-    for field in request.fields() {
-        shown.set_item(field.name, to_python(shown.py(), field.value)?)?;
-    }
-    Ok(())
-}
 
 /// Returns the bytes of a request; `None` if no request has that name.
 pub(super) fn encode(
@@ -92,20 +82,4 @@ impl OwnedValue {
             Self::Role(role) => FieldValue::Role(*role),
         }
     }
-}
-
-fn to_python<'py>(py: Python<'py>, value: FieldValue<'_>) -> PyResult<Bound<'py, PyAny>> {
-    Ok(match value {
-        FieldValue::Number(number) => PyInt::new(py, number).into_any(),
-        FieldValue::Statement(id) => PyInt::new(py, id).into_any(),
-        FieldValue::Text(text) => PyString::new(py, text).into_any(),
-        FieldValue::Role(role) => PyString::new(py, role.name()).into_any(),
-        FieldValue::Params(params) => {
-            let list = PyList::empty(py);
-            for value in params.values() {
-                list.append(values::show(py, value)?)?;
-            }
-            list.into_any()
-        }
-    })
 }
