@@ -89,7 +89,7 @@ impl Channel {
                 return self.ended();
             };
             let before = input.len();
-            let open = self.feed(bytes, input);
+            let open = self.decrypt_from(bytes, input);
             // Sends handshake messages, key updates and alerts.
             let flushed = self.flush(socket);
             let brought = input.len() - before;
@@ -116,7 +116,7 @@ impl Channel {
     }
 
     /// Decrypts data. Returns false if the peer has closed the connection.
-    fn feed(&mut self, mut bytes: &[u8], input: &mut BytesMut) -> Result<bool, TlsError> {
+    fn decrypt_from(&mut self, mut bytes: &[u8], input: &mut BytesMut) -> Result<bool, TlsError> {
         let room = MAX_SHOWN.saturating_sub(self.first.len());
         self.first.extend(bytes.iter().take(room));
         while !bytes.is_empty() {

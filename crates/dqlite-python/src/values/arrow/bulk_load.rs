@@ -66,8 +66,8 @@ impl Loader {
     #[new]
     fn new(source: &Bound<'_, PyAny>, strict: bool) -> PyResult<Self> {
         let (source_rows, columns, width) = match import::reader(source)? {
-            Some(reader) => arrow_feed(source.py(), reader)?,
-            None => rows_feed(source)?,
+            Some(reader) => arrow_source(source.py(), reader)?,
+            None => rows_source(source)?,
         };
         let state = LoaderState {
             source_rows,
@@ -253,7 +253,7 @@ impl ChunkLimits {
 
 type OpenedSource = (RowSource, Option<Vec<String>>, usize);
 
-fn arrow_feed(py: Python<'_>, reader: RecordBatchStreamReader) -> PyResult<OpenedSource> {
+fn arrow_source(py: Python<'_>, reader: RecordBatchStreamReader) -> PyResult<OpenedSource> {
     let schema = reader.schema();
     let names: Vec<_> = schema
         .fields()
@@ -278,7 +278,7 @@ fn arrow_feed(py: Python<'_>, reader: RecordBatchStreamReader) -> PyResult<Opene
     Ok((source_rows, Some(names), width))
 }
 
-fn rows_feed(source: &Bound<'_, PyAny>) -> PyResult<OpenedSource> {
+fn rows_source(source: &Bound<'_, PyAny>) -> PyResult<OpenedSource> {
     let py = source.py();
     let rows = source.try_iter().map_err(|_| {
         let text = "rows come from an iterable or from anything with __arrow_c_stream__";
