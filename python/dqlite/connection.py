@@ -765,7 +765,8 @@ def connect(
     Statements that are used repeatedly stay prepared, up to `statement_cache_size` per session. A
     result of more than `max_rows` rows is a DataError. A message of more than `max_frame_bytes` is
     a ProtocolError and ends the session. If another statement needs the connection, an unread
-    result is buffered; more than `max_buffered_bytes` are an OperationalError.
+    result is buffered. Above `max_buffered_bytes`, a synchronous connection uses a temporary file,
+    and the cursor of an asynchronous connection raises OperationalError.
 
     Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """

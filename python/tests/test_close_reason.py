@@ -52,6 +52,17 @@ def test_pep249_error_has_the_reason(hasty):
             conn.execute("select 1")
 
 
+def test_paused_cursor_names_the_option(addresses, tmp_path):
+    rows = "with recursive n(i) as (select 1 union all select i from n) select zeroblob(999) from n"
+    node = dqlite.Node(addresses(1)[0], tmp_path, progress_timeout=0.2)
+    with node, dqlite.connect(url_of(node)) as conn:
+        conn.execute("begin immediate")
+        cursor = conn.execute(rows)
+        wait_for_write_lock(node)
+        with pytest.raises(dqlite.OperationalError, match="progress_timeout"):
+            cursor.fetchall()
+
+
 def test_stopped_node_is_the_reason_of_the_error(addresses, tmp_path):
     node = dqlite.Node(addresses(1)[0], tmp_path)
     with node, dqlite.connect(url_of(node)) as conn:

@@ -47,6 +47,12 @@ pub(crate) trait Exchange {
 /// The extra time after a deadline in which a server can report how it ended the statement.
 pub const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// The end of the error text for a connection that was lost in the middle of a result. A node that
+/// waits for a slow reader has a full socket, so it cannot send its reason for closing.
+pub const SLOW_READER_HINT: &str = "; if the program paused between rows for longer than the \
+                                    node's progress_timeout, raise that option or fetch all rows \
+                                    first";
+
 /// Abandons all outstanding requests. Returns true if an INTERRUPT must be sent.
 pub(crate) fn abandon_all(session: &mut Session) -> bool {
     session.abandon_all() && interrupt(session)

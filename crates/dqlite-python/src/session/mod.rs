@@ -12,9 +12,11 @@
 //! | `commit_wait` | a wait for a commit |
 //! | `statement_queue` | the order of statements on one connection |
 //! | `row_stream` | the rows of an unfinished result |
+//! | `backlog` | the unread messages of a result, in memory or in a file |
 //! | `functions` | the calls of a node to Python's functions |
 //! | `circuit_breaker` | statements that seem to crash nodes |
 
+mod backlog;
 mod circuit_breaker;
 pub(crate) mod commit_wait;
 pub(crate) mod config;

@@ -3,7 +3,12 @@
 //! A result that does not fit one message is a [`Stream`]. Its connection reads on while few rows
 //! wait, or while other statements are outstanding behind it. So the server waits for a slow
 //! reader, and a second statement does not wait for the reader of the first one.
+//!
+//! `max_buffered_bytes` limits the memory for the rows in front of a second statement. A blocking
+//! call moves more rows to the file of a [`Backlog`]. An event loop must not wait for a disk, so
+//! there the stream fails.
 
+use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dqlite_proto::{DecodeError, RowsFrame, Ticket};
@@ -14,10 +19,10 @@ use pyo3::types::{PyList, PyString};
 
 use crate::errors;
 use crate::interpreter::future::resolve;
+use crate::session::backlog::{Backlog, count_rows};
 use crate::session::pending_statement::PendingStatement;
 use crate::values::arrow::{ArrowOptions, ArrowTable, BatchBuilder};
 use crate::values::decode::Collector;
-use crate::values::record::CachedHeader;
 
 /// The number of waiting rows at which the connection stops reading.
 const MAX_WAITING_ROWS: usize = 1000;
@@ -32,15 +37,25 @@ struct StreamState {
     collector: Option<Collector>,
     /// Takes the rows after Arrow was requested.
     builder: Option<BatchBuilder>,
+    /// The messages behind the decoded rows; `None` if there are none.
+    backlog: Option<Backlog>,
     columns: Vec<Py<PyString>>,
     tags: Vec<Vec<u8>>,
     error: Option<PyErr>,
+    /// True if no more messages are taken from the connection.
     done: bool,
     waiter: Option<Py<PyAny>>,
     bytes: usize,
     frames: usize,
     rows_max: usize,
     max_buffered_bytes: usize,
+}
+
+impl StreamState {
+    /// Returns true if the last row is decoded.
+    const fn is_complete(&self) -> bool {
+        self.done && self.backlog.is_none()
+    }
 }
 
 /// A stream whose result is still being read.
@@ -63,6 +78,7 @@ impl Stream {
         let state = StreamState {
             collector,
             builder: None,
+            backlog: None,
             columns,
             tags,
             error: None,
@@ -86,34 +102,71 @@ impl Stream {
     }
 
     /// Adds the rows of a message.
-    pub(crate) fn feed(
-        &self,
-        py: Python<'_>,
-        frame: &RowsFrame,
-        done: bool,
-        known: &mut Option<CachedHeader>,
-    ) -> Result<(), DecodeError> {
-        let gathered = self.state().builder.as_mut().map(|one| one.take(frame));
-        let mut collector = self.state().collector.take();
-        let taken = gathered.unwrap_or_else(|| {
-            let collector = collector.as_mut();
-            collector.map_or(Ok(()), |collector| collector.take(py, frame, known))
-        });
+    pub(crate) fn push(&self, py: Python<'_>, frame: &RowsFrame) -> Result<(), DecodeError> {
+        let decoded = self.decode(py, frame);
         let waiter = {
             let mut state = self.state();
-            state.collector = collector;
             state.bytes += frame.row_bytes();
             state.frames += 1;
-            state.done |= done;
+            state.done |= frame.is_done();
             state.waiter.take()
         };
         wake(py, waiter);
-        taken
+        decoded
+    }
+
+    /// Adds a message whose rows are decoded only when the reader needs them.
+    pub(crate) fn defer(&self, py: Python<'_>, frame: &RowsFrame) -> Result<(), DecodeError> {
+        let (rows, mut state) = (count_rows(frame)?, self.state());
+        if state.done {
+            return Ok(());
+        }
+        let max = state.max_buffered_bytes;
+        let mut backlog = state.backlog.take().unwrap_or_else(|| Backlog::new(max));
+        let pushed = backlog.push(frame, rows);
+        state.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
+        state.frames += 1;
+        state.done = frame.is_done() && pushed.is_ok();
+        drop(state);
+        pushed.unwrap_or_else(|error| self.fail(py, file_error(py, &error)));
+        Ok(())
+    }
+
+    /// Decodes messages of the backlog until there is something to take.
+    fn catch_up(&self, py: Python<'_>) {
+        while self.state().backlog.is_some() && !self.has_rows(py) {
+            let mut state = self.state();
+            let Some(frame) = state.backlog.as_mut().map(Backlog::pop) else {
+                return;
+            };
+            state.backlog.take_if(|backlog| backlog.is_empty());
+            drop(state);
+            let decode = |frame| self.decode(py, &frame).map_err(io::Error::other);
+            if let Err(error) = frame.and_then(decode) {
+                self.fail(py, file_error(py, &error));
+                self.state().backlog = None;
+            }
+        }
+    }
+
+    fn decode(&self, py: Python<'_>, frame: &RowsFrame) -> Result<(), DecodeError> {
+        if let Some(builder) = &mut self.state().builder {
+            return builder.take(frame);
+        }
+        // Decoding runs Python code, so the lock must be free.
+        let Some(mut collector) = self.state().collector.take() else {
+            return Ok(());
+        };
+        // The collector has the column names from the first message, and needs no cache.
+        let decoded = collector.take(py, frame, &mut None);
+        self.state().collector = Some(collector);
+        decoded
     }
 
     /// Drops the waiting rows and those that follow.
     pub(crate) fn discard(&self) {
         let mut state = self.state();
+        (state.backlog, state.done) = (None, true);
         let dropped = (state.collector.take(), state.builder.take());
         drop(state);
         drop(dropped);
@@ -153,20 +206,22 @@ impl Stream {
     /// The number of rows that have arrived.
     pub(crate) fn seen(&self) -> usize {
         let state = self.state();
-        match &state.builder {
+        let decoded = match &state.builder {
             Some(builder) => builder.seen(),
             None => state.collector.as_ref().map_or(0, Collector::seen),
-        }
+        };
+        decoded + state.backlog.as_ref().map_or(0, |backlog| backlog.rows)
     }
 
     /// Returns true if there are rows to take, or the stream has ended.
     pub(crate) fn is_ready(&self, py: Python<'_>) -> bool {
-        if let Some(builder) = &self.state().builder
-            && builder.is_ready()
-        {
-            return true;
-        }
-        self.waiting(py) > 0 || self.state().done
+        self.has_rows(py) || self.state().backlog.is_some() || self.state().done
+    }
+
+    /// Returns true if decoded rows or a complete Arrow batch wait.
+    fn has_rows(&self, py: Python<'_>) -> bool {
+        let has_batch = self.state().builder.as_ref().map(BatchBuilder::is_ready);
+        has_batch.unwrap_or_else(|| self.waiting(py) > 0)
     }
 
     /// Resolves `future` when there are rows to take, or the stream ends.
@@ -202,7 +257,7 @@ impl Stream {
 
     #[getter]
     fn done(&self) -> bool {
-        self.state().done
+        self.state().is_complete()
     }
 
     /// The number of messages that have arrived.
@@ -218,11 +273,12 @@ impl Stream {
 
     /// Takes the waiting rows. If there are none, raises the error that ended the result.
     fn take(&self, py: Python<'_>) -> PyResult<Py<PyList>> {
+        self.catch_up(py);
         let fresh = PyList::empty(py).unbind();
         let (rows, failed) = {
             let mut state = self.state();
             state.bytes = 0;
-            let done = state.done;
+            let done = state.is_complete();
             match state.collector.as_mut() {
                 Some(collector) => {
                     let failed = if done { collector.take_failed() } else { None };
@@ -293,9 +349,10 @@ impl Stream {
     ///
     /// Raises the error that ended the result after the batches that arrived before it.
     fn take_arrow(&self, py: Python<'_>) -> PyResult<Option<ArrowTable>> {
+        self.catch_up(py);
         let mut state = self.state();
         state.bytes = 0;
-        let (done, lost) = (state.done, state.error.is_some());
+        let (done, lost) = (state.is_complete(), state.error.is_some());
         let Some(mut builder) = state.builder.take() else {
             return Ok(None);
         };
@@ -339,8 +396,19 @@ impl Stream {
 fn overflow(py: Python<'_>, bytes: usize) -> PyErr {
     let text = format!(
         "more than {} MiB of an unread result were in the way of another statement: \
-         use a second connection",
+         raise max_buffered_bytes, or use a second connection",
         bytes >> 20
+    );
+    errors::ExceptionBuilder::new(py, "OperationalError", text).error()
+}
+
+/// The error for a backlog that cannot be written or read.
+fn file_error(py: Python<'_>, error: &io::Error) -> PyErr {
+    let text = format!(
+        "another statement needed the connection, and the unread rows of this result could not be \
+         kept in a temporary file in {}: {error}; raise max_buffered_bytes, or use a second \
+         connection",
+        std::env::temp_dir().display()
     );
     errors::ExceptionBuilder::new(py, "OperationalError", text).error()
 }

@@ -33,6 +33,7 @@ use crate::statement::execution::{
 use crate::statement::params::Params;
 use crate::statement::prepared_cache::{Cache, MAX_PREPARED, finalize};
 use crate::transaction_state::TransactionState;
+use crate::transport::exchange::SLOW_READER_HINT;
 use connect_hook::SessionSetup;
 use driver::Driver;
 
@@ -299,7 +300,10 @@ impl<D: Driver> ConnectionCore<D> {
             self.keep_statement_of(stream.statement.running());
             self.settle(stream.call, result.as_ref().err());
         }
-        result
+        result.map_err(|error| match error.kind() {
+            ErrorKind::Lost if stream.statement.has_rows() => error.with_suffix(SLOW_READER_HINT),
+            _ => error,
+        })
     }
 
     /// Ends a stream early. A read that was cut short has no effect on the transaction.

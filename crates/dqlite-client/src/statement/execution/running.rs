@@ -192,6 +192,11 @@ impl Exchange for RunningStatement<'_> {
 pub(crate) struct StreamingStatement<'s>(RunningStatement<'s>);
 
 impl<'s> StreamingStatement<'s> {
+    /// Returns true if any row has arrived.
+    pub(crate) fn has_rows(&self) -> bool {
+        self.0.rows.seen() > 0
+    }
+
     /// The statement.
     pub(crate) const fn running(&self) -> &RunningStatement<'s> {
         &self.0

@@ -500,6 +500,8 @@ fn cut_stream_is_reported_as_read() {
             .map(|row| row.as_ref().unwrap().get(0).unwrap())
             .collect();
         assert!([1, 2, 3].starts_with(&numbers));
+        let has_hint = error.to_string().contains("progress_timeout");
+        assert_eq!(has_hint, !numbers.is_empty(), "{error}");
     }
 }
 

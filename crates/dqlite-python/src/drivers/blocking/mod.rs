@@ -351,7 +351,7 @@ impl<'a> BorrowedSocket<'a> {
                     let event = home.prepared.event(event, link.session_mut());
                     drop(home);
                     let Some(event) = event else { continue };
-                    match stream_event(py, self.home, event) {
+                    match stream_event(py, self.home, event, wanted.is_none()) {
                         StreamEvent::Unrelated(event) => return Ok(Some(event)),
                         StreamEvent::Handled => {}
                         StreamEvent::ConnectionBroken(why) => return Err(WaitError::Lost(why)),

@@ -81,7 +81,7 @@ pub(crate) fn leave(slf: PyConnection<'_, '_>, stream: &Bound<'_, Stream>) -> Py
 
 /// Handles an event of a stream, and closes the connection if necessary. Returns any other event.
 pub(crate) fn act(slf: PyConnection<'_, '_>, event: Event) -> Option<Event> {
-    match stream_event(slf.py(), slf.get(), event) {
+    match stream_event(slf.py(), slf.get(), event, false) {
         StreamEvent::Unrelated(event) => return Some(event),
         StreamEvent::Handled => {}
         StreamEvent::ConnectionBroken(why) => close_with(slf, &why),

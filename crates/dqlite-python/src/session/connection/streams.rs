@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use dqlite_client::fd::SLOW_READER_HINT;
 use dqlite_proto::outcome::After;
 use dqlite_proto::{Event, Progress, Ticket};
 use pyo3::prelude::*;
@@ -23,15 +24,20 @@ pub(crate) enum StreamEvent {
     SessionOver,
 }
 
-/// Handles an event if it belongs to a stream.
-pub(crate) fn stream_event(py: Python<'_>, connection: &Connection, event: Event) -> StreamEvent {
+/// Handles an event if it belongs to a stream. `defers` is true for a blocking call that reads the
+/// rows only to reach its own reply.
+pub(crate) fn stream_event(
+    py: Python<'_>,
+    connection: &Connection,
+    event: Event,
+    defers: bool,
+) -> StreamEvent {
     let ticket = event.ticket();
     let mut state = connection.state();
     let Some(at) = state.streams.iter().position(|one| one.ticket == ticket) else {
         return StreamEvent::Unrelated(event);
     };
     let stream = state.streams[at].stream.clone_ref(py);
-    let mut known = state.header.clone();
     let stream = stream.bind(py).get();
     match event {
         Event::Rows { frame, done, .. } => {
@@ -45,9 +51,12 @@ pub(crate) fn stream_event(py: Python<'_>, connection: &Connection, event: Event
                 .link()
                 .is_some_and(|link| link.session().pending() > 1);
             drop(state);
-            let taken = stream.feed(py, &frame, done, &mut known);
+            let taken = if defers {
+                stream.defer(py, &frame)
+            } else {
+                stream.push(py, &frame)
+            };
             let mut state = connection.state();
-            state.header = known;
             if let Err(error) = taken {
                 return StreamEvent::ConnectionBroken(Loss::Protocol(error.to_string()));
             }
@@ -98,6 +107,10 @@ pub(crate) fn fail_streams(
     why: &Loss,
     address: &str,
 ) {
+    let why = match why {
+        Loss::Connection(text) => &Loss::Connection(format!("{text}{SLOW_READER_HINT}")),
+        why => why,
+    };
     for OpenStream { call, stream, .. } in streams {
         let error = call.loss(py, Progress::Streaming, why, address);
         stream.bind(py).get().fail(py, error);
