@@ -45,11 +45,11 @@ pub(crate) enum TransactionState {
     /// The server has not said whether the last statement has rolled it back. The next statement
     /// checks that first.
     MaybeRolledBack,
-    /// The server has rolled it back. The caller must end it.
+    /// The server has rolled the transaction back. The caller must still end the transaction.
     Aborted,
-    /// It must be rolled back before the next statement.
+    /// The transaction must be rolled back before the next statement.
     MustRollBack,
-    /// The caller has dropped it. The next statement rolls it back first.
+    /// The caller has dropped the transaction. A ROLLBACK precedes the next statement.
     Dropped,
 }
 

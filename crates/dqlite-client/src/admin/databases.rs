@@ -18,7 +18,7 @@ const MAX_PAGES: u64 = 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DatabaseInfo {
-    /// Its name.
+    /// The name of the database.
     pub name: String,
     /// The size of its file, which is also the memory that it takes on each node.
     pub bytes: u64,
@@ -27,9 +27,9 @@ pub struct DatabaseInfo {
 /// What a copy or a restore does if its target has a table or a view already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfExists {
-    /// It fails with [`Code::CONSTRAINT`], and changes nothing.
+    /// The call fails with [`Code::CONSTRAINT`], and changes nothing.
     Fail,
-    /// It replaces the whole database.
+    /// The call replaces the whole database.
     Replace,
 }
 

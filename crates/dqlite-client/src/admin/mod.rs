@@ -25,9 +25,9 @@ pub use dump::{Dump, Piece};
 /// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NodeRef {
-    /// Its raft id.
+    /// The raft id of the node.
     pub id: u64,
-    /// Its address.
+    /// The address of the node.
     pub address: String,
 }
 

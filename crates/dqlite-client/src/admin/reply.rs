@@ -14,7 +14,7 @@ pub(crate) fn leader(response: Response, address: &str) -> Result<Option<NodeRef
     }
 }
 
-/// The same for the view of one node. A node that serves no clients tells why, and names no leader.
+/// The leader that one node knows. A node that serves no clients tells why, and names no leader.
 pub(crate) fn known_leader(answer: Result<Response>, address: &str) -> Result<Option<NodeRef>> {
     match answer {
         Err(error) if error.code() == Some(Code::BUSY_STALE) => Ok(None),

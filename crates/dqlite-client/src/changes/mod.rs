@@ -39,7 +39,7 @@ pub struct ChangeSet {
     pub cursor: Cursor,
     /// The time of its last change, by the leader's clock.
     pub time: SystemTime,
-    /// Its changes of rows, in order.
+    /// The changes of rows, in order.
     pub changes: Vec<Change>,
     /// The feed's tables that it has altered, dropped, created, tracked or untracked. Their rows
     /// may have changed in ways that the feed does not show.

@@ -28,7 +28,7 @@ impl Wakeup {
 
     /// Makes the descriptor readable.
     pub fn wake(&self) {
-        // It fails only if there is no more room; the descriptor is readable then.
+        // The write fails only if there is no more room; the descriptor is readable then.
         let _ = rustix::io::write(&self.0, &1_u64.to_le_bytes());
     }
 

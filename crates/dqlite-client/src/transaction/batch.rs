@@ -74,7 +74,7 @@ impl Batch {
         self.statements.len()
     }
 
-    /// Returns true if it has no statements.
+    /// Returns true if the batch has no statements.
     pub const fn is_empty(&self) -> bool {
         self.statements.is_empty()
     }

@@ -160,7 +160,7 @@ impl StopReason {
             .after_loss(progress, exchange.call())
     }
 
-    /// The same if no request of the caller is outstanding.
+    /// Like [`settle`](Self::settle), if no request of the caller is outstanding.
     pub(crate) fn plain(self, session: &mut Session, address: &str) -> Error {
         match self {
             Self::Answered(error) | Self::Ended(_, error) => error,

@@ -253,7 +253,7 @@ fn interruptible<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> PyResult<T> {
     let (sender, mut receiver) = sync_channel(1);
-    // It fails if a signal has ended the wait.
+    // Sending the result fails if a signal has ended the wait.
     let run = move || drop(sender.send(work()));
     thread::Builder::new()
         .name("dqlite-admin".to_owned())

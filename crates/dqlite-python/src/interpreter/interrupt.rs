@@ -8,8 +8,8 @@ use dqlite_client::platform::{AsFd as _, BorrowedFd, Wakeup};
 
 /// The request to end the synchronous calls of a connection.
 ///
-/// It stays set until it is cleared, because one call may consist of several statements, and none
-/// of them may be running at the moment. The caller clears earlier requests before it begins.
+/// The flag stays set until it is cleared, because one call may consist of several statements, and
+/// none may be running at the moment. The caller clears earlier requests before it begins.
 #[derive(Debug, Default)]
 pub(crate) struct InterruptFlag {
     flag: AtomicBool,

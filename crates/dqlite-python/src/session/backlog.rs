@@ -1,8 +1,8 @@
 //! The messages of a result that a blocking call had to read before its own reply.
 //!
-//! They stay encoded until their cursor asks for rows. Above `max_buffered_bytes` they lie in a
-//! temporary file without a name. So a program can write while it iterates over a result that does
-//! not fit into memory, as it can with `sqlite3`.
+//! The messages stay encoded until their cursor asks for rows. A backlog above `max_buffered_bytes`
+//! lies in a temporary file without a name. So a program can write while it iterates over a result
+//! that does not fit into memory, as with `sqlite3`.
 
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 

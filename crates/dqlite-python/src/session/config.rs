@@ -114,7 +114,7 @@ impl Config {
         ClientConfig::split_secret(target).map_err(|error| errors::client(py, &error))
     }
 
-    /// Returns the same with another read level. Both share the position of the last write.
+    /// Returns a copy with another read level. Both share the position of the last write.
     #[pyo3(signature = (consistency, *, max_staleness = None, leader_fallback = false))]
     fn with_consistency(
         &self,

@@ -259,7 +259,7 @@ impl Collector {
 /// The `rowcount` of a statement that returns rows.
 #[derive(Clone, Copy)]
 pub(crate) enum Rowcount {
-    /// It has none.
+    /// The statement is a query, which has no count.
     None,
     /// The number of returned rows, for a RETURNING clause.
     Rows,

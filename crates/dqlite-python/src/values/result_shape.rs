@@ -44,7 +44,7 @@ pub(crate) enum RowShape {
 pub(crate) enum Types {
     /// To date, time, datetime and bool, if the value allows it.
     Auto,
-    /// The same; any other value is an error.
+    /// Like `Auto`, but any other value is an error.
     Strict,
     /// To the str and int of the protocol.
     Raw,

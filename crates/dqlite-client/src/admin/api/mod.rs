@@ -149,7 +149,7 @@ impl Admin {
             databases::list(response, &from)
         }
 
-        /// The same from the node at `address`, which may lag behind the leader.
+        /// Lists the databases of the node at `address`, which may lag behind the leader.
         pub async fn databases_from(&self, address: &str) -> Result<Vec<DatabaseInfo>> {
             let (mut node, deadline) = self.connect(address).await?;
             let request = AnyRequest::Databases;
@@ -262,7 +262,7 @@ impl Admin {
         self.demand_of_leader(&request.to_any(), deadline).await
     }
 
-    /// The same for a request that not every node supports.
+    /// Sends the leader a request that not every node supports.
     async fn demand_of_leader(
         &mut self,
         request: &AnyRequest<'_>,

@@ -14,7 +14,7 @@ impl Connection {
     /// with the same name and number, and survives [`reconnect`](Self::reconnect). Nothing is sent
     /// until the next statement. For a pool, define functions in its hook for new connections.
     ///
-    /// It is an error if the server cannot call clients, as upstream servers and older nodes.
+    /// The call fails on upstream servers and older nodes, which cannot call clients.
     pub fn create_function<T: ToParam>(
         &mut self,
         name: &str,

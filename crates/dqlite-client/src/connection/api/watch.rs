@@ -16,7 +16,7 @@ use crate::types::row::Row;
 impl Connection {
     /// Starts a live query: it gives its result at once, and again whenever that has changed.
     ///
-    /// It opens a connection of its own, at the same consistency level.
+    /// The live query opens a connection of its own, at the same consistency level.
     ///
     #[doc = example! {
         tokio:

@@ -146,7 +146,7 @@ impl BatchBuilder {
             over: false,
         };
         for (frame, _) in &kept.frames {
-            // It was decoded successfully before.
+            // The message was decoded before, so no error is possible.
             let _ = made.take(frame);
         }
         Ok(made)
