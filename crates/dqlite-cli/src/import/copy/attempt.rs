@@ -185,7 +185,8 @@ impl Attempt<'_> {
         let mut source = query.raw_query();
         loop {
             let batch = Batch::read(&mut source, table.columns.len())?;
-            let next = match batch.rows {
+            let count = batch.rows;
+            let next = match count {
                 0 => at.next_step(),
                 rows => at.with_rows(rows),
             };
@@ -194,8 +195,8 @@ impl Attempt<'_> {
             let inserted = batch.insert(table, &mut transaction);
             inserted.map_err(|error| error.during(format_args!("table {}", table.name)))?;
             self.commit(transaction)?;
-            self.progress.add(batch.rows);
-            if batch.rows == 0 {
+            self.progress.add(count);
+            if count == 0 {
                 return Ok(());
             }
             *at = next;

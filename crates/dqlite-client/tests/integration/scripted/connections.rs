@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::support::{LONG, TIMEOUT, config, modern, runtime, still_open};
 use dqlite_client::blocking::Connection;
-use dqlite_client::proto::{Capabilities, Request, RequestKind, Response};
+use dqlite_client::proto::{Capabilities, Params, Request, RequestKind, Response, ValueRef};
 use dqlite_client::{
     Code, Config, Consistency, Error, ErrorKind, ExecResult, Outcome, Policy, Retry, Token, connect,
 };
@@ -236,6 +236,28 @@ fn execute_many_is_atomic() {
         let error = connection.execute_many(sql, [(1,)]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Usage, "{sql}");
     }
+}
+
+#[test]
+fn bulk_insert_groups_rows_by_number_and_size() {
+    let groups = |sizes: &[usize]| {
+        let (sender, received) = std::sync::mpsc::channel();
+        let server = server(move |call| {
+            if let Request::Exec { params, .. } = call.request {
+                sender.send(params.len()).unwrap();
+            }
+            None
+        });
+        let row = |size: &usize| Params::try_from(&[ValueRef::Blob(&vec![0; *size])][..]).unwrap();
+        let mut connection = open(&server);
+        let mut transaction = connection.transaction().unwrap();
+        let done = transaction.insert_many(INSERT, sizes.iter().map(row).collect());
+        assert_eq!(done.unwrap().executions, sizes.len() as u64);
+        received.try_iter().collect::<Vec<_>>()
+    };
+    assert_eq!(groups(&[1; 2100]), [1024, 1024, 52]);
+    assert_eq!(groups(&[3000; 200]), [64, 64, 72]);
+    assert_eq!(groups(&[1, 1, 1, 300_000, 1, 1]), [2, 1, 1, 2]);
 }
 
 #[test]
