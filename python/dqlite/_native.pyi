@@ -13,7 +13,6 @@ __all__ = [
     "FENCE_WRITE",
     "HANDSHAKE",
     "JOB_SQL",
-    "LEASE_SQL",
     "MAX_REPEAT_PAUSE",
     "REPEAT_TIMEOUT",
     "TOKEN_CREATE",
@@ -31,20 +30,20 @@ __all__ = [
     "Definitions",
     "Dial",
     "Encoded",
+    "Hold",
+    "Holder",
     "Lane",
-    "LeaseObservation",
     "Loader",
     "LogLines",
     "Node",
     "NodeEvents",
     "Places",
     "Projection",
-    "QueueOptions",
     "Record",
+    "Renewer",
     "Result",
     "Retries",
     "Stream",
-    "Ttl",
     "Wait",
     "__version__",
     "arrow_stream",
@@ -72,7 +71,6 @@ __all__ = [
     "token_finding",
     "token_pruning",
     "tokens",
-    "wait_after",
     "wire_decode",
     "wire_encode",
     "wire_trace",
@@ -262,54 +260,56 @@ TOKEN_CREATE: str
 TOKEN_INSERT: str
 TOKEN_FORGET: str
 
-LEASE_SQL: dict[str, str]
 JOB_SQL: dict[str, str]
 REPEAT_TIMEOUT: float
 MAX_REPEAT_PAUSE: float
 
 @final
-class Ttl:
-    """A time to live, and the times that follow from it; ProgrammingError outside the limits."""
+class Holder:
+    """The state machine of a lease or a job. A call returns a copy in which the call has begun."""
 
-    def __new__(cls, seconds: float) -> Ttl: ...
-    @property
-    def seconds(self) -> float: ...
-    @property
-    def millis(self) -> int: ...
-    @property
-    def renewal_interval(self) -> float: ...
-    @property
-    def renewal_timeout(self) -> float: ...
+    @staticmethod
+    def of_lease(name: str, ttl: float) -> Holder: ...
+    @staticmethod
+    def of_job(
+        name: str, ttl: float, attempts: int, backoff: float, history: int, max_dead: int
+    ) -> Holder: ...
+    def acquired(self) -> tuple[int, int]:
+        """The token of the lease, or the id of the job; and the attempt."""
+    def loss(self) -> str: ...
+    def may_hold(self) -> bool: ...
+    def guard(self, result: str | bytes | None) -> tuple[str, tuple[Any, ...], None]: ...
+    def acquire(self, id: int, timeout: float | None) -> Holder: ...
+    def check(self) -> Holder: ...
+    def release(self) -> Holder: ...
+    def abandon(self) -> Holder: ...
+    def end(
+        self,
+        ending: Literal["completion", "failure", "rejection"],
+        detail: str | bytes | None,
+        is_in_doubt: bool | None = None,
+    ) -> Holder:
+        """End the attempt. `is_in_doubt` describes an earlier completion that had an error."""
+    def action(self) -> tuple[Literal["run", "wait", "pause", "finish"], Any]: ...
+    def resume(self, changed_rows: int, row: tuple[Any, ...]) -> None: ...
+    def recover(self, trouble: str) -> bool:
+        """Take the kind of an error; False if the call ends with the error."""
 
 @final
-class LeaseObservation:
-    """What the waiter for a lease has observed in one session."""
+class Renewer:
+    """Renews holds without the GIL, for as long as this object and the hold exist."""
 
-    def __new__(cls, holder: int) -> LeaseObservation: ...
-    def step(
-        self, row: tuple[int, int | None, int, int]
-    ) -> tuple[Literal["renew", "take", "pass_lock", "wait"], float]:
-        """The next step after a read of the row, and the seconds of a wait."""
+    def __new__(cls, config: Config) -> Renewer: ...
+    def hold(self, holder: Holder) -> Hold: ...
 
 @final
-class QueueOptions:
-    """How a worker treats its jobs; an invalid argument is a ProgrammingError."""
-
-    def __new__(
-        cls, attempts: int, backoff: float, history: int, max_dead: int
-    ) -> QueueOptions: ...
-    @property
-    def history(self) -> int: ...
-    def failure(self, attempt: int | None, error: str) -> tuple[str, int, str]:
-        """The statement that ends a failed attempt, or the last one, and parameters 3 and 4."""
+class Hold:
+    def is_held(self) -> bool: ...
 
 def check_name(what: str, name: str) -> None: ...
 def check_payload(size: int) -> None: ...
 def millis(seconds: float) -> int: ...
 def period_millis(seconds: float) -> int: ...
-def wait_after(due_in_ms: int | None) -> float | None:
-    """The seconds that a worker waits for a commit; None if a job is due."""
-
 def token_finding(code: int | None, message: str) -> Literal["applied", "no_table", "other"]:
     """Why a statement on the table of idempotency tokens has failed."""
 

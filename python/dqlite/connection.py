@@ -13,7 +13,6 @@ from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dqlite import _compat, _native, exceptions
-from dqlite._blocking.companions import Companions
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._connect_options import (
     BYTES_MAX,
@@ -30,6 +29,7 @@ from dqlite._connect_options import (
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.batch import LAST_ROWID
+from dqlite._core.companions import Companions
 from dqlite._core.connection import SharedConnection
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import BatchResult
@@ -506,8 +506,8 @@ class Connection(SharedConnection[BlockingExecutor]):
         which double each time; after `attempts` attempts it is a dead letter. The queue keeps
         `history` completed jobs and `max_dead` dead letters.
         """
-        options = _native.QueueOptions(attempts, backoff, history, max_dead)
-        return Queue(self, QueueCore(self._companions(), name, ttl, options))
+        holder = _native.Holder.of_job(name, ttl, attempts, backoff, history, max_dead)
+        return Queue(self, QueueCore(self._companions(), name, holder))
 
     def iterdump(self, *, filter: str | None = None) -> Iterator[str]:
         """Yield the database as SQL text, line by line, as ``sqlite3`` does.
@@ -712,7 +712,9 @@ class Connection(SharedConnection[BlockingExecutor]):
             if self._core.closed:
                 self._core.check()
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault("_made_companions", Companions(self._core.options))
+            vars(self).setdefault(
+                "_made_companions", Companions(BlockingExecutor, self._core.options)
+            )
         return cast("Companions", self._made_companions)
 
 

@@ -17,8 +17,7 @@ from types import EllipsisType, TracebackType
 from typing import Any, TypeVar, cast
 
 from dqlite import _compat, _native, exceptions
-from dqlite._blocking.companions import Companions
-from dqlite._blocking.executor import finish
+from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._blocking.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
 from dqlite._connect_options import (
     TLS,
@@ -29,6 +28,7 @@ from dqlite._connect_options import (
     Types,
     options_among,
 )
+from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.lease import LeaseCore
 from dqlite._core.pool import SharedPool
@@ -298,8 +298,8 @@ class ConnectionPool(SharedPool[Lender]):
         max_dead: int = 10_000,
     ) -> Queue:
         """Return a job queue that borrows connections of the pool; see `Connection.queue`."""
-        options = _native.QueueOptions(attempts, backoff, history, max_dead)
-        return Queue(self, QueueCore(self._companions(), name, ttl, options))
+        holder = _native.Holder.of_job(name, ttl, attempts, backoff, history, max_dead)
+        return Queue(self, QueueCore(self._companions(), name, holder))
 
     def expire_connections(self) -> None:
         """Replace all sessions: idle ones at their next use, borrowed ones at their return."""
@@ -401,5 +401,7 @@ class ConnectionPool(SharedPool[Lender]):
         if self._made_companions is None:
             self._lender.check_open()
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault("_made_companions", Companions(self._lender.options))
+            vars(self).setdefault(
+                "_made_companions", Companions(BlockingExecutor, self._lender.options)
+            )
         return cast("Companions", self._made_companions)

@@ -11,8 +11,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from dqlite._blocking.executor import finish
-from dqlite._core.job import Caller, JobCore
-from dqlite._core.queue import QueueCore
+from dqlite._core.job import JobCore
+from dqlite._core.queue import Caller, QueueCore
 from dqlite._job_record import JobRecord
 
 if TYPE_CHECKING:
@@ -155,15 +155,15 @@ class Job:
     def complete(self, result: Any = None, *, connection: Connection | None = None) -> None:
         """Complete the job with one statement, and store `result` in its history.
 
-        This is a write on `connection`, or on the connection that has made the queue: it takes part
-        in an open transaction, and begins an implicit one. Raises LeaseLostError if the claim has
-        expired.
+        The statement takes part in the open transaction of the connection that has made the queue,
+        and otherwise commits by itself. On `connection`, it also begins an implicit transaction,
+        which the caller commits. Raises LeaseLostError if the claim has expired.
         """
         if connection is not None:
-            finish(self._core.complete((connection._core, connection._implicit()), result))
+            finish(self._core.complete(connection._core, result, connection._implicit()))
             return
         with self._owner._any_connection() as own:
-            finish(self._core.complete((own._core, own._implicit()), result))
+            finish(self._core.complete(own._core, result))
 
     def fail(self, error: BaseException | str) -> None:
         """Fail this attempt: the job runs again after a pause, or becomes a dead letter."""
@@ -192,9 +192,7 @@ class Job:
         if exc is not None:
             finish(self._core.leave_block(exc))
         elif self._core.state == "held" and not self._core.is_inherited:
-            # No implicit transaction begins here, because the block's last commit has passed.
-            with self._owner._any_connection() as own:
-                finish(self._core.complete((own._core, None), None))
+            self.complete()
 
     def __repr__(self) -> str:
         """Return the id and the attempt."""

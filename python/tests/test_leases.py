@@ -9,11 +9,13 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
 import dqlite
 import dqlite.aio
+from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.testing import free_addresses
 
 HOUR = 3600
@@ -46,6 +48,18 @@ with dqlite.connect(sys.argv[1]) as conn, conn.lease("a", ttl=3600) as lease:
     os.wait()
     with lease.transaction():
         print("parent", lease.is_held)
+"""
+
+BUSY_HOLDER = """
+import ctypes, os, sys, dqlite
+pool = dqlite.ConnectionPool(sys.argv[1])
+with pool.lease("parent", ttl=0.4):
+    if os.fork() == 0:
+        with pool.lease("child", ttl=0.4), pool.queue("q", ttl=0.4).get():
+            ctypes.PyDLL(None).getchar()  # keeps the GIL
+        sys.exit()
+    ctypes.PyDLL(None).getchar()
+    assert os.wait()[1] == 0
 """
 
 
@@ -98,6 +112,39 @@ def test_forked_child_leaves_the_lease_to_its_parent(url):
     assert printed == "child False\nparent True\n"
 
 
+def test_renewals_need_no_gil_also_with_tls_and_after_a_fork(tmp_path, until):
+    secret = tmp_path / "secret"
+    secret.write_bytes(subprocess.check_output([dqlite.node.EXECUTABLE, "secret", "new"]))
+    secret.chmod(0o600)
+    with dqlite.Node(*free_addresses(1), tmp_path / "n", secret_file=secret) as node:
+        node.wait_ready(30)
+        with dqlite.connect(node.url) as conn:
+            conn.queue("q").put("x")
+            command = [sys.executable, "-c", BUSY_HOLDER, node.url]
+            with subprocess.Popen(command, stdin=subprocess.PIPE) as holder:
+                until(lambda: conn.fetchval("SELECT due_at > started_at + 600 FROM _dqlite_jobs"))
+                until(lambda: len(conn.fetch(f"{RENEWALS} WHERE renewals >= 4")) == 2)
+    assert holder.returncode == 0
+
+
+def test_renewals_use_the_custom_stream(conn, database, until):
+    streams = []
+
+    async def dial(address):
+        streams.append(address)
+        return await asyncio.open_connection(*address.split(":"))
+
+    with (
+        closing(DialBridgeThread(dial, 30, [conn.address])) as bridge,
+        dqlite.connect(bridge, database=database) as other,
+    ):
+        with other.lease("a", ttl=HOUR):  # opens the connection that waits
+            before = len(streams)
+        with other.lease("a", ttl=TTL):
+            until(lambda: conn.fetchval(RENEWALS))
+    assert len(streams) > before
+
+
 def test_transaction_longer_than_the_ttl_keeps_the_lease(conn, relay, database, until):
     with dqlite.connect(relay, database=database) as other, ThreadPoolExecutor() as threads:
 
@@ -146,7 +193,7 @@ def test_failover_does_not_take_the_lease_away(own_trio, until):
         assert waiter.result().token == 2
 
 
-async def test_task_renews_and_cancelled_waiter_leaves_nothing(url):
+async def test_lease_of_a_task_is_renewed_and_cancelled_waiter_leaves_nothing(url):
     async def hold(pool, name):
         async with pool.lease(name, ttl=HOUR) as lease, lease.transaction():
             return lease.token

@@ -96,7 +96,7 @@ def test_completion_as_first_write_takes_part_in_the_transaction(conn, url, data
         for end, state in (other.rollback, "running"), (other.commit, "done"):
             if kind == "dqlitedbapi":
                 other.execute("BEGIN")
-            job.complete(connection=None if kind == "own" else other)
+            job.complete(connection=other)
             end()
             assert conn.queue("q").find(job_id).state == state
 
@@ -120,6 +120,19 @@ def test_completion_is_lost_with_its_implicit_transaction(conn, relay, database)
         with pytest.raises(dqlite.OperationalError):
             job.complete(connection=other)
     assert conn.queue("q").find(job_id).state == "running"
+
+
+@pytest.mark.parametrize("autocommit", [False, dqlite.dbapi.LEGACY_TRANSACTION_CONTROL])
+def test_plain_completion_joins_an_open_transaction_and_begins_none(conn, url, autocommit):
+    job_id = conn.queue("q").put("x")
+    with closing(dqlite.dbapi.connect(url, autocommit=autocommit)) as worker:
+        job = worker.queue("q").get()
+        worker.queue("other").put("begins a transaction")
+        job.complete()
+        worker.rollback()
+        assert conn.queue("q").find(job_id).state == "running"
+        job.complete()
+    assert conn.queue("q").find(job_id).state == "done"
 
 
 def test_end_of_a_block_begins_no_implicit_transaction(conn, url):

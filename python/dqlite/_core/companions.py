@@ -1,22 +1,21 @@
-"""The connections on which leases and queues wait and renew, beside those of the caller."""
+"""Drives the Rust client's state machine of leases and jobs, beside the caller's connections."""
 
 from __future__ import annotations
 
 import os
 import threading
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Generator
-from contextlib import AbstractContextManager, contextmanager
-from functools import partial
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, nullcontext, suppress
 from time import monotonic
 from typing import Any, Final
-from weakref import WeakSet
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, Timeout
+from dqlite._connect_options import Options
 from dqlite._core import after_fork
 from dqlite._core.consistency import ReadLevel
 from dqlite._core.executor import Executor
+from dqlite._core.transaction import is_in_own_transaction
+from dqlite._core.watch import wait_for_commit
 
 RESULT: Final = _native.Projection("result", "tuple", "raw")
 
@@ -31,7 +30,7 @@ TRANSIENT: Final = (
 """The errors after which a statement may succeed later, or on another node."""
 
 
-def new_holder() -> int:
+def new_id() -> int:
     """Return the id of a new holder of a lease or a job."""
     return int.from_bytes(os.urandom(8), "little") >> 1
 
@@ -41,12 +40,20 @@ def lacks_table(error: exceptions.Error) -> bool:
     return error.raw_message.startswith("no such table")
 
 
-async def passes_guard(core: Executor, sql: str, args: tuple[Any, ...]) -> bool:
-    """Run a write that only the holder of a row can make; return whether it has changed the row.
+async def refuse_transaction(caller: Executor | None, refusal: str) -> None:
+    """Raise if the caller has a transaction open, whose write lock a companion would wait for."""
+    if caller is not None and await is_in_own_transaction(caller):
+        text = f"{refusal} inside a transaction: commit or roll back first"
+        raise exceptions.ProgrammingError(text, outcome="not_sent")
 
-    As the first statement of a deferred transaction it takes the write lock, one round trip later
-    than an immediate one. It is repeated after BUSY, which would otherwise cost a job an attempt.
+
+async def passes_guard(core: Executor, holder: _native.Holder) -> bool:
+    """Run the write that only the holder of a row can make; return whether the row has changed.
+
+    As the first statement of a deferred transaction the guard takes the write lock, one round trip
+    later than an immediate one. It is repeated after BUSY, which would cost a job an attempt.
     """
+    sql, args, _ = holder.guard(None)
     deadline = monotonic() + max(core.options.busy_timeout, _native.REPEAT_TIMEOUT)
     while True:
         try:
@@ -57,26 +64,17 @@ async def passes_guard(core: Executor, sql: str, args: tuple[Any, ...]) -> bool:
         await core.sleep(_native.MAX_REPEAT_PAUSE)
 
 
-class Hold:
-    """A row that names this holder. It is renewed for as long as this object exists."""
-
-    def __init__(self, renew: str, name: str, holder: int, ttl: _native.Ttl, since: float) -> None:
-        """Describe a row that was taken at `since` or later."""
-        self.renew, self.row, self.ttl = renew, (name, holder), ttl
-        self.until: float | None = since + ttl.seconds
-        """Until when nobody takes the row over; None once it is lost or given up."""
-
-
-class Companions(ABC):
+class Companions:
     """Connections to the leader that are opened on demand, and closed with their owner.
 
     They never reconnect silently, because a waiter must know that its session has changed.
     """
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, executor: Callable[[Options], Executor], options: Options) -> None:
         """Start without a connection."""
         leader = options.at_level(ReadLevel("leader", None, leader_fallback=False))
         self._options = leader._replace(reconnect=False)
+        self._executor = executor
         self._closed = False
         self.after_fork()
         after_fork.register(self)
@@ -86,16 +84,60 @@ class Companions(ABC):
         self._lock = threading.RLock()
         self._open: set[Executor] = set()
         self._idle: list[Executor] = []
-        self._holds: dict[int, WeakSet[Hold]] = {}
-        """The holds with each ttl, for which a background loop runs."""
+        self._renewer: _native.Renewer | None = _native.Renewer(self._options.config)
+
+    async def drive(self, holder: _native.Holder) -> tuple[str, tuple[Any, ...]]:
+        """Run the call of a holder to its end; return how it has finished, and the last row."""
+        while True:
+            try:
+                with self._borrow() as core:
+                    return await _perform_actions(core, holder)
+            except TRANSIENT as error:
+                if not holder.recover(_trouble(error)):
+                    raise
+
+    async def acquire(self, holder: _native.Holder) -> tuple[_native.Hold, tuple[Any, ...]] | None:
+        """Wait for a lease or a job, and start its renewals; return None after the timeout."""
+        try:
+            finish, row = await self.drive(holder)
+            if finish == "done":
+                return self._open_renewer().hold(holder), row
+        except BaseException:
+            await self.abandon(holder)
+            raise
+        await self.abandon(holder)
+        return None
+
+    async def abandon(self, holder: _native.Holder) -> None:
+        """Give up the row if it may name this holder."""
+        if holder.may_hold():
+            await self.try_drive(holder.abandon(), is_shielded=True)
+
+    async def try_drive(self, holder: _native.Holder, *, is_shielded: bool) -> str:
+        """Like `drive`, but an error gives "unknown". A cancelled task can run a shielded call."""
+        shield = self._executor(self._options).shielded() if is_shielded else nullcontext()
+        with shield, suppress(exceptions.Error):
+            return (await self.drive(holder))[0]
+        return "unknown"
+
+    def close(self) -> None:
+        """End all waits and renewals; idempotent."""
+        with self._lock:
+            self._closed, self._renewer = True, None
+            while self._open:
+                self._open.pop().close()
+
+    def _open_renewer(self) -> _native.Renewer:
+        if self._closed or (renewer := self._renewer) is None:
+            text = "connection is closed"
+            raise exceptions.ClosedError(text)
+        return renewer
 
     @contextmanager
-    def borrow(self) -> Generator[Executor]:
-        """Provide a connection; after an exception it is closed."""
+    def _borrow(self) -> Generator[Executor]:
+        """Provide a connection, which is closed after an exception."""
         with self._lock:
-            if self._closed:
-                text = "connection is closed"
-                raise exceptions.ClosedError(text)
+            self._open_renewer()
             core = self._idle.pop() if self._idle else self._executor(self._options)
             self._open.add(core)
         try:
@@ -107,84 +149,30 @@ class Companions(ABC):
             raise
         self._idle.append(core)
 
-    async def repeat(
-        self,
-        sql: str,
-        args: tuple[Any, ...],
-        seconds: float = _native.REPEAT_TIMEOUT,
-        timeout: Timeout = ...,
-    ) -> _native.Result:
-        """Run a statement that may take effect twice until it has an answer, for `seconds`."""
-        deadline = monotonic() + seconds
-        while True:
-            try:
-                with self.borrow() as core:
-                    result: _native.Result = await core.perform(RESULT, sql, args, timeout)
-                    return result
-            except TRANSIENT:
-                if monotonic() >= deadline:
-                    raise
-            await self.sleep(_native.MAX_REPEAT_PAUSE)
 
-    def keep(self, hold: Hold) -> None:
-        """Renew a hold in the background."""
-        with self._lock:
-            if hold.ttl.millis not in self._holds:
-                self._start(partial(self._renew_all, hold.ttl))
-            self._holds.setdefault(hold.ttl.millis, WeakSet()).add(hold)
+async def _perform_actions(core: Executor, holder: _native.Holder) -> tuple[str, tuple[Any, ...]]:
+    row: tuple[Any, ...] = ()
+    while True:
+        match holder.action():
+            case "run", (sql, args, timeout):
+                try:
+                    result = await core.perform(RESULT, sql, args, timeout or ...)
+                except exceptions.OperationalError as error:
+                    if not (lacks_table(error) and holder.recover("no_table")):
+                        raise
+                else:
+                    row = result.rows[0] if result.rows else ()
+                    holder.resume(result.rowcount, row)
+            case "finish", finish:
+                return finish, row
+            case kind, seconds:
+                await (wait_for_commit(core, seconds) if kind == "wait" else core.sleep(seconds))
+                holder.resume(0, ())
 
-    def drop(self, hold: Hold) -> None:
-        """Stop renewing a hold."""
-        with self._lock:
-            hold.until = None
 
-    def close(self) -> None:
-        """End all waits and renewals; idempotent."""
-        with self._lock:
-            self._closed = True
-            self._stop()
-            while self._open:
-                self._open.pop().close()
-
-    async def _renew_all(self, ttl: _native.Ttl) -> None:
-        await self.sleep(ttl.renewal_interval)
-        while await self._renew_once(ttl):
-            await self.sleep(ttl.renewal_interval)
-
-    async def _renew_once(self, ttl: _native.Ttl) -> bool:
-        """Renew the holds with this ttl; return False if there are none, which ends their loop."""
-        with self._lock:
-            holds = [hold for hold in self._holds[ttl.millis] if hold.until is not None]
-            if self._closed or not holds:
-                del self._holds[ttl.millis]
-                return False
-        for hold in holds:
-            sent = monotonic()
-            try:
-                done = await self.repeat(hold.renew, hold.row, timeout=ttl.renewal_timeout)
-            except exceptions.Error:
-                continue  # `until` passes, and the holder's next write reports the cause
-            with self._lock:
-                if hold.until is not None:
-                    hold.until = sent + ttl.seconds if done.rowcount > 0 else None
-        return True
-
-    @abstractmethod
-    async def sleep(self, seconds: float) -> None:
-        """Wait."""
-
-    @abstractmethod
-    def shielded(self) -> AbstractContextManager[object]:
-        """Return a block in which a cancelled caller can still give up what it holds."""
-
-    @abstractmethod
-    def _executor(self, options: Options) -> Executor:
-        """Return a connection without a session."""
-
-    @abstractmethod
-    def _start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run a loop in the background."""
-
-    @abstractmethod
-    def _stop(self) -> None:
-        """End the loops that run in the background."""
+def _trouble(error: exceptions.Error) -> str:
+    if error.outcome is exceptions.Outcome.UNKNOWN:
+        return "outcome_unknown"
+    if isinstance(error, exceptions.BusyError):
+        return "busy"
+    return "no_leader" if isinstance(error, exceptions.NoLeaderError) else "transient"

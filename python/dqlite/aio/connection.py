@@ -22,6 +22,7 @@ from dqlite._connect_options import (
 )
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
+from dqlite._core.companions import Companions
 from dqlite._core.connection import SharedConnection
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.executor import RUN
@@ -34,7 +35,6 @@ from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params, arguments
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio import _event_loop
-from dqlite.aio._companions import Companions
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
@@ -545,8 +545,8 @@ class Connection(SharedConnection[Executor]):
         which double each time; after `attempts` attempts it is a dead letter. The queue keeps
         `history` completed jobs and `max_dead` dead letters.
         """
-        options = _native.QueueOptions(attempts, backoff, history, max_dead)
-        return Queue(self, QueueCore(self._companions(), name, ttl, options))
+        holder = _native.Holder.of_job(name, ttl, attempts, backoff, history, max_dead)
+        return Queue(self, QueueCore(self._companions(), name, holder))
 
     async def iterdump(self, *, filter: str | None = None) -> AsyncIterator[str]:
         """Yield the database as SQL text, line by line, as ``sqlite3`` does.
@@ -704,7 +704,7 @@ class Connection(SharedConnection[Executor]):
             if self._core.closed:
                 self._core.check()
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault("_made_companions", Companions(self._core.options))
+            vars(self).setdefault("_made_companions", Companions(Executor, self._core.options))
         return cast("Companions", self._made_companions)
 
 

@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar, cast
 
 from dqlite import _native
 from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.lease import LeaseCore
 from dqlite._core.pool import SharedPool
@@ -27,7 +28,6 @@ from dqlite._core.transaction import Mode
 from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params
 from dqlite._statement_batch import Statement, StatementResult
-from dqlite.aio._companions import Companions
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
 from dqlite.aio._pool_hooks import Hook, PoolHooks  # async only
@@ -261,8 +261,8 @@ class Pool(SharedPool[ExecutorPool]):
         max_dead: int = 10_000,
     ) -> Queue:
         """Return a job queue that borrows connections of the pool; see `Connection.queue`."""
-        options = _native.QueueOptions(attempts, backoff, history, max_dead)
-        return Queue(self, QueueCore(self._companions(), name, ttl, options))
+        holder = _native.Holder.of_job(name, ttl, attempts, backoff, history, max_dead)
+        return Queue(self, QueueCore(self._companions(), name, holder))
 
     async def expire_connections(self) -> None:
         """Replace all sessions: idle ones at their next use, borrowed ones at their return."""
@@ -354,7 +354,7 @@ class Pool(SharedPool[ExecutorPool]):
         if self._made_companions is None:
             self._lender.check_open()
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault("_made_companions", Companions(self._lender.options))
+            vars(self).setdefault("_made_companions", Companions(Executor, self._lender.options))
         return cast("Companions", self._made_companions)
 
 

@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from dqlite._core.job import Caller, JobCore
-from dqlite._core.queue import QueueCore
+from dqlite._core.job import JobCore
+from dqlite._core.queue import Caller, QueueCore
 from dqlite._job_record import JobRecord
 
 if TYPE_CHECKING:
@@ -153,15 +153,15 @@ class Job:
     async def complete(self, result: Any = None, *, connection: Connection | None = None) -> None:
         """Complete the job with one statement, and store `result` in its history.
 
-        This is a write on `connection`, or on the connection that has made the queue: it takes part
-        in an open transaction, and begins an implicit one. Raises LeaseLostError if the claim has
-        expired.
+        The statement takes part in the open transaction of the connection that has made the queue,
+        and otherwise commits by itself. On `connection`, it also begins an implicit transaction,
+        which the caller commits. Raises LeaseLostError if the claim has expired.
         """
         if connection is not None:
-            await self._core.complete((connection._core, connection._implicit()), result)
+            await self._core.complete(connection._core, result, connection._implicit())
             return
         async with self._owner._any_connection() as own:
-            await self._core.complete((own._core, own._implicit()), result)
+            await self._core.complete(own._core, result)
 
     async def fail(self, error: BaseException | str) -> None:
         """Fail this attempt: the job runs again after a pause, or becomes a dead letter."""
@@ -190,9 +190,7 @@ class Job:
         if exc is not None:
             await self._core.leave_block(exc)
         elif self._core.state == "held" and not self._core.is_inherited:
-            # No implicit transaction begins here, because the block's last commit has passed.
-            async with self._owner._any_connection() as own:
-                await self._core.complete((own._core, None), None)
+            await self.complete()
 
     def __repr__(self) -> str:
         """Return the id and the attempt."""

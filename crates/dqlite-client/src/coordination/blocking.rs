@@ -1,4 +1,4 @@
-//! Leases and queues in the blocking [mode](crate::mode).
+//! Leases and queues in the blocking mode.
 
 #[path = "api/mod.rs"]
 mod api;
@@ -9,4 +9,4 @@ use crate::connection::blocking::{Connection, GenericClient, Transaction};
 use crate::mode::blocking as mode;
 use crate::pool::blocking::Pool;
 
-pub use api::{Job, JobTransaction, Lease, Queue};
+pub use api::{Hold, Job, JobTransaction, Lease, Queue, Renewer};

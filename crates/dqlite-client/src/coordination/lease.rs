@@ -39,6 +39,21 @@ pub struct Seen {
     pub renewals: i64,
 }
 
+impl Seen {
+    /// Converts the row of [`READ`], which is empty if nobody has ever held the lease.
+    pub fn of(row: &[Option<i64>]) -> Self {
+        match *row {
+            [Some(token), holder, Some(ttl_ms), Some(renewals)] => Self {
+                token,
+                holder,
+                ttl_ms,
+                renewals,
+            },
+            _ => Self::default(),
+        }
+    }
+}
+
 /// What a waiter does before it reads the row again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {

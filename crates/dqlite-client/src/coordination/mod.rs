@@ -1,18 +1,21 @@
 //! Leases and job queues: tables in the user's database, and ordinary transactions.
 //!
-//! This module, [`lease`] and [`queue`] are PURE. They hold the statements and the decisions, which
-//! the Python package uses too. The loops of both modes are in `api`.
+//! [`lease`] and [`queue`] have the statements, and [`holder`] is the state machine that chooses
+//! among them; these modules are PURE. The machine has three drivers: `api` for both modes of this
+//! crate, the Python package, and the simulated cluster.
 //!
 //! A lease and a running job are both *held*: a row stores a random id of the holder, who renews it
 //! in the background. Each write of a holder names this id. So it changes nothing once the row has
 //! another holder, and it can be repeated if its reply is lost.
 
-pub(crate) mod blocking;
+pub mod blocking;
+pub mod calls;
+pub mod holder;
 pub mod lease;
 pub mod queue;
 pub(crate) mod record;
 #[cfg(feature = "tokio")]
-pub(crate) mod tokio;
+pub mod tokio;
 
 use std::time::Duration;
 

@@ -181,8 +181,8 @@ pub const LOOK: &str = concat!(
     "LEFT JOIN _dqlite_jobs INDEXED BY _dqlite_jobs_running \
      ON queue = ?1 AND state = 'running' AND due_at <= now LIMIT 1"
 );
-/// Claims the next job, for the ttl in the third parameter. Returns id, attempt, payload, and
-/// whether more jobs are due. A repetition returns the same job.
+/// Claims the next job, for the ttl in the third parameter. Returns id, attempt, whether more jobs
+/// are due, and the payload. A repetition returns the same job.
 ///
 /// It returns no row if a running job is next, so that workers also handle expired claims while
 /// the queue is never empty.
@@ -197,9 +197,10 @@ pub const CLAIM: &str = concat!(
     concat!(", (", levels!(), "SELECT next FROM (SELECT "),
     next_due!("level"),
     " AS next FROM levels) WHERE next IS NOT NULL)) AND (state = 'waiting' OR claim = ?2) \
-     RETURNING id, attempt, payload, EXISTS (SELECT 1 FROM _dqlite_jobs AS other \
+     RETURNING id, attempt, EXISTS (SELECT 1 FROM _dqlite_jobs AS other \
      INDEXED BY _dqlite_jobs_due WHERE other.queue = ?1 AND other.ended_at IS NULL \
-     AND other.priority = _dqlite_jobs.priority AND other.due_at <= _dqlite_jobs.started_at)"
+     AND other.priority = _dqlite_jobs.priority AND other.due_at <= _dqlite_jobs.started_at), \
+     payload"
 );
 /// Renews a claim; changes no row if it has ended.
 pub const RENEW: &str = update_held!("warned = 0, due_at = grace_ms + ", now!());

@@ -1,4 +1,4 @@
-//! Leases and queues in the asynchronous [mode](crate::mode).
+//! Leases and queues in the asynchronous mode.
 
 #[expect(clippy::duplicate_mod, reason = "each mode compiles it")]
 #[path = "api/mod.rs"]
@@ -10,4 +10,4 @@ use crate::connection::tokio::{Connection, GenericClient, Transaction};
 use crate::mode::tokio as mode;
 use crate::pool::Pool;
 
-pub use api::{Job, JobTransaction, Lease, Queue};
+pub use api::{Hold, Job, JobTransaction, Lease, Queue, Renewer};

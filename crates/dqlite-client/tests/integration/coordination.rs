@@ -4,6 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_client::blocking::{Connection, Pool};
+use dqlite_client::coordination::calls::{Action, Call, Ending, Finish, Trouble};
+use dqlite_client::coordination::holder::Holder;
+use dqlite_client::coordination::queue::{CLAIM, UNCLAIM};
 use dqlite_client::{Config, ErrorKind, JobState, PutOptions, QueueOptions, connect, pool};
 use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
 
@@ -119,10 +122,9 @@ fn all_jobs_of_a_worker_are_renewed_after_its_queue_is_dropped() {
     let mut connection = Connection::open(&config).unwrap();
     let options = QueueOptions::default().with_ttl(TTL);
     let mut queue = connection.queue("q").with_options(options);
-    let jobs = [1, 2, 3].map(|payload| {
-        queue.put(&mut connection, payload).unwrap();
-        queue.get(HOUR).unwrap().unwrap()
-    });
+    // An upstream node would refuse a put during a renewal.
+    let ids = [1, 2, 3].map(|payload| queue.put(&mut connection, payload).unwrap());
+    let jobs = ids.map(|_| queue.get(HOUR).unwrap().unwrap());
     drop(queue);
     let [first, second, third] = jobs;
     second.complete(&mut connection).unwrap();
@@ -134,4 +136,64 @@ fn all_jobs_of_a_worker_are_renewed_after_its_queue_is_dropped() {
     }
     first.complete(&mut connection).unwrap();
     third.complete(&mut connection).unwrap();
+}
+
+/// A worker without patience whose next action is a claim.
+fn claiming(now: Instant) -> Holder {
+    let mut holder = Holder::of_job("q", QueueOptions::default(), 7, now);
+    holder.begin(Call::Acquire(Some(Duration::ZERO)), now);
+    holder.resume(false, &[Some(0), None, None, None, None], now);
+    holder
+}
+
+fn runs(holder: &Holder, sql: &str) -> bool {
+    matches!(holder.action(), Action::Run(statement) if statement.sql == sql)
+}
+
+#[test]
+fn cancelled_claim_is_repeated_or_undone() {
+    let now = Instant::now();
+    for (call, sql) in [(Call::Acquire(None), CLAIM), (Call::Abandon, UNCLAIM)] {
+        let mut holder = claiming(now);
+        holder.begin(call, now);
+        assert!(runs(&holder, sql), "{holder:?}");
+    }
+}
+
+#[test]
+fn locked_database_ends_a_wait_unless_a_claim_is_in_doubt() {
+    let now = Instant::now();
+    let (mut refused, mut in_doubt) = (claiming(now), claiming(now));
+    assert!(refused.recover(Trouble::Busy, now) && !refused.may_hold());
+    assert_eq!(refused.action(), &Action::Finish(Finish::TimedOut));
+    for trouble in [Trouble::OutcomeUnknown, Trouble::Busy, Trouble::NoLeader] {
+        assert!(in_doubt.recover(trouble, now));
+        in_doubt.resume(false, &[], now);
+        assert!(runs(&in_doubt, CLAIM), "{in_doubt:?}");
+    }
+    assert!(!in_doubt.recover(Trouble::Busy, now + HOUR) && in_doubt.may_hold());
+}
+
+#[test]
+fn failed_completion_is_judged_by_the_row_of_its_job() {
+    let now = Instant::now();
+    for (row, is_in_doubt, finish) in [
+        (&[Some(1)][..], true, Finish::CompletedBefore),
+        (&[Some(0)], true, Finish::Lost),
+        (&[], true, Finish::Unknown),
+        (&[], false, Finish::Lost),
+    ] {
+        let (mut holder, ending) = (claiming(now), Ending::Failure(String::new()));
+        holder.resume(true, &[Some(1), Some(1), Some(0)], now);
+        holder.begin(
+            Call::Settle {
+                ending,
+                is_in_doubt,
+            },
+            now,
+        );
+        holder.resume(false, &[], now);
+        holder.resume(false, row, now);
+        assert_eq!(holder.action(), &Action::Finish(finish));
+    }
 }

@@ -1,8 +1,8 @@
-//! A connection on which a lease or a queue waits and renews, beside those of the caller.
+//! Drives a holder on a connection beside those of the caller.
 
 use std::time::Duration;
 
-use dqlite_proto::{Outcome, Retry};
+use dqlite_proto::{FailureKind, Outcome, Retry};
 
 use super::mode::Link;
 use crate::clock;
@@ -10,16 +10,18 @@ use crate::config::Config;
 use crate::connection::shared::ConnectionCore;
 use crate::connection::shared::driver::Driver as _;
 use crate::consistency::Consistency;
-use crate::coordination::{MAX_REPEAT_PAUSE, REPEAT_TIMEOUT};
+use crate::coordination::calls::{Action, Call, Finish, Trouble};
+use crate::coordination::holder::Holder;
 use crate::error::{Error, ErrorKind, Result};
-use crate::statement::execution::StatementResult;
-use crate::types::value::ToParam;
+use crate::types::row::Row;
 
-/// A connection to the leader that is opened at its first use, and again after it was lost.
+/// A connection to the leader that is opened at its first use, and again after an error.
 #[derive(Debug)]
 pub(super) struct Companion {
-    pub(super) config: Config,
+    config: Config,
     core: Option<Box<ConnectionCore<Link>>>,
+    /// The first row of the last statement.
+    pub(super) row: Option<Row>,
 }
 
 impl Companion {
@@ -27,76 +29,84 @@ impl Companion {
         Self {
             config: config.clone().with_consistency(Consistency::Leader),
             core: None,
+            row: None,
         }
     }
 
-    /// Runs a statement once. The loss of a session is always reported before the next one begins.
-    pub(super) async fn run(
-        &mut self,
-        sql: &str,
-        params: &[&dyn ToParam],
-    ) -> Result<StatementResult> {
-        let core = match &mut self.core {
-            Some(core) => core,
-            // Boxed: the search for the leader would make every future large.
-            none => none.insert(
-                Box::pin(ConnectionCore::open(&self.config, None))
-                    .await?
-                    .into(),
-            ),
-        };
-        let result = match core.plan(sql, params) {
-            Ok(plan) => core.run(plan).await,
-            Err(error) => Err(error),
-        };
-        self.close_after(result)
-    }
-
-    /// Runs a statement that may take effect twice, until it has an answer.
-    pub(super) async fn repeat(
-        &mut self,
-        sql: &str,
-        params: &[&dyn ToParam],
-    ) -> Result<StatementResult> {
-        let deadline = clock::after(REPEAT_TIMEOUT);
+    /// Runs a call to its end.
+    pub(super) async fn drive(&mut self, holder: &mut Holder, call: Call) -> Result<Finish> {
+        holder.begin(call, clock::now());
         loop {
-            match self.run(sql, params).await {
-                Err(error) if is_transient(&error) && clock::now() < deadline => pause().await,
-                result => return result,
+            let error = match self.perform_actions(holder).await {
+                Ok(finish) => return Ok(finish),
+                Err(error) => error,
+            };
+            if is_transient(&error) {
+                self.close();
+            }
+            if !holder.recover(trouble(&error), clock::now()) {
+                return Err(error);
             }
         }
-    }
-
-    /// Waits until a commit may have changed the result of the last query.
-    pub(super) async fn wait(&mut self, time: Duration) -> Result<()> {
-        let Some(core) = &mut self.core else {
-            return Ok(());
-        };
-        let result = core.wait_for_commit(time).await.map(drop);
-        self.close_after(result)
     }
 
     pub(super) fn close(&mut self) {
         self.core = None;
     }
 
-    fn close_after<T>(&mut self, result: Result<T>) -> Result<T> {
-        if result.as_ref().is_err_and(is_transient) {
-            self.close();
+    async fn perform_actions(&mut self, holder: &mut Holder) -> Result<Finish> {
+        loop {
+            let (mut has_changed, mut numbers) = (false, Vec::new());
+            match holder.action() {
+                Action::Finish(finish) => return Ok(*finish),
+                Action::Pause(time) => pause(*time).await,
+                Action::Wait(time) => drop(self.open().await?.wait_for_commit(*time).await?),
+                Action::Run(statement) => {
+                    let core = self.open().await?;
+                    let plan = core.plan(statement.sql, &statement.params)?;
+                    core.within(statement.timeout.unwrap_or(core.config.timeout));
+                    let result = core.run(plan).await?;
+                    has_changed = result.done.rows_affected > 0;
+                    self.row = result.first_row();
+                    if let Some(row) = &self.row {
+                        let columns = (0..statement.numbers).map(|column| row.get(column));
+                        numbers = columns.collect::<Result<_>>()?;
+                    }
+                }
+            }
+            holder.resume(has_changed, &numbers, clock::now());
         }
-        result
+    }
+
+    async fn open(&mut self) -> Result<&mut ConnectionCore<Link>> {
+        let core = match self.core.take() {
+            Some(core) => core,
+            // Boxed: the search for the leader would make every future large.
+            None => Box::new(Box::pin(ConnectionCore::open(&self.config, None)).await?),
+        };
+        Ok(self.core.insert(core))
+    }
+}
+
+fn trouble(error: &Error) -> Trouble {
+    use ErrorKind::{Connect, Lost, NoLeader, Poison, Timeout};
+    match error.kind() {
+        _ if error.is_no_table() => Trouble::NoTable,
+        _ if error.outcome() == Outcome::Unknown => Trouble::OutcomeUnknown,
+        _ if error.failure_kind() == Some(FailureKind::Busy) => Trouble::Busy,
+        NoLeader => Trouble::NoLeader,
+        Connect | Lost | Poison | Timeout => Trouble::Transient,
+        _ if error.retry() == Retry::No => Trouble::Permanent,
+        _ => Trouble::Transient,
     }
 }
 
 /// Returns true if a statement may succeed later, or on another node.
 pub(super) fn is_transient(error: &Error) -> bool {
-    use ErrorKind::{Connect, Lost, NoLeader, Poison, Timeout};
-    matches!(error.kind(), Connect | Lost | NoLeader | Poison | Timeout)
-        || error.retry() != Retry::No
-        || error.outcome() == Outcome::Unknown
+    !matches!(trouble(error), Trouble::NoTable | Trouble::Permanent)
 }
 
-/// Waits before a statement is repeated.
-pub(super) async fn pause() {
-    Link::sleep(MAX_REPEAT_PAUSE.mul_f64(fastrand::f64())).await;
+/// Sleeps for a random part of `longest`.
+pub(super) async fn pause(longest: Duration) {
+    Link::sleep(longest.mul_f64(fastrand::f64())).await;
 }

@@ -2,59 +2,67 @@
 
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
-use dqlite_proto::{Outcome, Retry, ValueRef};
+use dqlite_proto::{Outcome, Retry, Value};
 
-use super::companion::{Companion, is_transient};
-use super::hold::Hold;
-use super::mode::{calls, clean_up};
+use super::companion::is_transient;
+use super::mode::calls;
+use super::owner::Owner;
+use super::renewer::{Hold, Renewer};
 use super::{Connection, Transaction, awaitable, guarded};
-use crate::config::Config;
-use crate::coordination::queue::{self as sql, Failure, QueueOptions};
+use crate::coordination::calls::{Call, Ending, Finish};
+use crate::coordination::holder::Holder;
 use crate::error::{Error, ErrorKind, Result};
-use crate::params;
 use crate::types::row::Row;
-use crate::types::value::{FromValue, ToParam};
+use crate::types::value::FromValue;
 
 /// A job that this worker has claimed. The claim is renewed in the background. Dropping the job
 /// without completing it, as `?` does, fails this attempt.
 #[derive(Debug)]
 pub struct Job {
-    attempt: Attempt,
+    _hold: Hold,
+    owner: Owner,
     /// The reply to the claim.
     row: Row,
-    /// `None` once the attempt has ended.
-    hold: Option<Hold>,
 }
 
 /// The transaction of a job: its writes commit together with the completion of the job. Dropping
 /// it rolls them back and fails the attempt.
 #[derive(Debug)]
 pub struct JobTransaction<'c> {
-    // It is dropped first, because the failure of the job needs the write lock.
+    // The transaction is dropped first, because the failure of the job needs the write lock.
     transaction: Transaction<'c>,
     job: Job,
 }
 
 impl Job {
-    pub(super) const fn new(attempt: Attempt, row: Row, hold: Hold) -> Self {
-        let hold = Some(hold);
-        Self { attempt, row, hold }
+    pub(super) fn new(holder: Holder, renewer: Arc<Renewer>, row: Row) -> Result<Self> {
+        let dropped = "the worker dropped the job without completing it".to_owned();
+        Ok(Self {
+            _hold: renewer.hold(&holder)?,
+            owner: Owner {
+                holder,
+                renewer,
+                on_drop: Some(Call::End(Ending::Failure(dropped))),
+            },
+            row,
+        })
     }
 
     /// The id of the job, which is the same in each attempt.
     pub const fn id(&self) -> i64 {
-        self.attempt.id
+        self.owner.holder.number
     }
 
     /// The number of this attempt, from 1.
     pub const fn attempt(&self) -> u32 {
-        self.attempt.number
+        self.owner.holder.attempt
     }
 
     /// Returns the data that was put.
     pub fn payload<T: FromValue>(&self) -> Result<T> {
-        self.row.get(2)
+        self.row.get(3)
     }
 
     calls!(
@@ -65,17 +73,9 @@ impl Job {
             mut self,
             connection: &mut Connection,
         ) -> Result<JobTransaction<'_>> {
-            let Attempt {
-                queue,
-                claim,
-                options,
-                ..
-            } = &self.attempt;
-            let params = params![queue, claim, options.history, None::<i64>];
-            let Some(transaction) = guarded::begin(connection, sql::COMPLETE, params).await? else {
-                let error = self.attempt.lost();
-                drop(self.hold.take());
-                return Err(error);
+            let Some(transaction) = guarded::begin(connection, &self.owner.holder).await? else {
+                self.owner.mark_ended();
+                return Err(self.owner.lost());
             };
             Ok(JobTransaction {
                 transaction,
@@ -86,47 +86,49 @@ impl Job {
         /// Completes a job that has no writes, with one statement. Returns an error of kind
         /// `LeaseLost` if the claim has expired.
         pub async fn complete(mut self, connection: &mut Connection) -> Result<()> {
-            let attempt = &self.attempt;
-            let params = params![
-                attempt.queue,
-                attempt.claim,
-                attempt.options.history,
-                None::<i64>
-            ];
-            let result = match awaitable(connection.execute(sql::COMPLETE, params)).await {
+            let guard = self.owner.holder.guard(Value::Null);
+            let result = match awaitable(connection.execute(guard.sql, guard.params)).await {
                 Ok(done) if done.rows_affected > 0 => Ok(()),
-                Ok(_) => Err(attempt.lost()),
+                Ok(_) => Err(self.owner.lost()),
                 Err(error) if is_transient(&error) => {
-                    attempt.settle(error, sql::COMPLETE, params).await.map(drop)
+                    let again = Ending::Completion(Value::Null);
+                    self.settle(error, again).await.map(drop)
                 }
                 Err(error) => return Err(error),
             };
-            drop(self.hold.take());
+            self.owner.mark_ended();
             result
         }
 
         /// Fails this attempt. The job runs again after a pause, or becomes a dead letter.
         pub async fn fail(mut self, error: impl Display) -> Result<()> {
-            drop(self.hold.take());
-            let text = sql::stored_error(&error.to_string());
-            self.attempt.clone().fail(text).await
+            let call = Call::End(Ending::Failure(error.to_string()));
+            self.owner.end(call).await.map(drop)
         }
 
         /// Makes the job a dead letter at once, because further attempts are useless.
         pub async fn reject(mut self, error: impl Display) -> Result<()> {
-            self.attempt.options.attempts = self.attempt.number;
-            awaitable(self.fail(error)).await
+            let call = Call::End(Ending::Rejection(error.to_string()));
+            self.owner.end(call).await.map(drop)
         }
     );
-}
 
-impl Drop for Job {
-    fn drop(&mut self) {
-        if self.hold.take().is_some_and(|hold| !hold.is_inherited()) {
-            let text = "the worker dropped the job without completing it";
-            let failure = self.attempt.clone().fail(text.to_owned());
-            // If that fails, the claim expires.
-            clean_up(async { drop(failure.await) });
+    /// Ends the attempt after its completion had `error`. Returns `None` if the completion took
+    /// effect nevertheless, and `error` if `ending` has ended the attempt instead.
+    async fn settle(&mut self, error: Error, ending: Ending) -> Result<Option<Error>> {
+        let is_in_doubt = error.outcome() == Outcome::Unknown;
+        match self
+            .owner
+            .end(Call::Settle {
+                ending,
+                is_in_doubt,
+            })
+            .await
+        {
+            Ok(Finish::CompletedBefore) => Ok(None),
+            Ok(Finish::Done) => Ok(Some(error)),
+            Ok(Finish::Lost) => Err(self.owner.lost().with_source(error)),
+            _ => Err(error),
         }
     }
 }
@@ -146,22 +148,19 @@ impl JobTransaction<'_> {
                 transaction,
                 mut job,
             } = self;
-            let committed = awaitable(transaction.commit()).await;
-            let _hold = job.hold.take();
-            let Err(error) = committed else {
+            let Err(error) = awaitable(transaction.commit()).await else {
+                job.owner.mark_ended();
                 return Ok(());
             };
-            let (attempt, text) = (&job.attempt, sql::stored_error(&error.to_string()));
-            let Failure { sql, number } = Failure::of(attempt.number, &attempt.options);
-            let params = params![attempt.queue, attempt.claim, number, text, None::<i64>];
-            match attempt.settle(error, sql, params).await? {
-                Settled::Before => Ok(()),
-                Settled::Now(error) if error.outcome() == Outcome::Unknown => {
-                    let text = format!("job {} was not committed; its attempt failed", attempt.id);
+            let failure = Ending::Failure(error.to_string());
+            match job.settle(error, failure).await? {
+                None => Ok(()),
+                Some(error) if error.outcome() == Outcome::Unknown => {
+                    let text = format!("job {} was not committed; its attempt failed", job.id());
                     let failed = Error::new(ErrorKind::Lost, text).with_source(error);
                     Err(failed.with_outcome(Outcome::Refused, Retry::No))
                 }
-                Settled::Now(error) => Err(error),
+                Some(error) => Err(error),
             }
         }
 
@@ -186,73 +185,4 @@ impl<'c> DerefMut for JobTransaction<'c> {
     fn deref_mut(&mut self) -> &mut Transaction<'c> {
         &mut self.transaction
     }
-}
-
-/// One attempt at a job.
-#[derive(Clone, Debug)]
-pub(super) struct Attempt {
-    pub(super) config: Config,
-    pub(super) queue: String,
-    pub(super) options: QueueOptions,
-    pub(super) claim: i64,
-    pub(super) id: i64,
-    pub(super) number: u32,
-}
-
-/// How an attempt has ended whose completion had an error.
-enum Settled {
-    /// The completion had taken effect.
-    Before,
-    /// It had not, because of this error. A later statement has ended the attempt.
-    Now(Error),
-}
-
-impl Attempt {
-    async fn fail(self, text: String) -> Result<()> {
-        let Failure { sql, number } = Failure::of(self.number, &self.options);
-        let params = params![self.queue, self.claim, number, text, None::<i64>];
-        let mut companion = Companion::new(&self.config);
-        companion.repeat(sql, params).await.map(drop)
-    }
-
-    /// Ends the attempt with `statement`, unless the completion that had `error` took effect. As a
-    /// write, it is ordered after that completion.
-    async fn settle(
-        &self,
-        error: Error,
-        statement: &str,
-        params: &[&dyn ToParam],
-    ) -> Result<Settled> {
-        let mut companion = Companion::new(&self.config);
-        match companion.repeat(statement, params).await {
-            Ok(result) if result.done.rows_affected > 0 => return Ok(Settled::Now(error)),
-            Ok(_) => {}
-            Err(_) => return Err(error),
-        }
-        let params = params![self.queue, self.claim, self.id];
-        let Ok(found) = companion.repeat(sql::HAS_COMPLETED, params).await else {
-            return Err(error);
-        };
-        match found.first_row() {
-            Some(row) if row.get::<bool>(0)? => Ok(Settled::Before),
-            // The job may have left the history already.
-            None if error.outcome() == Outcome::Unknown => Err(error),
-            _ => Err(self.lost().with_source(error)),
-        }
-    }
-
-    fn lost(&self) -> Error {
-        Error::lease_lost(format!(
-            "attempt {} at job {} of the queue {:?} has expired, or the job was deleted",
-            self.number, self.id, self.queue
-        ))
-    }
-}
-
-/// Returns a payload if it is within the limit.
-pub(super) fn sized(payload: &dyn ToParam) -> Result<&dyn ToParam> {
-    if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = payload.to_param()?.as_ref() {
-        sql::check_payload(bytes.len())?;
-    }
-    Ok(payload)
 }

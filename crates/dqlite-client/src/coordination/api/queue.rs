@@ -1,18 +1,23 @@
 //! Job queues: putting jobs, waiting for them, and inspecting them.
 
-use std::time::{Duration, Instant};
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
 
-use dqlite_proto::FailureKind;
+use dqlite_proto::ValueRef;
 
-use super::companion::{Companion, is_transient, pause};
-use super::hold::{Renewer, new_holder};
-use super::job::{Attempt, Job, sized};
+use super::companion::Companion;
+use super::job::Job;
 use super::mode::{calls, complete, example, output};
+use super::owner::{Owner, new_id};
+use super::renewer::Renewer;
 use super::{Connection, GenericClient, Pool, awaitable};
 use crate::config::Config;
-use crate::coordination::queue::{self as sql, Failure, PutOptions, QueueOptions};
+use crate::coordination::calls::{Call, Finish};
+use crate::coordination::holder::Holder;
+use crate::coordination::queue::{self as sql, PutOptions, QueueOptions};
 use crate::coordination::record::JobRecord;
-use crate::coordination::{REPEAT_TIMEOUT, check_name, millis};
+use crate::coordination::{check_name, millis};
 use crate::error::{Error, Result};
 use crate::types::from_row::FromRow as _;
 use crate::types::row::Row;
@@ -46,16 +51,10 @@ use crate::{clock, params};
 }]
 #[derive(Debug)]
 pub struct Queue {
-    name: String,
-    options: QueueOptions,
     companion: Companion,
-    /// The id of the next claim. It changes only with a job, so that a claim whose reply was lost,
-    /// or whose call was dropped, gives its job to the next attempt.
-    claim: i64,
-    /// True if a claim is worth trying without a look. A look never waits for the write lock.
-    expects_job: bool,
-    /// It starts with the first job.
-    renewer: Option<Renewer>,
+    /// The holder of the next job. It outlives a dropped `get`, so the next `get` finds a job that
+    /// the dropped one has claimed.
+    next: Owner,
 }
 
 impl Connection {
@@ -76,7 +75,7 @@ impl Queue {
     /// Sets how this worker treats its jobs.
     #[must_use]
     pub const fn with_options(mut self, options: QueueOptions) -> Self {
-        self.options = options;
+        self.next.holder.options = options;
         self
     }
 
@@ -113,7 +112,7 @@ impl Queue {
             check_name("the name of a schedule", name)?;
             sql::check_period(every)?;
             let params = params![
-                self.name,
+                self.name(),
                 name,
                 sized(&payload)?,
                 millis(every),
@@ -127,24 +126,17 @@ impl Queue {
         /// Waits for the next job and claims it; returns `None` after `timeout`. The wait continues
         /// during failovers.
         pub async fn get(&mut self, timeout: Duration) -> Result<Option<Job>> {
-            check_name("the name of a queue", &self.name)?;
-            self.options.check()?;
-            let deadline = clock::after(timeout);
-            let mut give_up_at = None;
-            loop {
-                let error = match self.next_job(deadline).await {
-                    Err(error) if is_transient(&error) => error,
-                    result => return result,
-                };
-                let now = clock::now();
-                if error.failure_kind() == Some(FailureKind::Busy) && now >= deadline {
-                    return Ok(None);
-                }
-                if now >= *give_up_at.get_or_insert(deadline.max(now + REPEAT_TIMEOUT)) {
-                    return Err(error);
-                }
-                pause().await;
+            let (holder, call) = (&mut self.next.holder, Call::Acquire(Some(timeout)));
+            holder.check()?;
+            let finish = self.companion.drive(holder, call).await?;
+            let (Finish::Done, Some(row)) = (finish, self.companion.row.take()) else {
+                return Ok(None);
+            };
+            if self.next.renewer.is_inherited() {
+                self.next.renewer = Renewer::new(&self.next.renewer.config).into();
             }
+            let holder = mem::replace(holder, holder.successor(new_id()));
+            Job::new(holder, Arc::clone(&self.next.renewer), row).map(Some)
         }
 
         /// Removes a schedule. Returns false if there is none with this name.
@@ -182,14 +174,15 @@ impl Queue {
     );
 
     fn new(config: &Config, name: &str) -> Self {
+        let holder = Holder::of_job(name, QueueOptions::default(), new_id(), clock::now());
         Self {
-            name: name.to_owned(),
-            options: QueueOptions::default(),
             companion: Companion::new(config),
-            claim: new_holder(),
-            expects_job: false,
-            renewer: None,
+            next: Owner::new(holder, config),
         }
+    }
+
+    fn name(&self) -> &str {
+        &self.next.holder.name
     }
 
     async fn insert(
@@ -202,7 +195,7 @@ impl Queue {
             check_name("the key of a job", key)?;
         }
         let (payload, delay) = (sized(payload)?, millis(options.delay));
-        let params = params![self.name, payload, options.priority, delay, options.key];
+        let params = params![self.name(), payload, options.priority, delay, options.key];
         let row = self.add(db, sql::PUT, params).await?;
         row.map(|row| row.get(0)).transpose()
     }
@@ -214,7 +207,7 @@ impl Queue {
         statement: &str,
         params: &[&dyn ToParam],
     ) -> Result<Option<Row>> {
-        check_name("the name of a queue", &self.name)?;
+        check_name("the name of a queue", self.name())?;
         match awaitable(db.query_opt(statement, params)).await {
             Err(error) if error.is_no_table() => {}
             result => return result,
@@ -231,7 +224,7 @@ impl Queue {
         statement: &str,
         which: &dyn ToParam,
     ) -> Result<bool> {
-        match awaitable(db.execute(statement, (&self.name, which))).await {
+        match awaitable(db.execute(statement, (self.name(), which))).await {
             Err(error) if error.is_no_table() => Ok(false),
             result => Ok(result?.rows_affected > 0),
         }
@@ -243,78 +236,9 @@ impl Queue {
         query: &str,
         number: i64,
     ) -> Result<Vec<JobRecord>> {
-        match awaitable(db.query(query, (&self.name, number))).await {
+        match awaitable(db.query(query, (self.name(), number))).await {
             Err(error) if error.is_no_table() => Ok(Vec::new()),
             rows => rows?.iter().map(JobRecord::from_row).collect(),
-        }
-    }
-
-    async fn next_job(&mut self, deadline: Instant) -> Result<Option<Job>> {
-        loop {
-            if self.expects_job
-                && let Some(job) = self.claim().await?
-            {
-                return Ok(Some(job));
-            }
-            let wait = self.look().await?;
-            self.expects_job = wait.is_none();
-            let left = deadline.saturating_duration_since(clock::now());
-            match wait {
-                None => {}
-                Some(_) if left.is_zero() => return Ok(None),
-                Some(time) => self.companion.wait(time.min(left)).await?,
-            }
-        }
-    }
-
-    async fn claim(&mut self) -> Result<Option<Job>> {
-        let (since, ttl) = (clock::now(), millis(self.options.ttl));
-        let params = params![self.name, self.claim, ttl];
-        let Some(row) = self.companion.run(sql::CLAIM, params).await?.first_row() else {
-            return Ok(None);
-        };
-        let attempt = Attempt {
-            config: self.companion.config.clone(),
-            queue: self.name.clone(),
-            options: self.options,
-            claim: std::mem::replace(&mut self.claim, new_holder()),
-            id: row.get(0)?,
-            number: row.get(1)?,
-        };
-        self.expects_job = row.get(3)?;
-        let hold = self.renewer()?.hold(attempt.claim, since);
-        Ok(Some(Job::new(attempt, row, hold)))
-    }
-
-    fn renewer(&mut self) -> Result<&Renewer> {
-        let ttl = self.options.ttl;
-        let renewer = match self.renewer.take().filter(|renewer| renewer.serves(ttl)) {
-            Some(renewer) => renewer,
-            None => Renewer::start(&self.companion.config, sql::RENEW, &self.name, ttl)?,
-        };
-        Ok(self.renewer.insert(renewer))
-    }
-
-    /// Handles expired claims. Returns the time to wait for a commit; `None` if a job is due.
-    async fn look(&mut self) -> Result<Option<Duration>> {
-        loop {
-            let row = match self.companion.run(sql::LOOK, params![self.name]).await {
-                // Its creation ends the wait.
-                Err(error) if error.is_no_table() => return Ok(sql::wait_after(None)),
-                result => result?.only_row()?,
-            };
-            let Some(claim) = row.get::<Option<i64>>(1)? else {
-                return Ok(sql::wait_after(row.get(0)?));
-            };
-            let (name, due_at) = (&self.name, row.get::<i64>(3)?);
-            if row.get::<bool>(4)? {
-                let failure = Failure::of(row.get(2)?, &self.options);
-                let params = params![name, claim, failure.number, sql::EXPIRED, due_at];
-                self.companion.run(failure.sql, params).await?;
-            } else {
-                let params = params![name, claim, due_at];
-                self.companion.run(sql::WARN, params).await?;
-            }
         }
     }
 }
@@ -322,6 +246,14 @@ impl Queue {
 impl Clone for Queue {
     /// Returns the same queue, for another worker.
     fn clone(&self) -> Self {
-        Self::new(&self.companion.config, &self.name).with_options(self.options)
+        Self::new(&self.next.renewer.config, self.name()).with_options(self.next.holder.options)
     }
+}
+
+/// Returns a payload if it is within the limit.
+fn sized(payload: &dyn ToParam) -> Result<&dyn ToParam> {
+    if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = payload.to_param()?.as_ref() {
+        sql::check_payload(bytes.len())?;
+    }
+    Ok(payload)
 }

@@ -38,7 +38,7 @@ pub(super) async fn follow(environment: &Environment, ledger: &RefCell<Ledger>) 
         jobs: BTreeSet::new(),
     };
     let run = async |session: &Session<'_>| reader.run(session).await;
-    (environment.in_sessions((DATABASE, Access::ReadOnly), run)).await;
+    (environment.in_sessions(DATABASE, Access::ReadOnly, run)).await;
 }
 
 impl Reader<'_> {

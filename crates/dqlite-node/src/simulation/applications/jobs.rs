@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dqlite_client::changes;
+use dqlite_client::coordination::calls::{Call, Ending, Finish};
+use dqlite_client::coordination::holder::Holder;
 use dqlite_client::coordination::millis;
-use dqlite_client::coordination::queue::{self as sql, Failure, QueueOptions};
+use dqlite_client::coordination::queue::{self as sql, QueueOptions};
 use dqlite_store::Access;
 use dqlite_store::rusqlite::params;
 use dqlite_store::rusqlite::types::Null;
@@ -19,6 +21,7 @@ pub(super) const ROWS_OF_A_JOB: usize = 2;
 const QUEUE: &str = "mail";
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS effects (number INTEGER PRIMARY KEY, job)";
 const ADD_EFFECT: &str = "INSERT INTO effects (job) VALUES (?1)";
+const EFFECTS_OF: &str = "SELECT 1 FROM effects WHERE job = ?1";
 const COUNT_EFFECTS: &str = "SELECT count(*) FROM effects";
 /// The longest delay of a job, and the pause after its first failed attempt.
 const MAX_DELAY: Duration = Duration::from_millis(100);
@@ -36,9 +39,17 @@ pub(super) struct Ledger {
 struct Worker<'a> {
     environment: &'a Environment,
     ledger: &'a RefCell<Ledger>,
-    claim: i64,
-    /// The job of that claim. It outlives a session.
-    job: Option<i64>,
+    holder: Holder,
+    /// The state outlives a session.
+    state: State,
+}
+
+#[derive(Clone, Copy)]
+enum State {
+    Acquiring,
+    Working,
+    /// The worker has lost the reply to its commit, or gives the job back.
+    Ending,
 }
 
 pub(super) async fn create_tables(environment: &Environment, ledger: &RefCell<Ledger>) {
@@ -54,44 +65,57 @@ pub(super) async fn create_tables(environment: &Environment, ledger: &RefCell<Le
         }
         pass_position_on(session, ledger).await
     };
-    (environment.in_sessions((DATABASE, Access::ReadWrite), create)).await;
+    (environment.in_sessions(DATABASE, Access::ReadWrite, create)).await;
 }
 
 /// Puts jobs and works on them. At the end it waits until the queue is empty.
 pub(super) async fn work(environment: &Environment, ledger: &RefCell<Ledger>) {
+    let (id, now) = (environment.draw_id(), environment.instant());
     let mut worker = Worker {
         environment,
         ledger,
-        claim: environment.draw_id(),
-        job: None,
+        holder: Holder::of_job(QUEUE, options(), id, now),
+        state: State::Acquiring,
     };
+    worker.acquire(Duration::ZERO);
     let run = async |session: &Session<'_>| worker.run(session).await;
-    (environment.in_sessions((DATABASE, Access::ReadWrite), run)).await;
+    (environment.in_sessions(DATABASE, Access::ReadWrite, run)).await;
     ledger.borrow_mut().ended_workers += 1;
 }
 
 impl Worker<'_> {
     async fn run(&mut self, session: &Session<'_>) -> Result<(), Lost> {
         loop {
-            if let Some(job) = self.job {
-                self.complete(session, job).await?;
-                self.forget_job();
-                pass_position_on(session, self.ledger).await?;
-            }
-            let due_in_ms = look(session).await?;
-            match (due_in_ms, sql::wait_after(due_in_ms)) {
-                (None, _) if self.environment.is_ending() => {
+            let mut is_empty = false;
+            let observe = |statement: &str, row: &[Option<i64>]| {
+                is_empty = statement == sql::LOOK && row[0].is_none();
+            };
+            match (self.state, session.drive(&mut self.holder, observe).await?) {
+                (State::Acquiring, Finish::Done) => self.state = State::Working,
+                (State::Acquiring, _) if self.environment.is_ending() && is_empty => {
                     return pass_position_on(session, self.ledger).await;
                 }
-                (_, Some(_)) if !self.environment.is_ending() && self.environment.one_in(2) => {
+                (State::Acquiring, _)
+                    if !self.environment.is_ending() && !self.environment.one_in(3) =>
+                {
+                    self.acquire(Duration::ZERO);
                     self.put(session).await?;
                 }
-                (_, Some(time)) => session.wait_for_commit(time.min(MAX_DELAY)).await?,
-                (_, None) => {
-                    let params = params![QUEUE, self.claim, millis(TTL)];
-                    let rows = session.query(sql::CLAIM, params).await?;
-                    self.job = rows.first().map(|row| row.get(0));
+                (State::Acquiring, _) => self.acquire(MAX_DELAY),
+                (State::Working, _) if self.environment.one_in(16) => self.end(Call::Release),
+                (State::Working, _) => {
+                    self.complete(session).await?;
+                    self.forget_job();
+                    pass_position_on(session, self.ledger).await?;
                 }
+                (State::Ending, Finish::CompletedBefore) => {
+                    let rows = session
+                        .query(EFFECTS_OF, params![self.holder.number])
+                        .await?;
+                    assert_eq!(rows.len(), ROWS_OF_A_JOB, "a lost commit counts as done");
+                    self.forget_job();
+                }
+                (State::Ending, _) => self.forget_job(),
             }
         }
     }
@@ -104,23 +128,33 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Commits the effects of a job with its completion. After a lost reply it tries that again.
-    async fn complete(&mut self, session: &Session<'_>, job: i64) -> Result<(), Lost> {
+    /// Commits the effects of a job with its completion.
+    async fn complete(&mut self, session: &Session<'_>) -> Result<(), Lost> {
         self.risk_mishap().await?;
         if self.environment.one_in(3) {
-            let params = params![QUEUE, self.claim];
-            session.query(sql::RENEW, params).await?;
+            self.holder.begin(Call::Renew, self.environment.instant());
+            session.drive(&mut self.holder, |_, _| ()).await?;
         }
-        let params = params![QUEUE, self.claim, options().history, Null];
-        if !session.begin(sql::COMPLETE, params).await? {
+        if !session.begin(&self.holder).await? {
             self.environment.counts.borrow_mut().lost_jobs += 1;
             return Ok(());
         }
         for _ in 0..ROWS_OF_A_JOB {
-            session.query(ADD_EFFECT, params![job]).await?;
+            session
+                .query(ADD_EFFECT, params![self.holder.number])
+                .await?;
         }
         self.risk_mishap().await?;
-        session.query("COMMIT", &[]).await.map(drop)
+        session
+            .query("COMMIT", &[])
+            .await
+            .map(drop)
+            .inspect_err(|_| {
+                self.end(Call::Settle {
+                    ending: Ending::Failure("the commit was lost".to_owned()),
+                    is_in_doubt: true,
+                });
+            })
     }
 
     async fn risk_mishap(&mut self) -> Result<(), Lost> {
@@ -136,33 +170,28 @@ impl Worker<'_> {
     }
 
     fn forget_job(&mut self) {
-        (self.claim, self.job) = (self.environment.draw_id(), None);
+        self.holder = self.holder.successor(self.environment.draw_id());
+        self.acquire(Duration::ZERO);
+    }
+
+    fn acquire(&mut self, timeout: Duration) {
+        let call = Call::Acquire(Some(timeout));
+        self.holder.begin(call, self.environment.instant());
+        self.state = State::Acquiring;
+    }
+
+    fn end(&mut self, call: Call) {
+        self.holder.begin(call, self.environment.instant());
+        self.state = State::Ending;
     }
 }
 
 /// No job becomes a dead letter or leaves the history.
 fn options() -> QueueOptions {
-    let options = QueueOptions::default().with_backoff(MAX_DELAY / 10);
+    let options = QueueOptions::default()
+        .with_ttl(TTL)
+        .with_backoff(MAX_DELAY / 10);
     options.with_attempts(u32::MAX).with_history(u32::MAX)
-}
-
-/// Handles expired claims, and returns the time until a job is due.
-async fn look(session: &Session<'_>) -> Result<Option<i64>, Lost> {
-    loop {
-        let row = &session.query(sql::LOOK, params![QUEUE]).await?[0];
-        let Some(claim) = row.get::<Option<i64>>(1) else {
-            return Ok(row.get(0));
-        };
-        let due_at: i64 = row.get(3);
-        if row.get(4) {
-            let failure = Failure::of(row.get(2), &options());
-            let params = params![QUEUE, claim, failure.number, sql::EXPIRED, due_at];
-            session.query(failure.sql, params).await?;
-        } else {
-            let params = params![QUEUE, claim, due_at];
-            session.query(sql::WARN, params).await?;
-        }
-    }
 }
 
 async fn pass_position_on(session: &Session<'_>, ledger: &RefCell<Ledger>) -> Result<(), Lost> {

@@ -7,15 +7,16 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dqlite_client::coordination::lease::{self as sql, Observation, Seen, Step};
-use dqlite_client::coordination::{millis, renewal_interval};
+use dqlite_client::coordination::calls::{Call, Finish};
+use dqlite_client::coordination::holder::Holder;
+use dqlite_client::coordination::lease::{self as sql, Seen};
+use dqlite_client::coordination::renewal_interval;
 use dqlite_store::Access;
-use dqlite_store::rusqlite::params;
 
 use super::session::Session;
 use super::{Environment, Lost, Mishap, TTL};
 
-const DATABASE: (&str, Access) = ("leases", Access::ReadWrite);
+const DATABASE: &str = "leases";
 const NAME: &str = "scheduler";
 
 /// What all holders have seen.
@@ -27,16 +28,17 @@ pub(super) struct Ledger {
     absences: BTreeMap<i64, Duration>,
 }
 
-struct Holder<'a> {
+struct Competitor<'a> {
     environment: &'a Environment,
     ledger: &'a RefCell<Ledger>,
     id: i64,
+    holder: Holder,
     state: State,
 }
 
 #[derive(Clone, Copy)]
 enum State {
-    /// Its token must be above this one.
+    /// The holder's token must be above this one.
     Waiting(i64),
     Holding(i64),
     Releasing,
@@ -45,29 +47,37 @@ enum State {
 
 pub(super) async fn create_table(environment: &Environment, _: &RefCell<Ledger>) {
     let create = async |session: &Session<'_>| session.query(sql::SCHEMA, &[]).await.map(drop);
-    environment.in_sessions(DATABASE, create).await;
+    environment
+        .in_sessions(DATABASE, Access::ReadWrite, create)
+        .await;
 }
 
 /// Waits for the lease and holds it for a while, each time as a new holder.
 pub(super) async fn hold(environment: &Environment, ledger: &RefCell<Ledger>) {
     while !environment.is_ending() {
-        let mut holder = Holder {
+        let (id, now) = (environment.draw_id(), environment.instant());
+        let mut holder = Holder::of_lease(NAME, TTL, id, now);
+        holder.begin(Call::Acquire(None), now);
+        let mut competitor = Competitor {
             environment,
             ledger,
-            id: environment.draw_id(),
+            id,
+            holder,
             state: State::Waiting(ledger.borrow().newest_token()),
         };
-        let run = async |session: &Session<'_>| holder.run(session).await;
-        environment.in_sessions(DATABASE, run).await;
+        let run = async |session: &Session<'_>| competitor.run(session).await;
+        environment
+            .in_sessions(DATABASE, Access::ReadWrite, run)
+            .await;
     }
 }
 
-impl Holder<'_> {
+impl Competitor<'_> {
     async fn run(&mut self, session: &Session<'_>) -> Result<(), Lost> {
         loop {
             self.state = match self.state {
                 State::Waiting(before) => {
-                    let token = self.observe(session).await?;
+                    let token = self.acquire(session).await?;
                     assert!(token > before, "the token {token} follows {before}");
                     let first = *(self.ledger.borrow_mut().tokens.entry(token)).or_insert(self.id);
                     assert_eq!(first, self.id, "the token {token} has two holders");
@@ -75,7 +85,7 @@ impl Holder<'_> {
                 }
                 State::Holding(token) => self.use_lease(session, token).await?,
                 State::Releasing => {
-                    session.query(sql::RELEASE, params![NAME, self.id]).await?;
+                    session.drive(&mut self.holder, |_, _| ()).await?;
                     State::Ended
                 }
                 State::Ended => return Ok(()),
@@ -84,34 +94,19 @@ impl Holder<'_> {
     }
 
     /// Waits for the lease, and returns its token.
-    async fn observe(&self, session: &Session<'_>) -> Result<i64, Lost> {
-        let mut observation = Observation::new(self.id);
-        loop {
-            let rows = session.query(sql::READ, params![NAME]).await?;
-            let seen = rows.first().map_or_else(Seen::default, |row| Seen {
-                token: row.get(0),
-                holder: row.get(1),
-                ttl_ms: row.get(2),
-                renewals: row.get(3),
-            });
-            let now = self.environment.now();
-            match observation.step(seen, self.environment.origin + now) {
-                Step::Renew => {
-                    if session.changes(sql::RENEW, params![NAME, self.id]).await? {
-                        return Ok(seen.token);
-                    }
-                }
-                Step::Take => {
-                    let params = params![NAME, self.id, millis(TTL), seen.token, seen.renewals];
-                    if session.changes(sql::TAKE, params).await? {
-                        seen.holder.inspect(|it| self.check_takeover(*it, now));
-                        return Ok(seen.token + 1);
-                    }
-                }
-                Step::PassLock => drop(session.query(sql::PASS_LOCK, &[]).await?),
-                Step::Wait(time) => session.wait_for_commit(time).await?,
+    async fn acquire(&mut self, session: &Session<'_>) -> Result<i64, Lost> {
+        let (mut former, mut decided_at) = (None, Duration::ZERO);
+        let observe = |statement: &str, row: &[_]| {
+            if statement == sql::READ {
+                (former, decided_at) = (Seen::of(row).holder, self.environment.now());
             }
+        };
+        let finish = session.drive(&mut self.holder, observe).await?;
+        assert_eq!(finish, Finish::Done, "a wait without a timeout has ended");
+        if let Some(former) = former.filter(|former| *former != self.id) {
+            self.check_takeover(former, decided_at);
         }
+        Ok(self.holder.number)
     }
 
     /// Checks that something has kept the former holder from renewing during the last ttl.
@@ -125,19 +120,27 @@ impl Holder<'_> {
         self.environment.counts.borrow_mut().takeovers += 1;
     }
 
-    /// Commits one transaction under the lease, which also renews it.
+    /// Renews the lease, by itself or with a transaction under the lease.
     async fn use_lease(&mut self, session: &Session<'_>, token: i64) -> Result<State, Lost> {
         let environment = self.environment;
         self.risk_mishap().await?;
-        if !session.begin(sql::RENEW, params![NAME, self.id]).await? {
+        let mut newest = self.ledger.borrow().newest_token();
+        if environment.one_in(4) {
+            self.holder.begin(Call::Renew, environment.instant());
+            if session.drive(&mut self.holder, |_, _| ()).await? == Finish::Lost {
+                return Ok(State::Ended);
+            }
+        } else if session.begin(&self.holder).await? {
+            self.risk_mishap().await?;
+            newest = self.ledger.borrow().newest_token();
+            session.query("COMMIT", &[]).await?;
+        } else {
             return Ok(State::Ended);
         }
-        self.risk_mishap().await?;
-        let newest = self.ledger.borrow().newest_token();
-        session.query("COMMIT", &[]).await?;
         assert_eq!(token, newest, "a former holder has committed");
         environment.sleep(renewal_interval(TTL)).await;
         if environment.is_ending() || environment.one_in(12) {
+            self.holder.begin(Call::Release, environment.instant());
             return Ok(State::Releasing);
         }
         Ok(State::Holding(token))

@@ -1,6 +1,6 @@
 //! Programs that use leases, a job queue and the change feed, and that freeze or are killed.
 //!
-//! They run the statements and the decisions of `dqlite_client`. Each is a future that is polled
+//! They drive the state machine of `dqlite_client`. Each program is a future that is polled
 //! again after the simulated time that it has asked for.
 
 mod feed;
@@ -173,6 +173,10 @@ impl Environment {
 
     fn now(&self) -> Duration {
         Duration::from_nanos(self.now_ns.load(Ordering::Relaxed))
+    }
+
+    fn instant(&self) -> Instant {
+        self.origin + self.now()
     }
 
     fn is_ending(&self) -> bool {

@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::{Duration, UNIX_EPOCH};
 
+use dqlite_client::coordination::calls::{Action, Finish, Statement, Trouble};
+use dqlite_client::coordination::holder::Holder;
 use dqlite_proto::wait::{Wait, Waited};
 use dqlite_proto::{AnyRequest, Code};
 use dqlite_store::rusqlite::functions::FunctionFlags;
@@ -43,7 +45,8 @@ impl Environment {
     /// the leader, and the others on any node.
     pub(super) async fn in_sessions(
         &self,
-        (database, access): (&str, Access),
+        database: &str,
+        access: Access,
         mut work: impl AsyncFnMut(&Session<'_>) -> Result<(), Lost>,
     ) {
         loop {
@@ -128,17 +131,53 @@ impl Session<'_> {
             .await
     }
 
-    /// Runs a write, and returns true if it has changed a row.
-    pub(super) async fn changes(&self, sql: &str, params: &[&dyn ToSql]) -> Result<bool, Lost> {
-        self.query(sql, params).await?;
-        Ok(self.feed.counts().last > 0)
+    /// Continues the call of a holder to its end, and shows each statement and the numbers that it
+    /// has returned to `observe`. If the session is lost, the call continues in the next session.
+    pub(super) async fn drive(
+        &self,
+        holder: &mut Holder,
+        mut observe: impl FnMut(&str, &[Option<i64>]),
+    ) -> Result<Finish, Lost> {
+        let environment = self.environment;
+        loop {
+            let result = match holder.action() {
+                Action::Finish(finish) => return Ok(*finish),
+                // The pause has passed between the sessions.
+                Action::Pause(_) => Ok(Vec::new()),
+                Action::Wait(time) => self.wait_for_commit(*time).await.map(|()| Vec::new()),
+                Action::Run(statement) => {
+                    (self.run(statement).await).inspect(|row| observe(statement.sql, row))
+                }
+            };
+            let Ok(row) = result else {
+                holder.recover(Trouble::OutcomeUnknown, environment.instant());
+                return Err(Lost);
+            };
+            holder.resume(self.feed.counts().last > 0, &row, environment.instant());
+        }
+    }
+
+    async fn run(&self, statement: &Statement) -> Result<Vec<Option<i64>>, Lost> {
+        let params = statement.params.iter().map(|param| -> &dyn ToSql {
+            match param {
+                dqlite_proto::Value::Integer(number) => number,
+                dqlite_proto::Value::Text(text) => text,
+                _ => &Value::Null,
+            }
+        });
+        let rows = self
+            .query(statement.sql, &params.collect::<Vec<_>>())
+            .await?;
+        let numbers = |row: &Row| (0..statement.numbers).map(|at| row.get(at)).collect();
+        Ok(rows.first().map(numbers).unwrap_or_default())
     }
 
     /// Begins a transaction with a write that only the holder of a row can make. Returns false,
-    /// without a transaction, if it changes no row.
-    pub(super) async fn begin(&self, guard: &str, params: &[&dyn ToSql]) -> Result<bool, Lost> {
+    /// without a transaction, if the write changes no row.
+    pub(super) async fn begin(&self, holder: &Holder) -> Result<bool, Lost> {
         self.query("BEGIN IMMEDIATE", &[]).await?;
-        let is_held = self.changes(guard, params).await?;
+        self.run(&holder.guard(dqlite_proto::Value::Null)).await?;
+        let is_held = self.feed.counts().last > 0;
         if !is_held {
             self.query("ROLLBACK", &[]).await?;
         }
