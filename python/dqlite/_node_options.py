@@ -201,6 +201,12 @@ class NodeOptions(TypedDict, total=False):
         seconds.
     env: names and values
         Additional environment variables of the process.
+    shared: true or false; default false
+        All processes with this option and the same `data_dir`, such as the workers of a web
+        server, use one node. The node runs as long as any of them.
+    shared_linger: seconds, 0 to 3600; default 30
+        How long a `shared` node without workers waits for new ones, as during a reload. The
+        wait ends early when the parent process of the workers has ended.
     """
 
     unix_socket: Path | bool | None
@@ -267,6 +273,8 @@ class NodeOptions(TypedDict, total=False):
     restart: Literal["on-crash", "never"] | None
     restart_limit: tuple[int, float] | None
     env: Mapping[str, str] | None
+    shared: bool | None
+    shared_linger: float | None
 
 
 def present(options: dict[str, Any]) -> dict[str, Any]:

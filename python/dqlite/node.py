@@ -65,7 +65,7 @@ class Node(NodeProperties):
     For a cluster, pass the addresses of all nodes as `cluster`, in the same order on each node. The
     first node in the list bootstraps the cluster and the others join; start them in any
     order. A crashed process is restarted. The node ends when this process ends, for whatever
-    reason. Threads may share a node.
+    reason. Threads may share a node, and processes may with ``shared=True``.
 
     """
 
@@ -179,7 +179,8 @@ class Node(NodeProperties):
         """Transfer leadership, close connections, and stop the process.
 
         After `timeout` seconds (default: the option `stop_timeout`, 10) the process is killed; no
-        committed write is lost. Idempotent; any thread may call it.
+        committed write is lost. Idempotent; any thread may call it. A ``shared`` node keeps running
+        for its other workers, and this call does not wait for its end.
         """
         self._check_owner()
         self._stopping = True

@@ -214,10 +214,17 @@ impl HostError {
 
     /// The last message of the node.
     pub fn message(&self) -> FromNode {
+        let advice = match self {
+            Self::Locked { .. } => {
+                "; if several workers of an application need this node, give each of them the \
+                 option `shared`"
+            }
+            _ => "",
+        };
         FromNode::Fatal {
             stage: self.stage(),
             code: self.code().to_owned(),
-            text: self.to_string(),
+            text: format!("{self}{advice}"),
             tried: Vec::new(),
             restart: matches!(
                 self.exit_status(),

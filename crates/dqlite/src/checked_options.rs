@@ -1,15 +1,15 @@
 //! The checked options of a node, in the form in which the supervisor uses them.
 
 use std::fs;
-use std::path::{Path, absolute};
+use std::path::{Path, PathBuf, absolute};
 use std::process;
 use std::time::Duration;
 
 #[cfg(feature = "tls")]
 use dqlite_client::tls::{Files, MinVersion, Secret, SecretSource, Tls, TlsError};
 use dqlite_control::options::{
-    BOOTSTRAP_ID, Complaint, MAX_DATA_DIR_BYTES, NodeConfig, RestartPolicy, SupervisorOptions,
-    ValueType, all, check,
+    BOOTSTRAP_ID, Complaint, MAX_DATA_DIR_BYTES, NodeConfig, RestartPolicy, SharingOptions,
+    SupervisorOptions, ValueType, all, check,
 };
 use dqlite_control::{App, Options, address};
 use serde_json::Value;
@@ -25,6 +25,7 @@ pub(crate) struct CheckedOptions {
     /// The options that the application has set for the node process.
     sent: Options,
     app: App,
+    sharing: Option<Sharing>,
 }
 
 /// Everything that the supervisor needs to start processes.
@@ -35,6 +36,15 @@ pub(crate) struct SupervisorPlan {
     pub(crate) app: App,
     pub(crate) start_timeout: Duration,
     pub(crate) restart: RestartRules,
+    pub(crate) sharing: Option<Sharing>,
+}
+
+/// What a worker needs to join or start the supervisor of a `shared` node.
+#[derive(Clone, Debug)]
+pub(crate) struct Sharing {
+    pub(crate) data_dir: PathBuf,
+    /// The options of the node and of the supervisor.
+    pub(crate) options: Options,
 }
 
 /// The options `restart` and `restart_limit`.
@@ -76,12 +86,19 @@ impl CheckedOptions {
         }
         let node = NodeConfig::read_checked(&options);
         let supervisor = SupervisorOptions::read_checked(&options);
+        let sharing = SharingOptions::read_checked(&options)
+            .shared
+            .then(|| Sharing {
+                data_dir: node.data_dir.clone(),
+                options: options.clone(),
+            });
         options.retain(|name, _| NodeConfig::OPTIONS.iter().any(|option| option.name == name));
         Ok(Self {
             node,
             supervisor,
             sent: options,
             app: app.unwrap_or_else(this_app),
+            sharing,
         })
     }
 
@@ -137,6 +154,7 @@ impl CheckedOptions {
             options: self.sent.clone(),
             app: self.app.clone(),
             start_timeout,
+            sharing: self.sharing.clone(),
             restart: RestartRules {
                 enabled: options.restart == RestartPolicy::OnCrash,
                 max_crashes,

@@ -120,6 +120,8 @@ mod manual;
 mod node;
 mod node_error;
 mod shared_state;
+#[cfg(target_os = "linux")]
+mod shared_supervisor;
 #[cfg_attr(not(target_os = "linux"), path = "no_supervisor.rs")]
 mod supervisor;
 #[cfg(feature = "testing")]
@@ -148,3 +150,6 @@ pub use node::builder::NodeBuilder;
 pub use node::commands::Changes;
 pub use node_error::NodeError;
 pub use shared_state::{EngineInfo, Event, Leader, Stopped};
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub use shared_supervisor::supervise_shared;

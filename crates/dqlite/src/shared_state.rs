@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::{NodeInfo, Role};
 use dqlite_control::{Answer, AnyToNode, FromNode, Missing, Stage, State, Tried};
+use serde::{Deserialize, Serialize};
 
 use crate::crash_report::CrashReport;
 
@@ -38,21 +39,21 @@ pub struct Leader {
     pub address: String,
 }
 
-/// The engine of a node.
+/// The libdqlite of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineInfo {
     /// The path of the executable that contains it.
     pub path: String,
     /// Its version.
     pub version: String,
-    /// `None`, because the engine is part of the executable.
+    /// `None`, because libdqlite is part of the executable.
     pub bundle: Option<String>,
     /// Empty, because the linked library is complete.
     pub missing: Vec<String>,
 }
 
 /// How a node stopped.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopped {
     /// True if leadership was transferred first.
     pub handed_over: bool,
@@ -69,7 +70,7 @@ pub struct Stopped {
 }
 
 /// The reason why a node stays down.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct NodeFailure {
     pub(crate) stage: Stage,
     pub(crate) text: String,
@@ -79,10 +80,21 @@ pub(crate) struct NodeFailure {
 }
 
 /// How the node ended.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RunResult {
     Stopped(Stopped),
     Failed(NodeFailure),
+}
+
+impl RunResult {
+    pub(crate) const fn failed(stage: Stage, text: String) -> Self {
+        Self::Failed(NodeFailure {
+            stage,
+            text,
+            tried: Vec::new(),
+            launch: false,
+        })
+    }
 }
 
 /// The request to stop a node.
@@ -253,6 +265,15 @@ impl SharedState {
             // The loop checks the deadline again, because it may have changed.
             let _elapsed = tokio::time::timeout_at(deadline.into(), changed).await;
         }
+    }
+
+    /// Logs a crash and sends the report to the subscribers.
+    pub(crate) fn report_crash(&self, crash: CrashReport) {
+        tracing::error!(target: "dqlite::node", "crash_report: {crash}");
+        self.change(|node| {
+            node.publish(&Event::Crashed(crash.clone()));
+            node.crash = Some(crash);
+        });
     }
 
     pub(crate) fn subscribe(&self) -> Receiver<Event> {

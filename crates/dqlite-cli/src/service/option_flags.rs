@@ -11,7 +11,8 @@ const HEADING: &str = "Options of the node, also in the file";
 #[derive(Clone, Debug, Default)]
 pub(super) struct OptionFlags(pub(super) Options);
 
-/// Other users can read a command line, so it must not contain secrets.
+/// Other users can read a command line, so it must not contain secrets. A service has no workers
+/// that could share its node.
 fn flags() -> impl Iterator<Item = &'static OptionSpec> {
     let has_flag = |option: &&OptionSpec| {
         !matches!(
@@ -19,7 +20,9 @@ fn flags() -> impl Iterator<Item = &'static OptionSpec> {
             ValueType::Secret | ValueType::Environment
         )
     };
-    all().filter(has_flag)
+    all()
+        .filter(has_flag)
+        .filter(|option| !option.name.starts_with("shared"))
 }
 
 impl Args for OptionFlags {

@@ -23,7 +23,7 @@ pub use enums::{
     InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TrailingStrategy,
     TwoNode,
 };
-pub use table::{ExtraConfig, Id, NodeConfig, SupervisorOptions, UnixSocket};
+pub use table::{ExtraConfig, Id, NodeConfig, SharingOptions, SupervisorOptions, UnixSocket};
 pub use value_type::ValueType;
 
 /// The id of a node that creates a cluster without knowing any other node. go-dqlite uses the same

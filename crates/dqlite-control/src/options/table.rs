@@ -292,6 +292,16 @@ options! {
         /// Additional environment variables of the process.
         env: BTreeMap<String, String> = BTreeMap::new(), Environment;
     }
+    /// Options of the supervisor for a node that several processes use.
+    #[non_exhaustive]
+    SharingOptions {
+        /// All processes with this option and the same `data_dir`, such as the workers of a web
+        /// server, use one node. The node runs as long as any of them.
+        shared: bool = false, Bool;
+        /// How long a `shared` node without workers waits for new ones, as during a reload. The
+        /// wait ends early when the parent process of the workers has ended.
+        shared_linger: f64 = 30.0, Seconds(0.0, HOUR);
+    }
 }
 
 /// The value of `unix_socket`.
@@ -384,6 +394,13 @@ impl ExtraConfig {
 
 impl SupervisorOptions {
     /// Reads options that were checked. Options of the node process are ignored.
+    pub fn read_checked(options: &Options) -> Self {
+        Self::read(options)
+    }
+}
+
+impl SharingOptions {
+    /// Reads options that were checked against [`SupervisorOptions::OPTIONS`].
     pub fn read_checked(options: &Options) -> Self {
         Self::read(options)
     }

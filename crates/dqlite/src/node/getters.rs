@@ -94,7 +94,7 @@ impl Node {
         self.read(None, |node| node.crash.clone())
     }
 
-    /// Returns the engine, after the node process has reported it.
+    /// Describes libdqlite, after the node process has reported it.
     pub fn engine(&self) -> Option<EngineInfo> {
         self.read(None, |node| node.engine.clone())
     }

@@ -67,7 +67,7 @@ impl Node {
         }
     }
 
-    fn start_supervisor(&self, start_timeout: Duration) -> Result<(), NodeError> {
+    pub(crate) fn start_supervisor(&self, start_timeout: Duration) -> Result<(), NodeError> {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         if self.shared.lock().running {
             let address = self.address().to_owned();
@@ -163,7 +163,8 @@ impl Node {
     }
 
     /// Stops the node: it transfers leadership, lets running requests finish and stops raft.
-    /// After the option `stop_timeout` the process is killed.
+    /// After the option `stop_timeout` the process is killed. A `shared` node keeps running for its
+    /// other workers, and this call does not wait for its end.
     ///
     /// This can be called from any thread and more than once. If the node does not run, the result
     /// describes its last stop. The only possible error, besides a call in a forked process, is a
@@ -214,7 +215,7 @@ impl Node {
 
     /// Asks the supervisor to stop the node. If that was requested before, the earlier deadline
     /// counts.
-    fn request_stop(&self, timeout: Duration) {
+    pub(crate) fn request_stop(&self, timeout: Duration) {
         let now = Instant::now();
         let deadline = now + timeout;
         self.shared.change(|node| {

@@ -225,17 +225,23 @@ impl Drop for ChildProcess {
 /// The process gets its own group: Ctrl-C in a terminal goes to the application, which
 /// decides. It dies with the *thread* that calls this, by the kernel's parent-death signal.
 fn start(launch: &Launch) -> io::Result<Child> {
-    let mut command = Command::new(&launch.executable);
+    let mut command = command(launch);
     command.args(["node", "--control", "stdio"]);
-    for name in REMOVED {
-        command.env_remove(name);
-    }
-    command.envs(launch.env.iter().map(|(name, value)| (name, value)));
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     command.process_group(0).spawn()
+}
+
+/// The executable with its environment.
+pub(super) fn command(launch: &Launch) -> Command {
+    let mut command = Command::new(&launch.executable);
+    for name in REMOVED {
+        command.env_remove(name);
+    }
+    command.envs(launch.env.iter().map(|(name, value)| (name, value)));
+    command
 }
 
 /// Reads the available bytes up to a limit. Returns true at the end of the stream.

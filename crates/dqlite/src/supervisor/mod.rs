@@ -8,12 +8,16 @@
 //!
 //! The thread must run as long as the process: the kernel sends the parent-death signal when the
 //! *thread* that started the process ends.
+//!
+//! For a `shared` node, another process does this work, and the thread is a [`Worker`].
 
 mod child_process;
 mod in_flight_record;
 mod process_monitor;
 mod restart_policy;
+pub(crate) mod sharing;
 mod wake_pipe;
+mod worker;
 
 use std::io::PipeReader;
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -27,10 +31,11 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use self::child_process::{ChildProcess, LogTail};
 use self::process_monitor::{ExitReport, ProcessMonitor};
 use self::restart_policy::{ProcessExit, RestartDecision};
+use self::worker::Worker;
 use crate::checked_options::{CheckedOptions, SupervisorPlan};
 use crate::crash_report::{CrashReport, in_flight};
 use crate::node_error::NodeError;
-use crate::shared_state::{Event, NodeFailure, RunResult, SharedState, Stopped};
+use crate::shared_state::{NodeFailure, RunResult, SharedState, Stopped};
 
 /// The number of log lines in an error message.
 const MAX_QUOTED_LINES: usize = 20;
@@ -86,7 +91,16 @@ impl Supervisor {
             shared: Arc::clone(&self.shared),
             end: None,
         };
-        closing.end = Some(self.run_until_stopped());
+        closing.end = Some(match &self.plan.sharing {
+            None => self.run_until_stopped(),
+            Some(sharing) => Worker {
+                shared: &self.shared,
+                plan: &self.plan,
+                sharing,
+                wake: &self.wake,
+            }
+            .run(),
+        });
     }
 
     /// Starts processes until the node is stopped or stays down.
@@ -158,7 +172,6 @@ impl Supervisor {
         Ok(report)
     }
 
-    /// Logs a crash and sends it to the subscribers.
     fn report_crash(&self, report: &ExitReport) {
         let fatal = report.fatal.as_ref().map(|fatal| fatal.text.clone());
         let crash = CrashReport {
@@ -167,11 +180,7 @@ impl Supervisor {
             suspects: report.suspects.clone(),
             log: self.log.last(MAX_QUOTED_LINES),
         };
-        tracing::error!(target: "dqlite::node", "crash_report: {crash}");
-        self.shared.change(|node| {
-            node.publish(&Event::Crashed(crash.clone()));
-            node.crash = Some(crash);
-        });
+        self.shared.report_crash(crash);
     }
 
     fn wait_to_restart(&self, report: &ExitReport, delay: Duration) {

@@ -28,6 +28,11 @@ pub(crate) enum NodeCommand {
     Play(Play),
     /// Run a node for the application that starts this process.
     Node(Node),
+    /// Supervise the node that several workers share. The first worker starts this command.
+    #[command(hide = true)]
+    SharedSupervisor {
+        data_dir: PathBuf,
+    },
     /// Print the versions of the linked libraries.
     #[command(subcommand)]
     Engine(Engine),
@@ -38,6 +43,10 @@ impl NodeCommand {
         ExitStatus::finish(match self {
             Self::Node(_) => return node_process::run(),
             Self::Engine(engine) => return engine::run(engine),
+            Self::SharedSupervisor { data_dir } => match dqlite::supervise_shared(data_dir) {
+                Ok(status) => std::process::exit(status),
+                Err(error) => Err(error.into()),
+            },
             Self::Doctor(doctor) => doctor::run(doctor),
             Self::Recover(recover) => recover::run(recover),
             Self::Serve(serve) => service::run(serve),

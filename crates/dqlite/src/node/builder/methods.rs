@@ -95,6 +95,8 @@ impl NodeBuilder {
         fn start_timeout(timeout: Duration) => seconds(start_timeout);
         fn ready_grace(grace: Duration) => seconds(ready_grace);
         fn stop_timeout(timeout: Duration) => seconds(stop_timeout);
+        fn shared(shared: bool) => option(shared);
+        fn shared_linger(time: Duration) => seconds(shared_linger);
     }
 
     #[doc = describe_node_option!(cluster)]
@@ -263,6 +265,7 @@ mod tests {
         let builder = with_all_options().secret("s").secret_file("/s");
         let builder = builder.admin_token_file("/t");
         let builder = builder.elastic(true).discovery_address("all:1");
+        let builder = builder.shared(true).shared_linger(SECOND);
         let set: BTreeSet<&str> = builder.options.keys().map(String::as_str).collect();
         let known: BTreeSet<&str> = NodeBuilder::option_names().collect();
         assert_eq!(set, known);

@@ -1,0 +1,198 @@
+//! The workers of a shared node: who may join, who gets an event, and whether the node is needed.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::mem::discriminant;
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use dqlite_control::options::{SharingOptions, find};
+use dqlite_control::{AnyToNode, FromNode, Options, Refusal, State, write};
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+use serde::Deserialize as _;
+
+use super::refuse;
+use crate::node::Node;
+use crate::shared_state::{Event, StartProgress};
+use crate::supervisor::sharing::{Join, ToWorker};
+
+pub(super) struct Workers<'a> {
+    node: &'a Node,
+    /// The options with which the node was started.
+    options: &'a Options,
+    joined: BTreeMap<u64, Worker>,
+    /// For the parent of each former worker: until when the node waits for a successor.
+    awaited: HashMap<Pid, Instant>,
+    /// The latest event of each kind that describes the node, for workers that join later.
+    state: Vec<FromNode>,
+    /// The worker and the worker's own number for each open request.
+    requests: HashMap<u32, (u64, u32)>,
+    last_request: u32,
+}
+
+struct Worker {
+    stream: UnixStream,
+    parent: Pid,
+    linger: Duration,
+}
+
+impl<'a> Workers<'a> {
+    pub(super) fn new(node: &'a Node, options: &'a Options) -> Self {
+        Self {
+            node,
+            options,
+            joined: BTreeMap::new(),
+            awaited: HashMap::new(),
+            state: Vec::new(),
+            requests: HashMap::new(),
+            last_request: 0,
+        }
+    }
+
+    /// A reload must not fail for a changed option, so the worker only gets a warning. But a worker
+    /// that expects another address or other protection is refused.
+    pub(super) fn admit(&mut self, id: u64, stream: UnixStream, join: &Join) {
+        let differing = differing(self.options, &join.options);
+        let text = format!(
+            "the shared node runs with another value of {}; to change that, stop its workers \
+             and their server",
+            differing.join(", ")
+        );
+        let essential = ["address", "admin_token", "secret", "tls_"];
+        if differing
+            .iter()
+            .any(|name| essential.iter().any(|it| name.starts_with(it)))
+        {
+            refuse(&stream, text);
+            return disconnect(&stream);
+        }
+        let linger = SharingOptions::read_checked(&join.options).shared_linger;
+        let worker = Worker {
+            stream,
+            parent: Pid::from_raw(join.parent),
+            linger: Duration::try_from_secs_f64(linger).unwrap_or_default(),
+        };
+        worker.send(&ToWorker::Joined(self.state.clone()));
+        if !differing.is_empty() {
+            worker.send(&ToWorker::Log(text));
+        }
+        self.joined.insert(id, worker);
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        if let Some(worker) = self.joined.remove(&id) {
+            self.awaited
+                .insert(worker.parent, Instant::now() + worker.linger);
+        }
+    }
+
+    /// Returns true while a worker uses the node, or a reload may still bring a worker.
+    pub(super) fn need_node(&mut self) -> bool {
+        let (now, is_alive) = (Instant::now(), |pid| kill(pid, None) != Err(Errno::ESRCH));
+        self.awaited
+            .retain(|parent, until| now < *until && is_alive(*parent));
+        !self.joined.is_empty() || !self.awaited.is_empty()
+    }
+
+    /// Sends a request to the node, under a number that no other worker uses.
+    pub(super) fn forward(&mut self, id: u64, mut request: Options) {
+        self.last_request = self.last_request.checked_add(1).unwrap_or(1);
+        let own = request.insert("n".to_owned(), self.last_request.into());
+        let (Some(worker), Some(Ok(own))) = (self.joined.get(&id), own.map(u32::deserialize))
+        else {
+            return;
+        };
+        let mut node = self.node.shared.lock();
+        let refusal = match AnyToNode::deserialize(request) {
+            Ok(request) if node.progress >= StartProgress::Serving => {
+                self.requests.insert(self.last_request, (id, own));
+                node.requests.push(request);
+                return node.wake();
+            }
+            Ok(_) => Refusal::new("not_running", node.state_with_reason()),
+            Err(reason) => Refusal::new("unknown_request", reason.to_string()),
+        };
+        drop(node);
+        worker.send(&ToWorker::Control(FromNode::reply(own, Err(refusal))));
+    }
+
+    pub(super) fn publish(&mut self, event: Event) {
+        match event {
+            Event::Control(FromNode::Reply { n, answer }) => {
+                if let Some((id, n)) = self.requests.remove(&n)
+                    && let Some(worker) = self.joined.get(&id)
+                {
+                    worker.send(&ToWorker::Control(FromNode::Reply { n, answer }));
+                }
+            }
+            Event::Control(event) => {
+                self.remember(&event);
+                self.send_to_all(&ToWorker::Control(event));
+            }
+            // Workers usually share one log, so only the oldest worker gets the line.
+            Event::Log(line) => {
+                if let Some(oldest) = self.joined.values().next() {
+                    oldest.send(&ToWorker::Log(line));
+                }
+            }
+            Event::Crashed(crash) => self.send_to_all(&ToWorker::Crashed(crash)),
+        }
+    }
+
+    pub(super) fn send_to_all(&self, message: &ToWorker) {
+        self.joined.values().for_each(|worker| worker.send(message));
+    }
+
+    fn remember(&mut self, event: &FromNode) {
+        match event {
+            FromNode::Warn { .. } | FromNode::RolesAdjusted { .. } => {}
+            FromNode::State {
+                to: State::Restarting,
+                ..
+            } => {
+                self.state.clear();
+                self.requests.clear();
+            }
+            _ => {
+                self.state
+                    .retain(|old| discriminant(old) != discriminant(event));
+                self.state.push(event.clone());
+            }
+        }
+    }
+}
+
+impl Worker {
+    /// A frozen worker is disconnected, and joins again when it continues.
+    fn send(&self, message: &ToWorker) {
+        if write(&mut &self.stream, message).is_err() {
+            disconnect(&self.stream);
+        }
+    }
+}
+
+/// Also ends the thread that reads this connection.
+pub(super) fn disconnect(stream: &UnixStream) {
+    let _closed = stream.shutdown(Shutdown::Both);
+}
+
+/// The names of the options that a worker wants and does not get.
+fn differing<'o>(running: &'o Options, wanted: &'o Options) -> Vec<&'o str> {
+    let of_each_worker = ["data_dir", "ready_grace", "shared_linger", "start_timeout"];
+    let differs = |name: &&str| {
+        let value = |of: &Options| {
+            of.get(*name)
+                .cloned()
+                .or_else(|| Some(find(name)?.default()))
+        };
+        !of_each_worker.contains(name) && value(running) != value(wanted)
+    };
+    let names: BTreeSet<_> = running
+        .keys()
+        .chain(wanted.keys())
+        .map(String::as_str)
+        .collect();
+    names.into_iter().filter(differs).collect()
+}

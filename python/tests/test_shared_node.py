@@ -1,0 +1,106 @@
+"""Several workers on one node: the option `shared`."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import dqlite
+
+SERVER = """
+import os, sys, dqlite
+for line in sys.stdin:
+    if os.fork() == 0:
+        node = dqlite.Node(*sys.argv[1:], shared=True, shared_linger=3600)
+        node.start()
+        print(node.pid, flush=True)
+        os.kill(os.getpid(), 9)
+    os.wait()
+"""
+
+
+@pytest.fixture
+def worker(tmp_path, addresses, until):
+    """Make workers of one node. The path is too long for the address of a socket."""
+    (address,), directory = addresses(1), tmp_path / ("n" * 120)
+    with ExitStack() as stack:
+
+        def make(**options):
+            given = {"address": address, "shared": True, "shared_linger": 0} | options
+            node = dqlite.Node(data_dir=directory, **given)
+            stack.callback(node.close)
+            node.start()
+            return node
+
+        yield make
+    until(lambda: not (directory / "workers.sock").exists())
+
+
+def supervisor_of(node) -> int:
+    return int(Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()[1])
+
+
+def test_node_runs_until_its_last_worker_has_left(worker, until):
+    with ThreadPoolExecutor() as threads:
+        *others, last = nodes = list(threads.map(lambda _: worker(), range(4)))
+        # All workers use the same number for their first request.
+        answers = threads.submit(last.status), threads.submit(others[0].explain)
+        assert "members" in answers[0].result()
+        assert "now" in answers[1].result()
+    (pid,) = {node.pid for node in nodes}
+    for node in others:
+        node.stop()
+    last.wait_ready()
+    with worker() as late:
+        assert (late.pid, late.state, late.id) == (pid, "ready", last.id)
+    last.stop()
+    until(lambda: not Path(f"/proc/{pid}").exists())
+
+
+def test_node_outlives_killed_workers_and_ends_with_their_server(tmp_path, addresses, until):
+    command = [sys.executable, "-c", SERVER, *addresses(1), tmp_path]
+    first, second = subprocess.check_output(command, input="\n\n", text=True).split()
+    assert first == second
+    until(lambda: not Path(f"/proc/{first}").exists())
+
+
+def test_killed_node_and_killed_supervisor_are_started_again(worker, until):
+    events = []
+    nodes = worker(), worker(on_event=events.append)
+    with nodes[0].connect() as conn:
+        conn.execute("CREATE TABLE t AS SELECT 7")
+    for victim in (lambda node: node.pid), supervisor_of:
+        old = nodes[0].pid
+        os.kill(victim(nodes[0]), signal.SIGKILL)
+        until(
+            lambda old=old: all(it.pid not in {old, None} and it.state == "ready" for it in nodes)
+        )
+        with nodes[1].connect() as conn:
+            assert conn.fetchval("SELECT * FROM t") == 7
+    until(lambda: any(event.get("ending") == "killed by SIGKILL" for event in events))
+    os.kill(supervisor_of(nodes[0]), signal.SIGTERM)
+    until(lambda: all(node.state == "stopped" for node in nodes))
+
+
+def test_other_options_are_refused_or_logged(worker, addresses, caplog, until):
+    first = worker()
+    with pytest.raises(dqlite.NodeStartError, match=r"in use by pid .* option `shared`"):
+        worker(shared=False)
+    with pytest.raises(dqlite.NodeError, match="another value of address"):
+        worker(address=addresses(1)[0])
+    assert worker(weight=3).pid == first.pid
+    until(lambda: "another value of weight;" in caplog.text)
+
+
+def test_failed_start_reaches_the_worker(worker):
+    with pytest.raises(dqlite.NodeStartError, match="/bin/false: exit status: 1"):
+        worker(executable="/bin/false")
+    with worker(shared=False), pytest.raises(dqlite.NodeStartError, match="in use by pid"):
+        worker()
