@@ -25,9 +25,12 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{
-    AnyRequest, Code, Columns, Failure, Header, Metadata, NodeInfo, Request, RequestKind, Response,
-    Role, RowsFrame, ValueRef,
+    AnyRequest, Capabilities, Code, Columns, Failure, Header, Metadata, NodeInfo, Request,
+    RequestKind, Response, Role, RowsFrame, ValueRef,
 };
+
+/// The features of a node that interrupts statements, and knows no extension but BATCH.
+pub const EARLY_NODE: Capabilities = Capabilities::from_welcome(0x6471_0007 << 32);
 
 /// The id of the fake server, which is the leader.
 pub const ID: u64 = 1;

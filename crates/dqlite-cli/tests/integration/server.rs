@@ -147,10 +147,11 @@ fn handshake_reports_capabilities() {
     else {
         panic!("{reply:?}");
     };
-    assert_eq!(
-        Capabilities::from_welcome(heartbeat_timeout_ms),
-        Capabilities::NODE
-    );
+    assert_eq!(heartbeat_timeout_ms, Capabilities::NODE.to_welcome());
+    assert_eq!(reply.body.len(), 8, "other clients get no list");
+    let id = dqlite_proto::SIZED_TEXT_CLIENT;
+    let reply = raw.ask(&Request::Client { id }).unwrap();
+    assert!(reply.body[16..].starts_with(&Vec::from_iter(20..=33)));
 }
 
 #[test]

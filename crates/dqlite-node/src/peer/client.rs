@@ -178,7 +178,8 @@ impl PeerClient {
     /// Returns true if the node answers requests of this kind.
     pub(crate) async fn supports(&mut self, kind: RequestKind) -> Result<bool, PeerError> {
         if !self.session.capabilities().supports(kind) {
-            self.call(&Request::Client { id: 0 }).await?;
+            let id = dqlite_proto::SIZED_TEXT_CLIENT;
+            self.call(&Request::Client { id }).await?;
         }
         Ok(self.session.capabilities().supports(kind))
     }

@@ -60,7 +60,7 @@ impl Client<'_> {
             }
         };
         let response = match (decoded, self.shared.replica()) {
-            (AnyRequest::Client { .. }, _) => self.welcome(),
+            (AnyRequest::Client { id }, _) => return self.welcome(id),
             (AnyRequest::Interrupt, _) => Response::Empty,
             (AnyRequest::Leader, replica) => self.leader(replica.as_deref()),
             (AnyRequest::Cluster { format }, _) => self.members(format),
@@ -139,15 +139,13 @@ impl Client<'_> {
         })
     }
 
-    fn welcome(&self) -> Response {
+    fn welcome(&self, client: u64) -> Result<(), Closed> {
         let ours = if self.shared.runs_batches {
             Capabilities::NODE
         } else {
             Capabilities::NODE.without_batches()
         };
-        Response::Welcome {
-            heartbeat_timeout_ms: ours.to_welcome(),
-        }
+        self.channel.send(&ours.welcome_message(client))
     }
 
     /// A node that disagrees with its peers says so, because every client shows this failure.

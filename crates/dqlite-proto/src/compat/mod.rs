@@ -1,5 +1,6 @@
 //! What only programs for earlier versions need.
 
+mod capability;
 pub mod guard;
 pub mod params_check;
 pub mod reply_queue;

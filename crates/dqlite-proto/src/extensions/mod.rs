@@ -1,6 +1,5 @@
 //! What our nodes add to the standard protocol. `message` has the table of their requests.
 
-mod announcement;
 pub mod batch;
 pub mod capability;
 pub mod databases_reply;

@@ -152,6 +152,9 @@ impl Session {
                 done,
             }));
         }
+        if kind == ResponseKind::WELCOME {
+            self.capabilities = Capabilities::from_welcome_body(body);
+        }
         Ok(self.complete(response))
     }
 
@@ -211,9 +214,6 @@ impl Session {
     fn follow(&mut self, head: &Pending, response: &Response) {
         match *response {
             Response::Db { .. } => self.database = Database::Open,
-            Response::Welcome {
-                heartbeat_timeout_ms,
-            } => self.capabilities = Capabilities::from_welcome(heartbeat_timeout_ms),
             Response::Stmt { id, params, .. } => {
                 self.statements.insert(id, params);
                 if head.prepares_write {

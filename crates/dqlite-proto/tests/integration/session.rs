@@ -52,7 +52,7 @@ impl Story {
         let mut story = Self::open();
         story
             .session
-            .assume_capabilities(Capabilities::OURS.with_barriers());
+            .assume_capabilities(Capabilities::from_welcome(0x6471_0007 << 32).with_barriers());
         story
     }
 

@@ -95,8 +95,8 @@ impl NodeConnection {
         let is_supported = |link: &Link| link.session().capabilities().supports(request.kind());
         if !is_supported(&self.0) {
             // The reply announces the capabilities.
-            let hello = AnyRequest::Client { id: 0 };
-            self.ask(io, &hello, deadline).await?;
+            let id = dqlite_proto::SIZED_TEXT_CLIENT;
+            self.ask(io, &AnyRequest::Client { id }, deadline).await?;
         }
         if !is_supported(&self.0) {
             return Ok(None);

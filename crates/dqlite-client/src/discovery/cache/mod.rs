@@ -183,7 +183,7 @@ mod tests {
         let leader_cache = LeaderCache::default();
         let server = Address::parse("h:1").unwrap();
         leader_cache.set_leader(&server);
-        let state = (ServerClass::D, Capabilities::OURS);
+        let state = (ServerClass::D, Capabilities::NODE);
         leader_cache.learn_class(&server, state.0, state.1);
         assert_eq!(leader_cache.class(&server), Some(state));
         leader_cache.forget(&Address::parse("other:1").unwrap());

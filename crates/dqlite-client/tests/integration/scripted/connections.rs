@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::support::{LONG, TIMEOUT, config, modern, runtime, still_open};
 use dqlite_client::blocking::Connection;
-use dqlite_client::proto::{Capabilities, Params, Request, RequestKind, Response, ValueRef};
+use dqlite_client::proto::{Params, Request, RequestKind, Response, ValueRef};
 use dqlite_client::{
     Code, Config, Consistency, Error, ErrorKind, ExecResult, Outcome, Policy, Retry, Token, connect,
 };
-use dqlite_testkit::fake_server::{Act, Call, FakeServer, Gate, rows};
+use dqlite_testkit::fake_server::{Act, Call, EARLY_NODE, FakeServer, Gate, rows};
 
 const INSERT: &str = "INSERT INTO t VALUES (?)";
 
@@ -135,7 +135,7 @@ fn failed_stream_reports_error_once() {
 fn welcome(call: &Call<'_>) -> Option<Act> {
     match call.request {
         Request::Client { .. } => Some(Act::reply(&Response::Welcome {
-            heartbeat_timeout_ms: Capabilities::OURS.to_welcome(),
+            heartbeat_timeout_ms: EARLY_NODE.to_welcome(),
         })),
         _ => None,
     }
@@ -755,7 +755,7 @@ fn server_with_barriers(failures: usize) -> FakeServer {
     let not_leader = || Act::failure(Code::NOT_LEADER, "not leader");
     let server = server(move |call| match call.request {
         Request::Client { .. } => Some(Act::reply(&Response::Welcome {
-            heartbeat_timeout_ms: Capabilities::OURS.with_barriers().to_welcome(),
+            heartbeat_timeout_ms: EARLY_NODE.with_barriers().to_welcome(),
         })),
         Request::QuerySql { .. } if call.connection < failures => Some(not_leader()),
         _ => None,

@@ -5,11 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::support::{config, modern, runtime};
 use dqlite_client::blocking::Connection;
-use dqlite_client::proto::{
-    AnyRequest, Capabilities, LOCAL_SESSION, LogPosition, Request, Response,
-};
+use dqlite_client::proto::{AnyRequest, LOCAL_SESSION, LogPosition, Request, Response};
 use dqlite_client::{Code, Config, Consistency, ErrorKind, Retry, connect};
-use dqlite_testkit::fake_server::{Act, Call, FakeServer};
+use dqlite_testkit::fake_server::{Act, Call, EARLY_NODE, FakeServer};
 
 /// A node that reads locally, and follows a leader that cannot be reached.
 fn follower(mut act: impl FnMut(&Call<'_>) -> Option<Act> + Send + 'static) -> FakeServer {
@@ -32,7 +30,7 @@ fn usual(call: &Call<'_>) -> Act {
 fn of_our_node(call: &Call<'_>) -> Act {
     match call.request {
         Request::Client { .. } => Act::reply(&Response::Welcome {
-            heartbeat_timeout_ms: Capabilities::OURS.with_local_reads().to_welcome(),
+            heartbeat_timeout_ms: EARLY_NODE.with_local_reads().to_welcome(),
         }),
         _ => call.usual(),
     }

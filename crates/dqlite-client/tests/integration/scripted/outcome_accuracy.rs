@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::client::Client;
 use super::support::{LONG, TIMEOUT, config, modern, runtime, still_open};
 use dqlite_client::blocking::{Connection, Transaction};
-use dqlite_client::proto::{Capabilities, Request, RequestKind, Response, Value};
+use dqlite_client::proto::{Request, RequestKind, Response, Value};
 use dqlite_client::{Code, Error, ErrorKind, Outcome, Policy, Retry, connect};
-use dqlite_testkit::fake_server::{Act, Call, FakeServer, Gate};
+use dqlite_testkit::fake_server::{Act, Call, EARLY_NODE, FakeServer, Gate};
 
 const INSERT: &str = "INSERT INTO t VALUES (?)";
 
@@ -21,7 +21,7 @@ fn server(mut act: impl FnMut(&Call<'_>) -> Option<Act> + Send + 'static) -> Fak
     FakeServer::start(move |call| match call.request {
         Request::Prepare { sql: "" } | Request::QuerySql { sql: "", .. } => modern(call),
         Request::Client { .. } => Act::reply(&Response::Welcome {
-            heartbeat_timeout_ms: Capabilities::OURS.to_welcome(),
+            heartbeat_timeout_ms: EARLY_NODE.to_welcome(),
         }),
         _ => act(call).unwrap_or_else(|| call.usual()),
     })

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dqlite_client::proto::Capabilities;
+use dqlite_testkit::fake_server::EARLY_NODE;
 
 /// The number of nodes.
 pub(crate) const NODES: usize = 3;
@@ -91,7 +92,7 @@ impl World {
         };
         for node in &mut world.nodes {
             if world.random.bool() {
-                node.capabilities = Capabilities::OURS;
+                node.capabilities = EARLY_NODE;
             }
         }
         let leader = world.random.usize(..NODES);
