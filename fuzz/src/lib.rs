@@ -6,10 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use dqlite_proto::framing::{Piece, Scanner};
-use dqlite_proto::guard::{Guard, Policy, Rows, Verdict};
-use dqlite_proto::message::Asked;
-use dqlite_proto::params_check::TupleCheck;
+use dqlite_proto::framing::HANDSHAKE;
+use dqlite_proto::message::DecodeContext;
 use dqlite_proto::{
     Abandoned, AnyRequest, Bytes, Code, Columns, Event, Failure, Header, Limits, Params, ParamsRef,
     Request, Response, RowsFrame, ServerClass, Session, Ticket, ValueRef, encoding, sql,
@@ -70,10 +68,10 @@ pub fn decode_response(data: &[u8]) {
     let body = Bytes::copy_from_slice(whole_words(body));
     let limits = Limits::default();
     for (legacy, roles) in [(false, true), (true, false)] {
-        let asked = Asked {
+        let asked = DecodeContext {
             legacy,
             roles,
-            ..Asked::new(&limits)
+            ..DecodeContext::new(&limits)
         };
         let Ok(response) = Response::decode(header, &body, &asked) else {
             continue;
@@ -153,7 +151,6 @@ pub fn params(data: &[u8]) {
             assert_eq!(again.as_ref().len(), params.len());
         }
     }
-    follow(schema, whole_words(tuple));
     let mut pushed = Params::new();
     for piece in tuple.chunks(9) {
         let (kind, bytes) = piece.split_first().expect("chunks are not empty");
@@ -184,79 +181,6 @@ pub fn params(data: &[u8]) {
     }
 }
 
-/// Following a tuple in pieces must come to the same verdict as decoding it as a whole.
-fn follow(schema: u8, tuple: &[u8]) {
-    let whole = ParamsRef::decode(schema, &mut encoding::Reader::new(tuple));
-    for step in [1, 8, 29] {
-        let mut check = TupleCheck::new(schema, tuple.len() as u64);
-        let followed = tuple.chunks(step).try_for_each(|piece| check.feed(piece));
-        assert_eq!(
-            followed.and_then(|()| check.finish()).is_ok(),
-            whole.is_ok()
-        );
-    }
-}
-
-/// Requests and replies at a guard: a byte that says which, a length in words, then the message.
-pub fn guard(data: &[u8]) {
-    let mut guard = Guard::new(Policy {
-        sql_bytes_max: 100,
-        ..Policy::default()
-    });
-    let mut rest = data;
-    while let Some(([operation, words], behind)) = rest.split_first_chunk() {
-        let size = (usize::from(words % 32) * encoding::WORD).min(behind.len());
-        let (message, next) = behind.split_at(size);
-        rest = next;
-        let Some((header, body)) = message.split_first_chunk() else {
-            continue;
-        };
-        let mut header = Header::decode(*header);
-        if operation & 0x80 != 0 {
-            header.words = u32::try_from(body.len() / encoding::WORD).expect("small");
-        }
-        let body = whole_words(body);
-        if operation & 1 == 0 {
-            judge(&mut guard, header, body);
-        } else if header.kind == 7 {
-            let before = guard.slots().len();
-            let words = [0, dqlite_proto::rows::DONE, dqlite_proto::rows::PART, 1];
-            let last = words[usize::from(operation >> 4) % words.len()];
-            let verdict = guard.rows(last, operation & 2 != 0);
-            let ended = usize::from(verdict == Rows::Done);
-            assert_eq!(guard.slots().len(), before - ended);
-        } else {
-            let before = guard.slots().len();
-            let _ = guard.reply(header, body);
-            assert_eq!(guard.slots().len(), before.saturating_sub(1));
-        }
-    }
-}
-
-/// More of a message never turns a verdict around, and what passes is well-formed.
-fn judge(guard: &mut Guard, header: Header, body: &[u8]) {
-    let before = guard.slots().len();
-    let verdict = guard.request(header, body);
-    let booked = usize::from(matches!(verdict, Verdict::Pass { .. }));
-    assert_eq!(guard.slots().len(), before + booked);
-    let whole = body.len() as u64 == header.body_bytes();
-    match verdict {
-        Verdict::More => assert!((body.len() as u64) < header.body_bytes()),
-        Verdict::Pass { judged } => {
-            assert!(judged <= body.len());
-            // Texts that are not UTF-8 pass, and so do database ids and roles the engine refuses.
-            if whole && let Ok(request) = Request::decode(header, body) {
-                assert!(!matches!(
-                    request,
-                    Request::Heartbeat { .. } | Request::Connect { .. }
-                ));
-                assert!(!matches!(request, Request::Describe { format: 1.. }));
-            }
-        }
-        _ => {}
-    }
-}
-
 /// Operations on a session: one byte each, with operands behind some.
 pub fn session_ops(data: &[u8]) {
     let limits = Limits {
@@ -270,7 +194,7 @@ pub fn session_ops(data: &[u8]) {
     let mut play = Play {
         session: Session::new(limits),
         open: VecDeque::new(),
-        scanner: Scanner::requests(1 << 20),
+        sent: Vec::new(),
         bytes: data,
     };
     while let Some(operation) = play.byte() {
@@ -284,7 +208,7 @@ struct Play<'a> {
     session: Session,
     /// Requests that must still be answered, in order.
     open: VecDeque<Ticket>,
-    scanner: Scanner,
+    sent: Vec<u8>,
     bytes: &'a [u8],
 }
 
@@ -418,16 +342,27 @@ impl Play<'_> {
         }
     }
 
-    /// Hands over some bytes; a server must be able to follow them.
     fn send(&mut self, some: usize) {
         let some = some.min(self.session.output().len());
-        let mut bytes = &self.session.output()[..some];
-        while let Some(piece) = self.scanner.next(&mut bytes).expect("whole messages") {
-            if let Piece::Header(header) = piece {
-                assert_ne!(header.words, 0);
+        self.sent.extend_from_slice(&self.session.output()[..some]);
+        self.session.sent(some);
+    }
+
+    /// Follows the sent bytes as a server does. Returns false if they end inside a message.
+    fn has_sent_whole_messages(&self) -> bool {
+        let Some((version, mut rest)) = self.sent.split_first_chunk() else {
+            return false;
+        };
+        assert_eq!(u64::from_le_bytes(*version), HANDSHAKE);
+        while let Some((header, behind)) = rest.split_first_chunk() {
+            let header = Header::decode(*header);
+            header.check(1 << 20).expect("a valid header");
+            match behind.get(header.words as usize * encoding::WORD..) {
+                Some(next) => rest = next,
+                None => return false,
             }
         }
-        self.session.sent(some);
+        rest.is_empty()
     }
 
     fn listen(&mut self) {
@@ -473,7 +408,7 @@ impl Play<'_> {
     fn end(mut self) {
         let all = self.session.output().len();
         self.send(all);
-        assert!(self.scanner.is_between_messages() || all == 0);
+        assert!(self.has_sent_whole_messages() || all == 0);
         let lost: Vec<_> = self
             .session
             .lose()

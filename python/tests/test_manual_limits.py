@@ -61,7 +61,7 @@ def test_cluster_option_takes_so_many_nodes(tmp_path):
     [
         ("transaction", "dqlite-store/src/transaction.rs", "MAX_TRANSACTION_BYTES: u64 ="),
         ("parameters per statement, Rust", "dqlite-proto/src/params.rs", "PARAMS_MAX: usize ="),
-        ("prepared statements", "dqlite-proto/src/compat/guard/mod.rs", "statements_max:"),
+        ("prepared statements", "dqlite-node/src/session/statements.rs", "MAX_PREPARED: usize ="),
         ("old page versions", "dqlite-store/src/readers.rs", "MAX_KEPT_PAGES: usize ="),
     ],
 )

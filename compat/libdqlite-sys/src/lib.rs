@@ -27,6 +27,11 @@
 //! * Before a node is created the process has installed its stand-ins for
 //!   `sqlite3_column_decltype` and the allocation family, or accepts that results can kill it.
 
+#![cfg_attr(
+    not(test),
+    deprecated(note = "nodes link libdqlite; start one with `dqlite::Node`")
+)]
+
 pub mod database;
 mod elf;
 pub mod file_system;

@@ -1,5 +1,6 @@
 //! The table against the public header: `dqlite.h` of the package libdqlite-dev.
 
+#![expect(deprecated, reason = "these tests keep the deprecated items working")]
 #![expect(
     clippy::unwrap_used,
     reason = "helpers of tests fail by panicking, too"

@@ -1,6 +1,7 @@
 //! Tests which libraries are accepted as an engine. The libraries are compiled here, because no
 //! installed engine covers all cases.
 
+#![expect(deprecated, reason = "these tests keep the deprecated items working")]
 #![expect(
     clippy::unwrap_used,
     reason = "helpers of tests fail by panicking, too"

@@ -67,6 +67,7 @@ pub mod address;
 pub mod admin;
 pub mod blocking;
 pub mod changes;
+mod compat;
 pub mod config;
 mod connection;
 mod consistency;
@@ -92,6 +93,8 @@ mod types;
 use support::{clock, environment};
 
 pub use address::Address;
+#[doc(hidden)]
+pub use compat::*;
 pub use config::Config;
 #[cfg(feature = "stream")]
 pub use connection::tokio::RowStream;
@@ -181,10 +184,6 @@ pub use types::convert::{self, ColumnType, FromRow, FromValue, ToParam};
 pub use types::row::{self, Row};
 
 // Internals that other crates of this project use. Existing programs may use these paths, too.
-#[doc(hidden)]
-pub use admin as cluster;
-#[doc(hidden)]
-pub use circuit_breaker as breaker;
 #[cfg(feature = "yaml")]
 #[doc(hidden)]
 pub use discovery::info_yaml;
@@ -193,22 +192,7 @@ pub use discovery::search;
 #[doc(hidden)]
 pub use support::{backoff, circuit_breaker, secrets};
 #[doc(hidden)]
-pub use transaction::retry_policy as rerun;
-#[doc(hidden)]
 pub use transport::security::answered_in_tls;
-
-/// The former name of [`ExecResult`].
-#[deprecated(note = "renamed to `ExecResult`")]
-pub type Done = ExecResult;
-
-/// The former name of [`BatchResult`].
-#[deprecated(note = "renamed to `BatchResult`")]
-pub type Many = BatchResult;
-
-/// The former name of [`TransactionFuture`].
-#[cfg(feature = "tokio")]
-#[deprecated(note = "renamed to `TransactionFuture`")]
-pub type Work<'t, T, E = Error> = TransactionFuture<'t, T, E>;
 
 /// Non-blocking connections for callers with their own event loop.
 #[doc(hidden)]

@@ -6,7 +6,7 @@ use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use dqlite_proto::sql;
-use scenario::{Ask, Decode, Encode, POINT_QUERY, Watch};
+use scenario::{Ask, Decode, Encode, POINT_QUERY};
 
 const ROWS: usize = 100_000;
 
@@ -35,20 +35,5 @@ fn requests(c: &mut Criterion) {
     });
 }
 
-fn guarding(c: &mut Criterion) {
-    let mut prepared = Watch::prepared();
-    c.bench_function("guard a prepared statement and its reply", |b| {
-        b.iter(|| prepared.run());
-    });
-    let mut text = Watch::text("DELETE FROM people WHERE id = ?");
-    c.bench_function("guard a statement as text and its reply", |b| {
-        b.iter(|| text.run());
-    });
-    let mut text = Watch::text("UPDATE sizes SET age = 1 WHERE id = ?");
-    c.bench_function("guard a text with G and Z and its reply", |b| {
-        b.iter(|| text.run());
-    });
-}
-
-criterion_group!(benches, rows, requests, guarding);
+criterion_group!(benches, rows, requests);
 criterion_main!(benches);

@@ -8,7 +8,7 @@ mod scenario;
 use std::hint::black_box;
 
 use dqlite_proto::sql;
-use scenario::{Ask, Decode, Encode, POINT_QUERY, Watch};
+use scenario::{Ask, Decode, Encode, POINT_QUERY};
 
 const ROWS: usize = 1000;
 const REPEATS: usize = 1000;
@@ -33,22 +33,6 @@ fn main() {
         "lex-point-query" => repeated(|| {
             black_box(sql::statements(black_box(POINT_QUERY)).next());
         }),
-        "guard-prepared" => {
-            let mut watch = Watch::prepared();
-            repeated(|| watch.run());
-        }
-        "guard-text" => {
-            let mut watch = Watch::text("DELETE FROM people WHERE id = ?");
-            repeated(|| watch.run());
-        }
-        "guard-text-with-g-and-z" => {
-            let mut watch = Watch::text("UPDATE sizes SET age = 1 WHERE id = ?");
-            repeated(|| watch.run());
-        }
-        "guard-text-lexed" => {
-            let mut watch = Watch::text("SELECT 1; DELETE FROM people WHERE id = ?");
-            repeated(|| watch.run());
-        }
         _ => {}
     }
 }

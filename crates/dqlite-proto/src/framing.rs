@@ -2,6 +2,8 @@
 
 use crate::encoding::WORD;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "keeps the former path")]
 pub use crate::compat::scanner::{Piece, Scanner};
 
 /// The version that a client announces with its first word.

@@ -192,8 +192,8 @@ fn padded(bytes: &[u8]) -> u64 {
         .fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 
-// The former names stay, for programs that use them.
-pub use {InFlightRecord as Suspects, InFlightRequest as Suspect};
+#[doc(hidden)]
+pub use crate::compat::items::{Suspect, Suspects};
 
 #[cfg(test)]
 mod tests {

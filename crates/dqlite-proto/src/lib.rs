@@ -76,11 +76,6 @@
 //! When the stream ends or a deadline has passed, [`Session::lose`] returns the progress of each
 //! request, and [`outcome`] its meaning.
 //!
-//! # Gateways
-//!
-//! A gateway splits the stream with a [`framing::Scanner`] without storing messages, checks them
-//! with a [`guard::Guard`], and keeps replies in order with a [`reply_queue::ReplyQueue`].
-//!
 //! # Untrusted input
 //!
 //! All data from the network is checked before it is used: lengths against the available bytes,
@@ -123,7 +118,8 @@ mod violation;
 pub use bytes::{Bytes, BytesMut};
 
 pub use capability::{Capabilities, LOCAL_SESSION, SIZED_TEXT_CLIENT};
-pub use compat::{guard, params_check, reply_queue};
+#[doc(hidden)]
+pub use compat::*;
 pub use error::{DecodeError, Failure, ProtocolError, Violation};
 pub use extensions::log_position::LogPosition;
 pub use extensions::{
@@ -142,20 +138,3 @@ pub use server_class::ServerClass;
 pub use session::{Abandoned, Event, Progress, Session, Ticket};
 pub use transaction_status::TransactionStatus;
 pub use value::{Value, ValueRef};
-
-// The former names of modules stay, so that programs written against them keep compiling.
-pub use capture_text as trace;
-pub use database_name as name;
-pub use encoding as wire;
-pub use framing as frame;
-pub use in_flight_record as suspects;
-pub use membership as cluster;
-pub use params_check as tuple;
-pub use reply_queue as slots;
-pub use result_code as code;
-
-/// The former name of [`reply_matching`] and [`server_class`].
-pub mod reply {
-    pub use crate::reply_matching::{answers, expected, failure};
-    pub use crate::server_class::ServerClass;
-}

@@ -388,5 +388,5 @@ pub const fn of_loss(progress: Progress, call: RequestContext) -> (Outcome, Retr
     }
 }
 
-// The former names stay, for programs that use them.
-pub use {FailureVerdict as Verdict, RequestContext as Call, SessionAfter as After};
+#[doc(hidden)]
+pub use crate::compat::items::{After, Call, Verdict};

@@ -40,9 +40,9 @@ pub struct NodeView {
     pub members: Vec<NodeInfo>,
 }
 
-/// The former name of [`NodeView`].
-#[deprecated(note = "renamed to `NodeView`")]
-pub type Standing = NodeView;
+#[doc(hidden)]
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::compat::items::Standing;
 
 /// One request and its reply.
 #[derive(Debug)]

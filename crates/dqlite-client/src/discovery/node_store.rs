@@ -28,9 +28,9 @@ fn has_voter(members: &[NodeInfo]) -> bool {
 #[derive(Debug, Default)]
 pub struct InMemoryNodeStore(Mutex<Vec<NodeInfo>>);
 
-/// The former name of [`InMemoryNodeStore`].
-#[deprecated(note = "renamed to `InMemoryNodeStore`")]
-pub type Memory = InMemoryNodeStore;
+#[doc(hidden)]
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::compat::items::Memory;
 
 impl InMemoryNodeStore {
     /// Creates a store that contains `members`.

@@ -297,13 +297,6 @@ impl Error {
         self.with_outcome(outcome, retry).mark_commit(call)
     }
 
-    /// The former name of [`after_loss`](Self::after_loss).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn judged(self, progress: Progress, call: Call) -> Self {
-        self.after_loss(progress, call)
-    }
-
     fn mark_commit(mut self, call: Call) -> Self {
         self.0.commit = call.is_ambiguous_commit(self.outcome());
         if self.0.commit {

@@ -89,9 +89,9 @@ pub struct AttemptError {
     pub commit: bool,
 }
 
-/// The former name of [`AttemptError`].
 #[doc(hidden)]
-pub type Fault = AttemptError;
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::compat::items::{Fault, Rerun};
 
 impl AttemptError {
     /// The data of an error that matter for a retry.
@@ -117,10 +117,6 @@ pub struct RetryState {
     has_token: bool,
     pauses: Backoff,
 }
-
-/// The former name of [`RetryState`].
-#[doc(hidden)]
-pub type Rerun = RetryState;
 
 impl RetryState {
     /// The state before the first attempt. Equal seeds give equal pauses.

@@ -60,7 +60,8 @@ fn manual_matches_table() {
     let section = lines.iter().position(|line| line == "## Options");
     let section = section.expect("a section `Options`");
     let mut previous = section;
-    for option in all() {
+    // docs/upgrades.md lists the options without effect.
+    for option in all().filter(|option| !option.description.starts_with("Has no effect")) {
         let start = format!("| `{}` |", option.name);
         let row = markdown_row(option);
         let found = lines

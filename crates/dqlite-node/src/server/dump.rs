@@ -1,7 +1,6 @@
 //! Answers DUMP: sends one committed state of a database, without a copy of it in memory.
 
 use dqlite_proto::encoding::{WORD, put_text, put_u64};
-use dqlite_proto::guard::DUMP_TOO_LARGE;
 use dqlite_proto::{Code, Failure, Header, ResponseKind};
 use dqlite_raft::State;
 
@@ -11,6 +10,10 @@ use crate::replica::Replica;
 use crate::session::failures::failure;
 use crate::session::wait_until_leading;
 use crate::status::counters::RefusalReason;
+
+const DUMP_TOO_LARGE: &str = "refused: the database is larger than a dump may be, which is \
+     built in memory as a whole (the node's option max_reply_bytes); copy it row by row, or copy \
+     the data directory of a stopped node";
 
 pub(super) fn send(
     channel: &Channel,

@@ -3,9 +3,8 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
-use dqlite_proto::guard::{Guard, Policy};
 use dqlite_proto::{
-    Columns, Event, Header, Limits, Params, Request, Response, RowsFrame, Session, ValueRef,
+    Columns, Event, Limits, Params, Request, Response, RowsFrame, Session, ValueRef,
 };
 
 pub(crate) const POINT_QUERY: &str = "SELECT name FROM people WHERE id = ?";
@@ -120,70 +119,6 @@ impl Ask {
         self.session.sent(sent);
         self.session.input().extend_from_slice(&self.answer);
         black_box(self.session.event().expect("an answer"));
-    }
-}
-
-/// A guard before a database with one prepared statement, a request and its reply.
-pub(crate) struct Watch {
-    guard: Guard,
-    request: Vec<u8>,
-    reply: Vec<u8>,
-}
-
-impl Watch {
-    pub(crate) fn prepared() -> Self {
-        let mut params = Params::new();
-        params.push(ValueRef::Integer(42)).expect("an integer");
-        Self::new(&Request::Exec {
-            statement: 0,
-            params: params.as_ref(),
-        })
-    }
-
-    pub(crate) fn text(sql: &str) -> Self {
-        let mut params = Params::new();
-        params.push(ValueRef::Integer(42)).expect("an integer");
-        Self::new(&Request::ExecSql {
-            sql,
-            params: params.as_ref(),
-        })
-    }
-
-    fn new(request: &Request<'_>) -> Self {
-        let mut watch = Self {
-            guard: Guard::new(Policy::default()),
-            request: Vec::new(),
-            reply: Vec::new(),
-        };
-        let stmt = Response::Stmt {
-            id: 0,
-            params: 1,
-            tail: None,
-        };
-        let result = Response::Result {
-            last_insert_id: 1,
-            rows_affected: 1,
-        };
-        watch.set(&Request::open("bench"), &Response::Db { id: 0 });
-        watch.run();
-        watch.set(&Request::Prepare { sql: "SELECT ?" }, &stmt);
-        watch.run();
-        watch.set(request, &result);
-        watch
-    }
-
-    fn set(&mut self, request: &Request<'_>, reply: &Response) {
-        self.request.clear();
-        request.encode(0, &mut self.request).expect("a request");
-        self.reply = encoded(reply);
-    }
-
-    /// Both frames.
-    pub(crate) fn run(&mut self) {
-        let (header, body) = self.request.split_first_chunk().expect("a header");
-        black_box(self.guard.request(Header::decode(*header), black_box(body)));
-        let (header, body) = self.reply.split_first_chunk().expect("a header");
-        black_box(self.guard.reply(Header::decode(*header), black_box(body)));
     }
 }
 

@@ -242,5 +242,5 @@ fn word(bytes: &[u8]) -> Option<[u8; WORD]> {
     bytes.first_chunk::<WORD>().copied()
 }
 
-// The former names stay, for programs that use them.
-pub use {CaptureItem as Found, CaptureReader as Walk};
+#[doc(hidden)]
+pub use crate::compat::items::{Found, Walk};

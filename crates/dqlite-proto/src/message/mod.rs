@@ -1,8 +1,7 @@
 //! The table of messages: every request and every type of reply, with its number and its fields.
 //!
 //! A row of a request says everything about it: fields, reply and effect. Encoding, decoding, the
-//! text in captures and `dqlite.wire` in Python follow from it, and so do the guard's rules for
-//! requests of fixed layout. Replies are in [`response`].
+//! text in captures and `dqlite.wire` in Python follow from it. Replies are in [`response`].
 //!
 //! Programs match [`Request`] and [`Response`] exhaustively, so these get no more variants. A new
 //! request is a row under `extensions`, with the next number. Nodes then announce it, and sessions
@@ -27,7 +26,9 @@ use crate::server_class::ServerClass;
 use crate::violation::Violation;
 
 pub use self::field::{FieldType, FieldValue, RequestField, RequestForm};
-pub use self::response::{Asked, DecodeContext, Response};
+pub use self::response::{DecodeContext, Response};
+#[doc(hidden)]
+pub use crate::compat::items::Asked;
 
 /// The effect of a request on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -312,5 +312,5 @@ fn files(mut reader: Reader<'_>, body: &Bytes) -> Result<Response, DecodeError> 
     Ok(Response::Files(files))
 }
 
-// The former name stays, for programs that use it.
-pub use DecodeContext as Asked;
+#[doc(hidden)]
+pub use crate::compat::items::Asked;

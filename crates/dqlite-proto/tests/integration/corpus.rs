@@ -42,8 +42,3 @@ fn params() {
 fn session_ops() {
     replay("session_ops", fuzz::session_ops);
 }
-
-#[test]
-fn guard() {
-    replay("guard", fuzz::guard);
-}

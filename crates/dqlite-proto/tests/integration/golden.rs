@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::support::{Block, blocks, unhex};
 use dqlite_proto::function::Call;
-use dqlite_proto::message::Asked;
+use dqlite_proto::message::DecodeContext;
 use dqlite_proto::message::FieldValue;
 use dqlite_proto::{
     AnyRequest, Bytes, Columns, File, Header, Limits, LogPosition, Params, ParamsRef,
@@ -199,8 +199,8 @@ fn incomplete_requests_are_refused() {
     }
 }
 
-fn asked<'a>(block: &Block, limits: &'a Limits) -> Asked<'a> {
-    let mut asked = Asked::new(limits);
+fn asked<'a>(block: &Block, limits: &'a Limits) -> DecodeContext<'a> {
+    let mut asked = DecodeContext::new(limits);
     asked.legacy = block.name == "server/legacy";
     asked.roles = block.name != "servers/v0_one" && block.name != "servers/v0_two";
     asked

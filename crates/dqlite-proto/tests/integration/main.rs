@@ -1,9 +1,9 @@
 //! Tests of the protocol.
 
 mod capture_text;
+mod compat;
 mod corpus;
 mod golden;
-mod guard;
 mod outcome;
 mod properties;
 mod session;

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use dqlite_proto::encoding::WORD;
-use dqlite_proto::framing::{Piece, Scanner};
-use dqlite_proto::guard::{Guard, Policy, Verdict};
-use dqlite_proto::message::Asked;
+use dqlite_proto::message::DecodeContext;
 use dqlite_proto::params::PARAMS_V0_MAX;
 use dqlite_proto::{
     Bytes, Code, Columns, Event, Failure, File, Header, Limits, Metadata, NodeInfo, Params,
@@ -13,9 +11,8 @@ use dqlite_proto::{
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::sample::select;
 
-fn text() -> impl Strategy<Value = String> {
+pub(crate) fn text() -> impl Strategy<Value = String> {
     "[^\0]{0,40}"
 }
 
@@ -110,7 +107,7 @@ fn params(values: &[Value]) -> Params {
     params
 }
 
-fn split(bytes: &[u8]) -> (Header, &[u8]) {
+pub(crate) fn split(bytes: &[u8]) -> (Header, &[u8]) {
     let (header, body) = bytes.split_first_chunk().expect("a header");
     let header = Header::decode(*header);
     assert_eq!(header.body_bytes(), body.len() as u64);
@@ -191,7 +188,8 @@ proptest! {
         response.encode(&mut bytes);
         let (header, body) = split(&bytes);
         let limits = Limits::default();
-        let read = Response::decode(header, &Bytes::copy_from_slice(body), &Asked::new(&limits));
+        let context = DecodeContext::new(&limits);
+        let read = Response::decode(header, &Bytes::copy_from_slice(body), &context);
         prop_assert_eq!(read.expect("our own bytes"), response);
     }
 
@@ -236,7 +234,7 @@ proptest! {
         Response::Failure(failure.clone()).encode(&mut plain);
         let kept = prefix_body.len() - plain.len();
         let body = [&prefix_body[..kept], &plain[WORD..]].concat();
-        let read = dqlite_proto::reply::failure(&body, usize::MAX).expect("a failure");
+        let read = dqlite_proto::reply_matching::failure(&body, usize::MAX).expect("a failure");
         prop_assert_eq!(read, failure);
     }
 
@@ -286,65 +284,10 @@ proptest! {
             let _ = Request::decode(header, body);
             for roles in [false, true] {
                 let limits = Limits::default();
-                let asked = Asked { roles, legacy: !roles, ..Asked::new(&limits) };
+                let asked = DecodeContext { roles, legacy: !roles, ..DecodeContext::new(&limits) };
                 let _ = Response::decode(header, &Bytes::copy_from_slice(body), &asked);
             }
         }
-    }
-
-    #[test]
-    fn scanner_is_independent_of_read_sizes(
-        statements in vec(text(), 0..10), cuts in vec(1_usize..40, 1..50),
-    ) {
-        let mut session = Session::new(Limits::default());
-        session.queue(&Request::open("app")).expect("OPEN");
-        for sql in &statements {
-            let params = Params::new();
-            session.queue(&Request::ExecSql { sql, params: params.as_ref() }).expect("room");
-        }
-        let stream = session.output().to_vec();
-        let mut scanner = Scanner::requests(1 << 20);
-        let mut again = Vec::new();
-        let mut rest = &stream[..];
-        for cut in cuts.iter().cycle() {
-            let (mut piece, behind) = rest.split_at((*cut).min(rest.len()));
-            while let Some(piece) = scanner.next(&mut piece).expect("our own bytes") {
-                match piece {
-                    Piece::Handshake(version) => again.extend_from_slice(&version.to_le_bytes()),
-                    Piece::Header(header) => again.extend_from_slice(&header.encode()),
-                    Piece::Body { bytes, .. } => again.extend_from_slice(bytes),
-                }
-            }
-            prop_assert!(piece.is_empty());
-            rest = behind;
-            if rest.is_empty() {
-                break;
-            }
-        }
-        prop_assert_eq!(again, stream);
-        prop_assert!(scanner.is_between_messages());
-    }
-
-    #[test]
-    fn guard_agrees_with_the_lexer(
-        words in vec(select(SQL_WORDS), 0..12),
-        separator in select(&["", " "][..]),
-    ) {
-        let text = words.join(separator);
-        let statements: Vec<_> = sql::statements(&text).collect();
-        let returning = statements.iter().any(|statement| statement.returning);
-        let optimize = statements.iter().filter_map(|statement| statement.pragma);
-        let optimize = optimize.into_iter().any(|pragma| pragma.is("optimize"));
-        let refused = |request: Request<'_>| {
-            let mut bytes = Vec::new();
-            request.encode(0, &mut bytes).expect("a request");
-            let (header, body) = split(&bytes);
-            let verdict = Guard::new(Policy::default()).request(header, body);
-            matches!(verdict, Verdict::Refuse(_))
-        };
-        let params = ParamsRef::NONE;
-        prop_assert_eq!(refused(Request::ExecSql { sql: &text, params }), returning);
-        prop_assert_eq!(refused(Request::QuerySql { sql: &text, params }), optimize);
     }
 
     #[test]
@@ -385,21 +328,3 @@ fn word() -> impl Strategy<Value = [u8; 8]> {
         any::<[u8; 8]>(),
     ]
 }
-
-const SQL_WORDS: &[&str] = &[
-    "INSERT INTO t VALUES(1)",
-    " RETURNING ",
-    " retUrning",
-    "returnin",
-    "g",
-    "PRAGMA ",
-    "optimize",
-    "oPTIMIZe",
-    "optimi",
-    "z",
-    "id",
-    ";",
-    "'",
-    "--",
-    "\n",
-];

@@ -294,7 +294,7 @@ impl Reply {
     /// The decoded message.
     pub fn decode(&self) -> io::Result<Response> {
         let limits = Limits::default();
-        let asked = message::Asked::new(&limits);
+        let asked = message::DecodeContext::new(&limits);
         Response::decode(self.header, &self.body, &asked).map_err(io::Error::other)
     }
 }

@@ -16,7 +16,7 @@ use self::doctor::Doctor;
 use self::play::Play;
 use self::recover::Recover;
 use crate::cli::exit_status::ExitStatus;
-use crate::compat::engine::{self, Engine};
+use crate::compat;
 use crate::node_process;
 use crate::service::{self, Serve};
 
@@ -33,20 +33,19 @@ pub(crate) enum NodeCommand {
     SharedSupervisor {
         data_dir: PathBuf,
     },
-    /// Print the versions of the linked libraries.
-    #[command(subcommand)]
-    Engine(Engine),
+    #[command(flatten)]
+    Compat(compat::Command),
 }
 
 impl NodeCommand {
     pub(crate) fn run(&self) -> ExitCode {
         ExitStatus::finish(match self {
             Self::Node(_) => return node_process::run(),
-            Self::Engine(engine) => return engine::run(engine),
             Self::SharedSupervisor { data_dir } => match dqlite::supervise_shared(data_dir) {
                 Ok(status) => std::process::exit(status),
                 Err(error) => Err(error.into()),
             },
+            Self::Compat(command) => return command.run(),
             Self::Doctor(doctor) => doctor::run(doctor),
             Self::Recover(recover) => recover::run(recover),
             Self::Serve(serve) => service::run(serve),
@@ -61,9 +60,8 @@ pub(crate) struct Node {
     /// How the process receives its options and reports events.
     #[arg(long, value_enum)]
     pub(crate) control: Control,
-    /// Has no effect: raft and SQLite are part of this executable.
-    #[arg(long, value_name = "PATH")]
-    pub(crate) engine: Option<PathBuf>,
+    #[command(flatten)]
+    obsolete: compat::ObsoleteFlags,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -74,8 +72,11 @@ pub(crate) enum Control {
 
 fn node_help() -> String {
     format!(
-        "Options in the first line of stdin, {{\"type\": \"config\", \"v\": {VERSION}, \
+        "This executable links libdqlite {} and SQLite {}.\n\n\
+         Options in the first line of stdin, {{\"type\": \"config\", \"v\": {VERSION}, \
          \"options\": {{...}}, ...}}:\n\n{}",
+        dqlite_node::ENGINE_VERSION,
+        dqlite_store::sqlite_version(),
         help_text()
     )
 }

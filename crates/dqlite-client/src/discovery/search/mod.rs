@@ -101,9 +101,9 @@ pub enum ProbeAnswer {
     Failed(AttemptKind, String),
 }
 
-/// The former name of [`ProbeAnswer`].
 #[doc(hidden)]
-pub type Answer = ProbeAnswer;
+#[expect(deprecated, reason = "keeps the former path")]
+pub use crate::compat::items::Answer;
 
 /// A search for the leader.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::support::{config, modern, runtime};
 use dqlite_client::proto::{Metadata, Request, RequestKind, Response};
-use dqlite_client::{Address, Code, Config, ErrorKind, NodeInfo, Result, Role, blocking, cluster};
+use dqlite_client::{Address, Code, Config, ErrorKind, NodeInfo, Result, Role, admin, blocking};
 use dqlite_testkit::fake_server::{Act, Call, FakeServer};
 
 type Members = Arc<Mutex<Vec<NodeInfo>>>;
@@ -65,7 +65,7 @@ macro_rules! both {
         let first: Result<_> = both!(@sync $($call)*);
         let runtime = runtime();
         let second: Result<_> = runtime.block_on(async {
-            let $admin = &mut cluster::tokio::Admin::new($config);
+            let $admin = &mut admin::tokio::Admin::new($config);
             both!(@async $($call)*)
         });
         [first, second]
@@ -212,7 +212,7 @@ fn probe_works_without_leader() {
     let config = Config::new([address.clone()]);
     let deadline = Instant::now() + Duration::from_secs(5);
     let first = blocking::probe(&config, &address, deadline).unwrap();
-    let second = cluster::tokio::probe(&config, &address, deadline);
+    let second = admin::tokio::probe(&config, &address, deadline);
     let second = runtime().block_on(second).unwrap();
     assert_eq!(first, second);
     assert_eq!((first.leader, first.members.len()), (None, 0));
@@ -256,7 +256,7 @@ fn dump_is_streamed_to_writers() {
     let refused = admin.dump_to("none", |_, _| Ok(std::io::sink()));
     assert_eq!(refused.unwrap_err().code(), Some(Code(1002)));
     runtime().block_on(async {
-        let mut admin = cluster::tokio::Admin::new(config);
+        let mut admin = admin::tokio::Admin::new(config);
         let mut sizes = Vec::new();
         let copied = admin.dump_to("app", |name, size| {
             sizes.push((name.to_owned(), size));

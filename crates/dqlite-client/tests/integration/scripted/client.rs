@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dqlite_client::pool::Options;
 use dqlite_client::proto::Value;
-use dqlite_client::{Config, ExecResult, Outcome, Result, Row, blocking, cluster, params};
+use dqlite_client::{Config, ExecResult, Outcome, Result, Row, admin, blocking, params};
 use dqlite_testkit::fake_server::FakeServer;
 use tokio::runtime::Runtime;
 
@@ -117,7 +117,7 @@ fn futures_are_send() {
         assert_eq!(error.outcome(), Outcome::NotSent);
         let transaction = is_send(connection.transaction()).await.unwrap();
         is_send(transaction.commit()).await.unwrap();
-        let mut admin = cluster::tokio::Admin::new(&config);
+        let mut admin = admin::tokio::Admin::new(&config);
         assert_eq!(is_send(admin.cluster()).await.unwrap().len(), 1);
     });
 }

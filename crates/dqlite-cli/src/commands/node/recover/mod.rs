@@ -53,9 +53,8 @@ pub(crate) struct Recover {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Has no effect: raft and SQLite are part of this executable.
-    #[arg(long, value_name = "PATH")]
-    engine: Option<PathBuf>,
+    #[command(flatten)]
+    obsolete: crate::compat::ObsoleteFlags,
 }
 
 const EXAMPLES: &str = "\
