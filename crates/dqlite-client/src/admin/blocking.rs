@@ -75,7 +75,7 @@ impl Io {
     }
 
     async fn search(&self, config: &Config, deadline: Instant) -> Result<Link> {
-        leader::blocking::search(config, None, deadline, &mut self.interrupt())
+        leader::blocking::search(config, deadline, &mut self.interrupt())
     }
 
     async fn connect(&self, config: &Config, node: &Address, deadline: Instant) -> Result<Link> {

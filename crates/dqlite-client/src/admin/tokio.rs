@@ -69,7 +69,7 @@ impl Io {
     }
 
     async fn search(&self, config: &Config, deadline: Instant) -> Result<Link> {
-        leader::tokio::search(config, None, deadline).await
+        leader::tokio::search(config, deadline).await
     }
 
     async fn connect(&self, config: &Config, node: &Address, deadline: Instant) -> Result<Link> {

@@ -1,107 +1,34 @@
 //! Leader search with blocking calls: several non-blocking attempts and one poll(2).
 
-use std::mem;
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::Instant;
+use std::{mem, thread};
 
+use super::handshake::HandshakeGoal;
+use super::nonblocking_probe::ProbeAttempt;
+use super::search_run::{self, Ended, Probes, connect_error};
 use crate::address::Address;
 use crate::config::Config;
-use crate::discovery::cache::single_flight::{SharedSearch, Unpark, lock};
-use crate::discovery::search::ProbeId;
+use crate::discovery::cache::single_flight::{SharedSearch, Unpark};
+use crate::discovery::search::Probe;
 use crate::error::{Error, Result};
-use crate::leader::handshake::HandshakeGoal;
-use crate::leader::nonblocking_probe::{ProbeAttempt, wait_for};
-use crate::leader::search_run::{Action, SearchEnd, SearchRun};
+use crate::mode::blocking::complete;
 use crate::transport::nonblocking::Link;
-use crate::transport::nonblocking::poll::{INTERRUPT_PERIOD, Interrupt};
+use crate::transport::nonblocking::poll::{INTERRUPT_PERIOD, Interrupt, poll, readiness};
 
 /// Finds the leader, or a node for local reads, connects and opens the database.
 ///
 /// At `deadline` it returns an error of kind `NoLeader` with the result of each address. No
 /// statement was executed, whatever the error.
 pub fn dial(config: &Config, deadline: Instant, interrupt: Interrupt<'_>) -> Result<Link> {
-    let database = Some(config.database.as_str());
-    let found = search(config, database, deadline, &mut *interrupt);
-    match found
-        .as_ref()
-        .err()
-        .and_then(|error| config.stand_in(error))
-    {
-        Some(config) => search(&config, database, deadline, interrupt),
-        None => found,
-    }
+    let probes = &mut Attempts::new(interrupt);
+    complete(search_run::dial(probes, config, deadline))
 }
 
-/// Finds the leader and connects. Opens `database` if it is given.
-pub(crate) fn search(
-    config: &Config,
-    database: Option<&str>,
-    deadline: Instant,
-    interrupt: Interrupt<'_>,
-) -> Result<Link> {
-    let started = Instant::now();
-    let mut previous: Option<SharedSearch> = None;
-    loop {
-        let other = match search_once(config, database, deadline, previous, &mut *interrupt)? {
-            SearchEnd::Leader(link) => return Ok(*link),
-            SearchEnd::OtherSearch(other) => other,
-        };
-        let waker = Unpark::waker();
-        while config
-            .leader_cache
-            .poll_search_end(&other, &waker)
-            .is_pending()
-        {
-            if interrupt() {
-                return Err(Error::interrupted());
-            }
-            let now = Instant::now();
-            if now >= deadline {
-                return Err(lock(&other).error_since(started, now));
-            }
-            std::thread::park_timeout(INTERRUPT_PERIOD.min(deadline - now));
-        }
-        previous = Some(other);
-    }
-}
-
-fn search_once(
-    config: &Config,
-    database: Option<&str>,
-    deadline: Instant,
-    previous: Option<SharedSearch>,
-    interrupt: Interrupt<'_>,
-) -> Result<SearchEnd<Link>> {
-    let mut search = SearchRun::new(config, database, deadline, previous);
-    let mut attempts: Vec<(ProbeId, ProbeAttempt)> = Vec::new();
-    loop {
-        let mut ended = Vec::new();
-        match search.next(Instant::now())? {
-            Action::Join(other) => return Ok(SearchEnd::OtherSearch(other)),
-            Action::Probe(probe, goal) => {
-                match ProbeAttempt::start(config, probe.address, goal, probe.until) {
-                    Ok(attempt) => attempts.push((probe.id, attempt)),
-                    Err(end) => ended.push((probe.id, end)),
-                }
-            }
-            Action::Wait(until) => {
-                let wakes = attempts.iter().map(|(_, attempt)| attempt.wake_at());
-                let ready = wait_for(&attempts, wakes.chain([until]).min(), &mut *interrupt)?;
-                let now = Instant::now();
-                for ((id, mut attempt), ready) in mem::take(&mut attempts).into_iter().zip(ready) {
-                    match attempt.advance(ready, now) {
-                        Ok(()) => attempts.push((id, attempt)),
-                        Err(end) => ended.push((id, end)),
-                    }
-                }
-            }
-        }
-        for (id, end) in ended {
-            if let Some(link) = search.ended(id, end, Instant::now())? {
-                config.remember(link.address());
-                return Ok(SearchEnd::Leader(link));
-            }
-        }
-    }
+/// Connects to the leader, without a database.
+pub(crate) fn search(config: &Config, deadline: Instant, interrupt: Interrupt<'_>) -> Result<Link> {
+    let probes = &mut Attempts::new(interrupt);
+    complete(search_run::search(probes, config, None, deadline))
 }
 
 /// Connects to one server, leader or not.
@@ -111,17 +38,88 @@ pub(crate) fn connect(
     deadline: Instant,
     interrupt: Interrupt<'_>,
 ) -> Result<Link> {
-    let (goal, started) = (HandshakeGoal::ANY_SERVER, Instant::now());
-    let mut attempt = match ProbeAttempt::start(config, address.clone(), goal, deadline) {
-        Ok(attempt) => [(ProbeId::default(), attempt)],
-        Err(end) => return end.into_link(address, started),
-    };
+    let (mut attempts, started) = (Attempts::new(interrupt), Instant::now());
+    let probe = Probe::single(address.clone(), deadline);
+    let mut ended = attempts.start(config, probe, HandshakeGoal::ANY_SERVER);
     loop {
-        let wake = attempt[0].1.wake_at();
-        let ready = wait_for(&attempt, Some(wake), &mut *interrupt)?;
-        let ready = ready.first().copied().unwrap_or_default();
-        if let Err(end) = attempt[0].1.advance(ready, Instant::now()) {
-            return end.into_link(address, started);
+        if let Some((_, result)) = ended.pop() {
+            return result.map_err(|error| connect_error(error, address, started));
         }
+        ended = complete(attempts.wait(deadline))?;
+    }
+}
+
+/// Attempts that one thread advances together.
+pub(super) struct Attempts<'i> {
+    running: Vec<(Probe, ProbeAttempt)>,
+    interrupt: Interrupt<'i>,
+}
+
+impl<'i> Attempts<'i> {
+    pub(super) fn new(interrupt: Interrupt<'i>) -> Self {
+        let running = Vec::new();
+        Self { running, interrupt }
+    }
+
+    /// The servers whose attempts have not ended.
+    pub(super) fn addresses(&self) -> Vec<&Address> {
+        let probes = self.running.iter();
+        probes.map(|(probe, _)| &probe.address).collect()
+    }
+}
+
+impl Probes for Attempts<'_> {
+    type Link = Link;
+
+    fn now() -> Instant {
+        Instant::now()
+    }
+
+    fn start(&mut self, config: &Config, probe: Probe, goal: HandshakeGoal) -> Ended<Link> {
+        match ProbeAttempt::start(config, &probe, goal) {
+            Ok(attempt) => self.running.push((probe, attempt)),
+            Err(error) => return vec![(probe, Err(error))],
+        }
+        Vec::new()
+    }
+
+    async fn wait(&mut self, until: Instant) -> Result<Ended<Link>> {
+        let attempts = self.running.iter().map(|(_, attempt)| attempt);
+        let wakes = attempts.clone().map(ProbeAttempt::wake_at);
+        let mut fds: Vec<_> = attempts.map(ProbeAttempt::interest).collect();
+        poll(&mut fds, wakes.chain([until]).min(), &mut *self.interrupt)?;
+        let ready: Vec<_> = fds.iter().map(readiness).collect();
+        let (now, mut ended) = (Instant::now(), Vec::new());
+        for ((probe, attempt), ready) in mem::take(&mut self.running).into_iter().zip(ready) {
+            match attempt.advance(ready, now) {
+                Ok(Continue(attempt)) => self.running.push((probe, attempt)),
+                Ok(Break(link)) => ended.push((probe, Ok(link))),
+                Err(error) => ended.push((probe, Err(error))),
+            }
+        }
+        Ok(ended)
+    }
+
+    async fn join(
+        &mut self,
+        config: &Config,
+        other: &SharedSearch,
+        until: Instant,
+    ) -> Result<bool> {
+        let (cache, waker) = (&config.leader_cache, Unpark::waker());
+        while cache.poll_search_end(other, &waker).is_pending() {
+            if (self.interrupt)() {
+                return Err(Error::interrupted());
+            }
+            let Some(left) = until.checked_duration_since(Instant::now()) else {
+                return Ok(false);
+            };
+            thread::park_timeout(INTERRUPT_PERIOD.min(left));
+        }
+        Ok(true)
+    }
+
+    fn cancel(&mut self) {
+        self.running.clear();
     }
 }

@@ -1,4 +1,4 @@
-//! The first requests on a new connection. No I/O.
+//! The first requests on a new connection. The transports move the bytes.
 //!
 //! ```text
 //! handshake, LEADER  ->  another address    the result is a redirect
@@ -8,16 +8,19 @@
 //! local reads: CLIENT, OPEN  ->  POSITION, which waits for what the reads need, then ready
 //! ```
 
-use dqlite_proto::outcome::{self, Call, Effect};
+use std::fmt::Display;
+
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::{
     Code, Event, Failure, NodeInfo, ParamsRef, Request, Response, ServerClass, Session, Ticket,
 };
 
+use super::probe_error::{ProbeError, ProbeResult};
 use crate::address::Address;
+use crate::config::Config;
 use crate::discovery::search::ProbeAnswer;
 use crate::error::{AttemptKind, Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
-use crate::transport::security;
 
 /// The purpose of a connection.
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -49,20 +52,13 @@ impl HandshakeGoal {
     };
 }
 
-/// The result of a handshake.
-#[derive(Debug)]
-pub(crate) enum HandshakeResult {
-    /// The session is ready. Holds the members if they were requested.
-    Ready(Option<Vec<NodeInfo>>),
-    /// The server is not the leader.
-    NotLeader(ProbeAnswer),
-    /// The leader rejected the database. Other servers would do the same.
-    Rejected(Error),
-}
+/// `None` while the handshake goes on.
+type Progress = Result<Option<ProbeResult<()>>>;
 
 /// A handshake in progress.
 #[derive(Debug)]
 pub(crate) struct Handshake {
+    config: Config,
     address: Address,
     goal: HandshakeGoal,
     leader: Ticket,
@@ -77,7 +73,7 @@ pub(crate) struct Handshake {
     is_local: bool,
 }
 
-const CALL: Call = Call {
+const CALL: RequestContext = RequestContext {
     effect: Effect::Read,
     in_transaction: false,
     one_query: false,
@@ -89,15 +85,17 @@ const READ_ONLY: Request<'_> = Request::ExecSql {
 };
 
 impl Handshake {
-    /// Queues the first request.
+    /// Creates the session with a server, and queues the first request.
     pub(crate) fn start(
-        session: &mut Session,
-        address: Address,
+        config: &Config,
+        address: &Address,
         goal: HandshakeGoal,
-    ) -> Result<Self> {
-        Ok(Self {
+    ) -> Result<(Self, Session)> {
+        let mut session = config.session(address);
+        let handshake = Self {
             is_local: session.is_local() && goal.database.is_some(),
-            address,
+            config: config.clone(),
+            address: address.clone(),
             goal,
             leader: session.queue(&Request::Leader)?,
             welcome: None,
@@ -106,39 +104,34 @@ impl Handshake {
             prepare: None,
             known_members: None,
             confirmed: false,
-        })
+        };
+        Ok((handshake, session))
     }
 
-    /// Returns true if the server has confirmed that it leads.
-    pub(crate) const fn is_confirmed(&self) -> bool {
-        self.confirmed && !self.is_local
-    }
-
-    fn leader_named(
-        &mut self,
-        session: &mut Session,
-        leader: &str,
-    ) -> Result<Option<HandshakeResult>> {
+    fn leader_named(&mut self, session: &mut Session, leader: &str) -> Progress {
         let itself = Address::advertised(leader).is_ok_and(|leader| self.address.is_named(&leader));
         if itself || self.goal.any || self.is_local {
             return self.open_database(session);
         }
         if !leader.is_empty() {
             let answer = ProbeAnswer::Redirect(leader.to_owned());
-            return Ok(Some(HandshakeResult::NotLeader(answer)));
+            return Ok(Some(Err(ProbeError::Answered(answer))));
         }
         if self.goal.ask_members {
             self.members = Some(session.queue(&Request::cluster())?);
             return Ok(None);
         }
-        Ok(Some(HandshakeResult::NotLeader(ProbeAnswer::NoLeader(
-            None,
-        ))))
+        let answer = ProbeAnswer::NoLeader(None);
+        Ok(Some(Err(ProbeError::Answered(answer))))
     }
 
     /// Sends all missing requests to the leader at once.
-    fn open_database(&mut self, session: &mut Session) -> Result<Option<HandshakeResult>> {
+    fn open_database(&mut self, session: &mut Session) -> Progress {
         self.confirmed = true;
+        if !self.goal.any && !self.is_local {
+            // Callers that wait for this search need not wait for the OPEN.
+            self.config.leader_cache.found(&self.address);
+        }
         if self.is_local {
             // All servers that read locally are of this class.
             session.assume(ServerClass::D);
@@ -163,26 +156,26 @@ impl Handshake {
         if self.goal.read_only {
             self.prepare = Some(session.queue(&READ_ONLY)?);
         }
-        Ok(self.ready())
+        Ok(self.ready(session))
     }
 
-    fn ready(&mut self) -> Option<HandshakeResult> {
-        let done = self.members.is_none() && self.open.is_none() && self.prepare.is_none();
-        done.then(|| HandshakeResult::Ready(self.known_members.take()))
+    /// Ends the handshake if no reply is missing, and stores what the server has told.
+    fn ready(&mut self, session: &Session) -> Option<ProbeResult<()>> {
+        if self.members.or(self.open).or(self.prepare).is_some() {
+            return None;
+        }
+        let members = self.known_members.take();
+        self.config.connected(&self.address, session, members);
+        Some(Ok(()))
     }
 
-    fn reply(
-        &mut self,
-        session: &mut Session,
-        ticket: Ticket,
-        response: Response,
-    ) -> Result<Option<HandshakeResult>> {
+    fn reply(&mut self, session: &mut Session, ticket: Ticket, response: Response) -> Progress {
         match response {
             Response::Servers(members) if self.members == Some(ticket) => {
                 self.members = None;
                 if !self.confirmed {
                     let answer = ProbeAnswer::NoLeader(Some(members));
-                    return Ok(Some(HandshakeResult::NotLeader(answer)));
+                    return Ok(Some(Err(ProbeError::Answered(answer))));
                 }
                 self.known_members = Some(members);
             }
@@ -208,14 +201,14 @@ impl Handshake {
             Response::Result { .. } if self.prepare == Some(ticket) => self.prepare = None,
             _ => return Err(unexpected(self.address.as_str())),
         }
-        Ok(self.ready())
+        Ok(self.ready(session))
     }
 }
 
 impl Exchange for Handshake {
-    type Output = HandshakeResult;
+    type Output = ProbeResult<()>;
 
-    fn event(&mut self, session: &mut Session, event: Event) -> Result<Option<HandshakeResult>> {
+    fn event(&mut self, session: &mut Session, event: Event) -> Progress {
         match event {
             Event::Reply {
                 ticket,
@@ -223,9 +216,8 @@ impl Exchange for Handshake {
             } if ticket == self.leader => self.leader_named(session, &address),
             Event::Reply { ticket, response } => self.reply(session, ticket, response),
             Event::Failed { failure, .. } if is_at_limit(&failure) => {
-                let text = failure.message.escape_debug().to_string();
-                let answer = ProbeAnswer::Failed(AttemptKind::TooManyConnections, text);
-                Ok(Some(HandshakeResult::NotLeader(answer)))
+                let text = failure.message.escape_debug();
+                Ok(Some(failed(AttemptKind::TooManyConnections, text)))
             }
             // The node is in another cluster than its peers, or has an old copy.
             Event::Failed { ticket, failure }
@@ -234,16 +226,15 @@ impl Exchange for Handshake {
                 if self.goal.any {
                     return self.open_database(session);
                 }
-                let text = failure.message.escape_debug().to_string();
-                let answer = ProbeAnswer::Failed(AttemptKind::NoLeader, text);
-                Ok(Some(HandshakeResult::NotLeader(answer)))
+                let text = failure.message.escape_debug();
+                Ok(Some(failed(AttemptKind::NoLeader, text)))
             }
             // Only the additional capabilities stay unknown.
             Event::Failed { ticket, .. } if self.welcome == Some(ticket) => Ok(None),
             // The members are optional.
             Event::Failed { ticket, .. } if self.confirmed && self.members == Some(ticket) => {
                 self.members = None;
-                Ok(self.ready())
+                Ok(self.ready(session))
             }
             Event::Failed { ticket, .. }
                 if self.is_local
@@ -255,12 +246,11 @@ impl Exchange for Handshake {
             Event::Failed { ticket, failure } => {
                 let verdict = outcome::of_failure(&failure, CALL);
                 let address = self.address.as_str();
-                if self.open == Some(ticket) && verdict.after != outcome::After::Lost {
+                if self.open == Some(ticket) && verdict.after != outcome::SessionAfter::Lost {
                     let error = Error::rejected(address, failure, verdict, CALL);
-                    return Ok(Some(HandshakeResult::Rejected(error)));
+                    return Ok(Some(Err(ProbeError::Fatal(error))));
                 }
-                let answer = ProbeAnswer::Failed(AttemptKind::Rejected, failure.to_string());
-                Ok(Some(HandshakeResult::NotLeader(answer)))
+                Ok(Some(failed(AttemptKind::Rejected, failure)))
             }
             Event::Rows { .. } => Err(unexpected(self.address.as_str())),
         }
@@ -270,7 +260,7 @@ impl Exchange for Handshake {
         None
     }
 
-    fn call(&self) -> Call {
+    fn call(&self) -> RequestContext {
         CALL
     }
 }
@@ -279,23 +269,10 @@ fn is_at_limit(failure: &Failure) -> bool {
     failure.code == Code::NOT_LEADER && failure.message.starts_with(outcome::TOO_MANY_CONNECTIONS)
 }
 
-fn no_local_reads() -> HandshakeResult {
-    let text = "does not serve local reads".to_owned();
-    HandshakeResult::NotLeader(ProbeAnswer::Failed(AttemptKind::NoLocalReads, text))
+fn failed(kind: AttemptKind, text: impl Display) -> ProbeResult<()> {
+    Err(ProbeError::failed(kind, text))
 }
 
-/// The server speaks another protocol.
-pub(crate) fn not_dqlite() -> ProbeAnswer {
-    let text = "answered with something that is not dqlite".to_owned();
-    ProbeAnswer::Failed(AttemptKind::NotDqlite, text)
-}
-
-/// The connection ended before the reply was complete.
-pub(crate) fn closed(error: &Error) -> ProbeAnswer {
-    use std::error::Error as _;
-    let cause = error.source().and_then(|cause| cause.downcast_ref());
-    let (kind, text) = cause
-        .and_then(security::refusal)
-        .unwrap_or_else(|| (AttemptKind::Closed, error.to_string()));
-    ProbeAnswer::Failed(kind, text)
+fn no_local_reads() -> ProbeResult<()> {
+    failed(AttemptKind::NoLocalReads, "does not serve local reads")
 }

@@ -1,133 +1,123 @@
-//! One caller's search for the leader. The transports run its probes.
+//! One caller's search for the leader, for both transports.
 
 use std::time::Instant;
 
+use super::handshake::HandshakeGoal;
+use super::probe_error::{ProbeError, ProbeResult};
 use crate::address::Address;
 use crate::config::Config;
-use crate::discovery::cache::single_flight::{SearchPermit, SharedSearch, lock};
-use crate::discovery::search::{Probe, ProbeAnswer, ProbeId, Step};
+use crate::discovery::cache::single_flight::{SharedSearch, lock};
+use crate::discovery::search::{Probe, ProbeAnswer, Step};
 use crate::error::{Attempt, Error, Result};
-use crate::leader::handshake::HandshakeGoal;
 
-/// A search, which gives way to that of another caller before it asks all servers.
-pub(super) struct SearchRun<'a> {
-    config: &'a Config,
-    database: Option<&'a str>,
+/// Probes with their results.
+pub(super) type Ended<L> = Vec<(Probe, ProbeResult<L>)>;
+
+/// The running probes of a transport.
+pub(super) trait Probes {
+    type Link;
+
+    fn now() -> Instant;
+
+    /// Starts a probe without waiting. Returns the probe if it has ended at once.
+    fn start(&mut self, config: &Config, probe: Probe, goal: HandshakeGoal) -> Ended<Self::Link>;
+
+    /// Waits for progress, at most until this time. Returns the probes that have ended.
+    async fn wait(&mut self, until: Instant) -> Result<Ended<Self::Link>>;
+
+    /// Waits for the end of another caller's search. Returns false if the time is over first.
+    async fn join(&mut self, config: &Config, other: &SharedSearch, until: Instant)
+    -> Result<bool>;
+
+    /// Ends all probes without their results.
+    fn cancel(&mut self);
+}
+
+/// Finds the leader, or a node for local reads, connects and opens the database.
+pub(super) async fn dial<P: Probes>(
+    probes: &mut P,
+    config: &Config,
     deadline: Instant,
-    /// The server that is asked first, alone.
-    first: Option<Address>,
-    permit: Option<SearchPermit>,
-    search: SharedSearch,
+) -> Result<P::Link> {
+    let database = Some(config.database.as_str());
+    let stand_in = match search(probes, config, database, deadline).await {
+        Ok(link) => return Ok(link),
+        Err(error) => config.stand_in(&error).ok_or(error)?,
+    };
+    probes.cancel();
+    search(probes, &stand_in, database, deadline).await
 }
 
-/// The next action of the transport.
-pub(super) enum Action {
-    /// Start this probe without waiting.
-    Probe(Probe, HandshakeGoal),
-    /// Wait for the end of a probe, at most until this time.
-    Wait(Instant),
-    /// Another caller is asking all servers. Wait for its end, then start again.
-    Join(SharedSearch),
-}
-
-/// The result of a [`SearchRun`].
-pub(super) enum SearchEnd<L> {
-    Leader(Box<L>),
-    OtherSearch(SharedSearch),
-}
-
-/// The result of a probe.
-pub(super) enum ProbeEnd<L> {
-    /// Connected; the handshake reached its goal.
-    Ready(Box<L>),
-    /// The server is not the leader, or cannot be used.
-    Answered(ProbeAnswer),
-    /// An error that every other server would return as well.
-    Fatal(Error),
-}
-
-impl<'a> SearchRun<'a> {
-    /// Starts with the addresses and failures of the `previous` search.
-    pub(super) fn new(
-        config: &'a Config,
-        database: Option<&'a str>,
-        deadline: Instant,
-        previous: Option<SharedSearch>,
-    ) -> Self {
-        let first = config.first_server();
-        let search = config.search(first.as_ref(), deadline);
-        if let Some(previous) = previous {
-            lock(&search).inherit(&lock(&previous));
-        }
-        Self {
-            config,
-            database,
-            deadline,
-            first,
-            permit: None,
-            search,
-        }
-    }
-
-    /// Returns the next action, or the error of the search.
-    pub(super) fn next(&mut self, now: Instant) -> Result<Action> {
-        let (config, first) = (self.config, self.first.as_ref());
-        let (step, is_wide) = {
-            let mut search = lock(&self.search);
-            (search.next(now), search.is_wide())
-        };
-        if is_wide && self.permit.is_none() {
-            match config.start_or_join_search(&self.search, first) {
-                Ok(permit) => self.permit = Some(permit),
-                Err(other) => return Ok(Action::Join(other)),
+/// Finds the leader and connects. Opens `database` if it is given.
+///
+/// Only one caller of a configuration asks all servers. The other callers wait for the end of that
+/// search, and then start again with its addresses and failures.
+pub(super) async fn search<P: Probes>(
+    probes: &mut P,
+    config: &Config,
+    database: Option<&str>,
+    deadline: Instant,
+) -> Result<P::Link> {
+    let (started, mut permit) = (P::now(), None);
+    let mut first = config.first_server();
+    let mut search = config.search(first.as_ref(), deadline);
+    loop {
+        let now = P::now();
+        let step = lock(&search).next(now);
+        if permit.is_none() && lock(&search).is_wide() {
+            match config.start_or_join_search(&search, first.as_ref()) {
+                Ok(granted) => permit = Some(granted),
+                Err(other) => {
+                    probes.cancel();
+                    if !probes.join(config, &other, deadline).await? {
+                        return Err(lock(&other).error_since(started, P::now()));
+                    }
+                    first = config.first_server();
+                    search = config.search(first.as_ref(), deadline);
+                    lock(&search).inherit(&lock(&other));
+                    continue;
+                }
             }
         }
-        match step {
+        let ended = match step {
             Step::GiveUp => {
-                config.forget_silent_leader(&self.search, first);
-                Err(lock(&self.search).error(now))
+                config.forget_silent_leader(&search, first.as_ref());
+                return Err(lock(&search).error(now));
             }
-            Step::Wait(until) => Ok(Action::Wait(until.unwrap_or(self.deadline))),
+            Step::Wait(until) => probes.wait(until.unwrap_or(deadline)).await?,
             Step::Probe(probe) => {
-                let mut goal = config.goal(self.database, now);
+                let mut goal = config.goal(database, now);
                 goal.ask_members = probe.ask_members;
-                Ok(Action::Probe(probe, goal))
+                probes.start(config, probe, goal)
+            }
+        };
+        for (probe, result) in ended {
+            match result {
+                Ok(link) => {
+                    config.remember(&probe.address);
+                    return Ok(link);
+                }
+                Err(ProbeError::Fatal(error)) => return Err(error),
+                Err(ProbeError::Answered(answer)) => {
+                    lock(&search).answered(probe.id, answer, P::now());
+                }
             }
         }
-    }
-
-    /// Records the end of a probe. Returns the connection if it has found the leader.
-    pub(super) fn ended<L>(
-        &self,
-        id: ProbeId,
-        end: ProbeEnd<L>,
-        now: Instant,
-    ) -> Result<Option<Box<L>>> {
-        match end {
-            ProbeEnd::Ready(link) => return Ok(Some(link)),
-            ProbeEnd::Fatal(error) => return Err(error),
-            ProbeEnd::Answered(answer) => lock(&self.search).answered(id, answer, now),
-        }
-        Ok(None)
     }
 }
 
-impl<L> ProbeEnd<L> {
-    /// The result of connecting to one server, which began at `started`.
-    pub(super) fn into_link(self, address: &Address, started: Instant) -> Result<L> {
-        match self {
-            Self::Ready(link) => Ok(*link),
-            Self::Answered(ProbeAnswer::Failed(kind, text)) => {
-                let error = Error::connect(address.as_str(), &text);
-                Err(error.with_attempts(vec![Attempt {
-                    address: address.to_string(),
-                    kind,
-                    text,
-                    elapsed: started.elapsed(),
-                }]))
-            }
-            Self::Answered(_) => Err(Error::connect(address.as_str(), "no usable answer")),
-            Self::Fatal(error) => Err(error),
+/// The error of connecting to one server, which began at `started`.
+pub(super) fn connect_error(error: ProbeError, address: &Address, started: Instant) -> Error {
+    match error {
+        ProbeError::Answered(ProbeAnswer::Failed(kind, text)) => {
+            Error::connect(address.as_str(), &text).with_attempts(vec![Attempt {
+                address: address.to_string(),
+                kind,
+                text,
+                elapsed: started.elapsed(),
+            }])
         }
+        ProbeError::Answered(_) => Error::connect(address.as_str(), "no usable answer"),
+        ProbeError::Fatal(error) => error,
     }
 }

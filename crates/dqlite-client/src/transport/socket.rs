@@ -72,7 +72,10 @@ pub(crate) fn targets(address: &Address) -> io::Result<Option<Targets>> {
 }
 
 /// Resolves a host name. Blocks as long as the system's resolver does.
-pub(crate) fn resolve(host: &str, port: u16) -> io::Result<Targets> {
+pub(crate) fn resolve(address: &Address) -> io::Result<Targets> {
+    let Some((host, port)) = address.host().zip(address.port()) else {
+        return Ok(Targets::new());
+    };
     Ok((host, port)
         .to_socket_addrs()?
         .map(|endpoint| SockAddr::from(endpoint).into())

@@ -79,6 +79,18 @@ pub struct Probe {
     pub ask_members: bool,
 }
 
+impl Probe {
+    /// A probe that belongs to no search.
+    pub(crate) fn single(address: Address, until: Instant) -> Self {
+        Self {
+            id: ProbeId::default(),
+            address,
+            until,
+            ask_members: false,
+        }
+    }
+}
+
 /// The next action of the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -233,6 +245,18 @@ impl Search {
             }
             self.end_round(now);
         }
+    }
+
+    /// Replaces [`next`](Self::next) for a caller that asks each server once, and waits for all
+    /// answers. The search has failed if this returns `None` while no probe runs.
+    pub fn next_of_single_round(&mut self, now: Instant) -> Option<Probe> {
+        if self.running() >= self.bounds.probes_max {
+            return None;
+        }
+        self.begin_probe(now).or_else(|| {
+            (self.running() == 0).then(|| self.ask_everybody())?;
+            self.begin_probe(now)
+        })
     }
 
     /// Returns true if waiting cannot help: with every server TLS failed, or the redirect policy

@@ -10,9 +10,12 @@ use std::time::{Duration, Instant};
 use super::{LeaderClaim, Silence, answer_timeout, assess, assess_node};
 use crate::address::Address;
 use crate::config::Config;
-use crate::discovery::search::{ProbeAnswer, ProbeId};
+use crate::discovery::search::{Probe, ProbeAnswer};
+use crate::leader::blocking::Attempts;
 use crate::leader::handshake::HandshakeGoal;
-use crate::leader::nonblocking_probe::{ProbeAttempt, ProbeEnd, wait_for};
+use crate::leader::probe_error::ProbeError;
+use crate::leader::search_run::Probes as _;
+use crate::mode::blocking::complete;
 use crate::transport::nonblocking::never;
 use crate::transport::silence::{SilenceObserver, SilentConnection};
 
@@ -90,55 +93,35 @@ fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderClaim> {
     let mut config = config.clone();
     // The answers count only together, so a single one must not change the known leader.
     config.leader_cache = Arc::default();
-    let goal = HandshakeGoal {
-        database: None,
-        ask_members: false,
-        learn_members: false,
-        any: false,
-        read_only: false,
-        max_age_ms: None,
-    };
-    let started = Instant::now();
-    let mut attempts = Vec::with_capacity(servers.len());
+    let mut goal = HandshakeGoal::ANY_SERVER;
+    goal.any = false;
+    let (started, interrupt) = (Instant::now(), &mut never);
+    let (mut attempts, mut until) = (Attempts::new(interrupt), started + ANSWER_TIMEOUT);
     for server in servers {
-        let until = started + ANSWER_TIMEOUT;
-        match ProbeAttempt::start(&config, server.clone(), goal.clone(), until) {
-            Ok(attempt) => attempts.push((ProbeId::default(), attempt)),
-            Err(end) => claims.extend(claim(&server, end)),
-        }
+        // An attempt that ends at once has not reached its server, and so has no claim.
+        attempts.start(&config, Probe::single(server, until), goal.clone());
     }
-    let mut limit = None;
-    while !attempts.is_empty() && limit.is_none_or(|limit| Instant::now() < limit) {
-        let wakes = attempts.iter().map(|(_, attempt)| attempt.wake_at());
-        let Ok(ready) = wait_for(&attempts, wakes.chain(limit).min(), &mut never) else {
-            break;
-        };
-        let (now, mut ready) = (Instant::now(), ready.into_iter());
-        let before = attempts.len();
-        attempts.retain_mut(|(_, attempt)| {
-            let advanced = attempt.advance(ready.next().unwrap_or_default(), now);
-            let ended = advanced.map_err(|end| claims.extend(claim(attempt.address(), end)));
-            ended.is_ok()
-        });
-        if attempts.len() < before {
-            let missing: Vec<_> = attempts.iter().map(|(_, one)| one.address()).collect();
-            limit = Some(started + answer_timeout(silent, &missing, now - started));
+    while !attempts.addresses().is_empty()
+        && Instant::now() < until
+        && let Ok(ended) = complete(attempts.wait(until))
+    {
+        for (probe, result) in ended {
+            claims.extend(claim(probe.address, result.err()));
+            until = started + answer_timeout(silent, &attempts.addresses(), started.elapsed());
         }
     }
     claims
 }
 
-fn claim(server: &Address, end: ProbeEnd) -> Option<LeaderClaim> {
-    let leader = match end {
-        ProbeEnd::Ready(_) => Some(server.clone()),
-        ProbeEnd::Answered(ProbeAnswer::Redirect(leader)) => {
+/// A server whose probe has no error leads itself.
+fn claim(server: Address, error: Option<ProbeError>) -> Option<LeaderClaim> {
+    let leader = match error {
+        None => Some(server.clone()),
+        Some(ProbeError::Answered(ProbeAnswer::Redirect(leader))) => {
             Some(Address::advertised(&leader).ok()?)
         }
-        ProbeEnd::Answered(ProbeAnswer::NoLeader(_)) => None,
-        ProbeEnd::Answered(_) | ProbeEnd::Fatal(_) => return None,
+        Some(ProbeError::Answered(ProbeAnswer::NoLeader(_))) => None,
+        Some(_) => return None,
     };
-    Some(LeaderClaim {
-        server: server.clone(),
-        leader,
-    })
+    Some(LeaderClaim { server, leader })
 }
