@@ -16,7 +16,7 @@ use crate::config::{NodeConfig, OnDamage};
 use crate::error::HostError;
 use crate::membership::bootstrap::InitialState;
 use crate::membership::discovery::{self, NodeIdentity};
-use crate::node_context;
+use crate::peer::leader_search;
 use crate::server::Backend;
 use crate::status::node_state::NodeState;
 use crate::storage::damaged_data;
@@ -122,9 +122,10 @@ fn others(members: &[NodeInfo], config: &NodeConfig) -> Vec<String> {
 async fn wait_for_leader(security: &Security, addresses: &[String]) {
     let mut tasks = JoinSet::new();
     for address in addresses {
-        let (security, address) = (security.clone(), address.clone());
+        let (security, address) = (security.clone(), [address.clone()]);
         tasks.spawn(async move {
-            while node_context::probe(&security, &address).await.is_err() {
+            let ask = |address| leader_search::ask(security.clone(), address);
+            while leader_search::find(None, &address, 1, ask).await.is_err() {
                 sleep(RETRY_DELAY).await;
             }
         });

@@ -13,8 +13,9 @@ use tokio::task::JoinSet;
 use crate::membership::member_health::MemberProbes;
 use crate::membership::roles::{ProposedChange, RuleFinding};
 use crate::membership::vacancy::Vacancy;
-use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
+use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
 
 /// Timeout of a change that does not wait for a node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);

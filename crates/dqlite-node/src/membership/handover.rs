@@ -11,8 +11,9 @@ use tokio::task::JoinSet;
 use crate::membership::adjust_roles::{ChangeOutcome, judge};
 use crate::membership::member_health::MemberProbes;
 use crate::membership::roles;
-use crate::node_context::{LeaderClient, NodeContext};
+use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::peer::leader_search::LeaderClient;
 
 /// Members that do not answer in this time are not considered.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -17,7 +17,8 @@ use tokio::sync::mpsc;
 use crate::membership::handover;
 use crate::membership::member_health::MemberProbes;
 use crate::membership::roles::{self, Member, Targets};
-use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
+use crate::node_context::NodeContext;
+use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
 use crate::time::unix_ms;
 
 const RETRY: Duration = Duration::from_millis(100);

@@ -32,10 +32,11 @@ use self::member_health::MemberProbes;
 use self::vacancy::Vacancy;
 use crate::config::address::canonical;
 use crate::error::HostError;
-use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
+use crate::node_context::NodeContext;
 use crate::peer::ClusterView;
 use crate::peer::affiliation::Standing;
 use crate::peer::client::PeerError;
+use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
 
 /// Timeout of a change that does not wait for a node to catch up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);

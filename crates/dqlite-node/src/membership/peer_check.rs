@@ -10,11 +10,12 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::config::address::canonical;
-use crate::node_context::{NodeContext, REQUEST_TIMEOUT};
+use crate::node_context::NodeContext;
 use crate::peer::ClusterView;
 use crate::peer::affiliation::Standing;
 use crate::peer::client::PeerClient;
 use crate::peer::comparison::{Comparison, Own, compare, leader_ahead};
+use crate::peer::leader_search::REQUEST_TIMEOUT;
 use crate::peer::report::Report;
 
 /// The time between two rounds while something is in doubt, and otherwise.

@@ -10,8 +10,9 @@ use std::time::Duration;
 use dqlite_proto::Request;
 
 use crate::membership::bootstrap::InitialState;
-use crate::node_context::{LeaderClient, NodeContext, REQUEST_TIMEOUT};
+use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 

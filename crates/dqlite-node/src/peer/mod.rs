@@ -8,6 +8,7 @@ pub(crate) mod cluster_id;
 pub(crate) mod comparison;
 pub(crate) mod first_stream;
 pub(crate) mod introduction;
+pub(crate) mod leader_search;
 pub(crate) mod link_protocol;
 pub(crate) mod log_limiter;
 pub(crate) mod report;
