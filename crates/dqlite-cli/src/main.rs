@@ -1,7 +1,9 @@
 //! The `dqlite` executable.
 
 mod backup;
+mod certificates;
 mod cli;
+mod cluster;
 mod commands;
 mod export;
 mod file;
@@ -16,6 +18,8 @@ mod system;
 mod compat;
 #[cfg(target_os = "linux")]
 mod node_process;
+#[cfg(target_os = "linux")]
+mod recovery;
 #[cfg(target_os = "linux")]
 mod service;
 

@@ -1,8 +1,10 @@
 //! Copies a database of a cluster to a file.
 
+pub(crate) mod archiver;
 mod freshness;
-pub(crate) mod last_backup;
+mod last_backup;
 pub(crate) mod retention;
+pub(crate) mod schedule;
 pub(crate) mod set;
 
 use std::fs::{self, File};
@@ -10,7 +12,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlite_client::blocking::{Admin, LocalCopies};
 use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy};
@@ -21,11 +23,13 @@ use self::freshness::Mark;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit, size};
+use crate::cli::report::Report;
+use crate::cli::retry::Patience;
 use crate::file::digest::{self, Hashed};
 use crate::file::integrity::check_copy;
+use crate::file::output;
 use crate::file::partial::{self, PartialDirectory};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// A follower usually has a write after this time.
 const FOLLOWING_PAUSE: Duration = Duration::from_millis(100);
 
@@ -78,7 +82,7 @@ pub(crate) struct Backup {
     pub(crate) path: PathBuf,
     pub(crate) address: String,
     pub(crate) is_leader: bool,
-    /// True if it is known to have every write that was acknowledged before its start.
+    /// True if the copy is known to have every write that was acknowledged before the start.
     pub(crate) is_current: bool,
     /// The size of the database.
     pub(crate) bytes: u64,
@@ -93,7 +97,7 @@ pub(crate) fn run(
     options: &BackupOptions,
     progress: &mut Progress,
 ) -> Result<Backup> {
-    refuse_existing(path, options)?;
+    output::check_database(path, options.overwrites)?;
     let directory = PartialDirectory::beside(path)?;
     let copy = fetch_fresh(config, &directory, path, options, progress)?;
     check(&copy, options.keeps_corrupt.then_some(path), progress)?;
@@ -107,7 +111,7 @@ pub(crate) fn run(
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     fs::write(&digest, format!("{sha256}  {name}\n")).map_err(unwritten)?;
     // Another process may have created the file meanwhile.
-    refuse_existing(path, options)?;
+    output::check_database(path, options.overwrites)?;
     // The checksum of a replaced file would stop a restore of the new one.
     let digest_path = digest::path_of(path);
     if digest_path.exists() {
@@ -140,7 +144,7 @@ fn store(
     if compresses {
         return compress(copy, finished, progress);
     }
-    progress.begin("storing", Unit::Bytes, 0, fs::metadata(copy)?.len());
+    progress.begin("storing", Unit::Bytes, fs::metadata(copy)?.len());
     // Both names are in the same directory. File systems without hard links copy the data.
     fs::hard_link(copy, finished).or_else(|_| fs::copy(copy, finished).map(drop))?;
     digest::of_file(finished, progress)
@@ -152,36 +156,6 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
         match fs::remove_file(file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed?,
-        }
-    }
-    Ok(())
-}
-
-fn refuse_existing(path: &Path, options: &BackupOptions) -> Result<()> {
-    if path.is_dir() {
-        let text = format!("{} is a directory; name a file in it", path.display());
-        return Err(Failure::usage(text));
-    }
-    refuse_journal(path)?;
-    if options.overwrites || !path.exists() {
-        return Ok(());
-    }
-    let text = format!("{} exists already; --force replaces it", path.display());
-    Err(Failure::unsafe_without_force(text))
-}
-
-/// Refuses a path with a WAL or a journal beside it, which SQLite would apply to a new file. They
-/// are never removed, because they may hold commits of a database that is still open.
-pub(crate) fn refuse_journal(path: &Path) -> Result<()> {
-    for suffix in ["-wal", "-journal"] {
-        let mut journal = path.as_os_str().to_owned();
-        journal.push(suffix);
-        if fs::metadata(&journal).is_ok_and(|file| file.len() > 0) {
-            return Err(Failure::unsafe_without_force(format!(
-                "{} belongs to another database, and SQLite would apply it to the new file; \
-                 choose another name, or remove it",
-                journal.display()
-            )));
         }
     }
     Ok(())
@@ -202,7 +176,7 @@ fn fetch_fresh(
     } else {
         None
     };
-    let begun = Instant::now();
+    let mut patience = Patience::new(options.patience);
     loop {
         let copy = fetch(config, directory.path(), options, progress)
             .inspect_err(|error| {
@@ -216,12 +190,10 @@ fn fetch_fresh(
             return Ok(copy);
         }
         let lags = format!("{} lags behind the leader", copy.stamp().address);
-        if begun.elapsed() > options.patience {
+        if !patience.pause(&lags, progress) {
             let text = format!("{lags}; --from leader copies the leader");
             return Err(Failure::refused(text));
         }
-        progress.note(&format!("{lags}; copying again"));
-        thread::sleep(RETRY_PAUSE);
     }
 }
 
@@ -237,7 +209,7 @@ fn fetch(
     let copies = LocalCopies::new(config, directory).with_progress(move |bytes, total| {
         *seen.lock().unwrap_or_else(PoisonError::into_inner) = (bytes, total);
     });
-    progress.begin("copying", Unit::Bytes, 0, 0);
+    progress.begin("copying", Unit::Bytes, 0);
     let copies = &copies;
     let copying = |copies: LocalCopies, progress: &mut Progress| {
         thread::scope(|scope| {
@@ -251,7 +223,7 @@ fn fetch(
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     };
-    let (mut failed, mut told): (Option<Instant>, String) = (None, String::new());
+    let mut patience = Patience::new(options.patience);
     loop {
         let source = match &options.from {
             From::Any => Ok(copies.clone().with_acknowledged_writes()),
@@ -264,16 +236,10 @@ fn fetch(
             Err(error) => error,
         };
         let is_local = error.kind() == ErrorKind::Usage || error.kind() == ErrorKind::Config;
-        let since = *failed.get_or_insert_with(Instant::now);
-        if is_local || error.failure().is_some() || since.elapsed() > options.patience {
+        let is_final = is_local || error.failure().is_some();
+        if is_final || !patience.pause(&error.to_string(), progress) {
             return Err(error);
         }
-        let reason = error.to_string();
-        if reason != told {
-            progress.note(&format!("{reason}; trying again"));
-            told = reason;
-        }
-        thread::sleep(RETRY_PAUSE);
     }
 }
 
@@ -293,7 +259,7 @@ fn check(copy: &LocalCopy, path: Option<&Path>, progress: &mut Progress) -> Resu
 }
 
 fn compress(from: &Path, to: &Path, progress: &mut Progress) -> io::Result<String> {
-    progress.begin("compressing", Unit::Bytes, 0, fs::metadata(from)?.len());
+    progress.begin("compressing", Unit::Bytes, fs::metadata(from)?.len());
     let hashed = Hashed::new(BufWriter::new(File::create(to)?));
     let frame = FrameInfo::new()
         .block_mode(BlockMode::Linked)
@@ -316,8 +282,10 @@ impl Backup {
         })
     }
 
-    /// One line for people.
-    pub(crate) fn summary(&self, seconds: f64) -> String {
+    /// The result of a command that has taken this time.
+    pub(crate) fn report(&self, time: Duration) -> Report {
+        let (mut json, seconds) = (self.to_json(), time.as_secs_f64());
+        json["seconds"] = seconds.into();
         let role = match (self.is_leader, self.is_current) {
             (true, true) => "the leader",
             (false, true) => "a follower",
@@ -329,11 +297,12 @@ impl Backup {
         } else {
             format!(", compressed to {}", size(self.file_bytes))
         };
-        format!(
+        let text = format!(
             "{}: {}{compressed}, from {}, {role}, checked, in {seconds:.1} s",
             self.path.display(),
             size(self.bytes),
-            self.address,
-        )
+            self.address
+        );
+        Report { text, json }
     }
 }

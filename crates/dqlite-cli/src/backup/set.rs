@@ -137,7 +137,7 @@ impl BackupSet {
 
     /// The names of the databases with their files, after all checksums have matched.
     pub(crate) fn checked_files(&self, progress: &mut Progress) -> Result<Vec<(&str, PathBuf)>> {
-        progress.begin("reading", Unit::Bytes, 0, 0);
+        progress.begin("reading", Unit::Bytes, 0);
         let mut files = Vec::new();
         for entry in &self.manifest.databases {
             let path = self.directory.join(&entry.file);

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+use dqlite_archive::Error as ArchiveError;
 use dqlite_client::{Error, ErrorKind, FailureKind};
 use rusqlite::ErrorCode;
 
@@ -53,7 +54,7 @@ impl Failure {
         Self::refused(format!("cannot write {}: {reason}", path.display()))
     }
 
-    /// The same if this is the reason for an error of a client.
+    /// The error of a copy to `path`. The message names the file if writing it has failed.
     pub(crate) fn of_copy(path: &Path, error: Error) -> Self {
         let source = error.source().and_then(|source| source.downcast_ref());
         match source {
@@ -191,5 +192,17 @@ pub(crate) fn message(error: &rusqlite::Error) -> String {
     match error {
         rusqlite::Error::SqlInputError { msg, .. } => msg.clone(),
         other => other.to_string(),
+    }
+}
+
+impl From<ArchiveError> for Failure {
+    fn from(error: ArchiveError) -> Self {
+        let status = match error {
+            ArchiveError::Settings(_) => ExitStatus::Usage,
+            ArchiveError::Cluster(_) => ExitStatus::Unreachable,
+            ArchiveError::Damaged(_) => ExitStatus::Damaged,
+            _ => ExitStatus::Failed,
+        };
+        Self::new(status, error)
     }
 }

@@ -39,8 +39,6 @@ pub(crate) struct Progress {
     unit: Unit,
     done: u64,
     total: u64,
-    /// What an earlier run had done.
-    before: u64,
     since: Instant,
     shown: Option<Instant>,
 }
@@ -58,16 +56,15 @@ impl Progress {
             unit: Unit::Rows,
             done: 0,
             total: 0,
-            before: 0,
             since: Instant::now(),
             shown: None,
         }
     }
 
     /// Begins a phase. `total` is 0 if it is not known.
-    pub(crate) fn begin(&mut self, phase: &'static str, unit: Unit, done: u64, total: u64) {
+    pub(crate) fn begin(&mut self, phase: &'static str, unit: Unit, total: u64) {
         (self.phase, self.unit) = (phase, unit);
-        (self.done, self.before, self.total) = (done, done, total);
+        (self.done, self.total) = (0, total);
         self.item.clear();
         (self.since, self.shown) = (Instant::now(), None);
         self.show();
@@ -143,7 +140,7 @@ impl Progress {
         self.shown = Some(Instant::now());
         let seconds = self.since.elapsed().as_secs_f64();
         #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
-        let rate = (self.done - self.before.min(self.done)) as f64 / seconds.max(0.001);
+        let rate = self.done as f64 / seconds.max(0.001);
         if self.mode == ProgressMode::Json {
             let unit = if self.unit == Unit::Rows {
                 "rows"

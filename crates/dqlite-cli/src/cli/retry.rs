@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::failure::Result;
+use super::progress::Progress;
 use crate::cli::exit_status::ExitStatus;
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -24,7 +25,7 @@ pub(crate) fn patiently<T>(
     }
 }
 
-/// The same for the first request of a command: a wrong address is reported at once.
+/// Repeats the first request of a command, but reports a wrong address at once.
 pub(crate) fn once_reached<T>(
     patience: Duration,
     mut request: impl FnMut() -> Result<T>,
@@ -34,5 +35,36 @@ pub(crate) fn once_reached<T>(
             patiently(patience, request)
         }
         result => result,
+    }
+}
+
+/// The time for which a long step is begun again after its first failure.
+pub(crate) struct Patience {
+    time: Duration,
+    first_failure: Option<Instant>,
+    last_reason: String,
+}
+
+impl Patience {
+    pub(crate) const fn new(time: Duration) -> Self {
+        Self {
+            time,
+            first_failure: None,
+            last_reason: String::new(),
+        }
+    }
+
+    /// Returns false if the time is used up. Otherwise reports a new reason, and pauses.
+    pub(crate) fn pause(&mut self, reason: &str, progress: &mut Progress) -> bool {
+        let since = self.first_failure.get_or_insert_with(Instant::now);
+        if since.elapsed() > self.time {
+            return false;
+        }
+        if reason != self.last_reason {
+            progress.note(&format!("{reason}; trying again"));
+            reason.clone_into(&mut self.last_reason);
+        }
+        thread::sleep(PAUSE);
+        true
     }
 }

@@ -100,6 +100,12 @@ pub(crate) fn is_target(word: &str) -> bool {
 }
 
 impl ClusterArgs {
+    /// The configuration for a command that names no database.
+    pub(crate) fn config_of(&self, target: Option<&str>) -> Result<Config> {
+        let database = None;
+        self.config(Words { target, database })
+    }
+
     /// The configuration for these options and words. Nothing is contacted.
     pub(crate) fn config(&self, words: Words<'_>) -> Result<Config> {
         if let Some(name) = words.target.and_then(|target| target.strip_prefix('@')) {

@@ -7,6 +7,7 @@ mod cluster;
 pub(crate) mod command_line;
 mod databases;
 mod documentation;
+mod export;
 mod healthcheck;
 mod import;
 #[cfg_attr(not(target_os = "linux"), path = "no_node.rs")]
@@ -22,11 +23,12 @@ use std::process::ExitCode;
 use clap::{ArgMatches, CommandFactory as _, Parser, Subcommand};
 
 use self::archive::ArchiveCommand;
-use self::backup::{BackupCommand, ExportCommand};
+use self::backup::BackupCommand;
 use self::changes::Changes;
 use self::cluster::Cluster;
 use self::databases::{CopyDatabase, Databases, DropDatabase};
 use self::documentation::{Completions, Man};
+use self::export::{DumpFile, ExportCommand};
 use self::healthcheck::Healthcheck;
 use self::import::Import;
 use self::node::NodeCommand;
@@ -35,7 +37,6 @@ use self::secret::Secret;
 use self::tls::Tls;
 use self::wire::Wire;
 use crate::cli::exit_status::ExitStatus;
-use crate::export::dump::DumpFile;
 use crate::shell::{self, ShellArgs};
 
 const FORMS: &str = "\
@@ -92,7 +93,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
     let own = matches.subcommand().map_or(matches, |(_, own)| own);
     let result = match command {
         Command::Node(command) => return command.run(),
-        Command::Tls(tls) => return tls::run(tls),
+        Command::Tls(tls) => tls::run(tls),
         Command::Wire(wire) => wire::run(wire).map(|()| ExitStatus::Success),
         Command::Secret(secret) => secret::run(secret),
         Command::Shell(args) => shell::run(args, own),

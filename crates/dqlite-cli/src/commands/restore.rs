@@ -1,23 +1,22 @@
 //! `dqlite restore`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use dqlite_client::Config;
-use serde_json::json;
 
 use super::archive::PointOptions;
-use super::import::copy_file;
 use super::transfer::Common;
-use crate::backup::set::BackupSet;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
-use crate::cli::progress::{Progress, counted};
+use crate::cli::progress::Progress;
 use crate::cli::report::Report;
 use crate::cli::target::node_address;
-use crate::file::partial;
-use crate::import::copy::{CopyOptions, Existing, Present};
-use crate::import::text::options::TextOptions;
+use crate::file::input::Input;
+use crate::file::partial::PartialDirectory;
+use crate::import::copy::{CopyOptions, Existing};
+use crate::restore;
 use crate::restore::new_node::NewNode;
+use crate::restore::point::Point;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -64,49 +63,65 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
-        self.common.run(|progress| {
-            partial::remove_at_signals()?;
-            let config = self.common.config()?;
+        self.common.run(|config, progress| {
+            if self.into.is_some() {
+                self.common.refuse_target("--into creates a cluster")?;
+            }
             if self.all {
-                return self.restore_all(&config, progress);
+                self.common.refuse_database()?;
+                return restore::all_databases(config, &self.file, self.options(), progress);
             }
-            if !self.point.apply_to(&self.file) {
-                return self.restore_file(&config, &self.file, progress);
+            if self.point.apply_to(&self.file) {
+                return self.restore_point(config, progress);
             }
-            if self.point.output.is_some() {
-                self.common.refuse_target("--output writes a file")?;
+            if self.file.is_dir() {
+                let path = self.file.display();
+                let text = format!("{path} is a directory: name a file, or add --all");
+                return Err(Failure::usage(text));
             }
-            let source = (self.file.as_path(), config.database.as_str());
-            self.point
-                .restore(source, self.force, progress, |file, progress| {
-                    self.restore_file(&config, file, progress)
-                })
+            self.restore_file(config, &Input::open(&self.file, progress)?, progress)
         })
+    }
+
+    fn restore_point(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
+        if self.point.output.is_some() {
+            self.common.refuse_target("--output writes a file")?;
+        }
+        let archive = self.point.open(&self.file)?;
+        let point = Point {
+            archive: &archive,
+            database: self.point.from.as_deref().unwrap_or(&config.database),
+            target: self.point.target(),
+        };
+        if let Some(output) = &self.point.output {
+            return point.write(output, self.force, progress);
+        }
+        let (input, time) = point.rebuild(PartialDirectory::temporary()?, progress)?;
+        let mut report = self.restore_file(config, &input, progress)?;
+        report.json["file"] = archive.to_string().into();
+        report.json["time"] = time.to_string().into();
+        Ok(report)
     }
 
     fn restore_file(
         &self,
         config: &Config,
-        file: &Path,
+        input: &Input,
         progress: &mut Progress,
     ) -> Result<Report> {
-        if file.is_dir() {
-            let text = format!(
-                "{} is a directory: name a file, or add --all",
-                file.display()
-            );
-            return Err(Failure::usage(text));
-        }
-        if let (Some(directory), Some(address)) = (&self.into, &self.address) {
-            self.common.refuse_target("--into creates a cluster")?;
-            let node = NewNode {
-                directory,
-                address,
-                database: &config.database,
-            };
-            return node.restore(file, progress);
-        }
-        let options = CopyOptions {
+        let (Some(directory), Some(address)) = (&self.into, &self.address) else {
+            return restore::database(config, input, self.options(), progress);
+        };
+        let node = NewNode {
+            directory,
+            address,
+            database: &config.database,
+        };
+        node.restore(input, progress)
+    }
+
+    const fn options(&self) -> CopyOptions {
+        CopyOptions {
             existing: if self.force {
                 Existing::Replace
             } else {
@@ -115,36 +130,6 @@ impl Restore {
             restart: false,
             compares: !self.no_compare,
             patience: self.common.patience,
-        };
-        copy_file(config, file, &TextOptions::default(), options, progress)
-    }
-
-    /// Checks all files and targets, then restores one database after the other.
-    fn restore_all(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
-        self.common.refuse_database()?;
-        let set = BackupSet::find(&self.file)?;
-        let files = set.checked_files(progress)?;
-        let config_of = |name: &str| config.clone().with_database(name);
-        for (name, _) in files.iter().filter(|_| !self.force) {
-            let present = Present::read(&config_of(name), None, self.common.patience)?;
-            present.refuse_content(name)?;
         }
-        let (mut lines, mut reports) = (Vec::new(), Vec::new());
-        for (name, file) in &files {
-            let restored = self.restore_file(&config_of(name), file, progress);
-            let report = restored.map_err(|error| {
-                let before = counted(reports.len() as u64, "database");
-                let state = format!("This concerns only {name}. Restored before it: {before}");
-                error.followed_by(&state)
-            })?;
-            lines.push(report.text);
-            reports.push(report.json);
-        }
-        let (count, directory) = (counted(files.len() as u64, "database"), set.directory());
-        lines.push(format!("{}: {count} restored", directory.display()));
-        Ok(Report {
-            text: lines.join("\n"),
-            json: json!({ "directory": directory, "databases": reports }),
-        })
     }
 }

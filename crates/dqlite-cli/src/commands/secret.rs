@@ -1,14 +1,14 @@
 //! `dqlite secret`: creates the secret that the nodes and clients of a cluster share.
 
-use std::io::{ErrorKind, Write as _};
-use std::path::{Path, PathBuf};
+use std::io::Write as _;
+use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::Subcommand;
-use dqlite_client::platform;
 use dqlite_client::tls::{Secret as ClusterSecret, SecretSource};
 
 use crate::cli::exit_status::ExitStatus;
+use crate::file::output::write_private;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Secret {
@@ -36,26 +36,11 @@ pub(crate) fn run(command: &Secret) -> Result<ExitStatus> {
     let generate = || ClusterSecret::generate().map(|secret| secret.reveal());
     match command {
         Secret::New { file: None } => writeln!(std::io::stdout(), "{}", generate()?)?,
-        Secret::New { file: Some(path) } => write(path, &generate()?)?,
+        Secret::New { file: Some(path) } => write_private(path, &(generate()? + "\n"))?,
         Secret::Ca { file } => {
             let secret = SecretSource::File(file.clone()).read()?;
             write!(std::io::stdout(), "{}", secret.authorities()?)?;
         }
     }
     Ok(ExitStatus::Success)
-}
-
-fn write(path: &Path, secret: &str) -> Result<()> {
-    let new = platform::private_file()
-        .write(true)
-        .create_new(true)
-        .open(path);
-    let mut file = match new {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let text = format!("{} exists and is not overwritten", path.display());
-            return Err(ExitStatus::Unsafe.error(text));
-        }
-        other => other.with_context(|| format!("create {}", path.display()))?,
-    };
-    writeln!(file, "{secret}").with_context(|| format!("write {}", path.display()))
 }

@@ -12,6 +12,7 @@ use crate::cli::progress::{Progress, ProgressMode};
 use crate::cli::report::Report;
 use crate::cli::target::{ClusterArgs, Words, duration};
 use crate::cli::terminal_text::escaped;
+use crate::file::partial;
 
 /// The cluster, and how the command reports.
 #[derive(Debug, clap::Args)]
@@ -61,10 +62,11 @@ impl Common {
     /// Runs a command and reports its result or its error.
     pub(super) fn run(
         &self,
-        command: impl FnOnce(&mut Progress) -> Result<Report>,
+        command: impl FnOnce(&Config, &mut Progress) -> Result<Report>,
     ) -> anyhow::Result<ExitStatus> {
-        let mut progress = Progress::new(self.progress);
-        let report = match command(&mut progress) {
+        partial::remove_at_signals()?;
+        let (config, mut progress) = (self.config(), Progress::new(self.progress));
+        let report = match config.and_then(|config| command(&config, &mut progress)) {
             Ok(report) => report,
             Err(failure) => return progress.fail(&failure),
         };

@@ -1,33 +1,15 @@
 //! A database as SQL text that loads into SQLite and into dqlite.
 
 use std::borrow::Cow;
-use std::io::{self, BufWriter, Write};
-use std::path::PathBuf;
+use std::io::{self, Write};
 
 use anyhow::Result;
 use dqlite_proto::sql::{TokenKind, Tokens};
 use rusqlite::types::ValueRef;
 
-use crate::cli::exit_status::ExitStatus;
-use crate::file::database::Database;
 use crate::file::reader::Reader;
 use crate::file::schema::{Content, Schema, Table};
 use crate::format::{literal, quoted_name, quoted_text};
-
-/// Print a database file as SQL. Python's `iterdump` runs this.
-#[derive(Debug, clap::Args)]
-pub(crate) struct DumpFile {
-    file: PathBuf,
-}
-
-impl DumpFile {
-    pub(crate) fn run(&self) -> Result<ExitStatus> {
-        let mut out = BufWriter::new(io::stdout().lock());
-        write(&mut &Database::open(&self.file)?, &[], &mut out)?;
-        out.flush()?;
-        Ok(ExitStatus::Success)
-    }
-}
 
 /// Writes the tables whose names match a pattern of LIKE, with all that belongs to them. Without
 /// patterns, it writes all.

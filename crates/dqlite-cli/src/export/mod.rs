@@ -7,21 +7,21 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::iter;
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlite_client::blocking::Connection;
 use dqlite_client::{Behavior, Config};
 use dqlite_proto::ValueRef;
 
 use self::row_writer::{ExportFormat, Exported, RowWriter};
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::Result;
 use crate::cli::progress::{Progress, Unit};
+use crate::cli::retry::Patience;
+use crate::file::output;
 use crate::file::partial::{self, PartialDirectory};
 use crate::file::schema::quoted;
 use crate::format::{Record, quoted_text};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const REPORTED_ROWS: u64 = 1024;
 
 /// Rows to write.
@@ -39,43 +39,32 @@ pub(crate) struct Export<'a> {
 impl Export<'_> {
     /// Writes a file, and begins again if the connection is lost.
     pub(crate) fn to_file(&self, path: &Path, progress: &mut Progress) -> Result<Exported> {
-        self.refuse_existing(path)?;
+        output::check(path, self.overwrites)?;
         let directory = PartialDirectory::beside(path)?;
         let unfinished = directory.path().join("rows");
-        let mut failed: Option<Instant> = None;
+        let mut patience = Patience::new(self.patience);
         let exported = loop {
             let mut file = BufWriter::new(File::create(&unfinished)?);
             let error = match self.write(&mut file, progress) {
                 Ok(exported) => break exported,
                 Err(error) => error,
             };
-            let since = *failed.get_or_insert_with(Instant::now);
             if error.error.is_none() {
                 return Err(error.during(format_args!("cannot write {}", path.display())));
             }
-            if !error.is_transient() || since.elapsed() > self.patience {
+            if !error.is_transient() || !patience.pause(&error.message, progress) {
                 return Err(error);
             }
-            progress.note(&format!("{}; starting over", error.message));
-            thread::sleep(RETRY_PAUSE);
         };
-        self.refuse_existing(path)?;
+        output::check(path, self.overwrites)?;
         partial::publish(&unfinished, path)?;
         Ok(exported)
-    }
-
-    fn refuse_existing(&self, path: &Path) -> Result<()> {
-        if self.overwrites || !path.exists() {
-            return Ok(());
-        }
-        let text = format!("{} exists already; --force replaces it", path.display());
-        Err(Failure::unsafe_without_force(text))
     }
 
     /// Writes all rows.
     pub(crate) fn write(&self, out: &mut dyn Write, progress: &mut Progress) -> Result<Exported> {
         let mut connection = Connection::open(self.config)?;
-        progress.begin("exporting", Unit::Rows, 0, 0);
+        progress.begin("exporting", Unit::Rows, 0);
         let mut writer = RowWriter::new(self.format, self.keeps_formulas);
         match self.table {
             Some(table) => write_table(&mut connection, table, &mut writer, out, progress)?,
@@ -88,6 +77,7 @@ impl Export<'_> {
         }
         let exported = writer.end(out)?;
         progress.reach(exported.rows);
+        exported.notes().for_each(|note| progress.note(&note));
         Ok(exported)
     }
 }

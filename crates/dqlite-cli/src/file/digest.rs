@@ -80,7 +80,7 @@ pub(crate) fn of_file(path: &Path, progress: &mut Progress) -> io::Result<String
     of(&mut File::open(path)?, progress)
 }
 
-/// The same for an open file.
+/// The SHA-256 of an open file.
 pub(crate) fn of(file: &mut File, progress: &mut Progress) -> io::Result<String> {
     let mut hashed = Hashed::new(io::sink());
     copy(file, &mut hashed, progress)?;

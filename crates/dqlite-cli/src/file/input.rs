@@ -4,6 +4,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use super::digest;
 use super::partial::PartialDirectory;
@@ -21,6 +22,8 @@ pub(crate) struct Input {
     pub(crate) bytes: u64,
     /// The first bytes.
     pub(crate) start: Vec<u8>,
+    /// When the command began to read the file.
+    pub(crate) opened: Instant,
     _saved: Option<PartialDirectory>,
 }
 
@@ -47,14 +50,19 @@ impl Input {
     }
 
     fn saved(name: &Path, pipe: &mut impl Read, progress: &mut Progress) -> io::Result<Self> {
-        let directory = PartialDirectory::temporary()?;
+        let (directory, opened) = (PartialDirectory::temporary()?, Instant::now());
         let path = directory.path().join("input");
-        progress.begin("receiving", Unit::Bytes, 0, 0);
+        progress.begin("receiving", Unit::Bytes, 0);
         digest::copy(pipe, &mut File::create(&path)?, progress)?;
-        Self::of(name, path, Some(directory))
+        Self::of(name, path, Some(directory)).map(|input| Self { opened, ..input })
     }
 
-    fn of(name: &Path, path: PathBuf, saved: Option<PartialDirectory>) -> io::Result<Self> {
+    /// Opens the file at `path`. Messages call the file `name`, and `saved` is removed with it.
+    pub(crate) fn of(
+        name: &Path,
+        path: PathBuf,
+        saved: Option<PartialDirectory>,
+    ) -> io::Result<Self> {
         let (file, mut start) = (File::open(&path)?, Vec::new());
         let bytes = file.metadata()?.len();
         file.take(START_BYTES).read_to_end(&mut start)?;
@@ -63,6 +71,7 @@ impl Input {
             path,
             bytes,
             start,
+            opened: Instant::now(),
             _saved: saved,
         })
     }

@@ -21,7 +21,7 @@ pub(crate) fn check_copy(
     output: Option<&Path>,
     progress: &mut Progress,
 ) -> Result<()> {
-    progress.begin("checking", Unit::Bytes, 0, 0);
+    progress.begin("checking", Unit::Bytes, 0);
     let checked = check_as_far_as_possible(&Database::open(copy)?, progress);
     match (checked, output) {
         (Err(failure), Some(output)) if failure.status == ExitStatus::Damaged => {

@@ -5,6 +5,7 @@ pub(crate) mod digest;
 pub(crate) mod full_text;
 pub(crate) mod input;
 pub(crate) mod integrity;
+pub(crate) mod output;
 pub(crate) mod partial;
 pub(crate) mod reader;
 pub(crate) mod schema;

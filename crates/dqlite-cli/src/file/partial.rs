@@ -122,7 +122,7 @@ fn remove_abandoned(directory: &Path) {
         }
         let lock = File::open(entry.path().join(LOCK));
         if lock.is_ok_and(|lock| lock.try_lock().is_ok()) {
-            // It may belong to another user.
+            // The directory may belong to another user.
             let _ = fs::remove_dir_all(entry.path());
         }
     }

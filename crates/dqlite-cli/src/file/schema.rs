@@ -25,7 +25,7 @@ pub(crate) struct Schema {
     pub(crate) tables: Vec<Table>,
     /// Statements for the settings of full-text tables and the sequences of AUTOINCREMENT.
     pub(crate) settings: Vec<String>,
-    /// Each is a transaction of its own, because an index can be large.
+    /// Each index is created in a transaction of its own, because an index can be large.
     pub(crate) indexes: Vec<Object>,
     /// Views, then triggers.
     pub(crate) others: Vec<Object>,

@@ -77,7 +77,7 @@ impl Source {
             Content::Lz4 => decompressed(&input.path, progress),
             _ => snapshot(&input.path),
         };
-        progress.begin("checking", Unit::Bytes, 0, 0);
+        progress.begin("checking", Unit::Bytes, 0);
         let (checked, sha256) = thread::scope(|scope| {
             let hash =
                 scope.spawn(|| digest::of(&mut file, &mut Progress::new(ProgressMode::None)));
@@ -107,7 +107,7 @@ impl Source {
 fn decompressed(path: &Path, progress: &mut Progress) -> Result<Database> {
     let directory = PartialDirectory::temporary()?;
     let copy = directory.path().join("database");
-    progress.begin("decompressing", Unit::Bytes, 0, 0);
+    progress.begin("decompressing", Unit::Bytes, 0);
     let mut from = FrameDecoder::new(BufReader::new(File::open(path)?));
     let mut to = BufWriter::new(File::create(&copy)?);
     digest::copy(&mut from, &mut to, progress).map_err(|error| match error.raw_os_error() {

@@ -23,7 +23,7 @@ pub(crate) fn tables(
     mut advanced: impl FnMut(),
 ) -> Result<()> {
     let total = progress.total();
-    progress.begin("comparing", Unit::Rows, 0, total);
+    progress.begin("comparing", Unit::Rows, total);
     // An index without content has no rows to read back.
     let has_rows = |table: &&Table| matches!(table.content, Content::Rows);
     for table in tables.iter().filter(has_rows) {

@@ -4,7 +4,6 @@ use std::fs::OpenOptions;
 use std::io::{self, BufWriter, IntoInnerError, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::time::Instant;
 
 use dqlite_node::HostError;
 use dqlite_node::host::offline_restore::{NewDirectory, snapshot_head};
@@ -28,12 +27,10 @@ pub(crate) struct NewNode<'a> {
 
 impl NewNode<'_> {
     /// Creates the data directory.
-    pub(crate) fn restore(&self, file: &Path, progress: &mut Progress) -> Result<Report> {
-        let begun = Instant::now();
-        let input = Input::open(file, progress)?;
-        let source = Source::open(&input, progress)?;
+    pub(crate) fn restore(&self, input: &Input, progress: &mut Progress) -> Result<Report> {
+        let source = Source::open(input, progress)?;
         let sound = source.require_integrity();
-        sound.map_err(|error| error.during(&input))?;
+        sound.map_err(|error| error.during(input))?;
         let directory = self.open()?;
         // The finished snapshot is only renamed, so it is written on the same file system.
         let place = || PartialDirectory::beside(&self.directory.join("snapshot"));
@@ -41,11 +38,11 @@ impl NewNode<'_> {
         let image = Image::of(&source.database, place, progress).map_err(unwritten)?;
         let (partial, bytes) = (place()?, image.bytes());
         let snapshot = partial.path().join("snapshot");
-        progress.begin("compressing", Unit::Bytes, 0, bytes);
+        progress.begin("compressing", Unit::Bytes, bytes);
         let written = self.write_snapshot(&image, &snapshot, progress);
         written.map_err(|error| unwritten(error.into()))?;
         directory.found(&snapshot).map_err(Failure::refused)?;
-        let seconds = begun.elapsed().as_secs_f64();
+        let seconds = input.opened.elapsed().as_secs_f64();
         let (place, database) = (self.directory.display(), self.database);
         let size = size(bytes);
         Ok(Report {
@@ -55,7 +52,7 @@ impl NewNode<'_> {
                 self.address
             ),
             json: json!({
-                "file": file, "database": database, "directory": self.directory,
+                "file": input.name, "database": database, "directory": self.directory,
                 "address": self.address, "bytes": bytes, "seconds": seconds,
             }),
         })

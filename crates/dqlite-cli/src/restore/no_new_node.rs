@@ -7,6 +7,7 @@ use dqlite_control::NODES_NEED_LINUX;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::Progress;
 use crate::cli::report::Report;
+use crate::file::input::Input;
 
 /// The node that would have the data.
 #[expect(dead_code, reason = "only Linux creates the node")]
@@ -18,7 +19,7 @@ pub(crate) struct NewNode<'a> {
 
 impl NewNode<'_> {
     /// Says what to use instead.
-    pub(crate) fn restore(&self, _: &Path, _: &mut Progress) -> Result<Report> {
+    pub(crate) fn restore(&self, _: &Input, _: &mut Progress) -> Result<Report> {
         let text = format!("--into {}: {NODES_NEED_LINUX}", self.directory.display());
         Err(Failure::usage(text))
     }

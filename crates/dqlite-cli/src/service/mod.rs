@@ -1,21 +1,19 @@
-//! `dqlite serve`: runs a node as a service, without an application.
+//! Runs a node as a service, without an application.
 //!
 //! The process supervises the node as an application would, so a crashed node starts again.
 
 mod config_file;
 mod log;
-mod option_flags;
+pub(crate) mod option_flags;
 mod signals;
-mod unit;
+pub(crate) mod unit;
 mod variables;
 
 use std::convert::Infallible;
-use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use clap::ValueEnum;
 use dqlite::control::State;
 use dqlite::{Node, NodeError};
 use dqlite_control::Options;
@@ -25,7 +23,6 @@ use sd_notify::NotifyState;
 use self::config_file::ConfigFile;
 use self::option_flags::OptionFlags;
 use self::signals::{Asked, Signals};
-use self::unit::Unit;
 use self::variables::Variables;
 use crate::cli::exit_status::ExitStatus;
 
@@ -39,78 +36,37 @@ const START_TIMEOUT: Duration = Duration::from_hours(1);
 const START_EXTENSION_MICROS: u32 = 30_000_000;
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Run a node as a service, without an application.
-///
-/// Options come from flags, from variables such as `DQLITE_NODE_DATA_DIR`, and from the file, in
-/// this order.
-///
-/// SIGTERM stops the node after it has transferred leadership. SIGHUP reloads the configuration
-/// file and the certificates.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  dqlite serve --address 127.0.0.1:9001 --data-dir data/n1
-  dqlite serve /etc/dqlite/node.toml
-  dqlite serve /etc/dqlite/node.toml --print-unit > /etc/systemd/system/dqlite.service")]
-pub(crate) struct Serve {
-    /// A TOML file with node options, such as `address = "10.0.0.1:9001"`.
-    #[arg(value_name = "FILE")]
-    file: Option<PathBuf>,
-    /// The format of the log on standard error.
-    #[arg(long, value_enum, default_value_t = LogFormat::Text)]
-    log_format: LogFormat,
-    /// Print a systemd unit that runs this command, and do nothing else.
-    #[arg(long)]
-    print_unit: bool,
-    #[command(flatten)]
-    flags: OptionFlags,
+/// Where the options of a service come from.
+pub(crate) struct OptionSources<'a> {
+    pub(crate) file: Option<&'a Path>,
+    pub(crate) has_variables: bool,
+    pub(crate) flags: &'a OptionFlags,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LogFormat {
-    /// Time, level and message.
-    Text,
-    /// One JSON object a line.
-    Json,
-}
-
-/// Runs the command.
-pub(crate) fn run(serve: &Serve) -> Result<ExitStatus> {
-    let (node, options) = serve.configure()?;
-    if serve.print_unit {
-        let unit = Unit::new(serve.file.as_deref(), &options)?;
-        for warning in &unit.warnings {
-            writeln!(std::io::stderr(), "warning: {warning}")?;
-        }
-        write!(std::io::stdout(), "{}", unit.text)?;
-        return Ok(ExitStatus::Success);
-    }
-    log::to_stderr(serve.log_format == LogFormat::Json);
-    for name in serve.variables().unknown {
+/// Runs the node until a signal stops it.
+pub(crate) fn run(sources: &OptionSources<'_>, logs_json: bool) -> Result<ExitStatus> {
+    let (node, options) = sources.configure()?;
+    log::to_stderr(logs_json);
+    for name in sources.variables().unknown {
         tracing::warn!("{name} is ignored: it names no option; see `dqlite serve --help`");
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(
-        Service {
-            serve,
-            node,
-            options,
-        }
-        .run(),
-    )
+    let service = Service {
+        sources,
+        node,
+        options,
+    };
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build()?.block_on(service.run())
 }
 
-impl Serve {
-    /// A unit does not get the environment of the command that prints it.
+impl OptionSources<'_> {
     fn variables(&self) -> Variables {
-        Variables::read(std::env::vars_os().filter(|_| !self.print_unit))
+        Variables::read(std::env::vars_os().filter(|_| self.has_variables))
     }
 
     /// Reads and checks the options.
-    fn configure(&self) -> Result<(Node, Options)> {
-        let mut file = match &self.file {
+    pub(crate) fn configure(&self) -> Result<(Node, Options)> {
+        let mut file = match self.file {
             Some(path) => ConfigFile::read(path)?,
             None => ConfigFile::default(),
         };
@@ -152,7 +108,7 @@ impl Serve {
 }
 
 struct Service<'s> {
-    serve: &'s Serve,
+    sources: &'s OptionSources<'s>,
     node: Node,
     options: Options,
 }
@@ -203,7 +159,7 @@ impl Service<'_> {
         {
             tracing::error!("reload: {reason}");
         }
-        let options = match self.serve.configure() {
+        let options = match self.sources.configure() {
             Ok((_, options)) => options,
             Err(reason) => return tracing::error!("reload: {reason:#}"),
         };

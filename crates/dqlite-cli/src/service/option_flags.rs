@@ -9,7 +9,7 @@ const HEADING: &str = "Options of the node, also in the file";
 
 /// The options that were given on the command line.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OptionFlags(pub(super) Options);
+pub(crate) struct OptionFlags(pub(super) Options);
 
 /// Other users can read a command line, so it must not contain secrets. A service has no workers
 /// that could share its node.
@@ -59,7 +59,7 @@ impl FromArgMatches for OptionFlags {
 }
 
 /// Reads a value. One that has another type stays text, and the check of the options explains it.
-pub(super) fn value(option: &OptionSpec, text: &str) -> Value {
+pub(crate) fn value(option: &OptionSpec, text: &str) -> Value {
     let parse = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| text.into());
     let list = || text.split(',').map(str::trim).collect();
     match option.value_type {

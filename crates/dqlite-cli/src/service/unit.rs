@@ -30,15 +30,15 @@ const CREDENTIALS: &str = "${CREDENTIALS_DIRECTORY}";
 
 /// A unit that can be installed as it is.
 #[derive(Debug)]
-pub(super) struct Unit {
-    pub(super) text: String,
+pub(crate) struct Unit {
+    pub(crate) text: String,
     /// What will not work in the service, although it works in this process.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Unit {
     /// `options` are those of the configuration `file` and of the command line.
-    pub(super) fn new(file: Option<&Path>, options: &Options) -> Result<Self> {
+    pub(crate) fn new(file: Option<&Path>, options: &Options) -> Result<Self> {
         let executable = env::current_exe().context("find this executable")?;
         let mut warnings = Vec::new();
         let options = with_environment_secret(options, &mut warnings);

@@ -1,19 +1,18 @@
 //! `dqlite archive list` and `verify`.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 
-use dqlite_archive::{Archive, Depth, Span, Survey, Target, Time};
+use dqlite_archive::{Depth, Span, Survey, Target, Time};
 use serde_json::{Value, json};
 
 use super::Key;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
-use crate::cli::progress::{Progress, ProgressMode, counted, size};
+use crate::cli::progress::{counted, size};
 use crate::cli::report::{print_json, print_table};
 use crate::cli::terminal_text::escaped;
-use crate::file::integrity::check_copy;
-use crate::file::partial::{self, PartialDirectory};
+use crate::file::partial::{self};
+use crate::restore::point::Point;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Inspect {
@@ -28,61 +27,57 @@ pub(super) struct Inspect {
 
 impl Inspect {
     pub(super) fn list(&self) -> Result<()> {
-        let survey = self.key.open(&self.place)?.survey(Depth::Records)?;
-        self.report(&survey, None)
+        let inventory = self.key.open(&self.place)?.survey(Depth::Records)?;
+        self.report(&inventory, None)
     }
 
     pub(super) fn verify(&self) -> Result<()> {
         partial::remove_at_signals()?;
         let archive = self.key.open(&self.place)?;
-        let mut survey = archive.survey(Depth::Pages)?;
-        let (mut restored, newest) = (0, survey.ranges.last().map(|range| range.to));
-        for database in survey
+        let mut inventory = archive.survey(Depth::Pages)?;
+        let (mut restored, newest) = (0, inventory.ranges.last().map(|range| range.to));
+        for database in inventory
             .databases
             .iter()
             .filter(|it| Some(it.span.to) == newest)
         {
-            match check_restored(&archive, &database.name, survey.newest_point) {
+            let point = Point {
+                archive: &archive,
+                database: &database.name,
+                target: Target::Point(inventory.newest_point),
+            };
+            match point.check() {
                 Ok(()) => restored += 1,
                 Err(failure) if failure.status == ExitStatus::Damaged => {
-                    survey.damage.push(failure.during(&database.name).message);
+                    inventory
+                        .damage
+                        .push(failure.during(&database.name).message);
                 }
                 Err(failure) => return Err(failure),
             }
         }
-        self.report(&survey, Some(restored))
+        self.report(&inventory, Some(restored))
     }
 
     /// `restored` counts the databases that have passed a trial restore.
-    fn report(&self, survey: &Survey, restored: Option<u64>) -> Result<()> {
+    fn report(&self, inventory: &Survey, restored: Option<u64>) -> Result<()> {
         if self.json {
-            print_json(&document(survey, restored))?;
+            print_json(&document(inventory, restored))?;
         } else {
-            print(survey, restored)?;
+            print(inventory, restored)?;
         }
-        if survey.damage.is_empty() {
+        if inventory.damage.is_empty() {
             return Ok(());
         }
-        let damage = survey.damage.join("\n  ");
+        let damage = inventory.damage.join("\n  ");
         Err(Failure::bad_data(format!(
             "the archive is damaged:\n  {damage}"
         )))
     }
 }
 
-fn check_restored(archive: &Archive, name: &str, point: u64) -> Result<()> {
-    let directory = PartialDirectory::temporary()?;
-    let path = directory.path().join("restored.db");
-    archive.restore(
-        (name, Target::Point(point)),
-        &File::create(&path)?,
-        &mut |_, _| {},
-    )?;
-    check_copy(&path, None, &mut Progress::new(ProgressMode::None))
-}
-
-fn print(survey: &Survey, restored: Option<u64>) -> anyhow::Result<()> {
-    let databases = survey.databases.iter().map(|it| {
+fn print(inventory: &Survey, restored: Option<u64>) -> anyhow::Result<()> {
+    let databases = inventory.databases.iter().map(|it| {
         let Span { from, to } = it.span;
         vec![
             it.name.clone(),
@@ -96,23 +91,23 @@ fn print(survey: &Survey, restored: Option<u64>) -> anyhow::Result<()> {
         &databases.collect::<Vec<_>>(),
     )?;
     let mut lines = vec![String::new()];
-    let gaps = survey.gaps();
+    let gaps = inventory.gaps();
     lines.extend(gaps.map(|Span { from, to }| format!("gap: nothing between {from} and {to}")));
-    for Span { from, to } in survey.setbacks() {
+    for Span { from, to } in inventory.setbacks() {
         lines.push(format!("clock: set back from {from} to {to}"));
     }
-    for (point, time) in &survey.new_timelines {
+    for (point, time) in &inventory.new_timelines {
         lines.push(format!("new timeline: from point {point} at {time}"));
     }
-    let points = counted(survey.points, "point");
-    let gaps = counted(survey.gaps().count() as u64, "gap");
-    if let Some(Span { to, .. }) = survey.ranges.last() {
+    let points = counted(inventory.points, "point");
+    let gaps = counted(inventory.gaps().count() as u64, "gap");
+    if let Some(Span { to, .. }) = inventory.ranges.last() {
         let age = Time::now().since(*to).as_secs();
         lines.push(format!("{points}, {gaps}; the newest point is {age} s old"));
     }
-    if let Some(restored) = restored.filter(|_| survey.damage.is_empty()) {
+    if let Some(restored) = restored.filter(|_| inventory.damage.is_empty()) {
         let (pages, restored) = (
-            counted(survey.checked_pages, "page"),
+            counted(inventory.checked_pages, "page"),
             counted(restored, "database"),
         );
         lines.push(format!(
@@ -122,9 +117,9 @@ fn print(survey: &Survey, restored: Option<u64>) -> anyhow::Result<()> {
     Ok(writeln!(io::stdout(), "{}", escaped(&lines.join("\n")))?)
 }
 
-fn document(survey: &Survey, restored: Option<u64>) -> Value {
+fn document(inventory: &Survey, restored: Option<u64>) -> Value {
     let span = |Span { from, to }| json!({ "from": from.to_string(), "to": to.to_string() });
-    let databases = survey.databases.iter().map(|database| {
+    let databases = inventory.databases.iter().map(|database| {
         let mut described = span(database.span);
         described["name"] = database.name.as_str().into();
         described["bytes"] = database.bytes.into();
@@ -133,15 +128,15 @@ fn document(survey: &Survey, restored: Option<u64>) -> Value {
     let timeline =
         |(point, time): &(u64, Time)| json!({ "point": point, "from": time.to_string() });
     json!({
-        "cluster_id": format!("{:016x}", survey.cluster),
-        "points": survey.points,
+        "cluster_id": format!("{:016x}", inventory.cluster),
+        "points": inventory.points,
         "databases": databases.collect::<Value>(),
-        "ranges": survey.ranges.iter().copied().map(span).collect::<Value>(),
-        "gaps": survey.gaps().map(span).collect::<Value>(),
-        "clock_setbacks": survey.setbacks().map(span).collect::<Value>(),
-        "new_timelines": survey.new_timelines.iter().map(timeline).collect::<Value>(),
-        "damage": survey.damage,
-        "checked_pages": survey.checked_pages,
+        "ranges": inventory.ranges.iter().copied().map(span).collect::<Value>(),
+        "gaps": inventory.gaps().map(span).collect::<Value>(),
+        "clock_setbacks": inventory.setbacks().map(span).collect::<Value>(),
+        "new_timelines": inventory.new_timelines.iter().map(timeline).collect::<Value>(),
+        "damage": inventory.damage,
+        "checked_pages": inventory.checked_pages,
         "restored_databases": restored.unwrap_or(0),
     })
 }

@@ -2,18 +2,17 @@
 
 mod inspect;
 mod point;
-mod write;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dqlite_archive::{Archive, Error};
+use dqlite_archive::Archive;
 
 use self::inspect::Inspect;
-use self::write::Write;
+use crate::backup::archiver;
 use crate::cli::exit_status::ExitStatus;
-use crate::cli::failure::{Failure, Result};
-use crate::cli::target::duration;
+use crate::cli::failure::Result;
+use crate::cli::target::{ClusterArgs, duration};
 
 pub(crate) use self::point::PointOptions;
 
@@ -51,6 +50,23 @@ enum Action {
 }
 
 #[derive(Debug, clap::Args)]
+struct Write {
+    /// The cluster, such as h1:9001,h2:9001. Without it, the environment decides.
+    #[arg(value_name = "CLUSTER")]
+    target: Option<String>,
+    /// A folder, or `s3://BUCKET/PREFIX`.
+    #[arg(short, long, value_name = "PLACE", required = true)]
+    output: Option<String>,
+    /// How far back a restore must be able to go, such as 36h or 30d.
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = period)]
+    keep: Duration,
+    #[command(flatten)]
+    key: Key,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+#[derive(Debug, clap::Args)]
 struct Compact {
     /// A folder, or `s3://BUCKET/PREFIX`.
     place: String,
@@ -81,6 +97,14 @@ impl ArchiveCommand {
     }
 }
 
+impl Write {
+    fn run(&self) -> Result<()> {
+        let config = self.cluster.config_of(self.target.as_deref())?;
+        let archive = self.key.open(self.output.as_deref().unwrap_or_default())?;
+        archiver::run(config, archive, self.keep)
+    }
+}
+
 impl Compact {
     fn run(&self) -> Result<()> {
         Ok(self.key.open(&self.place)?.compact(self.keep)?)
@@ -90,18 +114,6 @@ impl Compact {
 impl Key {
     fn open(&self, place: &str) -> Result<Archive> {
         Ok(Archive::open(place, self.key_file.as_deref())?)
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        let status = match error {
-            Error::Settings(_) => ExitStatus::Usage,
-            Error::Cluster(_) => ExitStatus::Unreachable,
-            Error::Damaged(_) => ExitStatus::Damaged,
-            _ => ExitStatus::Failed,
-        };
-        status.error(error).into()
     }
 }
 

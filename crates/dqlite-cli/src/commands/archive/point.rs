@@ -1,18 +1,11 @@
-//! `dqlite restore PLACE --at TIME`: rebuilds a database from an archive, as an SQLite file.
+//! The arguments of `dqlite restore PLACE --at TIME`.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use dqlite_archive::{Archive, Target, Time};
-use serde_json::json;
 
 use super::{Key, period};
-use crate::backup::refuse_journal;
 use crate::cli::failure::{Failure, Result};
-use crate::cli::progress::{Progress, Unit, size};
-use crate::cli::report::Report;
-use crate::file::integrity::check_copy;
-use crate::file::partial::{self, PartialDirectory};
 
 /// The options of `dqlite restore` for an archive.
 #[derive(Debug, clap::Args)]
@@ -27,7 +20,7 @@ pub(crate) struct PointOptions {
     point: Option<u64>,
     /// The database in the archive, if the target has another name.
     #[arg(long, value_name = "DATABASE")]
-    from: Option<String>,
+    pub(crate) from: Option<String>,
     /// Write an SQLite file, without a cluster.
     #[arg(short, long, value_name = "FILE", conflicts_with = "into")]
     pub(crate) output: Option<PathBuf>,
@@ -45,14 +38,7 @@ impl PointOptions {
             || Archive::is_at(source)
     }
 
-    /// Rebuilds the database. Unless it goes to the output, `restore_file` gets it.
-    pub(crate) fn restore(
-        &self,
-        (place, target): (&Path, &str),
-        overwrites: bool,
-        progress: &mut Progress,
-        restore_file: impl FnOnce(&Path, &mut Progress) -> Result<Report>,
-    ) -> Result<Report> {
+    pub(crate) fn open(&self, place: &Path) -> Result<Archive> {
         if place.is_file() {
             let file = place.display();
             let text = format!(
@@ -60,59 +46,13 @@ impl PointOptions {
             );
             return Err(Failure::usage(text));
         }
-        let archive = self.key.open(&place.to_string_lossy())?;
-        let name = self.from.as_deref().unwrap_or(target);
-        let directory = self.directory(overwrites)?;
-        let path = directory.path().join("restored.db");
-        progress.begin("reading the archive", Unit::Bytes, 0, 0);
-        let mut on_progress = |done, total| progress.set(done, total);
-        let time = archive.restore(
-            (name, self.target()),
-            &File::create(&path)?,
-            &mut on_progress,
-        )?;
-        let mut report = match &self.output {
-            Some(output) => publish(&path, output, progress)?,
-            None => restore_file(&path, progress)?,
-        };
-        let source = format!("{name} at {time}");
-        report.text = report.text.replace(&*path.to_string_lossy(), &source);
-        if self.output.is_none() {
-            report.json["file"] = archive.to_string().into();
-        }
-        report.json["time"] = time.to_string().into();
-        Ok(report)
+        self.key.open(&place.to_string_lossy())
     }
 
-    fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> Target {
         let named = self.at.map(Target::Time).or(self.point.map(Target::Point));
         named.unwrap_or(Target::Newest)
     }
-
-    fn directory(&self, overwrites: bool) -> Result<PartialDirectory> {
-        let Some(output) = &self.output else {
-            return Ok(PartialDirectory::temporary()?);
-        };
-        if output.exists() && !overwrites {
-            let text = format!("{} exists; --force replaces it", output.display());
-            return Err(Failure::unsafe_without_force(text));
-        }
-        refuse_journal(output)?;
-        PartialDirectory::beside(output).map_err(|error| Failure::unwritten(output, &error))
-    }
-}
-
-fn publish(restored: &Path, output: &Path, progress: &mut Progress) -> Result<Report> {
-    check_copy(restored, Some(output), progress)?;
-    let bytes = restored.metadata()?.len();
-    // Another process may have opened the old file meanwhile.
-    refuse_journal(output)?;
-    partial::publish(restored, output).map_err(|error| Failure::unwritten(output, &error))?;
-    let (from, to) = (restored.display(), output.display());
-    Ok(Report {
-        text: format!("{from}: {} written to {to}, checked", size(bytes)),
-        json: json!({ "file": output, "bytes": bytes }),
-    })
 }
 
 fn point_in_time(text: &str) -> Result<Time, String> {

@@ -2,13 +2,12 @@
 
 mod change;
 mod status;
-pub(crate) mod survey;
 mod watch;
 
 use std::io::{self, Write as _};
 
 use crate::cli::exit_status::ExitStatus;
-use crate::cli::target::{ClusterArgs, Words};
+use crate::cli::target::ClusterArgs;
 
 const ALERT_RULES: &str = include_str!("alert_rules.yml");
 
@@ -68,9 +67,6 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn config(&self) -> anyhow::Result<dqlite_client::Config> {
-        self.cluster.config(Words {
-            target: self.node.as_deref(),
-            database: None,
-        })
+        self.cluster.config_of(self.node.as_deref())
     }
 }

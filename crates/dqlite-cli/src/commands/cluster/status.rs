@@ -7,10 +7,10 @@ use dqlite_proto::Role;
 use serde_json::{Value, json};
 
 use super::Target;
-use super::survey::{runtime, surveyor};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::report::{print_json, print_table};
 use crate::cli::terminal_text::escaped_line;
+use crate::cluster::survey::{runtime, surveyor};
 
 const COLUMNS: [&str; 10] = [
     "address", "role", "domain", "weight", "position", "lag", "disk", "memory", "state", "id",

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use dqlite_health::{Diagnosis, MemberHealth, Survey};
 use serde_json::json;
-use time::OffsetDateTime;
+use time::UtcDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::Target;
-use super::survey::{runtime, surveyor};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::duration;
+use crate::cluster::survey::{runtime, surveyor};
 
 /// Options of `dqlite cluster watch`.
 #[derive(Debug, clap::Args)]
@@ -83,17 +84,8 @@ fn changes<'s>(before: &'s State, now: &'s State) -> Vec<(&'s str, &'s str)> {
     new.chain(gone).collect()
 }
 
-fn print(subject: &str, value: &str, as_json: bool) -> io::Result<()> {
-    let now = OffsetDateTime::now_utc();
-    let time = format!(
-        "{}-{:02}-{:02}T{:02}:{:02}:{:02}Z",
-        now.year(),
-        u8::from(now.month()),
-        now.day(),
-        now.hour(),
-        now.minute(),
-        now.second()
-    );
+fn print(subject: &str, value: &str, as_json: bool) -> anyhow::Result<()> {
+    let time = UtcDateTime::now().truncate_to_second().format(&Rfc3339)?;
     let mut out = io::stdout().lock();
     if as_json {
         let line = json!({ "time": time, "subject": subject, "value": value });
@@ -101,7 +93,7 @@ fn print(subject: &str, value: &str, as_json: bool) -> io::Result<()> {
     } else {
         writeln!(out, "{time}  {subject}: {value}")?;
     }
-    out.flush()
+    Ok(out.flush()?)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 mod doctor;
 mod play;
 mod recover;
+mod serve;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,10 +16,10 @@ use dqlite_control::options::help_text;
 use self::doctor::Doctor;
 use self::play::Play;
 use self::recover::Recover;
+use self::serve::Serve;
 use crate::cli::exit_status::ExitStatus;
 use crate::compat;
 use crate::node_process;
-use crate::service::{self, Serve};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -48,7 +49,7 @@ impl NodeCommand {
             Self::Compat(command) => return command.run(),
             Self::Doctor(doctor) => doctor::run(doctor),
             Self::Recover(recover) => recover::run(recover),
-            Self::Serve(serve) => service::run(serve),
+            Self::Serve(serve) => serve::run(serve),
             Self::Play(play) => play::run(*play),
         })
     }

@@ -9,17 +9,21 @@ use dqlite_client::tls::{Facts, Files, Identity};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
+use crate::cli::exit_status::ExitStatus;
+
 const DAY_SECONDS: i64 = 86_400;
 
-/// Prints the certificates in these files. Returns false if one of them is not valid today.
-pub(crate) fn show(files: &[PathBuf], as_json: bool) -> Result<bool> {
+/// Prints the certificates in these files. The status is 3 if one of them is not valid today.
+pub(crate) fn show(files: &[PathBuf], as_json: bool) -> Result<ExitStatus> {
     let now = SystemTime::now();
-    let mut all_valid = true;
+    let mut status = ExitStatus::Success;
     let mut out = io::stdout().lock();
     for file in files {
         for facts in read(file)? {
             let dates = facts.dates_text(now);
-            all_valid &= dates.is_none();
+            if dates.is_some() {
+                status = ExitStatus::Unreachable;
+            }
             if as_json {
                 writeln!(out, "{}", document(file, &facts, dates.as_deref()))?;
             } else {
@@ -27,7 +31,7 @@ pub(crate) fn show(files: &[PathBuf], as_json: bool) -> Result<bool> {
             }
         }
     }
-    Ok(all_valid)
+    Ok(status)
 }
 
 fn read(file: &Path) -> Result<Vec<Facts>> {

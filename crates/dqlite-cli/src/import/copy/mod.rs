@@ -100,7 +100,7 @@ impl ClusterCopy<'_> {
         let counts: Vec<u64> = counts.collect::<Result<_>>()?;
         let total = counts.iter().sum();
         let mut connection = self.connect()?;
-        progress.begin("copying", Unit::Rows, 0, total);
+        progress.begin("copying", Unit::Rows, total);
         let mut attempt = Attempt {
             copy: self,
             steps: &steps,
@@ -148,7 +148,7 @@ impl ClusterCopy<'_> {
             thread::sleep(RETRY_PAUSE);
             match self.connect() {
                 Ok(connection) => return Ok(connection),
-                // The first error is the cause; this one is what is left of it.
+                // The first error is the cause; the last error is its consequence.
                 Err(last) if !last.is_transient() || is_over() => {
                     return Err(first.followed_by(&format!("Since then: {}", last.message)));
                 }

@@ -15,7 +15,7 @@ use crate::file::integrity::check_integrity;
 use crate::file::partial::PartialDirectory;
 use crate::file::reader::Reader as _;
 
-/// SQLite reads them in the open transaction, also from a write-ahead log.
+/// SQLite reads the pages in the open transaction, also from a write-ahead log.
 const PAGES: &str = "SELECT data FROM sqlite_dbpage";
 /// Nodes change the header of the first page.
 const HEADER_BYTES: usize = 100;
@@ -141,7 +141,7 @@ impl Converted {
         directory: PartialDirectory,
         progress: &mut Progress,
     ) -> Result<Self> {
-        progress.begin("converting", Unit::Bytes, 0, 0);
+        progress.begin("converting", Unit::Bytes, 0);
         let path = directory.path().join("database");
         let version = source.integer("PRAGMA data_version")?;
         if is_utf8(source)? {
@@ -151,7 +151,7 @@ impl Converted {
         }
         let database = Database::open(&path)?;
         database.execute("BEGIN")?;
-        progress.begin("checking", Unit::Bytes, 0, 0);
+        progress.begin("checking", Unit::Bytes, 0);
         check_integrity(&database, "integrity_check")?;
         // The program of the file may have committed between two of our transactions.
         let is_compared = source.integer("PRAGMA data_version")? == version;

@@ -7,7 +7,6 @@ mod contents;
 mod image;
 mod utf8;
 
-use std::time::{Duration, Instant};
 use std::{io, panic, thread};
 
 use dqlite_client::admin::IfExists;
@@ -19,13 +18,12 @@ use super::copy::{Copied, CopyOptions, Existing, Method};
 use crate::backup::{self, BackupOptions};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
-use crate::cli::retry::patiently;
+use crate::cli::retry::{Patience, patiently};
 use crate::file::database::Database;
 use crate::file::partial::{self, PartialDirectory};
 
 pub(crate) use self::image::Image;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// Refusals after which rows can be copied: no administration rights, an older or silent member, a
 /// small `max_frame_bytes`, and a target that is not empty, which the row copy judges more closely.
 const DECLINES: [Code; 4] = [Code::AUTH, Code::NOTFOUND, Code::TOOBIG, Code::CONSTRAINT];
@@ -53,7 +51,7 @@ impl PageCopy<'_> {
     pub(crate) fn run(&self, progress: &mut Progress) -> Result<Option<Copied>> {
         let (tables, rows) = contents::count(self.image.database())?;
         partial::say_at_signals(NOT_A_PART);
-        let mut first_failure = None;
+        let mut patience = Patience::new(self.options.patience);
         loop {
             let version = self.schema_version(Behavior::Deferred)?;
             let failure = match self.upload(progress)? {
@@ -70,12 +68,9 @@ impl PageCopy<'_> {
                     Err(doubt) => return Err(failure.with_unknown_outcome(&doubt)),
                 },
             };
-            let since = *first_failure.get_or_insert_with(Instant::now);
-            if !failure.is_transient() || since.elapsed() > self.options.patience {
+            if !failure.is_transient() || !patience.pause(&failure.message, progress) {
                 return Err(failure.followed_by("Nothing was changed"));
             }
-            progress.note(&format!("{}; trying again", failure.message));
-            thread::sleep(RETRY_PAUSE);
         }
         Ok(Some(Copied {
             method: Method::Pages,
@@ -92,7 +87,7 @@ impl PageCopy<'_> {
             Existing::Replace => IfExists::Replace,
             Existing::Keep | Existing::Refuse => IfExists::Fail,
         };
-        progress.begin("copying", Unit::Bytes, 0, bytes);
+        progress.begin("copying", Unit::Bytes, bytes);
         let (mut from, mut to) = io::pipe()?;
         let mut admin = Admin::new(self.config);
         let (written, restored) = thread::scope(|scope| {

@@ -114,7 +114,8 @@ impl<'a> CsvFile<'a> {
             .iter()
             .map(|field| self.plain(&field.text))
             .collect();
-        let mut cells: Vec<Cell<'_>> = record.fields.iter().zip(&texts).map(cell).collect();
+        let fields = record.fields.iter().zip(&texts);
+        let mut cells: Vec<_> = fields.map(|(field, text)| cell(field, text)).collect();
         let is_short = cells.len() < width && self.options.on_bad_row != BadRows::Pad;
         let fits = !is_short && record.filled() <= width;
         if fits {
@@ -221,7 +222,7 @@ impl EmptyRows {
     }
 }
 
-fn cell<'t>((field, text): (&Field, &'t Cow<'_, str>)) -> Cell<'t> {
+fn cell<'t>(field: &Field, text: &'t str) -> Cell<'t> {
     if field.is_quoted {
         Cell::Quoted(text)
     } else if text.is_empty() {

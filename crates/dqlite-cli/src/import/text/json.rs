@@ -34,7 +34,7 @@ impl<'a> JsonFile<'a> {
     ) -> Result<Self> {
         let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
         let (mut names, mut positions) = (Vec::new(), HashMap::new());
-        progress.begin("reading", Unit::Bytes, 0, input.bytes);
+        progress.begin("reading", Unit::Bytes, input.bytes);
         each_object(input, encoding, progress, &mut |_, object| {
             for (name, _) in object.0 {
                 positions.entry(name).or_insert_with_key(|name| {

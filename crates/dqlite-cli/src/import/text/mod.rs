@@ -2,9 +2,10 @@
 //! found before anything is sent, and the copy into the cluster is the same for all files.
 //!
 //! ```text
-//! csv, json ─► rows ─► survey: what is each column? ─► table ─► verify: does it say the same?
+//! csv, json ─► rows ─► column_types ─► table ─► verify: does it say the same?
 //! ```
 
+mod column_types;
 mod csv;
 mod decode;
 mod dialect;
@@ -17,7 +18,6 @@ mod records;
 pub(crate) mod rejected;
 mod rows;
 mod sql_dump;
-mod survey;
 mod table;
 pub(crate) mod target;
 mod verify;

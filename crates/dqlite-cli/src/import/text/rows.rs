@@ -50,10 +50,10 @@ impl<'t> Cell<'t> {
 /// A row.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row<'r> {
-    /// The line where it begins. It is higher than that of the row before.
+    /// The line where the row begins. Each row has a higher number than the row before.
     pub(super) line: i64,
     pub(super) cells: &'r [Cell<'r>],
-    /// False if it has not one cell for each column.
+    /// False unless the row has one cell for each column.
     pub(super) fits: bool,
 }
 

@@ -20,7 +20,7 @@ pub(super) fn load(
     options: &TextOptions,
     progress: &mut Progress,
 ) -> Result<()> {
-    progress.begin("loading", Unit::Bytes, 0, input.bytes);
+    progress.begin("loading", Unit::Bytes, input.bytes);
     let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
     let mut lines = TextReader::open(input, encoding)?;
     let mut text = Vec::new();

@@ -3,11 +3,11 @@
 use rusqlite::params_from_iter;
 use rusqlite::types::Value;
 
+use super::column_types::{Column, TypeGuess};
 use super::loaded::{Appended, LoadedTable};
 use super::options::{BadRows, TextOptions};
 use super::rejected::Misfits;
 use super::rows::RowFile;
-use super::survey::{Column, Survey};
 use super::target::{self, TargetColumn};
 use super::verify;
 use crate::cli::failure::{Failure, Result};
@@ -16,7 +16,7 @@ use crate::file::database::Database;
 use crate::file::input::Input;
 use crate::file::schema::quoted;
 
-/// The survey, the load and the comparison each read the file.
+/// The choice of types, the load and the comparison each read the file.
 const PASSES: u64 = 3;
 
 /// Loads a file into a temporary database.
@@ -47,9 +47,9 @@ impl Loader<'_> {
                 names[at]
             ));
         }
-        progress.begin("reading", Unit::Bytes, 0, self.input.bytes * PASSES);
+        progress.begin("reading", Unit::Bytes, self.input.bytes * PASSES);
         self.database.execute("BEGIN")?;
-        let (columns, skipped) = self.survey(file, &targets, progress)?;
+        let (columns, skipped) = self.choose_types(file, &targets, progress)?;
         for (name, column) in names.iter().zip(&columns) {
             if let Some(note) = &column.note {
                 progress.note(&format!("the column {name} {note}"));
@@ -74,28 +74,28 @@ impl Loader<'_> {
     }
 
     /// Decides how the columns are stored. Also returns the number of rows that are left out.
-    fn survey(
+    fn choose_types(
         &self,
         file: &impl RowFile,
         targets: &[&TargetColumn],
         progress: &mut Progress,
     ) -> Result<(Vec<Column>, u64)> {
         let width = file.header().len();
-        let survey = |at| {
-            Survey::new(
+        let guess = |at| {
+            TypeGuess::new(
                 targets
                     .get(at)
                     .map(|target: &&TargetColumn| target.affinity),
             )
         };
-        let mut surveys: Vec<Survey> = (0..width).map(survey).collect();
+        let mut guesses: Vec<TypeGuess> = (0..width).map(guess).collect();
         let mut misfits = Misfits::new(self.database, width, self.options)?;
         let notes = file.read(progress, &mut |row| {
             if !row.fits {
                 return misfits.add(row);
             }
-            for (survey, cell) in surveys.iter_mut().zip(row.cells) {
-                survey.see(row.line, *cell);
+            for (guess, cell) in guesses.iter_mut().zip(row.cells) {
+                guess.see(row.line, *cell);
             }
             Ok(())
         })?;
@@ -103,7 +103,7 @@ impl Loader<'_> {
         for note in notes.into_iter().chain(misfits.judge().map_err(in_file)?) {
             progress.note(&format!("{}: {note}", self.input));
         }
-        let columns = Survey::settle(&surveys, file.separator(), self.options.decimal);
+        let columns = TypeGuess::settle(&guesses, file.separator(), self.options.decimal);
         Ok((columns.map_err(in_file)?, misfits.count))
     }
 

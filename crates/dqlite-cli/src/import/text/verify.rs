@@ -1,6 +1,6 @@
 //! Compares a loaded table with its text file.
 //!
-//! This knows nothing of what the survey has decided, and does not use its parser of numbers. It
+//! The comparison does not know the chosen types, and does not use their parser of numbers. It
 //! only asks whether each stored value says what the file says.
 
 use rusqlite::types::ValueRef;

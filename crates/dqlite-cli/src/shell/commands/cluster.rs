@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::super::{Shell, confirm};
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
+use crate::cluster::members;
 use crate::format::Mode;
 
 /// The names that go-dqlite uses in JSON.
@@ -119,11 +120,7 @@ pub(super) fn add(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let [id, address] = call.words.as_slice() else {
         return Err(call.usage());
     };
-    let id = match id.strip_prefix("0x") {
-        Some(digits) => u64::from_str_radix(digits, 16),
-        None => id.parse(),
-    };
-    let id = id.map_err(|_| call.usage())?;
+    let id = members::id(id).ok_or_else(|| call.usage())?;
     ask(shell, |admin| admin.add(id, address, Role::Spare))?;
     Ok(Flow::Continue)
 }
@@ -132,12 +129,7 @@ pub(super) fn assign(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let [address, role] = call.words.as_slice() else {
         return Err(call.usage());
     };
-    let role = match role.as_str() {
-        "voter" => Role::Voter,
-        "stand-by" | "standby" => Role::StandBy,
-        "spare" => Role::Spare,
-        _ => return Err(call.usage()),
-    };
+    let role = members::role(role).map_err(|_| call.usage())?;
     let id = id_of(shell, address)?;
     ask(shell, |admin| admin.assign(id, role))?;
     Ok(Flow::Continue)
@@ -172,17 +164,8 @@ fn id_of(shell: &Shell, address: &str) -> Result<u64> {
 fn member_at(shell: &Shell, address: &str) -> Result<NodeInfo> {
     let members = ask(shell, Admin::cluster)?;
     let found = members.iter().find(|member| member.address == address);
-    found.cloned().ok_or_else(|| {
-        let known: Vec<&str> = members
-            .iter()
-            .map(|member| member.address.as_str())
-            .collect();
-        let text = format!(
-            "no member has the address {address}; there are {}",
-            known.join(", ")
-        );
-        ExitStatus::Failed.error(text)
-    })
+    let unknown = || members::unknown(&format!("no member has the address {address}"), &members);
+    found.cloned().ok_or_else(unknown)
 }
 
 /// `.dump ADDRESS [DATABASE]`: writes the files of a database to the current directory.

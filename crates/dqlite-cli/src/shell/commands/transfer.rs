@@ -1,6 +1,6 @@
 //! `.import`, `.backup`, `.restore` and `.status`: other commands, on the database of the shell.
 //!
-//! They run in a process of their own. Those that copy data load an SQLite library.
+//! They run in a process of their own.
 
 use std::env::current_exe;
 use std::io;
@@ -89,7 +89,7 @@ pub(super) fn status(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let output = output.output().context("start dqlite cluster status")?;
     shell.print(&String::from_utf8_lossy(&output.stdout))?;
     match output.status.code().map(ExitStatus::of_code) {
-        // It has said what is wrong.
+        // The command has said what is wrong.
         Some(ExitStatus::Success | ExitStatus::Failed) => Ok(Flow::Continue),
         status => Err(status
             .unwrap_or(ExitStatus::Interrupted)

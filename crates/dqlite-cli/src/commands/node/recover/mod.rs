@@ -1,21 +1,15 @@
 //! `dqlite recover`: makes a cluster of one node from the directories that are left.
 
-mod readdress;
 mod report;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::Context as _;
-use dqlite_client::info_yaml::StoredIdentity;
-use dqlite_control::address::canonical;
-use dqlite_node::HostError;
-use dqlite_node::host::offline_recovery::{self, PlanError, RecoveryPlan, SetAside};
-use dqlite_node::storage::inspection::Inspection;
-use dqlite_proto::{NodeInfo, Role};
+use dqlite_node::host::offline_recovery::{self};
 
-use self::readdress::NewAddress;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::node_address;
+use crate::recovery;
+use crate::recovery::readdress::NewAddress;
 
 /// Recover from permanent quorum loss.
 ///
@@ -66,35 +60,23 @@ Examples:
   dqlite recover data/n1 data/n2 data/n3 --readdress 10.0.0.1:9001=10.1.0.1:9001 ... --apply
                                      the addresses have changed";
 
-/// What the command did with the directories.
-#[derive(Debug, Default)]
-struct Applied {
-    member: Option<NodeInfo>,
-    kept: Vec<SetAside>,
-}
-
 /// Runs the command.
 pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
-    let mut directories = options
-        .directories
-        .iter()
-        .map(|path| Inspection::read(path).with_context(|| format!("read {}", path.display())))
-        .collect::<anyhow::Result<Vec<_>>>()?;
-    refuse_duplicates(&directories)?;
-    for directory in &mut directories {
-        identify(directory, options.node.as_deref())?;
-    }
-    readdress::check(&options.readdress, &directories)?;
+    let (readdress, node) = (&options.readdress, options.node.as_deref());
+    let directories = recovery::inspect(&options.directories, node, readdress)?;
     if let Some(address) = &options.join {
-        return join(options, &directories, address);
+        let applied = recovery::join(readdress, &directories, address, options.apply)?;
+        let applied = options.apply.then_some(&applied);
+        report::join(options.json, &directories, address, applied)?;
+        return Ok(ExitStatus::Success);
     }
-    let plan = offline_recovery::plan(&directories).map_err(status)?;
+    let plan = offline_recovery::plan(&directories).map_err(recovery::status)?;
     let best = &directories[plan.chosen];
     let needless = plan.has_majority() && options.readdress.is_empty() && !best.is_damaged();
     let advice = report::Advice {
         plan: &plan,
         directories: &directories,
-        readdress: &options.readdress,
+        readdress,
         needless,
     };
     if !options.apply {
@@ -110,141 +92,11 @@ pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
             "{} is corrupt, see `dqlite doctor`; --salvage continues with the readable part, up to \
              {}",
             best.path.display(),
-            crate::commands::node::doctor::end(best)
+            super::doctor::end(best)
         );
         return Err(ExitStatus::Damaged.error(text));
     }
-    let applied = apply(options, (&directories, &plan))?;
+    let applied = recovery::apply(readdress, &directories, &plan)?;
     advice.print(options.json, Some(&applied))?;
     Ok(ExitStatus::Success)
-}
-
-fn apply(
-    options: &Recover,
-    (directories, plan): (&[Inspection], &RecoveryPlan),
-) -> anyhow::Result<Applied> {
-    let best = &directories[plan.chosen];
-    let address = new_address(options, best)?;
-    let outcome = offline_recovery::apply(best, &address).map_err(host)?;
-    let mut kept = vec![outcome.kept];
-    for (at, directory) in directories.iter().enumerate() {
-        if at != plan.chosen {
-            let address = new_address(options, directory)?;
-            let aside =
-                offline_recovery::prepare_to_join(&directory.path, &address, &outcome.member);
-            kept.push(aside.map_err(host)?);
-        }
-    }
-    Ok(Applied {
-        member: Some(outcome.member),
-        kept,
-    })
-}
-
-/// Replaces the directories by ones whose nodes join the cluster at `address`.
-fn join(
-    options: &Recover,
-    directories: &[Inspection],
-    address: &str,
-) -> anyhow::Result<ExitStatus> {
-    // The id becomes known when the node has joined.
-    let member = NodeInfo {
-        id: 0,
-        address: address.to_owned(),
-        role: Role::Voter,
-    };
-    let mut applied = Applied::default();
-    for directory in directories {
-        let own = new_address(options, directory)?;
-        if own == address {
-            let text = format!("{} belongs to {address} itself", directory.path.display());
-            return Err(ExitStatus::Usage.error(text));
-        }
-        if let Some(by) = directory.used_by.clone() {
-            let path = directory.path.clone();
-            return Err(status(PlanError::InUse { path, by }));
-        }
-        if options.apply {
-            let aside = offline_recovery::prepare_to_join(&directory.path, &own, &member);
-            applied.kept.push(aside.map_err(host)?);
-        }
-    }
-    report::join(
-        options.json,
-        directories,
-        address,
-        options.apply.then_some(&applied),
-    )?;
-    Ok(ExitStatus::Success)
-}
-
-/// Finds the identity of a directory without `info.yaml` among the members in its log.
-fn identify(directory: &mut Inspection, named: Option<&str>) -> anyhow::Result<()> {
-    let members = &directory.log.configuration.members;
-    if directory.contents.info.is_some() || members.is_empty() {
-        return Ok(());
-    }
-    let own = match (named, members.as_slice()) {
-        (None, [only]) => Some(only),
-        (None, _) => None,
-        (Some(named), _) => members
-            .iter()
-            .find(|member| canonical(&member.address) == named),
-    };
-    let Some(own) = own else {
-        let known: Vec<_> = members.iter().map(|member| &*member.address).collect();
-        let text = format!(
-            "{} has no info.yaml: name its node with --node, one of {}",
-            directory.path.display(),
-            known.join(", ")
-        );
-        return Err(ExitStatus::Usage.error(text));
-    };
-    directory.contents.info = Some(StoredIdentity {
-        id: own.id,
-        address: own.address.clone(),
-    });
-    Ok(())
-}
-
-/// The address that the node of a directory has from now on.
-fn new_address(options: &Recover, directory: &Inspection) -> anyhow::Result<String> {
-    readdress::of(&options.readdress, directory).ok_or_else(|| {
-        let path = directory.path.display();
-        ExitStatus::Failed.error(format!("{path} is not the data directory of a node"))
-    })
-}
-
-fn refuse_duplicates(directories: &[Inspection]) -> anyhow::Result<()> {
-    let real = |directory: &Inspection| directory.path.canonicalize();
-    for (at, directory) in directories.iter().enumerate() {
-        let path = real(directory)?;
-        if directories[..at]
-            .iter()
-            .any(|other| real(other).is_ok_and(|other| other == path))
-        {
-            let text = format!("{} is named twice", directory.path.display());
-            return Err(ExitStatus::Usage.error(text));
-        }
-    }
-    Ok(())
-}
-
-fn status(error: PlanError) -> anyhow::Error {
-    match error {
-        PlanError::NoData(_) => ExitStatus::Failed.error(error),
-        _ => ExitStatus::Unsafe.error(error),
-    }
-}
-
-fn host(error: HostError) -> anyhow::Error {
-    match error {
-        HostError::Locked { .. } => ExitStatus::Unsafe.error(error),
-        _ => error.into(),
-    }
-}
-
-/// The name of a path for a command line.
-fn shown(path: &Path) -> String {
-    path.display().to_string()
 }

@@ -1,13 +1,15 @@
 //! The words in which `dqlite recover` explains a plan and its result.
 
+use std::path::Path;
+
 use dqlite_node::host::offline_recovery::{RecoveryPlan, SetAside};
 use dqlite_node::storage::inspection::Inspection;
 use serde_json::json;
 
-use super::readdress::{self, NewAddress};
-use super::{Applied, shown};
 use crate::cli::report::{print_json, print_table};
 use crate::commands::node::doctor::{describe, end, member, print_lines};
+use crate::recovery::Applied;
+use crate::recovery::readdress::{self, NewAddress};
 
 /// A plan and everything that it is about.
 pub(super) struct Advice<'a> {
@@ -172,4 +174,8 @@ fn done(applied: &Applied, directories: usize) -> Vec<(&'static str, String)> {
 
 fn kept(paths: &[SetAside]) -> Vec<String> {
     paths.iter().map(|SetAside(path)| shown(path)).collect()
+}
+
+fn shown(path: &Path) -> String {
+    path.display().to_string()
 }

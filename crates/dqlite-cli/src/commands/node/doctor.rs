@@ -1,7 +1,5 @@
 //! `dqlite doctor`: explains the data directory of a node, without changing it.
 
-mod surroundings;
-
 use std::path::PathBuf;
 
 use anyhow::Context as _;
@@ -9,10 +7,10 @@ use dqlite_node::storage::inspection::{Inspection, Severity};
 use dqlite_proto::NodeInfo;
 use serde_json::{Value, json};
 
-use self::surroundings::Surroundings;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::report::print_json;
 use crate::cli::terminal_text::escaped_line;
+use crate::recovery::surroundings::Surroundings;
 
 /// Inspect the data directory of a stopped node: its identity, its last log entry, any corruption,
 /// and what to do. Read-only.

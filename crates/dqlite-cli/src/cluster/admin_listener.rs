@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::Check;
+use super::health::Check;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::ClusterArgs;
 
@@ -26,7 +26,7 @@ struct Listener<'u> {
 }
 
 /// Runs the check at this URL. The inner result is that of the check.
-pub(super) fn check(url: &str, cluster: &ClusterArgs, check: Check) -> Result<Result<(), String>> {
+pub(crate) fn check(url: &str, cluster: &ClusterArgs, check: Check) -> Result<Result<(), String>> {
     let listener = Listener::new(url, cluster)?;
     let path = match check {
         Check { live: true, .. } => "/livez",

@@ -10,7 +10,7 @@ use crate::cli::target::node_address;
 
 /// `OLD=NEW`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NewAddress {
+pub(crate) struct NewAddress {
     old: String,
     new: String,
 }
@@ -28,7 +28,7 @@ impl FromStr for NewAddress {
 }
 
 /// The address of a directory's node from now on, if it is known.
-pub(super) fn of(changes: &[NewAddress], directory: &Inspection) -> Option<String> {
+pub(crate) fn of(changes: &[NewAddress], directory: &Inspection) -> Option<String> {
     let address = &directory.contents.info.as_ref()?.address;
     let own = canonical(address);
     let changed = changes.iter().find(|change| change.old == own);
@@ -36,7 +36,7 @@ pub(super) fn of(changes: &[NewAddress], directory: &Inspection) -> Option<Strin
 }
 
 /// Refuses changes of unknown addresses, and one address for two nodes.
-pub(super) fn check(changes: &[NewAddress], directories: &[Inspection]) -> anyhow::Result<()> {
+pub(crate) fn check(changes: &[NewAddress], directories: &[Inspection]) -> anyhow::Result<()> {
     let infos = directories
         .iter()
         .filter_map(|directory| directory.contents.info.as_ref());

@@ -77,7 +77,7 @@ impl Reading {
 
 /// What the values of a column have in common.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Survey {
+pub(super) struct TypeGuess {
     /// How the existing column converts values; `None` in a new table.
     affinity: Option<Affinity>,
     point: Reading,
@@ -116,7 +116,7 @@ pub(super) struct Column {
     pub(super) note: Option<String>,
 }
 
-impl Survey {
+impl TypeGuess {
     pub(super) fn new(affinity: Option<Affinity>) -> Self {
         Self {
             affinity,
@@ -159,31 +159,31 @@ impl Survey {
 
     /// Decides how each column is stored. Only JSON has no separator.
     pub(super) fn settle(
-        surveys: &[Self],
+        guesses: &[Self],
         separator: Option<char>,
         decimal: Option<Decimal>,
     ) -> Result<Vec<Column>> {
         let Some(separator) = separator else {
-            return Ok(surveys.iter().map(Self::of_json).collect());
+            return Ok(guesses.iter().map(Self::of_json).collect());
         };
         // Columns that show their decimal sign decide for the others, if they agree.
-        let mut shown = surveys
+        let mut shown = guesses
             .iter()
-            .filter_map(|survey| survey.shown_decimal(separator));
+            .filter_map(|guess| guess.shown_decimal(separator));
         let first = shown.next();
         let decimal = decimal.or(first.filter(|first| shown.all(|other| other == *first)));
-        let quotes_mark_text = surveys.iter().any(|survey| survey.bare_numbers > 0);
-        let column = |survey: &Self| {
-            let column = match survey.declared() {
+        let quotes_mark_text = guesses.iter().any(|guess| guess.bare_numbers > 0);
+        let column = |guess: &Self| {
+            let column = match guess.declared() {
                 Some(column) => column,
-                None => survey.of_fields(survey.decimal(separator, decimal)?, quotes_mark_text),
+                None => guess.of_fields(guess.decimal(separator, decimal)?, quotes_mark_text),
             };
             Ok(Column {
                 quotes_mark_text,
                 ..column
             })
         };
-        surveys.iter().map(column).collect()
+        guesses.iter().map(column).collect()
     }
 
     /// The column, if its declared type decides.
@@ -351,20 +351,20 @@ mod tests {
     use super::*;
 
     fn settle(columns: &[&[&str]], separator: char) -> Result<Vec<Column>> {
-        let survey = |values: &&[&str]| {
-            let mut survey = Survey::new(None);
+        let guess = |values: &&[&str]| {
+            let mut guess = TypeGuess::new(None);
             for value in *values {
-                survey.see(
+                guess.see(
                     7,
                     value
                         .strip_prefix('"')
                         .map_or(Cell::Bare(value), Cell::Quoted),
                 );
             }
-            survey
+            guess
         };
-        let surveys: Vec<Survey> = columns.iter().map(survey).collect();
-        Survey::settle(&surveys, Some(separator), None)
+        let guesses: Vec<TypeGuess> = columns.iter().map(guess).collect();
+        TypeGuess::settle(&guesses, Some(separator), None)
     }
 
     fn types(columns: &[&[&str]], separator: char) -> Vec<&'static str> {

@@ -4,11 +4,13 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use dqlite_client::admin::blocking::NodeConnection;
-use dqlite_client::{Address, AttemptKind, Config, Error, ErrorKind, NodeInfo};
+use dqlite_client::{Address, AttemptKind, Config, Error, ErrorKind};
 use dqlite_control::address::canonical;
 use dqlite_health::{Answer, Report, Silence, SilenceKind, Survey, Surveyor};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
+
+use super::members::member_at;
 
 /// A node that needs longer counts as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,12 +23,12 @@ pub(crate) fn survey(config: &Config) -> io::Result<Survey> {
 }
 
 /// A runtime for a surveyor.
-pub(super) fn runtime() -> io::Result<Runtime> {
+pub(crate) fn runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_time().build()
 }
 
 /// A surveyor that begins with the known servers.
-pub(super) fn surveyor(config: &Config) -> Surveyor<impl Fn(String, Duration) -> Asked + use<>> {
+pub(crate) fn surveyor(config: &Config) -> Surveyor<impl Fn(String, Duration) -> Asked + use<>> {
     let config = config.clone();
     let servers = [config.hosts.clone(), config.servers()].concat();
     let seeds: Vec<String> = servers.iter().map(|it| it.leads_as().to_owned()).collect();
@@ -40,8 +42,8 @@ pub(super) fn surveyor(config: &Config) -> Surveyor<impl Fn(String, Duration) ->
         let asked = move || {
             let way = way.map_or_else(|| Address::advertised(&address), Ok);
             let way = way.map_err(|error| silence(&error, &address))?;
-            let timeouts = (ANSWER_TIMEOUT, commit_timeout);
-            ask(&config, &way, timeouts).map_err(|error| silence(&error, way.as_str()))
+            ask(&config, &way, ANSWER_TIMEOUT, commit_timeout)
+                .map_err(|error| silence(&error, way.as_str()))
         };
         Box::pin(async move {
             let answer = spawn_blocking(asked).await;
@@ -55,7 +57,8 @@ pub(super) fn surveyor(config: &Config) -> Surveyor<impl Fn(String, Duration) ->
 pub(crate) fn ask(
     config: &Config,
     address: &Address,
-    (timeout, commit_timeout): (Duration, Duration),
+    timeout: Duration,
+    commit_timeout: Duration,
 ) -> Result<Answer, Error> {
     let deadline = || Instant::now() + timeout;
     let begun = Instant::now();
@@ -71,7 +74,7 @@ pub(crate) fn ask(
     };
     Ok(Answer {
         address: own_address.to_owned(),
-        // A node without a cluster has none.
+        // A node without a cluster has no metadata.
         metadata: node.describe(deadline()).ok(),
         view,
         took,
@@ -93,20 +96,4 @@ fn silence(error: &Error, address: &str) -> Silence {
     let reason = text.strip_prefix(&format!("connect to {address}: "));
     let reason = reason.unwrap_or(text).to_owned();
     Silence { kind, reason }
-}
-
-/// The member that is dialled with this address. A node on this machine may be dialled as
-/// `localhost`, if no other member has its port.
-pub(super) fn member_at<'m>(dialled: &str, members: &'m [NodeInfo]) -> Option<&'m NodeInfo> {
-    let is_exact = |member: &&NodeInfo| canonical(&member.address) == canonical(dialled);
-    members.iter().find(is_exact).or_else(|| {
-        let dialled = Address::advertised(dialled).ok()?;
-        let is_here = matches!(dialled.host(), Some("localhost" | "127.0.0.1" | "::1"));
-        let mut fitting = members.iter().filter(|member| {
-            Address::advertised(&member.address).is_ok_and(|it| it.port() == dialled.port())
-        });
-        fitting
-            .next()
-            .filter(|_| is_here && fitting.next().is_none())
-    })
 }

@@ -13,7 +13,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_VALIDITY: Duration = Duration::from_hours(14 * 24);
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Surroundings {
+pub(crate) struct Surroundings {
     /// Also check the certificate of the node: its name, its dates, its key and its CA.
     #[arg(long, value_name = "FILE", requires_all = ["key", "ca"])]
     cert: Option<PathBuf>,
@@ -30,7 +30,7 @@ pub(super) struct Surroundings {
 
 impl Surroundings {
     /// Returns everything that is wrong.
-    pub(super) fn check(&self, found: &Inspection) -> Vec<Finding> {
+    pub(crate) fn check(&self, found: &Inspection) -> Vec<Finding> {
         let own = found
             .contents
             .info

@@ -1,0 +1,175 @@
+//! Backups into a file or a directory, once or at an interval, and the removal of old ones.
+
+use std::io;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dqlite_client::Config;
+use serde_json::json;
+use time::OffsetDateTime;
+
+use super::last_backup;
+use super::retention::{Retention, Series};
+use super::set::{self, BackupSet};
+use crate::backup::{self, Backup, BackupOptions};
+use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, counted, size};
+use crate::cli::report::Report;
+use crate::file::partial;
+
+/// After a failed backup, the next attempt follows at the latest after this time.
+const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
+
+/// What is copied, how often, and where to.
+pub(crate) struct Schedule<'a> {
+    pub(crate) output: &'a Path,
+    /// Copies all databases instead of the configured one.
+    pub(crate) all: bool,
+    pub(crate) every: Option<Duration>,
+    pub(crate) keep: Option<&'a Retention>,
+    pub(crate) options: BackupOptions,
+}
+
+impl Schedule<'_> {
+    /// Makes one backup. With an interval, passes on each report and returns only with an error.
+    pub(crate) fn run(
+        &self,
+        config: &Config,
+        progress: &mut Progress,
+        on_backup: impl Fn(&Report) -> io::Result<()>,
+    ) -> Result<Report> {
+        self.prepare_directory()?;
+        let Some(interval) = self.every else {
+            return self.once(config, progress);
+        };
+        loop {
+            let begun = Instant::now();
+            let pause = match self.once(config, progress) {
+                Ok(report) => {
+                    progress.clear();
+                    on_backup(&report)?;
+                    interval
+                }
+                Err(error) if error.status == ExitStatus::Usage => return Err(error),
+                Err(error) => {
+                    progress.note(&format!("no backup: {}; trying again", error.message));
+                    interval.min(MAX_RETRY_PAUSE)
+                }
+            };
+            thread::sleep(pause.saturating_sub(begun.elapsed()));
+        }
+    }
+
+    /// Creates the output, if the options show that it is meant to be a directory.
+    fn prepare_directory(&self) -> Result<()> {
+        let ends_with_slash = self.output.as_os_str().as_encoded_bytes().ends_with(b"/");
+        let has_series = self.all || self.every.is_some() || self.keep.is_some();
+        if self.output.is_dir() || !has_series && !ends_with_slash {
+            return Ok(());
+        }
+        if self.output.exists() {
+            let path = self.output.display();
+            let text = format!("--all, --every and --keep need a directory, and {path} is not one");
+            return Err(Failure::usage(text));
+        }
+        partial::create_directory(self.output)
+            .map_err(|error| Failure::unwritten(self.output, &error))
+    }
+
+    fn once(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
+        let begun = Instant::now();
+        let is_directory = self.output.is_dir();
+        if self.every.is_some() && !is_directory {
+            let text = format!("the directory {} is gone", self.output.display());
+            return Err(Failure::refused(text));
+        }
+        let series = if self.all {
+            Series::All
+        } else {
+            Series::Of(&config.database)
+        };
+        let path = if is_directory {
+            let name = series.name(OffsetDateTime::now_utc(), self.options.compresses);
+            self.output.join(name)
+        } else {
+            self.output.to_owned()
+        };
+        let report = if self.all {
+            let backups = set::write(config, &path, &self.options, progress)?;
+            let named = backups.iter().map(|(name, backup)| (name.as_str(), backup));
+            announce(config, named, progress);
+            report_set(&path, &backups, begun.elapsed())
+        } else {
+            let backup = backup::run(config, &path, &self.options, progress)?;
+            announce(config, [(config.database.as_str(), &backup)], progress);
+            backup.report(begun.elapsed())
+        };
+        if let Some(rules) = self.keep {
+            remove_expired(self.output, rules, series, &path, progress)?;
+        }
+        Ok(report)
+    }
+}
+
+/// Tells the nodes of the backups that have every acknowledged write.
+fn announce<'b>(
+    config: &Config,
+    backups: impl IntoIterator<Item = (&'b str, &'b Backup)>,
+    progress: &mut Progress,
+) {
+    let current = backups.into_iter().filter(|(_, backup)| backup.is_current);
+    let names: Vec<&str> = current.map(|(name, _)| name).collect();
+    if !names.is_empty()
+        && let Err(error) = last_backup::report(config, &names)
+    {
+        progress.note(&format!("the metrics do not show this backup: {error}"));
+    }
+}
+
+/// Removes the backups that the rules do not keep. The new one stays, even if the clock went back.
+fn remove_expired(
+    directory: &Path,
+    rules: &Retention,
+    series: Series<'_>,
+    new: &Path,
+    progress: &mut Progress,
+) -> Result<()> {
+    for name in rules.expired(&partial::names_in(directory)?, series) {
+        let path = directory.join(name);
+        match series {
+            _ if path == new => {}
+            Series::Of(_) => backup::remove(&path)?,
+            Series::All => match BackupSet::open(&path) {
+                Ok(set) => set.remove()?,
+                Err(error) => progress.note(&format!("not removed: {}", error.message)),
+            },
+        }
+    }
+    Ok(())
+}
+
+fn report_set(directory: &Path, backups: &[(String, Backup)], time: Duration) -> Report {
+    let databases = backups.iter().map(|(name, backup)| {
+        let mut database = backup.to_json();
+        database["database"] = name.as_str().into();
+        database
+    });
+    let databases: Vec<_> = databases.collect();
+    let (count, seconds) = (
+        counted(backups.len() as u64, "database"),
+        time.as_secs_f64(),
+    );
+    let bytes = size(backups.iter().map(|(_, backup)| backup.bytes).sum());
+    let doubt = if backups.iter().all(|(_, backup)| backup.is_current) {
+        ""
+    } else {
+        ", from a node that may lack acknowledged writes"
+    };
+    let path = directory.display();
+    Report {
+        text: format!("{path}: {count}, {bytes}{doubt}, checked, in {seconds:.1} s"),
+        json: json!({ "directory": directory, "databases": databases, "seconds": seconds }),
+    }
+}

@@ -1,0 +1,161 @@
+//! A certificate authority for the nodes and clients of one cluster.
+
+use std::collections::BTreeSet;
+use std::fs::{self};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use dqlite_client::Address;
+use dqlite_client::platform;
+use dqlite_client::tls::{Files, Identity};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+
+use crate::file::output;
+
+const DAY: Duration = Duration::from_hours(24);
+const CA_DAYS: u32 = 3650;
+const CA_NAME: &str = "dqlite CA";
+/// The file name, without extension, of the certificate for applications.
+const CLIENT: &str = "client";
+
+/// The name and the content of a file.
+type NewFile = (String, String);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CertificateOptions {
+    /// The directory of the files.
+    pub(crate) directory: PathBuf,
+    /// The addresses of the nodes, HOST:PORT. Each host gets a certificate.
+    #[arg(long = "node", value_name = "ADDRESS", required = true, num_args = 1..)]
+    pub(crate) nodes: Vec<String>,
+    /// Additional names in the certificates of all nodes, such as one for the whole cluster.
+    #[arg(long = "name", value_name = "NAME", num_args = 1..)]
+    names: Vec<String>,
+    /// The number of days for which the certificates are valid.
+    #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+}
+
+pub(crate) fn init(options: &CertificateOptions) -> Result<Vec<PathBuf>> {
+    let key = KeyPair::generate()?;
+    // Two authorities that are created one after the other must have different names.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
+    let params = authority(&format!("{CA_NAME} {:x}", now.as_secs()));
+    let mut files = vec![
+        ("ca.pem".to_owned(), params.self_signed(&key)?.pem()),
+        ("ca.key".to_owned(), key.serialize_pem()),
+    ];
+    let issuer = Issuer::new(params, key);
+    files.extend(signed(options, &issuer)?);
+    files.extend(client(options, &issuer)?);
+    write(&options.directory, &files)
+}
+
+pub(crate) fn issue(options: &CertificateOptions) -> Result<Vec<PathBuf>> {
+    let path = options.directory.join("ca.key");
+    let key = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+    let key = KeyPair::from_pem(&key).context("ca.key does not contain a private key")?;
+    let signers = Identity::load(&Files::new(options.directory.join("ca.pem")))?;
+    let subject = signers.signers().first().map(|signer| &signer.subject);
+    let name = subject.and_then(|subject| subject.strip_prefix("CN="));
+    let name = name.filter(|name| name.starts_with(CA_NAME));
+    let name = name.context("ca.pem was not made by `dqlite tls init`")?;
+    let issuer = Issuer::new(authority(name), key);
+    write(&options.directory, &signed(options, &issuer)?)
+}
+
+fn authority(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    set_validity(&mut params, CA_DAYS);
+    params
+}
+
+/// Creates a certificate for each host.
+fn signed(options: &CertificateOptions, issuer: &Issuer<'_, KeyPair>) -> Result<Vec<NewFile>> {
+    let mut files = Vec::new();
+    for host in hosts(options)? {
+        let names: BTreeSet<String> = options.names.iter().cloned().collect();
+        let names = std::iter::once(host.clone()).chain(names).collect();
+        let usages = vec![Usage::ServerAuth, Usage::ClientAuth];
+        files.extend(leaf(&stem(&host), names, usages, options.days, issuer)?);
+    }
+    Ok(files)
+}
+
+fn client(options: &CertificateOptions, issuer: &Issuer<'_, KeyPair>) -> Result<[NewFile; 2]> {
+    let names = vec![CLIENT.to_owned()];
+    leaf(CLIENT, names, vec![Usage::ClientAuth], options.days, issuer)
+}
+
+fn leaf(
+    stem: &str,
+    names: Vec<String>,
+    usages: Vec<Usage>,
+    days: u32,
+    issuer: &Issuer<'_, KeyPair>,
+) -> Result<[NewFile; 2]> {
+    let subject = names.first().cloned().unwrap_or_default();
+    let mut params = CertificateParams::new(names)
+        .with_context(|| format!("{subject} cannot be the name in a certificate"))?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, subject);
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = usages;
+    set_validity(&mut params, days);
+    let key = KeyPair::generate()?;
+    let certificate = params.signed_by(&key, issuer)?;
+    Ok([
+        (format!("{stem}.pem"), certificate.pem()),
+        (format!("{stem}.key"), key.serialize_pem()),
+    ])
+}
+
+/// Sets the validity. It begins yesterday, because clocks differ.
+fn set_validity(params: &mut CertificateParams, days: u32) {
+    let now = SystemTime::now();
+    params.not_before = (now - DAY).into();
+    params.not_after = (now + DAY * days).into();
+}
+
+pub(crate) fn hosts(options: &CertificateOptions) -> Result<BTreeSet<String>> {
+    let mut hosts = BTreeSet::new();
+    for node in &options.nodes {
+        let address = Address::parse(node)?;
+        let Some(host) = address.host() else {
+            bail!("{node} has no host");
+        };
+        ensure!(
+            ![CLIENT, "ca"].contains(&host),
+            "a host called {host} would use the file names of another certificate"
+        );
+        hosts.insert(host.to_owned());
+    }
+    Ok(hosts)
+}
+
+pub(crate) fn stem(host: &str) -> String {
+    host.replace(':', "-")
+}
+
+/// Writes the files, or none if one of them exists. Returns their paths.
+fn write(directory: &Path, files: &[NewFile]) -> Result<Vec<PathBuf>> {
+    let make = platform::create_private_directory(directory);
+    make.with_context(|| format!("create {}", directory.display()))?;
+    let paths: Vec<_> = files.iter().map(|(name, _)| directory.join(name)).collect();
+    if let Some(path) = paths.iter().find(|path| path.exists()) {
+        return Err(output::not_overwritten(path));
+    }
+    for (path, (_, text)) in paths.iter().zip(files) {
+        output::write_private(path, text)?;
+    }
+    Ok(paths)
+}

@@ -1,0 +1,67 @@
+//! `dqlite serve`.
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::ValueEnum;
+
+use crate::cli::exit_status::ExitStatus;
+use crate::service::option_flags::OptionFlags;
+use crate::service::unit::Unit;
+use crate::service::{self, OptionSources};
+
+/// Run a node as a service, without an application.
+///
+/// Options come from flags, from variables such as `DQLITE_NODE_DATA_DIR`, and from the file, in
+/// this order.
+///
+/// SIGTERM stops the node after it has transferred leadership. SIGHUP reloads the configuration
+/// file and the certificates.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  dqlite serve --address 127.0.0.1:9001 --data-dir data/n1
+  dqlite serve /etc/dqlite/node.toml
+  dqlite serve /etc/dqlite/node.toml --print-unit > /etc/systemd/system/dqlite.service")]
+pub(crate) struct Serve {
+    /// A TOML file with node options, such as `address = "10.0.0.1:9001"`.
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The format of the log on standard error.
+    #[arg(long, value_enum, default_value_t = LogFormat::Text)]
+    log_format: LogFormat,
+    /// Print a systemd unit that runs this command, and do nothing else.
+    #[arg(long)]
+    print_unit: bool,
+    #[command(flatten)]
+    flags: OptionFlags,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum LogFormat {
+    /// Time, level and message.
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+/// Runs the command.
+pub(crate) fn run(serve: &Serve) -> Result<ExitStatus> {
+    let sources = OptionSources {
+        file: serve.file.as_deref(),
+        // A unit does not get the environment of the command that prints it.
+        has_variables: !serve.print_unit,
+        flags: &serve.flags,
+    };
+    if !serve.print_unit {
+        return service::run(&sources, serve.log_format == LogFormat::Json);
+    }
+    let (_, options) = sources.configure()?;
+    let unit = Unit::new(sources.file, &options)?;
+    for warning in &unit.warnings {
+        writeln!(io::stderr(), "warning: {warning}")?;
+    }
+    write!(io::stdout(), "{}", unit.text)?;
+    Ok(ExitStatus::Success)
+}

@@ -1,0 +1,57 @@
+//! The files that commands create. None replaces another file unless the user allows it.
+
+use std::fs;
+use std::io::{ErrorKind, Write as _};
+use std::path::Path;
+
+use anyhow::Context as _;
+use dqlite_client::platform;
+
+use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
+
+/// Fails if a new file would replace one that the user may still need.
+pub(crate) fn check(path: &Path, overwrites: bool) -> Result<()> {
+    if overwrites || !path.exists() {
+        return Ok(());
+    }
+    let text = format!("{} exists already; --force replaces it", path.display());
+    Err(Failure::unsafe_without_force(text))
+}
+
+/// Checks the path of a new database.
+///
+/// SQLite would apply a WAL or a journal beside the path to the new file. Such a file is never
+/// removed, because it may hold commits of a database that is still open.
+pub(crate) fn check_database(path: &Path, overwrites: bool) -> Result<()> {
+    if path.is_dir() {
+        let text = format!("{} is a directory; name a file in it", path.display());
+        return Err(Failure::usage(text));
+    }
+    for suffix in ["-wal", "-journal"] {
+        let mut journal = path.as_os_str().to_owned();
+        journal.push(suffix);
+        if fs::metadata(&journal).is_ok_and(|file| file.len() > 0) {
+            return Err(Failure::unsafe_without_force(format!(
+                "{} belongs to another database, and SQLite would apply it to the new file; \
+                 choose another name, or remove it",
+                journal.display()
+            )));
+        }
+    }
+    check(path, overwrites)
+}
+
+/// Creates a file that only its owner can read.
+pub(crate) fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
+    let mut options = platform::private_file();
+    let file = options.write(true).create_new(true).open(path);
+    match file.and_then(|mut file| file.write_all(text.as_bytes())) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(not_overwritten(path)),
+        written => written.with_context(|| format!("write {}", path.display())),
+    }
+}
+
+pub(crate) fn not_overwritten(path: &Path) -> anyhow::Error {
+    ExitStatus::Unsafe.error(format!("{} exists and is not overwritten", path.display()))
+}

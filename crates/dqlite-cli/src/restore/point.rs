@@ -1,0 +1,68 @@
+//! Rebuilds a database from an archive, as an SQLite file.
+
+use std::fs::File;
+use std::path::Path;
+
+use dqlite_archive::{Archive, Target, Time};
+use serde_json::json;
+
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, ProgressMode, Unit, size};
+use crate::cli::report::Report;
+use crate::file::input::Input;
+use crate::file::integrity::check_copy;
+use crate::file::output;
+use crate::file::partial::{self, PartialDirectory};
+
+/// One database at one point of an archive.
+pub(crate) struct Point<'a> {
+    pub(crate) archive: &'a Archive,
+    pub(crate) database: &'a str,
+    pub(crate) target: Target,
+}
+
+impl Point<'_> {
+    /// Returns the database as a file in `directory`, and the time of the point.
+    pub(crate) fn rebuild(
+        &self,
+        directory: PartialDirectory,
+        progress: &mut Progress,
+    ) -> Result<(Input, Time)> {
+        let path = directory.path().join("restored.db");
+        progress.begin("reading the archive", Unit::Bytes, 0);
+        let on_progress = &mut |done, total| progress.set(done, total);
+        let (wanted, file) = ((self.database, self.target), File::create(&path)?);
+        let time = self.archive.restore(wanted, &file, on_progress)?;
+        let name = format!("{} at {time}", self.database);
+        Ok((Input::of(name.as_ref(), path, Some(directory))?, time))
+    }
+
+    /// Rebuilds and checks the database, and keeps no file.
+    pub(crate) fn check(&self) -> Result<()> {
+        let progress = &mut Progress::new(ProgressMode::None);
+        let (rebuilt, _) = self.rebuild(PartialDirectory::temporary()?, progress)?;
+        check_copy(&rebuilt.path, None, progress)
+    }
+
+    /// Writes the checked database to `path`.
+    pub(crate) fn write(
+        &self,
+        path: &Path,
+        overwrites: bool,
+        progress: &mut Progress,
+    ) -> Result<Report> {
+        let unwritten = |error| Failure::unwritten(path, &error);
+        output::check_database(path, overwrites)?;
+        let directory = PartialDirectory::beside(path).map_err(unwritten)?;
+        let (rebuilt, time) = self.rebuild(directory, progress)?;
+        check_copy(&rebuilt.path, Some(path), progress)?;
+        // Another process may have created or opened the file meanwhile.
+        output::check_database(path, overwrites)?;
+        partial::publish(&rebuilt.path, path).map_err(unwritten)?;
+        let (size, to) = (size(rebuilt.bytes), path.display());
+        Ok(Report {
+            text: format!("{rebuilt}: {size} written to {to}, checked"),
+            json: json!({ "file": path, "bytes": rebuilt.bytes, "time": time.to_string() }),
+        })
+    }
+}
