@@ -60,15 +60,19 @@ impl Dialect {
         if !dialect.has_header {
             return Ok(dialect);
         }
-        let is_title = |record: &&Record| {
+        let is_title = |at: &usize| {
+            let (record, next) = (&records[*at], records.get(at + 1));
             let filled = record
                 .fields
                 .iter()
                 .filter(|field| !field.text.trim().is_empty());
-            let is_header = options.skip.is_some() || names_columns(record, existing);
+            let is_header = options.skip.is_some()
+                || names_columns(record, existing)
+                || record.filled() == width && is_above_index(record, next, existing);
             width > 1 && filled.count() == 1 && !is_header
         };
-        dialect.above = records.iter().take_while(is_title).map(title).collect();
+        let titles = (0..records.len()).take_while(is_title);
+        dialect.above = titles.map(|at| title(&records[at])).collect();
         let header = records.get(dialect.above.len()).ok_or_else(empty)?;
         if options.skip.is_none() && !names_columns(header, existing) {
             refuse_numbers(header)?;
@@ -138,6 +142,21 @@ fn has_header(records: &[Record], options: &TextOptions, existing: &[TargetColum
 fn names_columns(record: &Record, existing: &[TargetColumn]) -> bool {
     let mut names = record.fields.iter().map(|field| field.text.trim());
     names.all(|name| TargetColumn::find(existing, name).is_some())
+}
+
+/// pandas and R give no names to the columns of an index. So a line that names only the last
+/// column is a header, and no title, if the next line looks like an index and a value.
+fn is_above_index(record: &Record, next: Option<&Record>, existing: &[TargetColumn]) -> bool {
+    let Some(next) = next else { return true };
+    let mut values = next.fields.iter().map(|field| field.text.trim());
+    let has_label = values.clone().next().is_some_and(|first| !first.is_empty());
+    let is_row = record.filled() == 2 || values.any(|value| value.parse::<f64>().is_ok());
+    let starts_empty = record.fields[0].text.is_empty();
+    starts_empty
+        && next.line == record.line + 1
+        && has_label
+        && is_row
+        && !names_columns(next, existing)
 }
 
 fn refuse_numbers(header: &Record) -> Result<()> {
