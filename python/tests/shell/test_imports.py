@@ -39,6 +39,7 @@ def load(run, url, tmp_path):
         ("a.csv", "v,w\nTea,£5\n".encode("cp1252"), [("Tea", "£5")], 'as in "£5"'),
         ("a.csv", 'v,w\n"Weird Al" Y,1\n', [('"Weird Al" Y', 1)], ""),
         ("a.csv", "v,w\n1,2\n,\n", [(1, 2)], "1 row without values left out"),
+        ("a.csv", "\ufeffv,w\r\n1,2\r\n,\r\n", [(1, 2)], "1 row without values left out"),
         ("a.csv", "v\nyes\n\nno\n", [("yes",), (None,), ("no",)], "imported as NULL"),
         ("a.csv", ",name\n0,Ada\n1,Bob\n", [(0, "Ada"), (1, "Bob")], "line 1 is read as the"),
         ("a.csv", '"","name"\n"x","Ada"\n', [("x", "Ada")], "line 1 is read as the header"),
@@ -138,3 +139,16 @@ def test_read_only_stops_commands_that_write(shell, server, command):
     done = shell("--read-only", "-e", command.format(server.address))
     assert done.returncode == 5
     assert "because of --read-only" in done.stderr
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.tsv"])
+@pytest.mark.parametrize("columns", ["v", "v, w"])
+def test_export_comes_back_with_its_empty_rows(sql, url, tmp_path, name, columns):
+    sql("CREATE TABLE answers (v, w)")
+    sql(
+        "INSERT INTO answers VALUES (NULL, NULL), ('yes', 'no'), (NULL, NULL), ('', ''),"
+        " (' ', NULL), (NULL, ' '), (NULL, NULL)"
+    )
+    transfer.export(url, tmp_path / name, query=f"SELECT {columns} FROM answers")
+    transfer.import_file(tmp_path / name, url, table="again")
+    assert sql("SELECT * FROM again") == sql(f"SELECT {columns} FROM answers")

@@ -1,7 +1,7 @@
 //! Files with separators, as spreadsheets and databases write them.
 
 use std::borrow::Cow;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 
 use encoding_rs::{Encoding, UTF_8};
 
@@ -14,6 +14,7 @@ use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, counted};
+use crate::export::row_writer::{ExportFormat, RowWriter};
 use crate::file::input::Input;
 use crate::format::formulas;
 
@@ -24,7 +25,7 @@ const SAMPLE_BYTES: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EmptyRows {
     Keep,
-    /// Those at the end of the file are left out.
+    /// The rows at the end of the file are left out.
     KeepInner,
     Skip,
 }
@@ -36,6 +37,8 @@ pub(super) struct CsvFile<'a> {
     encoding: &'static Encoding,
     dialect: Dialect,
     has_escapes: bool,
+    /// True if `dqlite export` may have written the file.
+    is_export: bool,
     empty_rows: EmptyRows,
 }
 
@@ -74,13 +77,15 @@ impl<'a> CsvFile<'a> {
             }
             chosen => chosen == Some(Switch::On),
         };
-        let empty_rows = EmptyRows::of(&dialect, options, existing);
+        let is_export = starts_like_export(input, &dialect)?;
+        let empty_rows = EmptyRows::of(&dialect, is_export, options, existing);
         let mut file = Self {
             input,
             options,
             encoding,
             dialect,
             has_escapes,
+            is_export,
             empty_rows,
         };
         let names = file
@@ -174,7 +179,11 @@ impl RowFile for CsvFile<'_> {
             if record.line < first_line || record.is_blank() && record.fields.len() < width {
                 return Ok(());
             }
-            let is_empty = record.is_blank() && (width > 1 || !record.fields[0].is_quoted);
+            let is_empty = if self.is_export {
+                record.filled() == 0
+            } else {
+                record.is_blank() && (width > 1 || !record.fields[0].is_quoted)
+            };
             empty += u64::from(is_empty);
             match self.empty_rows {
                 EmptyRows::Skip if is_empty => return Ok(()),
@@ -210,16 +219,35 @@ impl RowFile for CsvFile<'_> {
 }
 
 impl EmptyRows {
-    /// They are kept where they may come from an export of the same table.
-    fn of(dialect: &Dialect, options: &TextOptions, existing: &[TargetColumn]) -> Self {
+    /// Rows without values are kept where they may come from an export.
+    fn of(
+        dialect: &Dialect,
+        is_export: bool,
+        options: &TextOptions,
+        existing: &[TargetColumn],
+    ) -> Self {
         let takes_nulls = !existing.is_empty() && !existing.iter().any(|column| column.is_required);
         match options.empty_rows {
             Some(Switch::On) => Self::Keep,
             None if takes_nulls && matches!(dialect.separator, ',' | '\t') => Self::Keep,
+            None if existing.is_empty() && is_export => Self::Keep,
             None if existing.is_empty() && dialect.width == 1 => Self::KeepInner,
             Some(Switch::Off) | None => Self::Skip,
         }
     }
+}
+
+/// Returns true if the file begins with the bytes that `dqlite export` writes for its header. That
+/// excludes a byte order mark, a title, and other separators, line ends and quotes.
+fn starts_like_export(input: &Input, dialect: &Dialect) -> io::Result<bool> {
+    let format = match dialect.separator {
+        '\t' => ExportFormat::Tsv,
+        _ => ExportFormat::Csv,
+    };
+    let mut header = Vec::new();
+    RowWriter::new(format, true).header(&dialect.header, &mut header)?;
+    header.truncate(input.start.len());
+    Ok(input.start.starts_with(&header))
 }
 
 fn cell<'t>(field: &Field, text: &'t str) -> Cell<'t> {
