@@ -1,10 +1,13 @@
 """The node option `extensions`, with sqlite-vec."""
 
+import subprocess
+
 import pytest
 import sqlite_vec
 
 import dqlite
 import dqlite.transfer
+from dqlite._node.diagnostics import executable
 
 VEC = sqlite_vec.loadable_path()
 NEAREST = "SELECT rowid FROM items WHERE vector MATCH '[9, 1]' AND k = 2"
@@ -32,6 +35,41 @@ def test_backup_and_restore_keep_the_index(conn, url, tmp_path):
     with dqlite.connect(url + "_restored") as restored:
         restored.execute("INSERT INTO items (vector) VALUES ('[8, 1]')")
         assert nearest(restored) == [6, 5]
+
+
+def shell(url, script):
+    command = [executable(), "shell", url]
+    return subprocess.check_output(command, input=script, text=True, timeout=120)
+
+
+def test_dump_loads_with_all_types_of_vectors(conn, url):
+    conn.executescript("""
+        CREATE VIRTUAL TABLE items USING vec0(vector float[2], Small int8[2], bits BIT[8],
+            owner integer partition key, is_new boolean, weight float, +note text);
+        CREATE VIRTUAL TABLE named USING vec0(id text primary key, vector float[1]);
+        INSERT INTO named VALUES ('a', '[1]');
+        CREATE TABLE items_tags AS SELECT 1;
+        CREATE TABLE items_tags_vector_chunks00 AS SELECT 2;
+    """)
+    insert = "INSERT INTO items VALUES (NULL, ?, vec_int8('[1, 2]'), vec_bit(x'05'), 1, 0, 2.0, ?)"
+    for number, note in enumerate(["a", None, "b", "c"]):
+        conn.execute(insert, (f"[{number}, 1]", note))
+    conn.execute("DELETE FROM items WHERE rowid IN (1, 4)")
+    shell(url + "_copy", shell(url, ".dump"))
+    with dqlite.connect(url + "_copy") as copy:
+        for table in ["items", "named", "items_tags", "items_tags_vector_chunks00"]:
+            assert copy.fetch(f"SELECT * FROM {table}") == conn.fetch(f"SELECT * FROM {table}")
+        copy.execute(insert, ("[9, 1]", None))
+        assert nearest(copy) == [5, 3]
+
+
+def test_tools_without_the_extension_name_the_shell(conn, url, tmp_path):
+    conn.execute("CREATE VIRTUAL TABLE items USING vec0(vector float[2])")
+    with pytest.raises(dqlite.NotSupportedError, match=r"vec0.*use \.dump in dqlite shell"):
+        list(conn.iterdump())
+    (tmp_path / "dump.sql").write_text(shell(url, ".dump"))
+    with pytest.raises(dqlite.Error, match=r"vec0\n.*dqlite shell TARGET < FILE"):
+        dqlite.transfer.import_file(tmp_path / "dump.sql", url + "_copy")
 
 
 def test_clients_cannot_load_extensions(conn):

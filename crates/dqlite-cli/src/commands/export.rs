@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::transfer::Common;
 use crate::backup::{self, BackupOptions};
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::exit_status::{ExitStatus, describe};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, counted};
 use crate::cli::report::Report;
@@ -17,6 +17,7 @@ use crate::export::Export;
 use crate::export::dump;
 use crate::export::row_writer::ExportFormat;
 use crate::file::database::Database;
+use crate::file::integrity::NO_MODULE;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -132,7 +133,13 @@ pub(crate) struct DumpFile {
 impl DumpFile {
     pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
         let mut out = io::BufWriter::new(io::stdout().lock());
-        dump::write(&mut &Database::open(&self.file)?, &[], &mut out)?;
+        let written = dump::write(&mut &Database::open(&self.file)?, &[], &mut out);
+        written.map_err(|error| match describe(&error) {
+            text if text.contains(NO_MODULE) => ExitStatus::Failed.error(format!(
+                "{text}. Only nodes load extensions: use .dump in dqlite shell, or a backup"
+            )),
+            _ => error,
+        })?;
         out.flush()?;
         Ok(ExitStatus::Success)
     }

@@ -89,7 +89,10 @@ fn write_rows(source: &mut impl Reader, table: &Table, out: &mut dyn Write) -> R
         }
     }
     // A text arrives as a blob, because the protocol and `quote` end it at a NUL.
-    let value = |name| format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), quote({name}))");
+    let value = |name: &String| match table.marker_of(name) {
+        Some(marker) => format!("'{marker}(' || quote({name}) || ')'"),
+        None => format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), quote({name}))"),
+    };
     let select = table.select_as(columns.iter().map(value));
     source.each_row(&select, &mut |row| {
         write!(out, "INSERT INTO {target} VALUES(")?;

@@ -11,6 +11,8 @@ use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::format::quoted_text;
 
+/// SQLite's text for a virtual table whose extension is not loaded.
+pub(crate) const NO_MODULE: &str = "no such module";
 const MAX_FINDINGS: usize = 1000;
 const SHOWN_LINES: usize = 4;
 const FTS4_DIFFERS: &str = "malformed inverted index for FTS4 table main.";
@@ -102,7 +104,7 @@ pub(crate) fn lacks_definition(failure: &Failure) -> bool {
         "no such collation",
         "unknown function",
         "no such function",
-        "no such module",
+        NO_MODULE,
     ];
     failure.status != ExitStatus::Damaged && texts.iter().any(|it| failure.message.contains(it))
 }

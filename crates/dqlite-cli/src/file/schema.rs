@@ -16,8 +16,11 @@ pub(crate) const STATE_TABLE: &str = "_dqlite_import";
 /// The table with the rows of a text file that are left out. It exists only in temporary databases.
 pub(crate) const REJECTED: &str = "_dqlite_rejected";
 /// Selects the rows of `sqlite_schema` that users created, and not SQLite or a virtual table.
+/// sqlite-vec does not declare the tables of its vectors as shadow tables.
 pub(crate) const OF_USERS: &str = "name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT IN \
-     (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow')";
+     (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow') \
+     AND NOT (name GLOB '*_vector_chunks[0-9][0-9]' AND substr(name, 1, length(name) - 16) IN \
+     (SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL TABLE%USING%vec0%'))";
 
 /// Everything that a copy consists of, in the order in which it is created.
 #[derive(Default)]
@@ -94,6 +97,30 @@ impl Table {
     pub(crate) fn hidden_row_id(&self) -> Option<&str> {
         let first = self.columns.first().map(String::as_str);
         first.filter(|name| ROW_ID_NAMES.contains(name))
+    }
+
+    /// The function that marks a value for this quoted column. sqlite-vec takes an unmarked blob
+    /// for a vector of floats.
+    pub(crate) fn marker_of(&self, column: &str) -> Option<&'static str> {
+        module(&self.sql).filter(|module| module == "vec0")?;
+        let tokens: Vec<Token<'_>> = tokens(&self.sql).collect();
+        let declaration = tokens.windows(3).find(|tokens| {
+            column.eq_ignore_ascii_case(&quoted(&word(&tokens[0])))
+                && tokens[2].text.starts_with(b"[")
+        })?;
+        match word(&declaration[1]).as_str() {
+            "int8" | "i8" => Some("vec_int8"),
+            "bit" => Some("vec_bit"),
+            _ => None,
+        }
+    }
+
+    /// The name under which `sqlite_sequence` has the last row id of this table.
+    fn sequence(&self) -> String {
+        match module(&self.sql).as_deref() {
+            Some("vec0") => format!("{}_rowids", self.name),
+            _ => self.name.clone(),
+        }
     }
 
     pub(crate) fn is_virtual(&self) -> bool {
@@ -269,7 +296,7 @@ fn settings(source: &mut impl Reader, tables: &[Table]) -> Result<Vec<String>> {
         return Ok(script);
     }
     for [name, last] in source.text_rows("SELECT name, quote(seq) FROM sqlite_sequence")? {
-        if tables.iter().any(|table| table.name == name) {
+        if tables.iter().any(|table| table.sequence() == name) {
             let name = quoted_text(&name);
             script.push(format!("DELETE FROM sqlite_sequence WHERE name = {name}"));
             script.push(format!(

@@ -11,7 +11,11 @@ use crate::cli::failure::{Failure, Result, message};
 use crate::cli::progress::{Progress, Unit};
 use crate::file::database::Database;
 use crate::file::input::Input;
+use crate::file::integrity::NO_MODULE;
 use crate::file::reader::Reader as _;
+
+const ONLY_NODES: &str = "Nothing was imported. Only nodes load extensions, so let a node run the \
+                          dump: dqlite shell TARGET < FILE";
 
 /// Runs the statements of a file.
 pub(super) fn load(
@@ -48,7 +52,10 @@ pub(super) fn load(
         let sql = String::from_utf8_lossy(&text);
         database
             .execute(&sql)
-            .map_err(|error| at(&message(&error)))?;
+            .map_err(|error| match message(&error) {
+                reason if reason.starts_with(NO_MODULE) => at(&reason).followed_by(ONLY_NODES),
+                reason => at(&reason),
+            })?;
         text.clear();
         if bytes == 0 {
             break;
