@@ -9,11 +9,11 @@ use crate::archive::Archive;
 use crate::capture::{Change, PAGE_BYTES};
 use crate::clock::Reading;
 use crate::error::{Error, Result};
-use crate::history::Until;
 use crate::layout::{Listing, PAGES, Summary, pages_number, recent_name};
 use crate::notes::Notes;
 use crate::pages::PageWriter;
 use crate::record::{Contents, Record};
+use crate::replay::Until;
 use crate::time::Time;
 
 /// So many small packs become one.

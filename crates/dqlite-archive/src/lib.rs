@@ -1,7 +1,7 @@
 //! Continuous backups of a cluster, in a folder or in S3.
 //!
 //! ```text
-//! leader ── captures ─► archiver ── records ─► archive ─► restore, survey
+//! leader ── captures ─► archiver ── records ─► archive ─► restore, inventory
 //!                                              ▲     │
 //!                                              compaction
 //! ```
@@ -25,16 +25,16 @@ mod clock;
 mod compaction;
 mod envelope;
 mod error;
-mod history;
 mod index;
+mod inventory;
 mod layout;
 mod notes;
 mod pages;
 mod place;
 mod record;
 mod remote;
+mod replay;
 mod restore;
-mod survey;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -45,8 +45,8 @@ pub use crate::archiver::{Archiver, Event};
 pub use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
 pub use crate::clock::Uptime;
 pub use crate::error::{Error, Result};
+pub use crate::inventory::{DatabaseSpan, Depth, Span, Survey};
 pub use crate::remote::Remote;
 pub use crate::restore::Target;
-pub use crate::survey::{DatabaseSpan, Depth, Span, Survey};
 pub use crate::time::Time;
 pub use crate::timeline::{Lineage, Mark};

@@ -74,9 +74,11 @@ impl<F: FnMut(&str, &Contents) -> Result<()>> PageWriter<F> {
 
 /// The page in a slot of a file, if it has the expected number and hash.
 pub(crate) fn checked_page<'a>(
-    (name, contents): (&str, &'a Contents),
+    name: &str,
+    contents: &'a Contents,
     slot: u32,
-    (number, hash): (u32, u64),
+    number: u32,
+    hash: u64,
 ) -> Result<&'a [u8]> {
     let page = contents.page(slot);
     page.filter(|page| page_hash(number, page) == hash)
@@ -106,7 +108,7 @@ impl Archive {
         for (name, contents) in self.read_all(&names) {
             let contents = contents?;
             for &(position, slot, number, hash) in &wanted[name.as_str()] {
-                let page = checked_page((name, &contents), slot, (number, hash))?;
+                let page = checked_page(name, &contents, slot, number, hash)?;
                 visit(position, number, page.try_into().expect("it is a page"))?;
             }
         }

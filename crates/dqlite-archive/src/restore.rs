@@ -11,10 +11,10 @@ use crate::archiver::HEARTBEAT;
 use crate::capture::PAGE_BYTES;
 use crate::clock::Stretch;
 use crate::error::{Error, Result};
-use crate::history::Until;
 use crate::index::{Database, Index};
 use crate::layout::{Summary, recent_name};
 use crate::record::{MAX_UNSEEN_TIME, Point, Record};
+use crate::replay::Until;
 use crate::time::Time;
 
 /// A running archiver confirms a time within this time.

@@ -42,7 +42,8 @@ pub(super) fn run(session: &Session<'_>) -> Result<()> {
                 records.push(Record { extents, ..*record });
                 if records.len() == awaited {
                     let before = last_upload.replace(Instant::now());
-                    append(archiver, mem::take(&mut records), writer.take(), before)?;
+                    let (unstored, pages) = writer.take();
+                    append(archiver, mem::take(&mut records), &unstored, pages, before)?;
                 }
             }
         }
@@ -54,7 +55,8 @@ pub(super) fn run(session: &Session<'_>) -> Result<()> {
 fn append(
     archiver: &Archiver,
     mut records: Vec<Record>,
-    (unstored, pages): (String, Vec<u8>),
+    unstored: &str,
+    pages: Vec<u8>,
     last_upload: Option<Instant>,
 ) -> Result<()> {
     let points: Vec<_> = records.iter().map(|record| record.point).collect();

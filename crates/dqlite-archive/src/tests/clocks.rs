@@ -34,11 +34,11 @@ fn times_around_a_jump_name_their_own_points() {
 fn time_that_was_shown_twice_lists_both_points() {
     let (mut model, memory) = mixed();
     let (archive, time) = (memory.archive(), model.now.minus(Duration::from_secs(2)));
-    let first = model.history[&time]["app"].clone();
+    let first = model.states[&time]["app"].clone();
     model.clock_error = -3000;
     model.archive(&archive, 3).unwrap();
     let error = restore(&archive, "app", time).unwrap_err().to_string();
-    for (number, pages) in [(10, &first), (13, &model.history[&time]["app"])] {
+    for (number, pages) in [(10, &first), (13, &model.states[&time]["app"])] {
         assert!(
             error.contains(&format!("point {number} at {time}")),
             "{error}"
@@ -72,7 +72,7 @@ fn retention_counts_only_time_that_has_passed() {
         archive.compact(keep).unwrap();
         assert!(archive.listing().unwrap().origin().unwrap().last >= 14);
         assert!(
-            restore(&archive, "app", kept).unwrap() == model.history[&kept]["app"].as_flattened()
+            restore(&archive, "app", kept).unwrap() == model.states[&kept]["app"].as_flattened()
         );
     }
 }

@@ -116,7 +116,7 @@ struct Model {
     /// `None` for an older version.
     lineage: Option<Lineage>,
     databases: Databases,
-    history: BTreeMap<Time, Databases>,
+    states: BTreeMap<Time, Databases>,
     sent_pages: usize,
     /// The archiver, and the captures until it is stopped.
     run: Option<(Arc<Archiver>, usize)>,
@@ -135,7 +135,7 @@ impl Model {
             position: 0,
             lineage: None,
             databases: [("app".to_owned(), vec![[1; PAGE_BYTES]; 3])].into(),
-            history: BTreeMap::new(),
+            states: BTreeMap::new(),
             sent_pages: 0,
             run: None,
             before_capture: Box::new(|_| {}),
@@ -189,7 +189,7 @@ impl Model {
 
     /// Each point from `first` on comes back exactly.
     fn check(&self, archive: &Archive, first: Time) {
-        for (&time, databases) in self.history.range(first..) {
+        for (&time, databases) in self.states.range(first..) {
             for name in ["app", "other"] {
                 match (restore(archive, name, time), databases.get(name)) {
                     (Ok(file), Some(pages)) => assert!(file == pages.as_flattened(), "{time}"),
@@ -213,7 +213,7 @@ impl Source for Model {
         if !self.is_idle {
             self.change();
         }
-        self.history.insert(self.shown(), self.databases.clone());
+        self.states.insert(self.shown(), self.databases.clone());
         let describe = |(name, pages): (&String, &Vec<[u8; PAGE_BYTES]>)| {
             let hashes = (1..).zip(pages).map(|(at, page)| (at, page_hash(at, page)));
             Change {
@@ -416,7 +416,7 @@ fn damage_to_any_file_is_found_and_never_restored() {
             memory.files.lock().insert(name.clone(), file.into());
         }
         let (survey, mut lost) = (archive.survey(Depth::Pages).unwrap(), Vec::new());
-        for (&time, databases) in &model.history {
+        for (&time, databases) in &model.states {
             match restore(&archive, "app", time) {
                 Ok(file) => assert!(file == databases["app"].as_flattened(), "{name}"),
                 Err(_) => lost.push(time),

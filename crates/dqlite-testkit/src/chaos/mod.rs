@@ -265,7 +265,7 @@ fn break_nodes(
             until,
         });
         let restarts = ended.as_deref().unwrap_or_default();
-        announce(&step, &victims, (from, until), restarts);
+        announce(&step, &victims, from, until, restarts);
         begun.and(ended)?;
         if !goes_on {
             return Ok(());
@@ -276,12 +276,7 @@ fn break_nodes(
 }
 
 #[expect(clippy::print_stdout, reason = "shows the progress of a program")]
-fn announce(
-    step: &Step,
-    victims: &[usize],
-    (from, until): (Duration, Duration),
-    restarts: &[String],
-) {
+fn announce(step: &Step, victims: &[usize], from: Duration, until: Duration, restarts: &[String]) {
     println!(
         "{:7.1} s  {:18} nodes {victims:?} for {:.1} s, complete after {:.1} s",
         from.as_secs_f64(),

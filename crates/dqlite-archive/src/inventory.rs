@@ -6,14 +6,14 @@ use std::ops::ControlFlow;
 use crate::archive::Archive;
 use crate::capture::PAGE_BYTES;
 use crate::error::{Error, Result};
-use crate::history::{Replay, Step};
 use crate::index::Index;
 use crate::layout::Summary;
 use crate::pages::checked_page;
 use crate::record::{Contents, Record};
+use crate::replay::{Replay, Step};
 use crate::time::Time;
 
-/// How much a survey reads.
+/// How much an inventory reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// The chain of records, with the checksums of the databases.
@@ -87,23 +87,23 @@ impl Archive {
     pub fn survey(&self, depth: Depth) -> Result<Survey> {
         let listing = self.existing_listing()?;
         let first = listing.origin().map_or(1, |it| it.last.saturating_add(1));
-        let mut surveyor = Surveyor {
+        let mut reader = InventoryReader {
             archive: self,
             depth,
             replay: Replay::new(),
             snapshots: listing.snapshots.into(),
             last_file: Default::default(),
             living: BTreeMap::new(),
-            survey: Survey::default(),
+            found: Survey::default(),
         };
-        surveyor.pass_snapshots(first)?;
-        self.walk(first, |step| surveyor.step(step).map(ControlFlow::Continue))?;
-        surveyor.pass_snapshots(u64::MAX)?;
-        Ok(surveyor.survey)
+        reader.pass_snapshots(first)?;
+        self.walk(first, |step| reader.step(step).map(ControlFlow::Continue))?;
+        reader.pass_snapshots(u64::MAX)?;
+        Ok(reader.found)
     }
 }
 
-struct Surveyor<'a> {
+struct InventoryReader<'a> {
     archive: &'a Archive,
     depth: Depth,
     replay: Replay,
@@ -111,12 +111,12 @@ struct Surveyor<'a> {
     snapshots: VecDeque<Summary>,
     /// Consecutive records have their pages in the same file.
     last_file: (String, Contents),
-    /// The positions in the survey of the databases that exist.
+    /// The positions in the inventory of the databases that exist.
     living: BTreeMap<String, usize>,
-    survey: Survey,
+    found: Survey,
 }
 
-impl Surveyor<'_> {
+impl InventoryReader<'_> {
     fn step(&mut self, step: Step<'_>) -> Result<()> {
         match step {
             Step::Record(record, file) => {
@@ -132,7 +132,7 @@ impl Surveyor<'_> {
                     .map_or(0, |it| it.number.saturating_add(1));
                 self.pass_snapshots(next)?;
                 self.replay.break_off(&damage);
-                self.survey.damage.push(damage.to_string());
+                self.found.damage.push(damage.to_string());
                 Ok(())
             }
         }
@@ -164,7 +164,7 @@ impl Surveyor<'_> {
                 let text = format!("the records before {} are missing", snapshot.time);
                 let damage = Error::Damaged(text);
                 self.replay.break_off(&damage);
-                self.survey.damage.push(damage.to_string());
+                self.found.damage.push(damage.to_string());
                 self.advance(&record);
             }
             Err(_) => self.advance(&record),
@@ -179,36 +179,36 @@ impl Surveyor<'_> {
         let index = match &self.replay.index {
             Ok(index) => index,
             Err(damage) if was_intact || record.is_full => {
-                return self.survey.damage.push(damage.to_string());
+                return self.found.damage.push(damage.to_string());
             }
             Err(_) => return,
         };
-        let survey = &mut self.survey;
-        if survey.points > 0 && self.replay.timeline.number != timeline {
-            survey.new_timelines.push((point.number, point.time));
+        let found = &mut self.found;
+        if found.points > 0 && self.replay.timeline.number != timeline {
+            found.new_timelines.push((point.number, point.time));
         }
-        survey.newest_point = point.number;
-        (survey.cluster, survey.points) = (point.cluster, survey.points + 1);
+        found.newest_point = point.number;
+        (found.cluster, found.points) = (point.cluster, found.points + 1);
         let now = Span {
             from: point.time,
             to: point.time,
         };
-        match survey.ranges.last_mut().filter(|_| was_intact) {
+        match found.ranges.last_mut().filter(|_| was_intact) {
             Some(range) if !point.ends_gap() && point.since <= point.time => range.to = point.time,
             Some(range) => {
                 range.to = point.since;
-                survey.ranges.push(now);
+                found.ranges.push(now);
             }
-            None => survey.ranges.push(now),
+            None => found.ranges.push(now),
         }
         self.living.retain(|name, _| index.0.contains_key(name));
         for (name, database) in &index.0 {
             if !self.living.contains_key(name) {
-                self.living.insert(name.clone(), survey.databases.len());
+                self.living.insert(name.clone(), found.databases.len());
                 let (name, span, bytes) = (name.clone(), now, 0);
-                survey.databases.push(DatabaseSpan { name, span, bytes });
+                found.databases.push(DatabaseSpan { name, span, bytes });
             }
-            let life = &mut survey.databases[self.living[name]];
+            let life = &mut found.databases[self.living[name]];
             (life.span.to, life.bytes) = (point.time, (database.pages.len() * PAGE_BYTES) as u64);
         }
     }
@@ -219,7 +219,7 @@ impl Surveyor<'_> {
             return Ok(());
         }
         let pages = record.changes.iter().flat_map(|change| &change.pages);
-        for (&page, (name, slot)) in pages.zip(record.locations()) {
+        for (&(number, hash), (name, slot)) in pages.zip(record.locations()) {
             if name != own.0 && name != self.last_file.0 {
                 self.last_file = (name.to_owned(), self.archive.read(name)?);
             }
@@ -228,23 +228,23 @@ impl Surveyor<'_> {
             } else {
                 &self.last_file.1
             };
-            checked_page((name, contents), slot, page)?;
-            self.survey.checked_pages += 1;
+            checked_page(name, contents, slot, number, hash)?;
+            self.found.checked_pages += 1;
         }
         Ok(())
     }
 
-    /// Adds damage at this record to the survey, unless the record has expired meanwhile.
+    /// Adds damage at this record to the inventory, unless the record has expired meanwhile.
     fn note_damage(&mut self, checked: Result<()>, number: u64) -> Result<()> {
         let Err(Error::Damaged(text)) = checked else {
             return checked;
         };
-        if self.survey.damage.last() == Some(&text) {
+        if self.found.damage.last() == Some(&text) {
             return Ok(());
         }
         let origin = self.archive.listing()?.origin();
         if origin.is_none_or(|origin| origin.last <= number) {
-            self.survey.damage.push(text);
+            self.found.damage.push(text);
         }
         Ok(())
     }
