@@ -1,7 +1,7 @@
 //! Measures the overhead of the client against an upstream node:
 //!
 //! - a point query, compared with a plain socket that sends the same bytes;
-//! - the CPU time of reading 100,000 rows, compared with that of the engine.
+//! - the CPU time of reading 100,000 rows, compared with that of the server.
 //!
 //! ```text
 //! cargo run --release -p dqlite-client --example floor
@@ -111,12 +111,12 @@ fn per_query(elapsed: Duration) -> f64 {
     elapsed.as_secs_f64() * 1e6 / f64::from(QUERIES)
 }
 
-fn scans(connection: &mut blocking::Connection, engine: u32) -> Result<()> {
+fn scans(connection: &mut blocking::Connection, server: u32) -> Result<()> {
     let (mut whole, mut streamed) = (Vec::new(), Vec::new());
     let mut seconds = Vec::new();
     for _ in 0..SCANS {
         let started = Instant::now();
-        whole.push(share(engine, || {
+        whole.push(share(server, || {
             let rows = connection.query(SCAN, ())?;
             let mut sum = 0;
             for row in &rows {
@@ -126,7 +126,7 @@ fn scans(connection: &mut blocking::Connection, engine: u32) -> Result<()> {
             Ok(())
         })?);
         seconds.push(started.elapsed().as_secs_f64());
-        streamed.push(share(engine, || {
+        streamed.push(share(server, || {
             let mut sum = 0;
             for row in connection.query_stream(SCAN, ())? {
                 sum += row?.get::<i64>(0)?;
@@ -135,26 +135,26 @@ fn scans(connection: &mut blocking::Connection, engine: u32) -> Result<()> {
             Ok(())
         })?);
     }
-    // The engine's CPU clock has a resolution of 10 ms, so sums are compared, not single scans.
+    // The server's CPU clock has a resolution of 10 ms, so sums are compared, not single scans.
     let percent = |shares: &[(f64, f64)]| {
         let ours: f64 = shares.iter().map(|(ours, _)| ours).sum();
         let theirs: f64 = shares.iter().map(|(_, theirs)| theirs).sum();
         (100.0 * ours / theirs, 1000.0 * theirs / f64::from(SCANS))
     };
-    let ((all, engine), (stream, _)) = (percent(&whole), percent(&streamed));
+    let ((all, server), (stream, _)) = (percent(&whole), percent(&streamed));
     say(&format!(
-        "scan of {ROWS} rows: {:.0} ms, engine CPU {engine:.0} ms; client CPU {all:.1} % of it \
+        "scan of {ROWS} rows: {:.0} ms, server CPU {server:.0} ms; client CPU {all:.1} % of it \
          collected, {stream:.1} % streamed",
         1000.0 * median(seconds)
     ));
     Ok(())
 }
 
-/// The CPU seconds of this thread and of the engine's process.
-fn share(engine: u32, run: impl FnOnce() -> Result<()>) -> Result<(f64, f64)> {
-    let before = (own_cpu()?, process_cpu(engine)?);
+/// The CPU seconds of this thread and of the server's process.
+fn share(server: u32, run: impl FnOnce() -> Result<()>) -> Result<(f64, f64)> {
+    let before = (own_cpu()?, process_cpu(server)?);
     run()?;
-    Ok((own_cpu()? - before.0, process_cpu(engine)? - before.1))
+    Ok((own_cpu()? - before.0, process_cpu(server)? - before.1))
 }
 
 fn own_cpu() -> Result<f64> {

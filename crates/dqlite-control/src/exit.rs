@@ -7,7 +7,7 @@
 pub const CLEAN: i32 = 0;
 /// An option is invalid.
 pub const CONFIG: i32 = 10;
-/// No usable engine was found.
+/// No usable libdqlite was found.
 pub const NO_ENGINE: i32 = 11;
 /// Another process uses the data directory.
 pub const LOCKED: i32 = 12;
@@ -25,5 +25,5 @@ pub const TLS: i32 = 17;
 pub const DISK_FULL: i32 = 18;
 /// An internal error of the node.
 pub const BUG: i32 = 70;
-/// The watchdog ended the process because the engine was stuck.
+/// The watchdog ended the process because raft's thread was stuck.
 pub const WATCHDOG: i32 = 75;

@@ -222,9 +222,9 @@ impl State {
 pub enum Stage {
     /// Checking the options.
     Config,
-    /// Searching for the engine, in an executable that does not contain one.
+    /// Searching for libdqlite, in an executable that does not link it.
     Locate,
-    /// Checking the engine library.
+    /// Checking libdqlite.
     Load,
     /// Locking the data directory.
     Lock,
@@ -234,9 +234,9 @@ pub enum Stage {
     Bind,
     /// Loading the certificates.
     Tls,
-    /// Creating the engine.
+    /// Setting up raft.
     Create,
-    /// Starting the engine.
+    /// Starting raft.
     Start,
     /// Checking the node's id and address against the data directory.
     Identity,

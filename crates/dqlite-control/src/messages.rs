@@ -147,18 +147,18 @@ pub enum FromNode {
         version: String,
         /// All message versions that the executable supports.
         control: Vec<u32>,
-        /// The node's file descriptor of the memory in which it records the requests that its
-        /// engine is executing; see `dqlite_proto::suspects`.
+        /// The node's file descriptor of the memory in which it records the requests that it
+        /// is executing; see `dqlite_proto::in_flight_record`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         in_flight: Option<i32>,
     },
-    /// The engine of the process.
+    /// The libdqlite of the process.
     Engine {
         /// The path of the executable that contains it.
         path: String,
         /// Its version.
         version: String,
-        /// `None`, because the engine is part of the executable.
+        /// `None`, because libdqlite is part of the executable.
         #[serde(default)]
         bundle: Option<String>,
         /// Empty, because the linked library is complete.
@@ -205,7 +205,7 @@ pub enum FromNode {
         #[serde(default, with = "decimal_opt", skip_serializing_if = "Option::is_none")]
         replaced: Option<u64>,
     },
-    /// The node's engine reports another leader, or none.
+    /// Raft reports another leader, or none.
     Leader {
         /// The leader's id; 0 if there is no leader.
         #[serde(with = "decimal")]
@@ -266,7 +266,7 @@ pub enum FromNode {
     Beat {
         /// Unix time in milliseconds.
         at: u64,
-        /// The longest time without an answer of the engine since the last beat.
+        /// The longest time without an answer of raft's thread since the last beat.
         #[serde(default)]
         pause_max_ms: u64,
         /// Open client connections.

@@ -1,8 +1,8 @@
-//! The requests that an engine was executing when its process died.
+//! The requests that a node was executing when its process died.
 //!
-//! A killed process cannot report anything. So a node writes a [`Note`] of each request that its
-//! engine has begun, without parameters, into memory that its supervisor shares. If the node dies,
-//! [`read`] decodes that memory. It may be half written, so every field is checked.
+//! A killed process cannot report anything. So a node writes a [`Note`] of each request that it
+//! has begun, without parameters, into memory that its supervisor shares. If the node dies,
+//! [`read`] decodes that memory. The memory may be half written, so every field is checked.
 //!
 //! ```text
 //! words:  0 magic   1 unlisted   2..8 reserved   then slots of 18 words each

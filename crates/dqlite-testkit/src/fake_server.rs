@@ -1,4 +1,4 @@
-//! A server without an engine. A script determines each reply, byte by byte.
+//! A server without a database. A script determines each reply, byte by byte.
 //!
 //! ```
 //! use dqlite_proto::{Request, Response};

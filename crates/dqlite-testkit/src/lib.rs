@@ -2,9 +2,9 @@
 //!
 //! | module | provides |
 //! |---|---|
-//! | [`fake_server`] | a server without an engine; a script determines each byte |
+//! | [`fake_server`] | a server without a database; a script determines each byte |
 //! | [`cluster`] | real node processes, and functions that kill, pause and replace the leader |
-//! | [`engine`](mod@engine) | programs that run an upstream libdqlite |
+//! | [`libdqlite`] | programs that run an upstream libdqlite |
 //! | [`chaos`] | faults of nodes and networks while clients work, and checks of what these saw |
 //! | [`crash_inputs`] | inputs that crash or block an upstream node |
 //! | [`sqlite_reader`] | an independent SQLite that reads database files |
@@ -17,12 +17,11 @@ pub mod certificates;
 pub mod chaos;
 pub mod cluster;
 pub mod crash_inputs;
-pub mod engine;
 pub mod fake_server;
+pub mod libdqlite;
 pub mod ports;
 pub mod raw_client;
 pub mod sqlite_reader;
 pub mod stock_cluster;
 
 pub use cluster::Cluster;
-pub use engine::engine;

@@ -1,5 +1,5 @@
 //! Reads database files with the SQLite of the machine's Python, which is independent of the
-//! engine.
+//! node.
 
 use std::io;
 use std::path::Path;

@@ -34,7 +34,7 @@ pub enum NodeError {
         /// All places that were searched, if the step was a search.
         tried: Vec<Tried>,
     },
-    /// No usable engine was found. Only an executable that loads its engine reports this.
+    /// No usable libdqlite was found. Only an executable that loads libdqlite reports this.
     #[error("{text}{}", Places(.tried, .text))]
     EngineNotFound {
         /// The reason.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# A scripted node process without an engine, for tests of the supervisor.
+# A scripted node process without a database, for tests of the supervisor.
 # FAKE selects the behaviour; FAKE_DIR holds the number of starts and what the process received.
 say() { printf '%s\n' "$1"; }
 hello() { say '{"type":"hello","v":1,"pid":'$$',"version":"fake","control":[1]'"$1"'}'; }

@@ -96,7 +96,7 @@ fn prepare(lines: &mut impl BufRead) -> Result<Option<(NodeConfig, ExtraConfig)>
 }
 
 /// The event about libdqlite, which is a part of this executable.
-fn engine() -> FromNode {
+fn libraries() -> FromNode {
     FromNode::Engine {
         path: std::env::current_exe()
             .unwrap_or_default()
@@ -167,7 +167,7 @@ fn run_host(
         Ok(runtime) => {
             let ended = runtime.block_on(async {
                 // The queue is still empty.
-                let _ = events.try_send(engine());
+                let _ = events.try_send(libraries());
                 let host = host::run(config, process, events.clone(), queued_commands);
                 tokio::select! {
                     ended = host => ended,

@@ -181,7 +181,7 @@ fn members_and_leader_are_watched() {
         await_that("member", find).unwrap()
     };
     online(third, true);
-    // A follower learns of new members and roles a moment after its engine.
+    // A follower learns of new members and roles a moment after raft does.
     let has_three_voters = || {
         let members = json(&admins[other], "/status")["members"].take();
         let all = members.as_array().unwrap().iter();

@@ -86,7 +86,7 @@ const CASES: &[Case] = &[
         &["cluster.yaml", "there twice"],
     ),
     (
-        "another version of the engine's files",
+        "another version of raft's files",
         |home| {
             for name in ["metadata1", "metadata2"] {
                 if let Ok(mut bytes) = fs::read(home.path(name)) {

@@ -1,4 +1,4 @@
-//! The report of a node whose engine has crashed.
+//! The report of a node that has crashed.
 
 #![expect(
     clippy::unwrap_used,
@@ -136,7 +136,7 @@ fn write(config: &Config, ends: &AtomicBool, written: &AtomicU64, lost: &AtomicU
 }
 
 #[test]
-fn clients_continue_after_engine_crash() {
+fn clients_continue_after_node_crash() {
     let directory = tempfile::tempdir().unwrap();
     let address = ports::free_address().unwrap();
     let mut config = Config::parse(&address).unwrap().with_database("app");

@@ -73,8 +73,8 @@ fn flip(path: &Path, from_end: usize) {
 
 /// Returns the files that must not change when a start fails.
 fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let engine = ["metadata", "snapshot", "-0000", "open-", ".yaml"];
-    let all = engine.iter().flat_map(|part| files(directory, part));
+    let parts = ["metadata", "snapshot", "-0000", "open-", ".yaml"];
+    let all = parts.iter().flat_map(|part| files(directory, part));
     all.map(|path| (path.clone(), fs::read(path).unwrap()))
         .collect()
 }

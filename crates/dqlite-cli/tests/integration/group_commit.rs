@@ -199,7 +199,7 @@ fn transcript(served: &Served, client: u64, program: &[String]) -> Vec<String> {
         }
         let reply = loop {
             let reply = reply(&mut raw, step, sql);
-            // The engine refuses statements for some milliseconds now and then.
+            // The node refuses statements for some milliseconds now and then.
             let is_checkpointing = reply
                 .failure()
                 .is_some_and(|failure| failure.message == "checkpoint in progress");
@@ -298,7 +298,7 @@ fn run_batch(raw: &mut Raw, statements: &[&str]) -> String {
     if !described.is_empty() {
         return described.join(", ");
     }
-    // The engine refuses statements for some milliseconds now and then.
+    // The node refuses statements for some milliseconds now and then.
     while raw.run("BEGIN IMMEDIATE").is_err() {}
     let mut described = Vec::new();
     for sql in statements {

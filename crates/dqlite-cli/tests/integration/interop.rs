@@ -93,7 +93,7 @@ impl Lab {
     fn node(&self, address: &str, cluster: &[&str]) -> Node {
         let node = Node::builder(address, self.data_dir(address))
             .executable(EXECUTABLE)
-            // The program uses the default latency of the engine: an election starts after three
+            // The program uses the default latency of libdqlite: an election starts after three
             // seconds.
             .option("network_latency_ms", 200)
             .option("offline_after", 10.0)

@@ -346,13 +346,13 @@ fn age_is_known_soon_after_the_first_question() {
 }
 
 #[test]
-fn virtual_tables_and_large_sorts_give_the_results_of_the_engine() {
+fn virtual_tables_and_large_sorts_give_the_results_of_the_leader() {
     let cluster = start(1);
-    let mut engine = RawClient::open(&cluster.address(0), "app").unwrap();
+    let mut leader = RawClient::open(&cluster.address(0), "app").unwrap();
     let schema = "CREATE VIRTUAL TABLE f5 USING fts5(x); INSERT INTO f5 VALUES ('green tea');
         CREATE VIRTUAL TABLE f4 USING fts4(x); INSERT INTO f4 VALUES ('green tea');
         CREATE VIRTUAL TABLE r USING rtree(id, low, high); INSERT INTO r VALUES (7, 1, 2)";
-    assert!(engine.exec(schema).is_success());
+    assert!(leader.exec(schema).is_success());
     let mut reader = open_locally(&cluster.address(0));
     for sql in [
         "SELECT count(*) FROM f5 WHERE f5 MATCH 'tea'",
@@ -364,10 +364,10 @@ fn virtual_tables_and_large_sorts_give_the_results_of_the_engine() {
         "WITH RECURSIVE i(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM i LIMIT 20000)
          SELECT count(DISTINCT randomblob(1000)) FROM i",
     ] {
-        assert_eq!(number(&mut reader, sql), number(&mut engine, sql), "{sql}");
+        assert_eq!(number(&mut reader, sql), number(&mut leader, sql), "{sql}");
         let more = "INSERT INTO f5 VALUES ('black tea')";
         assert_eq!(failure(&mut reader, &query(more)), Code::READONLY);
-        engine.run(more).unwrap();
+        leader.run(more).unwrap();
     }
     assert_eq!(number(&mut reader, "SELECT count(*) FROM f5('black')"), 7);
 }
@@ -375,8 +375,8 @@ fn virtual_tables_and_large_sorts_give_the_results_of_the_engine() {
 #[test]
 fn addresses_of_tokenizers_are_refused() {
     let cluster = start(1);
-    let engine = RawClient::open(&cluster.address(0), "app").unwrap();
-    for mut client in [engine, open_locally(&cluster.address(0))] {
+    let leader = RawClient::open(&cluster.address(0), "app").unwrap();
+    for mut client in [leader, open_locally(&cluster.address(0))] {
         let answer = client.query("SELECT fts3_tokenizer('simple', zeroblob(8))");
         assert!(answer.to_string().contains("not authorized"), "{answer}");
     }

@@ -587,7 +587,7 @@ fn first_node_with_lost_disk_rejoins() {
 
 #[test]
 fn lost_single_copy_creates_no_new_cluster() {
-    // The spare knows the cluster, but its engine does not.
+    // The spare knows the cluster, but its raft does not.
     let spare = |builder: NodeBuilder| builder.option("two_node", "spare");
     let places = addresses(2);
     let mut fleet = Fleet::empty();

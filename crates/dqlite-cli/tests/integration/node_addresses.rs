@@ -1,4 +1,4 @@
-//! Host names and IPv6 addresses as addresses of members. The engine itself accepts numbers only.
+//! Host names and IPv6 addresses as addresses of members. libdqlite itself accepts numbers only.
 
 use std::net::ToSocketAddrs as _;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Methods of `dqlite::Node` that need a real cluster or a real engine.
+//! Methods of `dqlite::Node` that need a real cluster or a real node.
 
 use std::path::Path;
 use std::thread;

@@ -162,7 +162,7 @@ fn invalid_change_changes_nothing() {
 }
 
 #[test]
-fn status_lists_engine_databases_and_members() {
+fn status_lists_libraries_databases_and_members() {
     let cluster = Cluster::start(Path::new(EXECUTABLE), 3).unwrap();
     let leader = cluster.node(cluster.wait_for_leader().unwrap());
     let mut connection = leader.connect_blocking("app").unwrap();
@@ -205,7 +205,7 @@ fn status_lists_engine_databases_and_members() {
     }
 }
 
-/// Database names that crash the engine must not reach it through the status either.
+/// Database names that crash an upstream node must do no harm in the status.
 #[test]
 fn status_does_not_create_databases() {
     let directory = tempfile::tempdir().unwrap();

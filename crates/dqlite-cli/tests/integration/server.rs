@@ -151,7 +151,7 @@ fn handshake_reports_capabilities() {
     assert_eq!(reply.body.len(), 8, "other clients get no list");
     let id = dqlite_proto::SIZED_TEXT_CLIENT;
     let reply = raw.ask(&Request::Client { id }).unwrap();
-    assert!(reply.body[16..].starts_with(&Vec::from_iter(20..=33)));
+    assert!(reply.body[16..].starts_with(&(20..=33).collect::<Vec<_>>()));
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn idle_transaction_is_rolled_back() {
     holder.run("CREATE TABLE t(v)").unwrap();
     holder.run("BEGIN IMMEDIATE").unwrap();
     holder.run("INSERT INTO t(v) VALUES (1)").unwrap();
-    // The engine keeps it waiting for the lock for at most 5 s.
+    // The node keeps the client waiting for the lock for at most 5 s.
     idle.run("INSERT INTO t(v) VALUES (2)").unwrap();
     let reason = holder.reply().unwrap().failure().unwrap();
     assert!(
@@ -413,7 +413,7 @@ fn unknown_peer_cannot_open_raft_stream() {
     for (id, address) in [(5, "127.0.0.1:1"), (own.id + 1, own.address.as_str())] {
         let mut raw = Raw::dial(&served.address).unwrap();
         raw.send(&[Request::Connect { id, address }]).unwrap();
-        // The engine would accept the sender of entries with a later term as leader.
+        // Raft would accept the sender of entries with a later term as leader.
         let words = [1_u64, 40, 200, 0, 0, 0, 0];
         let entries: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
         let _ = raw.send_bytes(&entries);

@@ -46,7 +46,7 @@ fn run(client: &mut Connection, sql: &str) {
 fn write_until_snapshot(cluster: &Cluster, client: &mut Connection) -> i64 {
     let mut rows = 0;
     await_that("a snapshot", || {
-        // The engine looks at the settings when it applies an entry.
+        // The node looks at the settings when it applies an entry.
         run(client, "INSERT INTO blobs VALUES ('')");
         rows += 1;
         let found = snapshots(&cluster.directory().join("n0"));

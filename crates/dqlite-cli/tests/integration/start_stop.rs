@@ -304,7 +304,7 @@ fn executable_checks_options() {
 }
 
 #[test]
-fn closed_stdin_starts_no_engine() {
+fn closed_stdin_starts_no_node() {
     let _noise = noisy();
     let (hello, status) = last_line("");
     assert_eq!(hello["type"], "hello");

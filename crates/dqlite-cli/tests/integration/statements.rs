@@ -309,7 +309,7 @@ fn abandoned_queries_end() {
     }
     std::thread::sleep(Duration::from_millis(100));
     drop(clients);
-    // A write needs one of the engine's few threads, which the queries would keep forever.
+    // On upstream nodes a write needs one of a few threads, which the queries would keep forever.
     other.run("INSERT INTO t(v) VALUES (1)").unwrap();
     await_that("the end of the abandoned connections", || {
         let status = served.node.status(Duration::from_secs(20)).unwrap();

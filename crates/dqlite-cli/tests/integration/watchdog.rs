@@ -1,4 +1,4 @@
-//! A node whose engine is stuck ends its process and is started again.
+//! A node whose raft thread is stuck ends its process and is started again.
 
 #![expect(
     clippy::unwrap_used,
@@ -45,7 +45,7 @@ fn verdict(said: &FromNode) -> Option<(String, String)> {
 }
 
 /// Returns raft's thread, and those that have inherited its name.
-fn engine_threads(pid: u32) -> Vec<Pid> {
+fn raft_threads(pid: u32) -> Vec<Pid> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let tasks = tasks.map(|task| task.unwrap().path());
     let of_raft = tasks.filter(|task| {
@@ -73,7 +73,7 @@ fn limit_descriptors(pid: u32, limit: u64) -> u64 {
 }
 
 #[test]
-fn unresponsive_engine_is_restarted() {
+fn unresponsive_raft_is_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::builder(ports::free_address().unwrap(), dir.path())
         .executable(EXECUTABLE)
@@ -86,8 +86,8 @@ fn unresponsive_engine_is_restarted() {
     let mut connection = node.connect_blocking(DATABASE).unwrap();
     connection.execute("CREATE TABLE t (a)", ()).unwrap();
     let pid = node.pid().unwrap();
-    // Stops each engine thread with ptrace while the rest of the process runs.
-    let frozen = engine_threads(pid);
+    // Stops each raft thread with ptrace while the rest of the process runs.
+    let frozen = raft_threads(pid);
     for thread in &frozen {
         ptrace::seize(*thread, ptrace::Options::empty()).unwrap();
         ptrace::interrupt(*thread).unwrap();
@@ -136,7 +136,7 @@ fn voter_with_unavailable_raft_is_restarted() {
     let deadline = Instant::now() + TIMEOUT;
     let mut missed: Option<Instant> = None;
     while missed.is_none_or(|since| since.elapsed() < FOR_GOOD) {
-        assert!(Instant::now() < deadline, "the engine went on");
+        assert!(Instant::now() < deadline, "raft went on");
         connection
             .execute("INSERT INTO t VALUES (randomblob(1000000))", ())
             .unwrap();

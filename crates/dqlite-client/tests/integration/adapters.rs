@@ -1,4 +1,4 @@
-//! Integrations with other crates on a real engine: deadpool, refinery, streams.
+//! Integrations with other crates on an upstream node: deadpool, refinery, streams.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 

@@ -7,4 +7,4 @@ mod coordination;
 mod derive;
 mod scripted;
 mod sim;
-mod stock_engine;
+mod upstream;

@@ -30,7 +30,7 @@ pub use value_type::ValueType;
 /// id.
 pub const BOOTSTRAP_ID: u64 = 0x2dc1_7185_8c31_55be;
 
-/// The longest path of a data directory that the engine accepts, in bytes.
+/// The longest path of a data directory that libdqlite accepts, in bytes.
 pub const MAX_DATA_DIR_BYTES: usize = 894;
 
 /// The definition of one option.

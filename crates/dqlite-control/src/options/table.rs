@@ -24,7 +24,7 @@ const HOUR: f64 = 3600.0;
 const WEEK: f64 = 604_800.0;
 const YEAR: f64 = 31_536_000.0;
 
-/// *Engine*: one message has room for the headers of 262,000 entries, and a member that was away
+/// One raft message has room for the headers of 262,000 entries, and a member that was away
 /// may need all missing entries in one message: those behind the last snapshot and those since.
 const MAX_LOG_ENTRIES: u64 = 130_000;
 

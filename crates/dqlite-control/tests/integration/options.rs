@@ -385,7 +385,7 @@ fn go_dqlite_options() -> Vec<(&'static str, Counterpart)> {
             "WithSnapshotParams",
             Option("snapshot_trailing", json!(8192)),
         ),
-        ("WithDiskMode", None("the engine no longer has it")),
+        ("WithDiskMode", None("libdqlite no longer has it")),
         ("WithAutoRecovery", Option("auto_recovery", Value::Null)),
         ("WithTracing", Option("trace_sql", json!("off"))),
     ]

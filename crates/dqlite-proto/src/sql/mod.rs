@@ -96,7 +96,7 @@ impl<'a> Statement<'a> {
     }
 
     /// Returns true if it must be sent with QUERY. PRAGMA optimize returns rows and must not: an
-    /// unmodified engine blocks all later writers after it.
+    /// upstream server blocks all later writers after it.
     pub fn is_query(&self) -> bool {
         self.returns_rows() && !self.pragma.is_some_and(|pragma| pragma.is("optimize"))
     }
@@ -107,7 +107,7 @@ impl<'a> Statement<'a> {
     }
 
     /// Returns true if its columns follow from its text, so that it may stay prepared. After a
-    /// change of the schema, engines announce the old columns for the first `SELECT *`. In doubt it
+    /// change of the schema, servers announce the old columns for the first `SELECT *`. In doubt it
     /// returns false.
     pub fn has_fixed_columns(&self) -> bool {
         let at = |index: usize| self.text.get(index).copied();

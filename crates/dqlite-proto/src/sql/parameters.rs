@@ -8,12 +8,12 @@ use std::str;
 /// one when it is not. `:a`, `@a` and `$a` are three different names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parameters<'a> {
-    /// The highest number: the number of values that the engine expects.
+    /// The highest number: the number of values that SQLite expects.
     pub count: u32,
     /// Names with their numbers, in the order of their first appearance; `?5` is no name.
     pub names: Vec<(&'a [u8], u32)>,
     /// True if one of them has neither a name nor a number of its own: a `?`, or a `?1` whose
-    /// number the engine has already given to `$2`.
+    /// number SQLite has already given to `$2`.
     pub has_positional: bool,
 }
 
@@ -27,8 +27,8 @@ impl<'a> Parameters<'a> {
             }
             [b'?', digits @ ..] => {
                 let number = number(digits).unwrap_or(u32::MAX);
-                let taken = |(name, engine): &(&[u8], u32)| {
-                    *engine == number && ordinal(name).is_some_and(|ordinal| ordinal != number)
+                let taken = |(name, given): &(&[u8], u32)| {
+                    *given == number && ordinal(name).is_some_and(|ordinal| ordinal != number)
                 };
                 self.has_positional |= self.names.iter().any(taken);
                 self.count = self.count.max(number);
@@ -93,7 +93,7 @@ impl PositionalValues {
         self.count
     }
 
-    /// The index of the value that each parameter takes, in the order in which the engine expects
+    /// The index of the value that each parameter takes, in the order in which SQLite expects
     /// them. All are below [`count`](Self::count).
     pub fn indexes(&self) -> impl Iterator<Item = usize> {
         let in_order = if self.numbers.is_empty() {

@@ -362,7 +362,7 @@ fn captured_replies_are_decoded() {
 
 #[test]
 fn replies_are_encoded_to_the_captured_bytes() {
-    // What the engine leaves in padding, and what it puts before a failure, is not ours to repeat.
+    // What libdqlite leaves in padding, and what it puts before a failure, is not ours to repeat.
     for block in replies().filter(|block| block.name != "rows/dirty_blob_padding") {
         if block.json().get("prefix_words").is_some() {
             continue;
@@ -478,7 +478,7 @@ fn incomplete_bodies_never_panic() {
 
 #[test]
 fn malformed_requests_do_not_decode() {
-    // The engine's own limits on content are the guard's business; here only layout counts.
+    // Only the layout counts here, and not libdqlite's limits on content.
     let content = ["bad/describe_format1", "bad/dead_statement"];
     for block in blocks()
         .into_iter()

@@ -60,7 +60,7 @@ struct Arguments {
     /// A directory for detailed logs of the nodes.
     #[arg(long)]
     logs: Option<PathBuf>,
-    /// Leave all queries of leaders to the engine.
+    /// Turn `local_reads` off, which only older executables notice.
     #[arg(long)]
     no_local_reads: bool,
     /// Skip the test of the checks.

@@ -5,7 +5,7 @@
 //! cargo run -p dqlite-testkit --bin poison -- --executable target/debug/dqlite [P16 ...]
 //! ```
 //!
-//! `--stock` tests the packaged engine. If a new engine survives an input, its workaround is no
+//! `--stock` tests upstream nodes. If a new libdqlite survives an input, its workaround is no
 //! longer needed. Inputs that cost gigabytes or minutes run with `DQLITE_POISON=slow`, or if they
 //! are listed.
 

@@ -19,7 +19,7 @@ pub enum ClientKind {
     Asyncio,
     /// One synchronous connection in a Python process.
     Synchronous,
-    /// An engine of `SQLAlchemy`.
+    /// An `Engine` of `SQLAlchemy`.
     SqlAlchemy,
     /// A persistent connection of Django.
     Django,

@@ -76,7 +76,7 @@ fn endless_queries(bed: &mut TestBed) {
     let (answer, _) = short(bed, SOON);
     bed.fine("SELECT 1 beside four", &answer);
     drop(clients);
-    // More than the engine has threads.
+    // More than libdqlite has threads.
     for _ in 0..20 {
         bed.open().start_query(ENDLESS);
     }

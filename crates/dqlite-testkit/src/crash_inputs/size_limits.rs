@@ -50,7 +50,7 @@ fn value_of_600_mb(bed: &mut TestBed) {
     bed.fails("600 MB", &answer, 18);
 }
 
-/// *Engine*: it cancels a promotion after 50 s.
+/// libdqlite cancels a promotion after 50 s.
 const PROMOTION: Duration = Duration::from_secs(90);
 
 fn newcomer_to_600_mb(bed: &mut TestBed) {

@@ -21,7 +21,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Fixture {
     /// Nodes.
     pub nodes: usize,
-    /// Log entries between snapshots and after one; `None` for the engine's defaults.
+    /// Log entries between snapshots and after one; `None` for the defaults.
     pub snapshots: Option<(u32, u32)>,
     /// The latency in one direction; `None` for the default.
     pub latency_ms: Option<u32>,
@@ -49,7 +49,7 @@ impl Fixture {
 pub enum Kind {
     /// Nodes of this executable, which are not restarted after a crash.
     Ours(PathBuf),
-    /// Nodes of the packaged engine.
+    /// Upstream nodes.
     Stock,
 }
 

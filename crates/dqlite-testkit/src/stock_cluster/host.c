@@ -2,7 +2,7 @@
  *
  * usage: stock-host ID ADDRESS DIRECTORY LATENCY_MS BUSY_TIMEOUT_MS THRESHOLD TRAILING
  *
- * Settings of 0 are left to the engine. Says "ready" once it serves; "stop" on stdin stops and
+ * Settings of 0 are left to libdqlite. Says "ready" once it serves; "stop" on stdin stops and
  * frees the node, whose result is printed; the end of stdin ends the process at once.
  */
 #include <pthread.h>

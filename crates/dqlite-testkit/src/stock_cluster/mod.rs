@@ -26,7 +26,7 @@ use dqlite_proto::{Request, Role};
 use tempfile::TempDir;
 
 use crate::cluster::{ClusterError, await_that};
-use crate::engine::engine;
+use crate::libdqlite;
 use crate::{ports, raw_client};
 
 /// A program that loads and writes a log with unmodified libdqlite; `log.c` describes it.
@@ -38,16 +38,16 @@ const POLL_EVERY: Duration = Duration::from_millis(2);
 /// The id that creates a cluster in an empty directory.
 const FOUNDER: u64 = 1;
 
-/// The options of an upstream node. The defaults are those of the engine.
+/// The options of an upstream node. The defaults are those of libdqlite.
 #[derive(Clone, Debug)]
 pub struct StockOptions {
-    /// The program that runs the node; see [`engine`](mod@crate::engine).
-    pub engine: PathBuf,
-    /// The latency in one direction; `None` for the engine's default.
+    /// The program that runs the node; see [`libdqlite`].
+    pub program: PathBuf,
+    /// The latency in one direction; `None` for libdqlite's default.
     pub network_latency_ms: Option<u32>,
-    /// The time that a writer waits for another one. 0, the engine's default, means no waiting.
+    /// The time that a writer waits for another one. 0, libdqlite's default, means no waiting.
     pub busy_timeout_ms: u32,
-    /// Log entries between snapshots and after one; `None` for the engine's defaults.
+    /// Log entries between snapshots and after one; `None` for libdqlite's defaults.
     pub snapshots: Option<(u32, u32)>,
     /// The number of worker threads; `None` for libuv's default of 4.
     pub worker_threads: Option<u32>,
@@ -62,7 +62,7 @@ pub struct StockOptions {
 impl Default for StockOptions {
     fn default() -> Self {
         Self {
-            engine: engine(),
+            program: libdqlite::program(),
             network_latency_ms: None,
             busy_timeout_ms: 0,
             snapshots: None,
@@ -97,7 +97,7 @@ struct Process {
 }
 
 impl StockNode {
-    /// Starts a node and waits until the engine accepts connections.
+    /// Starts a node and waits until libdqlite accepts connections.
     pub fn start(options: &StockOptions) -> io::Result<Self> {
         let directory = match &options.data_dir {
             Some(_) => None,
@@ -127,7 +127,7 @@ impl StockNode {
         match said.as_deref() {
             Ok("ready") => Ok(node),
             other => Err(io::Error::other(format!(
-                "the stock engine does not start: {other:?} {}",
+                "the upstream node does not start: {other:?} {}",
                 node.words()
             ))),
         }
@@ -196,7 +196,7 @@ impl Drop for StockNode {
 }
 
 fn command(options: &StockOptions, id: u64, address: &str, data_dir: &Path) -> Command {
-    let mut command = Command::new(&options.engine);
+    let mut command = Command::new(&options.program);
     let (threshold, trailing) = options.snapshots.unwrap_or_default();
     let numbers = [
         options.network_latency_ms.unwrap_or_default(),
@@ -364,11 +364,11 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_of_the_machine_s_suite_serves_too() {
+    fn libdqlite_of_the_machine_s_suite_serves_too() {
         let unpacked = TempDir::new().unwrap();
         let packages = ["libdqlite0", "libraft2", "libuv1"];
         let options = StockOptions {
-            engine: crate::engine::unpack(&packages, unpacked.path()).unwrap(),
+            program: libdqlite::unpack(&packages, unpacked.path()).unwrap(),
             ..StockOptions::default()
         };
         let node = StockNode::start(&options).unwrap();
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_another_node_s_lock_is_refused_with_the_engine_s_words() {
+    fn a_directory_of_another_node_s_lock_is_refused_with_libdqlite_s_words() {
         let first = StockNode::start(&StockOptions::default()).unwrap();
         let second = StockNode::start(&StockOptions {
             data_dir: Some(first.data_dir().to_owned()),

@@ -42,7 +42,7 @@ pub(crate) fn config(hosts: &[&str]) -> Config {
         .with_connect_timeout(NEVER)
 }
 
-/// Replies to the handshake like an engine of version 1.18.2 or later.
+/// Replies to the handshake like libdqlite in version 1.18.2 or later.
 pub(crate) fn modern(call: &Call<'_>) -> Act {
     match call.request {
         Request::Prepare { sql: "" } | Request::QuerySql { sql: "", .. } => {

@@ -1,4 +1,4 @@
-//! A simulated node. It speaks the protocol of an engine of version 1.18 and stores numbers.
+//! A simulated node. It speaks the protocol of libdqlite 1.18 and stores numbers.
 
 use std::io;
 use std::time::Duration;

@@ -11,41 +11,41 @@ use dqlite_client::proto::Value;
 use dqlite_client::{
     Address, Config, ErrorKind, FailureKind, Lag, LocalCopy, Outcome, Retry, Role, params,
 };
-use dqlite_testkit::engine::unpack;
+use dqlite_testkit::libdqlite::unpack;
 use dqlite_testkit::sqlite_reader;
 use dqlite_testkit::stock_cluster::{StockCluster, StockNode, StockOptions};
 use tempfile::TempDir;
 
 const LONG: Duration = Duration::from_mins(1);
 
-/// An engine and its unpacked files.
-struct Engine {
+/// A version of libdqlite and its unpacked files.
+struct Version {
     options: StockOptions,
     is_old: bool,
     _unpacked: Option<TempDir>,
 }
 
-fn modern() -> Engine {
+fn modern() -> Version {
     let options = StockOptions {
         network_latency_ms: Some(20),
         ..StockOptions::default()
     };
-    Engine {
+    Version {
         options,
         is_old: false,
         _unpacked: None,
     }
 }
 
-fn old() -> Engine {
+fn old() -> Version {
     let unpacked = tempfile::tempdir().expect("a directory");
     let packages = ["libdqlite0", "libraft2", "libuv1"];
-    let engine = unpack(&packages, unpacked.path()).expect("the packages of this suite");
+    let program = unpack(&packages, unpacked.path()).expect("the packages of this suite");
     let options = StockOptions {
-        engine,
+        program,
         ..modern().options
     };
-    Engine {
+    Version {
         options,
         is_old: true,
         _unpacked: Some(unpacked),
@@ -62,12 +62,12 @@ fn config<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Config {
         .with_connect_timeout(LONG)
 }
 
-/// Runs a test on a node of each engine.
-fn on_both(test: impl Fn(&Engine, &StockNode, &mut Connection)) {
-    for engine in [modern(), old()] {
-        let node = StockNode::start(&engine.options).expect("a node");
+/// Runs a test on a node of each version.
+fn on_both(test: impl Fn(&Version, &StockNode, &mut Connection)) {
+    for version in [modern(), old()] {
+        let node = StockNode::start(&version.options).expect("a node");
         let mut connection = Connection::open(&config([&node.address])).expect("a connection");
-        test(&engine, &node, &mut connection);
+        test(&version, &node, &mut connection);
         assert!(node.is_alive(), "{}", node.words());
     }
 }
@@ -128,12 +128,12 @@ fn transactions_commit_or_roll_back() {
 
 #[test]
 fn many_parameters_work_or_are_rejected() {
-    on_both(|engine, _, connection| {
+    on_both(|version, _, connection| {
         let marks = vec!["(?)"; 300].join(", ");
         let values: Vec<Value> = (0..300).map(Value::Integer).collect();
         let sql = format!("SELECT sum(column1) FROM (VALUES {marks})");
         let result = connection.query_one(&sql, values.as_slice());
-        if engine.is_old {
+        if version.is_old {
             let error = result.unwrap_err();
             assert_eq!(error.outcome(), Outcome::NotSent, "{error}");
         } else {
@@ -185,12 +185,12 @@ fn sql_failures_are_classified() {
 
 #[test]
 fn returning_works_or_is_rejected() {
-    on_both(|engine, _, connection| {
+    on_both(|version, _, connection| {
         connection
             .execute("CREATE TABLE t (n INTEGER UNIQUE)", ())
             .unwrap();
         let insert = "INSERT INTO t VALUES (7) RETURNING n";
-        if engine.is_old {
+        if version.is_old {
             let error = connection.query(insert, ()).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Usage, "{error}");
         } else {
@@ -248,7 +248,7 @@ fn administration_and_dumps() {
 
 #[test]
 fn local_copies_are_complete_databases() {
-    on_both(|engine, node, connection| {
+    on_both(|version, node, connection| {
         let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, s TEXT)";
         connection.execute(table, ()).unwrap();
         let sets = (0..3000).map(|n| (n, format!("row {n}")));
@@ -270,8 +270,8 @@ fn local_copies_are_complete_databases() {
         assert_eq!(
             count(&copy).unwrap(),
             "1500|2248500",
-            "old engine: {}",
-            engine.is_old
+            "old version: {}",
+            version.is_old
         );
 
         connection.execute("DELETE FROM t", ()).unwrap();
@@ -295,8 +295,8 @@ fn local_copies_are_complete_databases() {
 }
 
 /// Writes through a pool while the leader changes. Every acknowledged write must be stored.
-fn counts_exactly(engine: &Engine, change: impl Fn(&StockCluster)) {
-    let cluster = StockCluster::start(3, &engine.options).expect("a cluster");
+fn counts_exactly(version: &Version, change: impl Fn(&StockCluster)) {
+    let cluster = StockCluster::start(3, &version.options).expect("a cluster");
     let config = config(&cluster.addresses());
     let pool = Pool::new(&config, Options::default().with_max(4)).expect("a pool");
     let table = "CREATE TABLE t (n INTEGER)";
@@ -348,8 +348,8 @@ fn no_write_is_lost_when_leader_dies() {
 
 #[test]
 fn no_write_is_lost_on_leadership_transfer() {
-    for engine in [modern(), old()] {
-        counts_exactly(&engine, |cluster| {
+    for version in [modern(), old()] {
+        counts_exactly(&version, |cluster| {
             let mut admin = Admin::new(&config(&cluster.addresses()));
             admin.transfer(None).unwrap();
         });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The program with the same static library that our nodes link.
-pub fn engine() -> PathBuf {
+pub fn program() -> PathBuf {
     env!("DQLITE_STOCK_HOST").into()
 }
 
