@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dqlite_client::proto::suspects::{Suspect, Suspects};
+use dqlite_client::proto::in_flight_record::{InFlightRecord, InFlightRequest};
 use serde_json::{Value, json};
 
 /// The largest number of statements in one log line.
@@ -17,7 +17,7 @@ pub struct CrashReport {
     /// Why it was ended, if the supervisor or the watchdog did so.
     pub evidence: Option<String>,
     /// The statements that it was executing, oldest first.
-    pub suspects: Suspects,
+    pub suspects: InFlightRecord,
     /// The last lines of its log.
     pub log: Vec<String>,
 }
@@ -55,12 +55,12 @@ impl fmt::Display for CrashReport {
 }
 
 /// Returns the first statements for the end of a sentence, or an empty text if there are none.
-pub(crate) fn in_flight(suspects: &Suspects) -> String {
-    let Suspects { listed, unlisted } = suspects;
+pub(crate) fn in_flight(suspects: &InFlightRecord) -> String {
+    let InFlightRecord { listed, unlisted } = suspects;
     let mut texts: Vec<String> = listed
         .iter()
         .take(MAX_LISTED)
-        .map(Suspect::to_string)
+        .map(InFlightRequest::to_string)
         .collect();
     let more = (listed.len().saturating_sub(MAX_LISTED) as u64).saturating_add(*unlisted);
     if more > 0 {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn report_lists_first_statements_and_counts_others() {
-        let suspect = |number: usize| Suspect {
+        let suspect = |number: usize| InFlightRequest {
             kind: RequestKind::QUERY_SQL,
             text: format!("SELECT {number}"),
             bytes: 8,
@@ -89,7 +89,7 @@ mod tests {
         let report = CrashReport {
             ending: "killed by SIGSEGV".into(),
             evidence: Some("mute".into()),
-            suspects: Suspects {
+            suspects: InFlightRecord {
                 listed: (0..10).map(suspect).collect(),
                 unlisted: 3,
             },

@@ -4,14 +4,14 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 
-use dqlite_client::proto::suspects::{self, Suspects};
+use dqlite_client::proto::in_flight_record::{self, InFlightRecord};
 use nix::fcntl::OFlag;
 
 /// The memory in which a node process records the requests that it is executing.
 #[derive(Debug)]
-pub(crate) struct InFlightRecord(File);
+pub(crate) struct SharedRecord(File);
 
-impl InFlightRecord {
+impl SharedRecord {
     /// Opens the memory through a file descriptor of a running process. Never blocks, whatever file
     /// the descriptor refers to.
     pub(crate) fn open(pid: u32, fd: i32) -> io::Result<Self> {
@@ -28,8 +28,8 @@ impl InFlightRecord {
     }
 
     /// Returns the recorded requests.
-    pub(crate) fn read(&self) -> Suspects {
-        let mut bytes = vec![0; suspects::BYTES];
+    pub(crate) fn read(&self) -> InFlightRecord {
+        let mut bytes = vec![0; in_flight_record::BYTES];
         let mut filled = 0;
         while let Some(rest) = bytes.get_mut(filled..).filter(|rest| !rest.is_empty()) {
             match self.0.read_at(rest, filled as u64) {
@@ -37,9 +37,9 @@ impl InFlightRecord {
                 Ok(read) => filled += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // The report then lists no statements.
-                Err(_) => return Suspects::default(),
+                Err(_) => return InFlightRecord::default(),
             }
         }
-        suspects::read(bytes.get(..filled).unwrap_or_default())
+        in_flight_record::read(bytes.get(..filled).unwrap_or_default())
     }
 }

@@ -5,12 +5,12 @@ use std::io::PipeReader;
 use std::os::fd::AsFd as _;
 use std::time::{Duration, Instant};
 
-use dqlite_client::proto::suspects::Suspects;
+use dqlite_client::proto::in_flight_record::InFlightRecord;
 use dqlite_control::{FromNode, Received, Stage, ToNode, VERSION};
 use nix::sys::signal::Signal;
 
 use super::child_process::{ChildProcess, LogTail, ProcessOutput};
-use super::in_flight_record::InFlightRecord;
+use super::in_flight_record::SharedRecord;
 use super::restart_policy::ProcessExit;
 use super::wake_pipe::drain;
 use crate::checked_options::SupervisorPlan;
@@ -46,7 +46,7 @@ pub(crate) struct ExitReport {
     pub(crate) fatal: Option<NodeFailure>,
     pub(crate) bye: Option<Bye>,
     /// The requests that it was executing when it ended.
-    pub(crate) suspects: Suspects,
+    pub(crate) suspects: InFlightRecord,
 }
 
 /// The last message of a clean stop.
@@ -67,7 +67,7 @@ impl ExitReport {
             reason: Some(format!("start the process: {error}")),
             fatal: None,
             bye: None,
-            suspects: Suspects::default(),
+            suspects: InFlightRecord::default(),
         }
     }
 }
@@ -97,7 +97,7 @@ pub(crate) struct ProcessMonitor<'a> {
     is_stuck: bool,
     output_closed_at: Option<Instant>,
     report: ExitReport,
-    in_flight: Option<InFlightRecord>,
+    in_flight: Option<SharedRecord>,
 }
 
 impl<'a> ProcessMonitor<'a> {
@@ -125,7 +125,7 @@ impl<'a> ProcessMonitor<'a> {
                 reason: None,
                 fatal: None,
                 bye: None,
-                suspects: Suspects::default(),
+                suspects: InFlightRecord::default(),
             },
             in_flight: None,
         }
@@ -245,8 +245,8 @@ impl<'a> ProcessMonitor<'a> {
         self.shared.change(|node| node.apply(message));
     }
 
-    fn open_in_flight_record(&self, fd: i32) -> Option<InFlightRecord> {
-        let opened = InFlightRecord::open(self.process.pid(), fd);
+    fn open_in_flight_record(&self, fd: i32) -> Option<SharedRecord> {
+        let opened = SharedRecord::open(self.process.pid(), fd);
         let log = |error: &std::io::Error| {
             tracing::debug!(
                 target: "dqlite::node",
