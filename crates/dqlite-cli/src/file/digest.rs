@@ -1,6 +1,5 @@
 //! SHA-256 of files.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -8,6 +7,7 @@ use std::path::{Path, PathBuf};
 use ring::digest::{Context, SHA256};
 
 use crate::cli::progress::Progress;
+use crate::format::hex;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -25,12 +25,7 @@ impl<T> Hashed<T> {
 
     /// The inner value and the hash in hexadecimal.
     pub(crate) fn finish(self) -> (T, String) {
-        let mut text = String::new();
-        for byte in self.context.finish().as_ref() {
-            // Writing to a string cannot fail.
-            let _ = write!(text, "{byte:02x}");
-        }
-        (self.inner, text)
+        (self.inner, hex(self.context.finish().as_ref()))
     }
 }
 

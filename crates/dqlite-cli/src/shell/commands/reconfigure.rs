@@ -1,10 +1,8 @@
 //! `.reconfigure`: go-dqlite's command after the loss of a majority, done by `dqlite recover`.
 
-use std::env::current_exe;
 use std::fs;
-use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
 use dqlite_client::NodeInfo;
@@ -13,6 +11,7 @@ use dqlite_client::node_store::{NodeStore as _, YamlFile};
 use dqlite_control::address::canonical;
 
 use super::super::{Shell, confirm};
+use super::transfer::{executable, wait_for};
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
 
@@ -36,20 +35,9 @@ pub(super) fn run(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
             return Err(ExitStatus::Unsafe.error("nothing was changed"));
         }
     }
-    let mut command = Command::new(current_exe().context("find the executable")?);
-    let recover = command.arg("recover").arg(directory).arg("--apply");
-    // The report is a message, and stdout belongs to results.
-    let recover = recover
-        .args(options)
-        .stdin(Stdio::null())
-        .stdout(io::stderr());
-    let status = recover.status().context("start dqlite recover")?;
-    if !status.success() {
-        let known = status
-            .code()
-            .map_or(ExitStatus::Interrupted, ExitStatus::of_code);
-        return Err(known.error("recover ended with an error"));
-    }
+    let mut recover = executable()?;
+    recover.arg("recover").arg(directory).arg("--apply");
+    wait_for(recover.args(options).stdin(Stdio::null()), "recover")?;
     if !others.is_empty() {
         let others: Vec<&str> = others.iter().map(|member| &*member.address).collect();
         eprintln!(

@@ -13,6 +13,7 @@ use super::super::{MAX_NESTED_FILES, Shell};
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::target::{ClusterArgs, Words};
+use crate::file::output::not_overwritten;
 use crate::format::{Delimiters, Mode, text};
 
 pub(super) fn mode(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
@@ -121,8 +122,7 @@ fn to_file(shell: &mut Shell, call: &Call<'_>, is_once: bool) -> Result<()> {
         _ => return Err(call.usage()),
     });
     if path.exists() && !is_stream(path) {
-        let text = format!("{} exists and is not overwritten", path.display());
-        return Err(ExitStatus::Unsafe.error(text));
+        return Err(not_overwritten(path));
     }
     shell.output.open_file(path, is_once)?;
     if call.has("bom") {

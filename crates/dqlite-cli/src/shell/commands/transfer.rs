@@ -81,7 +81,7 @@ pub(super) fn status(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     if !call.words.is_empty() {
         return Err(call.usage());
     }
-    let mut command = Command::new(current_exe().context("find the executable")?);
+    let mut command = executable()?;
     add_target(command.args(["cluster", "status"]), shell)?;
     let output = command
         .args(shell.cluster.to_arguments())
@@ -114,29 +114,34 @@ fn run(shell: &mut Shell, call: &Call<'_>, args: Vec<String>) -> Result<Flow> {
         return Err(ExitStatus::Failed.error(text));
     }
     let name = call.command.name;
-    let mut command = Command::new(current_exe().context("find the executable")?);
+    let mut command = executable()?;
     add_target(command.arg(name).args(args), shell)?;
     command.arg(&shell.session.config().database);
     command.args(shell.cluster.to_arguments());
-    // The report is a message, and stdout belongs to results.
-    command.stdout(io::stderr());
     if !shell.session.options().is_interactive {
         // The rest of a script on stdin belongs to the shell.
         command.stdin(Stdio::null());
     }
     let interrupt = shell.session.interrupt().clone();
     // Ctrl-C reaches the command, too, which then ends by itself.
-    let running = interrupt.start();
-    let status = command.status();
-    drop(running);
-    let status = status.with_context(|| format!("start dqlite {name}"))?;
-    if status.success() {
-        return Ok(Flow::Continue);
+    let _running = interrupt.start();
+    wait_for(&mut command, name).map(|()| Flow::Continue)
+}
+
+pub(super) fn executable() -> Result<Command> {
+    Ok(Command::new(current_exe().context("find the executable")?))
+}
+
+/// Runs the command with this name, and fails with its exit status.
+pub(super) fn wait_for(command: &mut Command, name: &str) -> Result<()> {
+    // The report is a message, and stdout belongs to results.
+    let ended = command.stdout(io::stderr()).status();
+    let ended = ended.with_context(|| format!("start dqlite {name}"))?;
+    let status = ended.code().map(ExitStatus::of_code);
+    match status.unwrap_or(ExitStatus::Interrupted) {
+        ExitStatus::Success => Ok(()),
+        status => Err(status.error(format!("{name} ended with an error"))),
     }
-    let known = status
-        .code()
-        .map_or(ExitStatus::Interrupted, ExitStatus::of_code);
-    Err(known.error(format!("{name} ended with an error")))
 }
 
 /// Adds the target of the shell, if it has one.
