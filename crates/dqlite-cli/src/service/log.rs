@@ -12,7 +12,7 @@ pub(super) fn to_stderr(as_json: bool) {
     let lines = fmt::layer().with_writer(io::stderr).with_ansi(false);
     let own = Targets::new().with_default(LevelFilter::WARN);
     let filter = own.with_target("dqlite::node", LevelFilter::TRACE);
-    let filter = filter.with_target("dqlite::serve", LevelFilter::INFO);
+    let filter = filter.with_target(super::LOG_TARGET, LevelFilter::INFO);
     let all = tracing_subscriber::registry().with(filter);
     if as_json {
         let lines = lines.json().flatten_event(true).with_current_span(false);

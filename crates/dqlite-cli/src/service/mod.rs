@@ -26,6 +26,8 @@ use self::signals::{Asked, Signals};
 use self::variables::Variables;
 use crate::cli::exit_status::ExitStatus;
 
+/// The target of the lines that this module logs.
+const LOG_TARGET: &str = module_path!();
 /// Stand in for missing options while the others are checked: one of these may be misspelt.
 const ADDRESS: &str = "localhost:9001";
 const DIRECTORY: &str = "data";
