@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_proto::outcome::{self, After, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext, SessionAfter};
 use dqlite_proto::{FailureKind, Outcome, Retry, TransactionStatus};
 
 use crate::backoff::Backoff;
@@ -113,14 +113,16 @@ impl TransactionState {
                 Self::MustRollBack
             };
         };
-        let call = Call {
+        let call = RequestContext {
             effect: Effect::Write,
             in_transaction: true,
             one_query: false,
         };
         match (outcome::of_failure(failure, call).after, reported) {
-            (After::Lost, _) | (After::TransactionUnknown, None) => Self::MustRollBack,
-            (After::Ok, None) => Self::MaybeRolledBack,
+            (SessionAfter::Lost, _) | (SessionAfter::TransactionUnknown, None) => {
+                Self::MustRollBack
+            }
+            (SessionAfter::Ok, None) => Self::MaybeRolledBack,
             (_, Some(TransactionStatus::Open)) => Self::Open,
             (_, Some(TransactionStatus::Idle | TransactionStatus::Aborted)) => Self::Aborted,
         }
@@ -176,7 +178,7 @@ mod tests {
             code,
             message: message.to_owned(),
         };
-        let call = Call {
+        let call = RequestContext {
             effect: Effect::Write,
             in_transaction: true,
             one_query: false,

@@ -1,6 +1,6 @@
 //! Builds the exceptions of `dqlite.exceptions` from Rust errors.
 
-use dqlite_proto::outcome::{RequestContext, Verdict};
+use dqlite_proto::outcome::{FailureVerdict, RequestContext};
 use dqlite_proto::{Code, Failure, FailureKind, Outcome, ProtocolError, Retry, Violation};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -122,7 +122,7 @@ pub(crate) fn poison(py: Python<'_>) -> PyErr {
 pub(crate) fn failure(
     py: Python<'_>,
     failure: &Failure,
-    verdict: Verdict,
+    verdict: FailureVerdict,
     context: RequestContext,
     address: &str,
 ) -> PyErr {

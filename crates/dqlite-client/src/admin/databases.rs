@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use dqlite_proto::outcome::{self, Call, Effect, Outcome};
+use dqlite_proto::outcome::{self, Effect, Outcome, RequestContext};
 use dqlite_proto::{
     AnyRequest, Code, Failure, Params, RequestKind, Response, ValueRef, databases_reply,
 };
@@ -56,7 +56,7 @@ pub(super) fn unsupported(kind: RequestKind, address: &str) -> Error {
         code: Code::NOTFOUND,
         message,
     };
-    let call = Call {
+    let call = RequestContext {
         effect: Effect::Read,
         in_transaction: false,
         one_query: false,

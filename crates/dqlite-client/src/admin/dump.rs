@@ -11,9 +11,9 @@
 //! connection afterwards.
 
 use bytes::{Buf, Bytes};
-use dqlite_proto::outcome::{self, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::{
-    DecodeError, Event, Header, ProtocolError, Request, ResponseKind, Session, wire,
+    DecodeError, Event, Header, ProtocolError, Request, ResponseKind, Session, encoding,
 };
 
 use crate::error::{Error, Loss, Result};
@@ -62,7 +62,7 @@ enum DumpState {
     End,
 }
 
-const CALL: Call = Call {
+const CALL: RequestContext = RequestContext {
     effect: Effect::Read,
     in_transaction: false,
     one_query: false,
@@ -157,7 +157,7 @@ impl Dump {
             }
             return Ok(None);
         };
-        let size = wire::text_size(end);
+        let size = encoding::text_size(end);
         if input.len() < size + word_size() {
             return Ok(None);
         }

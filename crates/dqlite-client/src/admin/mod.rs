@@ -13,7 +13,7 @@ pub mod blocking;
 pub mod tokio;
 
 use dqlite_proto::message::RequestEffect;
-use dqlite_proto::outcome::{self, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::{AnyRequest, Event, NodeInfo, Response, Session, Ticket};
 
 use crate::error::{Error, Result};
@@ -48,7 +48,7 @@ pub use crate::compat::items::Standing;
 #[derive(Debug)]
 pub(crate) struct SingleRequest {
     ticket: Ticket,
-    call: Call,
+    call: RequestContext,
     address: String,
 }
 
@@ -78,7 +78,7 @@ impl SingleRequest {
     fn queued(ticket: Ticket, effect: Effect, address: &str) -> Self {
         Self {
             ticket,
-            call: Call {
+            call: RequestContext {
                 effect,
                 in_transaction: false,
                 one_query: false,
@@ -106,7 +106,7 @@ impl Exchange for SingleRequest {
         Some(self.ticket)
     }
 
-    fn call(&self) -> Call {
+    fn call(&self) -> RequestContext {
         self.call
     }
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_proto::session::Positions;
-use dqlite_proto::{Limits, name};
+use dqlite_proto::{Limits, database_name};
 
 use crate::address::Address;
 use crate::consistency::ReadLevel;
@@ -151,7 +151,7 @@ impl Config {
 
     /// Returns an error if the configuration is invalid. No server is contacted.
     pub fn check(self) -> Result<Self> {
-        name::check_database(&self.database).map_err(|violation| {
+        database_name::check_database(&self.database).map_err(|violation| {
             Error::config(format!("database {:?}: {violation}", self.database))
         })?;
         if self.hosts.is_empty() && self.store.get()?.is_empty() {

@@ -5,7 +5,7 @@ mod kind;
 use std::fmt;
 use std::time::Duration;
 
-use dqlite_proto::outcome::{self, Call, Effect, Verdict};
+use dqlite_proto::outcome::{self, Effect, FailureVerdict, RequestContext};
 use dqlite_proto::session::Progress;
 use dqlite_proto::{Code, Failure, FailureKind, Outcome, ProtocolError, Retry, Violation};
 
@@ -238,7 +238,12 @@ impl Error {
     }
 
     /// The server reported a failure.
-    pub(crate) fn rejected(address: &str, failure: Failure, verdict: Verdict, call: Call) -> Self {
+    pub(crate) fn rejected(
+        address: &str,
+        failure: Failure,
+        verdict: FailureVerdict,
+        call: RequestContext,
+    ) -> Self {
         // Web pages may show this text, so it begins with the reason and not with a socket's path.
         let mut text = format!("{failure}, reported by {address}");
         if verdict.outcome == Outcome::Unknown {
@@ -285,7 +290,7 @@ impl Error {
     /// Adds outcome and retry advice for a request that had progressed this far when its reply was
     /// lost.
     #[must_use]
-    pub fn after_loss(mut self, progress: Progress, call: Call) -> Self {
+    pub fn after_loss(mut self, progress: Progress, call: RequestContext) -> Self {
         let (outcome, retry) = outcome::of_loss(progress, call);
         match outcome {
             Outcome::Unknown => self.0.text.push_str(unknown_outcome_hint(call)),
@@ -297,7 +302,7 @@ impl Error {
         self.with_outcome(outcome, retry).mark_commit(call)
     }
 
-    fn mark_commit(mut self, call: Call) -> Self {
+    fn mark_commit(mut self, call: RequestContext) -> Self {
         self.0.commit = call.is_ambiguous_commit(self.outcome());
         if self.0.commit {
             self.0.kind = ErrorKind::CommitUnknown;
@@ -350,7 +355,7 @@ impl Loss {
 
 const WRITE_IN_DOUBT: &str = "; the write may have taken effect: read before repeating it";
 
-const fn unknown_outcome_hint(call: Call) -> &'static str {
+const fn unknown_outcome_hint(call: RequestContext) -> &'static str {
     match call.effect {
         Effect::Commit => "; the commit may have taken effect: read before repeating it",
         _ => WRITE_IN_DOUBT,

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const WRITE: Call = Call {
+const WRITE: RequestContext = RequestContext {
     effect: Effect::Write,
     in_transaction: false,
     one_query: false,

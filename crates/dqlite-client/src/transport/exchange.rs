@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dqlite_proto::outcome::{Call, Effect};
+use dqlite_proto::outcome::{Effect, RequestContext};
 use dqlite_proto::session::Progress;
 use dqlite_proto::{Abandoned, Event, FailureKind, Header, Request, ResponseKind, Session, Ticket};
 
@@ -22,7 +22,7 @@ pub(crate) trait Exchange {
     fn ticket(&self) -> Option<Ticket>;
 
     /// The possible effect of that request.
-    fn call(&self) -> Call;
+    fn call(&self) -> RequestContext;
 
     /// The progress of that request. Call this before the session is marked as lost.
     fn progress(&self, session: &Session) -> Progress {
@@ -96,8 +96,8 @@ impl Exchange for Drain {
         None
     }
 
-    fn call(&self) -> Call {
-        Call {
+    fn call(&self) -> RequestContext {
+        RequestContext {
             effect: Effect::Write,
             in_transaction: false,
             one_query: false,

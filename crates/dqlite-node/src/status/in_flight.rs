@@ -1,5 +1,5 @@
 //! Records the running requests in a file in memory that outlives this process. After a crash the
-//! supervisor reads them; see `dqlite_proto::suspects`.
+//! supervisor reads them; see `dqlite_proto::in_flight_record`.
 
 use std::fs::File;
 use std::io;
@@ -107,7 +107,7 @@ impl Drop for Recorded<'_> {
 
 #[cfg(test)]
 mod tests {
-    use dqlite_proto::{RequestKind, suspects};
+    use dqlite_proto::{RequestKind, in_flight_record};
 
     use super::*;
 
@@ -116,7 +116,7 @@ mod tests {
         let all = InFlight::new().unwrap();
         let read = || {
             let bytes = std::fs::read(format!("/proc/self/fd/{}", all.descriptor())).unwrap();
-            let record = suspects::read(&bytes);
+            let record = in_flight_record::read(&bytes);
             (record.listed.len(), record.unlisted)
         };
         let note = Note::new(RequestKind::EXEC_SQL, b"DELETE FROM t");

@@ -1,22 +1,22 @@
 //! May it have happened, may it be tried again: the table, row by row.
 
-use dqlite_proto::outcome::{self, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::{Code, Failure, Outcome, Progress, Retry};
 
-const WRITE: Call = Call {
+const WRITE: RequestContext = RequestContext {
     effect: Effect::Write,
     in_transaction: false,
     one_query: false,
 };
-const READ: Call = Call {
+const READ: RequestContext = RequestContext {
     effect: Effect::Read,
     ..WRITE
 };
-const INSIDE: Call = Call {
+const INSIDE: RequestContext = RequestContext {
     in_transaction: true,
     ..WRITE
 };
-const COMMIT: Call = Call {
+const COMMIT: RequestContext = RequestContext {
     effect: Effect::Commit,
     ..INSIDE
 };
@@ -26,7 +26,7 @@ const fn refused(retry: Retry) -> (Outcome, Retry) {
     (Outcome::Refused, retry)
 }
 
-const FAILURES: [(u64, &str, Call, (Outcome, Retry)); 29] = [
+const FAILURES: [(u64, &str, RequestContext, (Outcome, Retry)); 29] = [
     (10250, "not leader", WRITE, refused(Retry::Elsewhere)),
     (8202, "not leader", INSIDE, refused(Retry::Transaction)),
     (12, "no database opened", WRITE, refused(Retry::Elsewhere)),
@@ -96,7 +96,7 @@ fn failures_have_the_expected_outcome() {
         code: Code::ERROR,
         message: "nonempty statement tail".to_owned(),
     };
-    let one = Call {
+    let one = RequestContext {
         one_query: true,
         ..READ
     };

@@ -184,7 +184,7 @@ impl Node {
         self.node.restarts()
     }
 
-    /// Path, version and bundle of the engine, after it was loaded.
+    /// Path, version and bundle of libdqlite, once the node has reported them.
     #[getter]
     fn engine(&self) -> Option<(String, String, Option<String>)> {
         self.node

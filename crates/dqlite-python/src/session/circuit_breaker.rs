@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use dqlite_client::breaker::{Breaker, Fingerprint};
+use dqlite_client::circuit_breaker::{Breaker, Fingerprint};
 use pyo3::prelude::*;
 
 use crate::errors;

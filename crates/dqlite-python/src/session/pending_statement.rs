@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dqlite_client::fd::Form;
-use dqlite_proto::outcome::{self, FailureKind, Retry, Verdict};
+use dqlite_proto::outcome::{self, FailureKind, FailureVerdict, Retry};
 use dqlite_proto::wait::Waited;
 use dqlite_proto::{
     DecodeError, Failure, ParamsRef, Progress, Request, Response, RowsFrame, Session, Ticket,
@@ -24,7 +24,7 @@ use crate::values::result_shape::{ResultShape, Take};
 pub(crate) struct PendingStatement {
     pub(crate) statement: Arc<Statement>,
     /// The open transaction and the statement's effect, which decide the outcome of a failure.
-    pub(crate) context: outcome::Call,
+    pub(crate) context: outcome::RequestContext,
     pub(crate) projection: ResultShape,
     pub(crate) collector: Option<Collector>,
     /// True if the request has the id of a prepared statement instead of the text.
@@ -49,7 +49,7 @@ impl PendingStatement {
     pub(crate) fn new(
         statement: Arc<Statement>,
         projection: ResultShape,
-        context: outcome::Call,
+        context: outcome::RequestContext,
     ) -> Self {
         Self {
             statement,
@@ -174,7 +174,7 @@ impl PendingStatement {
     }
 
     /// Returns outcome and retry advice for a failure of the statement.
-    pub(crate) fn verdict(&self, failure: &Failure) -> Verdict {
+    pub(crate) fn verdict(&self, failure: &Failure) -> FailureVerdict {
         let mut context = self.context;
         context.one_query &= !self.by_id;
         let mut verdict = outcome::of_failure(failure, context);
@@ -211,7 +211,7 @@ impl PendingStatement {
     pub(crate) fn ended(
         &self,
         py: Python<'_>,
-        verdict: Verdict,
+        verdict: FailureVerdict,
         why: &Loss,
         address: &str,
     ) -> PyErr {

@@ -3,7 +3,7 @@
 //! Python programs control transactions with SQL, so this state follows their statements. The state
 //! of the Rust client follows its `Transaction` values instead.
 
-use dqlite_proto::outcome::{self, After};
+use dqlite_proto::outcome::{self, SessionAfter};
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Event, Session, TransactionStatus};
 
@@ -42,8 +42,8 @@ impl TransactionState {
     }
 
     /// Returns what decides the outcome of a failure of this statement.
-    pub(crate) fn context(&self, statement: &Statement) -> outcome::Call {
-        outcome::Call {
+    pub(crate) fn context(&self, statement: &Statement) -> outcome::RequestContext {
+        outcome::RequestContext {
             effect: statement.effect(self.is_open() && !self.is_ended_by(statement)),
             in_transaction: self.is_open(),
             one_query: statement.is_query(),
@@ -106,15 +106,17 @@ impl TransactionState {
     }
 
     /// Records that a statement failed, and the state of the session after it.
-    pub(crate) fn failed(&mut self, statement: &Statement, after: After) {
+    pub(crate) fn failed(&mut self, statement: &Statement, after: SessionAfter) {
         let is_rollback = statement.kind == StatementKind::Rollback;
         match (after, self.reported) {
             // A ROLLBACK fails if there is no transaction.
-            (After::Ok, None) if is_rollback => *self = Self::default(),
-            (After::Lost, _) | (After::Ok, None) | (_, Some(TransactionStatus::Open)) => {}
+            (SessionAfter::Ok, None) if is_rollback => *self = Self::default(),
+            (SessionAfter::Lost, _)
+            | (SessionAfter::Ok, None)
+            | (_, Some(TransactionStatus::Open)) => {}
             (_, Some(TransactionStatus::Idle)) => *self = Self::default(),
             (_, Some(TransactionStatus::Aborted)) => self.status = Status::Unknown,
-            (After::TransactionUnknown, None) => self.doubt(),
+            (SessionAfter::TransactionUnknown, None) => self.doubt(),
         }
     }
 

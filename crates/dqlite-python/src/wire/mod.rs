@@ -9,8 +9,8 @@ mod requests;
 mod values;
 
 use dqlite_proto::capture::{CaptureReader, Direction};
-use dqlite_proto::frame::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY};
-use dqlite_proto::trace::Trace;
+use dqlite_proto::capture_text::Trace;
+use dqlite_proto::framing::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{Bytes, Header};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;

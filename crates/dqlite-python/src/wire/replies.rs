@@ -1,7 +1,7 @@
 //! Encodes replies from Python values.
 
+use dqlite_proto::encoding::WORD;
 use dqlite_proto::function::{Call, Method};
-use dqlite_proto::wire::WORD;
 use dqlite_proto::{
     Code, Columns, Failure, File, LogPosition, Metadata, NodeInfo, Params, Response, ResponseKind,
     Role, RowsFrame,

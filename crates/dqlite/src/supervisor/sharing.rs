@@ -55,13 +55,13 @@ pub(crate) fn socket_path(directory: &File) -> PathBuf {
 /// A crash report as a list of its fields. The crate that defines suspects has no serde.
 mod crash {
     use dqlite_client::proto::RequestKind;
-    use dqlite_client::proto::suspects::{Suspect, Suspects};
+    use dqlite_client::proto::in_flight_record::{InFlightRecord, InFlightRequest};
     use serde::{Deserialize, Deserializer, Serialize as _, Serializer};
 
     use super::CrashReport;
 
     pub(super) fn serialize<S: Serializer>(report: &CrashReport, to: S) -> Result<S::Ok, S::Error> {
-        let Suspects { listed, unlisted } = &report.suspects;
+        let InFlightRecord { listed, unlisted } = &report.suspects;
         let listed: Vec<_> = listed
             .iter()
             .map(|it| (it.kind.0, &it.text, it.bytes, it.hash))
@@ -78,7 +78,7 @@ mod crash {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<CrashReport, D::Error> {
         let (ending, evidence, log, listed, unlisted) = Deserialize::deserialize(from)?;
-        let suspect = |(kind, text, bytes, hash)| Suspect {
+        let suspect = |(kind, text, bytes, hash)| InFlightRequest {
             kind: RequestKind(kind),
             text,
             bytes,
@@ -88,7 +88,7 @@ mod crash {
         Ok(CrashReport {
             ending,
             evidence,
-            suspects: Suspects { listed, unlisted },
+            suspects: InFlightRecord { listed, unlisted },
             log,
         })
     }

@@ -11,7 +11,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use dqlite::control::{FromNode, Stage, State};
-use dqlite::proto::{RequestKind, suspects};
+use dqlite::proto::{RequestKind, in_flight_record};
 use dqlite::{CrashReport, Event, Node, NodeBuilder, NodeError, Role};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
@@ -280,9 +280,9 @@ fn crash(behaviour: &str, notes: impl FnOnce(&Path)) -> CrashReport {
 #[test]
 fn crash_report_lists_running_statements() {
     let report = crash("notes", |path| {
-        let mut bytes = suspects::MAGIC.to_le_bytes().to_vec();
-        bytes.resize(suspects::HEADER_WORDS * 8, 0);
-        let note = suspects::Note::new(RequestKind::EXEC_SQL, b"PRAGMA poison");
+        let mut bytes = in_flight_record::MAGIC.to_le_bytes().to_vec();
+        bytes.resize(in_flight_record::HEADER_WORDS * 8, 0);
+        let note = in_flight_record::Note::new(RequestKind::EXEC_SQL, b"PRAGMA poison");
         bytes.extend(note.words(1).iter().flat_map(|word| word.to_le_bytes()));
         fs::write(path, bytes).unwrap();
     });
@@ -295,11 +295,11 @@ fn crash_report_lists_running_statements() {
 fn corrupted_in_flight_record_is_ignored() {
     let noise = |path: &Path| {
         let mut bytes: Vec<u8> = (0..1 << 20).map(|_| fastrand::u8(..)).collect();
-        bytes[..8].copy_from_slice(&suspects::MAGIC.to_le_bytes());
+        bytes[..8].copy_from_slice(&in_flight_record::MAGIC.to_le_bytes());
         fs::write(path, bytes).unwrap();
     };
     let report = crash("notes", noise);
-    assert!(report.suspects.listed.len() <= suspects::SLOTS);
+    assert!(report.suspects.listed.len() <= in_flight_record::SLOTS);
     assert!(report.to_string().len() < 8 << 10);
     let nothing = [
         crash("notes", |path| fs::write(path, "").unwrap()),

@@ -1,7 +1,7 @@
 //! Membership changes with simulated members.
 
 use dqlite_proto::Failure;
-use dqlite_proto::outcome::{self, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 
 use super::*;
 
@@ -26,7 +26,7 @@ fn failed(code: Code, message: &str) -> Result<()> {
         code,
         message: message.to_owned(),
     };
-    let call = Call {
+    let call = RequestContext {
         effect: Effect::Write,
         in_transaction: false,
         one_query: false,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dqlite_proto::outcome::{self, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::session::LONGEST_AGE_MS;
 use dqlite_proto::{Event, FailureKind, Session, Ticket};
 
@@ -11,7 +11,7 @@ use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
 
-const CALL: Call = Call {
+const CALL: RequestContext = RequestContext {
     effect: Effect::Read,
     in_transaction: false,
     one_query: false,
@@ -58,7 +58,7 @@ impl Exchange for PositionRequest {
         Some(self.ticket)
     }
 
-    fn call(&self) -> Call {
+    fn call(&self) -> RequestContext {
         CALL
     }
 }

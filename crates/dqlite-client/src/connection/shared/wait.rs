@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_proto::outcome::{self, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::wait::{IN_TRANSACTION, NO_POSITIONS, Position, Wait, Waited};
 use dqlite_proto::{Event, Outcome, RequestKind, Retry, Session, Ticket};
 
@@ -15,7 +15,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::transaction_state::TransactionState;
 use crate::transport::exchange::{Exchange, unexpected};
 
-const CALL: Call = Call {
+const CALL: RequestContext = RequestContext {
     effect: Effect::Read,
     in_transaction: false,
     one_query: false,
@@ -115,7 +115,7 @@ impl Exchange for WaitRequest {
         Some(self.ticket)
     }
 
-    fn call(&self) -> Call {
+    fn call(&self) -> RequestContext {
         CALL
     }
 }

@@ -1,7 +1,7 @@
 //! The plan of a statement: its requests and its possible effect.
 
 use dqlite_proto::ServerClass;
-use dqlite_proto::outcome::{Call, Effect};
+use dqlite_proto::outcome::{Effect, RequestContext};
 use dqlite_proto::session::Progress;
 use dqlite_proto::sql::{self, StatementKind, Tokens};
 
@@ -19,7 +19,7 @@ pub(crate) struct Plan<'s> {
     pub(super) statement: Statement<'s>,
     pub(super) params: dqlite_proto::Params,
     pub(super) route: Route,
-    pub(super) call: Call,
+    pub(super) call: RequestContext,
     /// `Linearizable` if a barrier precedes the first request.
     pub(super) consistency: Consistency,
 }
@@ -70,7 +70,7 @@ impl<'s> Plan<'s> {
             Route::Text
         };
         Self {
-            call: Call {
+            call: RequestContext {
                 // RELEASE of the outermost savepoint commits. Only transactions of this crate are
                 // known here, so a savepoint without one counts as the outermost.
                 effect: statement.effect(state != TransactionState::None),

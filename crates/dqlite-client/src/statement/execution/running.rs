@@ -1,6 +1,6 @@
 //! A statement from its first request to its last reply.
 
-use dqlite_proto::outcome::{self, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::{AnyRequest, Event, Response, RowsFrame, Session, Ticket};
 
 use super::plan::{Plan, Route};
@@ -174,7 +174,7 @@ impl Exchange for RunningStatement<'_> {
         Some(self.ticket)
     }
 
-    fn call(&self) -> Call {
+    fn call(&self) -> RequestContext {
         let mut call = self.plan.call;
         if self.preparing {
             call.effect = Effect::Read;
@@ -224,7 +224,7 @@ impl Exchange for StreamingStatement<'_> {
         self.0.ticket()
     }
 
-    fn call(&self) -> Call {
+    fn call(&self) -> RequestContext {
         self.0.call()
     }
 

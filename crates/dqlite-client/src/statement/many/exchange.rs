@@ -1,6 +1,6 @@
 //! Drives [`Executions`] with the parameter sets of a Rust iterator.
 
-use dqlite_proto::outcome::{self, Call, Effect};
+use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::sql::Parameters;
 use dqlite_proto::{Event, FailureKind, Session, Ticket};
 
@@ -90,8 +90,8 @@ impl<I: Iterator<Item: Params>> Exchange for ExecuteMany<'_, I> {
         self.executions.tickets().next()
     }
 
-    fn call(&self) -> Call {
-        Call {
+    fn call(&self) -> RequestContext {
+        RequestContext {
             effect: Effect::Write,
             in_transaction: true,
             one_query: false,

@@ -15,7 +15,7 @@ mod multi_row_insert;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dqlite_proto::outcome::{self, After, Call};
+use dqlite_proto::outcome::{self, RequestContext, SessionAfter};
 use dqlite_proto::transaction_status::{PROBE, proves_open};
 use dqlite_proto::{
     Event, Failure, Params, ParamsRef, Request, Response, Retry, Session, Ticket,
@@ -192,7 +192,7 @@ impl Executions {
     pub fn event(
         &mut self,
         event: &Event,
-        call: Call,
+        call: RequestContext,
         status: Option<TransactionStatus>,
     ) -> Option<Refusal> {
         let response = match event {
@@ -337,11 +337,11 @@ impl Executions {
         &mut self,
         due: Due,
         failure: &Failure,
-        call: Call,
+        call: RequestContext,
         status: Option<TransactionStatus>,
     ) -> Option<Refusal> {
         let verdict = outcome::of_failure(failure, call);
-        let goes_on = verdict.after == After::Ok;
+        let goes_on = verdict.after == SessionAfter::Ok;
         let refusal = |index| Refusal {
             index,
             failure: failure.clone(),

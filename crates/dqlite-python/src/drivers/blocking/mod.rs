@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dqlite_client::fd::{Filled, INTERRUPT_TIMEOUT, Link};
-use dqlite_proto::outcome::After;
+use dqlite_proto::outcome::SessionAfter;
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{Abandoned, Event, Progress, Ticket, Violation};
 use pyo3::prelude::*;
@@ -226,7 +226,7 @@ impl<'a> BorrowedSocket<'a> {
                     Step::LastRows => return call.finish_rows(py),
                     Step::Reply(response) => return call.finish(py, &response),
                     Step::Failed(error, after) => {
-                        if after == After::Lost {
+                        if after == SessionAfter::Lost {
                             self.link = None;
                         }
                         return Err(error);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_client::fd::{Filled, Link};
-use dqlite_proto::outcome::After;
+use dqlite_proto::outcome::SessionAfter;
 use dqlite_proto::{Event, Violation};
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -279,7 +279,7 @@ fn statement_event(slf: PyConnection<'_, '_>, mut waiting: PendingReply, event: 
         }
         Step::Failed(error, after) => {
             connection.state().discard(waiting.row_id);
-            if after == After::Lost {
+            if after == SessionAfter::Lost {
                 close(slf);
             }
             waiting.refuse(py, error);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dqlite_proto::outcome::{After, FailureKind};
+use dqlite_proto::outcome::{FailureKind, SessionAfter};
 use dqlite_proto::{Event, Params, Progress, Response, RowsFrame, Session, Ticket, Violation};
 use pyo3::prelude::*;
 
@@ -22,8 +22,8 @@ pub(crate) enum Step {
     LastRows,
     /// The statement has succeeded without rows.
     Reply(Response),
-    /// The statement has failed. After [`After::Lost`] the socket must be closed.
-    Failed(PyErr, After),
+    /// The statement has failed. After [`SessionAfter::Lost`] the socket must be closed.
+    Failed(PyErr, SessionAfter),
     /// The socket must be closed, and the statement fails for that reason.
     Broken(Loss),
 }
@@ -73,7 +73,10 @@ impl Connection {
                 self.circuit_breaker.record_success(statement);
                 if let Some(why) = ending.filter(|_| verdict.kind == FailureKind::Interrupted) {
                     self.state().transaction.doubt();
-                    return Step::Failed(call.ended(py, verdict, why, &self.address), After::Ok);
+                    return Step::Failed(
+                        call.ended(py, verdict, why, &self.address),
+                        SessionAfter::Ok,
+                    );
                 }
                 self.state().transaction.failed(statement, verdict.after);
                 return Step::Failed(call.failure(py, &failure, &self.address), verdict.after);
@@ -118,7 +121,7 @@ impl Connection {
         many: &mut ExecuteMany,
         event: &Event,
     ) -> Result<(), Loss> {
-        let (mut after, mut status) = (After::Ok, None);
+        let (mut after, mut status) = (SessionAfter::Ok, None);
         match event {
             Event::Reply { .. } => {}
             Event::Rows { frame, .. } => self.decode(py, &mut many.call, frame)?,
@@ -133,7 +136,9 @@ impl Connection {
             let error = many.call.failure(py, &refusal.failure, &self.address);
             many.fail(py, error, refusal.index.unwrap_or_default());
         }
-        (after != After::Lost).then_some(()).ok_or(Loss::Closed)
+        (after != SessionAfter::Lost)
+            .then_some(())
+            .ok_or(Loss::Closed)
     }
 
     /// Ends an `executemany` whose replies will not arrive, and returns its first error.

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use dqlite_client::fd::SLOW_READER_HINT;
-use dqlite_proto::outcome::After;
+use dqlite_proto::outcome::SessionAfter;
 use dqlite_proto::{Event, Progress, Ticket};
 use pyo3::prelude::*;
 
@@ -81,7 +81,7 @@ pub(crate) fn stream_event(
             state.transaction.failed(&call.statement, verdict.after);
             // No call is under way that could mark the transaction as broken, and a server that
             // reports no status would run the next statement outside of the transaction.
-            let is_unprotected = verdict.after == After::TransactionUnknown
+            let is_unprotected = verdict.after == SessionAfter::TransactionUnknown
                 && state.transaction.reported().is_none();
             let callee = state.callee.as_ref().map(|it| it.clone_ref(py));
             drop(state);
@@ -91,7 +91,7 @@ pub(crate) fn stream_event(
                 let _ = callee.call_method1(py, "add_cause", (error.value(py),));
             }
             stream.fail(py, error);
-            if verdict.after == After::Lost || is_unprotected {
+            if verdict.after == SessionAfter::Lost || is_unprotected {
                 StreamEvent::SessionOver
             } else {
                 StreamEvent::Handled
