@@ -17,7 +17,7 @@ fn module_of(path: &str) -> Option<Module> {
 }
 
 /// Expands the paths at the beginning of a text, such as `a::{b, c::d}`, and returns the rest.
-fn expand<'a>(mut text: &'a str, mut path: Module, found: &mut Vec<Module>) -> &'a str {
+pub(crate) fn expand<'a>(mut text: &'a str, mut path: Module, found: &mut Vec<Module>) -> &'a str {
     loop {
         if let Some(mut list) = text.trim_start().strip_prefix('{') {
             while !list.trim_start().starts_with('}') {
