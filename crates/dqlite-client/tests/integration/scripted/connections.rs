@@ -255,7 +255,7 @@ fn bulk_insert_groups_rows_by_number_and_size() {
         assert_eq!(done.unwrap().executions, sizes.len() as u64);
         received.try_iter().collect::<Vec<_>>()
     };
-    assert_eq!(groups(&[1; 2100]), [1024, 1024, 52]);
+    assert_eq!(groups(&vec![1; 2100]), [1024, 1024, 52]);
     assert_eq!(groups(&[3000; 200]), [64, 64, 72]);
     assert_eq!(groups(&[1, 1, 1, 300_000, 1, 1]), [2, 1, 1, 2]);
 }
