@@ -208,7 +208,8 @@ def hosts(target: Target) -> str | list[Host]:
     try:
         return [_host(host) for host in target]
     except TypeError:
-        text = f"connect to a URL, 'h1:9001', a list of these, a Node or a Client, not {target!r}"
+        kind = type(target).__name__  # the value may contain a secret
+        text = f"connect to a URL, 'h1:9001', a list of these, a Node or a Client, not {kind}"
         raise exceptions.ProgrammingError(text) from None
 
 
@@ -245,17 +246,16 @@ def _count(word: str, value: Any, least: int) -> int:
 
 def _host(host: Any) -> str:
     if not isinstance(host, str):
-        text = f"a host must be text like 'h1:9001', got {host!r}"
+        text = f"a host must be text like 'h1:9001', not {type(host).__name__}"
         raise exceptions.ProgrammingError(text)
     return _encodable(host)
 
 
 def _encodable(target: str) -> str:
-    try:
-        target.encode()
-    except UnicodeEncodeError as error:
-        text = f"{target!r} holds a lone surrogate"
-        raise exceptions.ProgrammingError(text) from error
+    # A UnicodeEncodeError would carry the whole target, which may contain a secret.
+    if target.encode(errors="ignore").decode() != target:
+        text = "the target holds a lone surrogate, which UTF-8 cannot encode"
+        raise exceptions.ProgrammingError(text)
     return target
 
 

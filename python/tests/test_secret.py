@@ -6,6 +6,7 @@ import asyncio
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -150,3 +151,11 @@ def test_error_of_a_misspelled_option_hides_its_secret(tmp_path):
     with pytest.raises(dqlite.Error, match="secrets") as caught:
         dqlite.Node("127.0.0.1:1", tmp_path, secrets=SECRET)
     assert SECRET not in str(caught.value)
+
+
+def test_error_of_an_unusable_target_hides_its_secret():
+    url = "dqlite://127.0.0.1:1/app?secret=hush"
+    for target in (SimpleNamespace(url=url), [url.encode()], f"{url}\ud800", [f"{url}\ud800"]):
+        with pytest.raises(dqlite.ProgrammingError) as caught:
+            dqlite.connect(target)
+        assert "hush" not in repr((caught.value, caught.value.__context__))
