@@ -107,6 +107,7 @@ class Options(NamedTuple):
     name: str
     foreign_keys: bool = True
     consistency: Consistency = "leader"
+    max_frame_bytes: int = BYTES_MAX
 
     def at_level(self, level: ReadLevel) -> Options:
         """Return these options with another consistency level."""
@@ -185,6 +186,7 @@ def options(
         config.database if name is None else name,
         foreign_keys,
         config.consistency,
+        max_frame_bytes,
     )
 
 

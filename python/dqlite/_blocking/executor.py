@@ -58,6 +58,8 @@ class BlockingExecutor(Executor):
         self.lock = ConnectionLock(options.name, self.callee)
         self.statements = 0
         """The number of statements so far."""
+        self.writes: int | None = None
+        """The number of statements other than reads. None until a blob needs the count."""
         self._interrupts = self._interrupts_sent = self._interrupts_before = 0
         self._cleared_interrupts = -1
         self._calls: dict[int, Call] = {}
@@ -82,6 +84,8 @@ class BlockingExecutor(Executor):
             session = self.session
             if session is None or not self.usable() or self._interrupts != self._interrupts_before:
                 return finish(self._attempt(projection, sql, args, deadline))
+            if self.writes is not None:
+                self._count_write(sql)
             try:
                 return session.run(projection, sql, args, seconds_left(deadline))
             except exceptions.Error as error:
@@ -231,6 +235,7 @@ class BlockingExecutor(Executor):
             if _native.statement_kind(sql) != "rollback":
                 self._check_interrupt(None)
             session.forgive()
+        self._count_write(sql)
         try:
             return session.run(projection, sql, args, seconds_left(deadline), barrier=barrier)
         except BaseException as error:
@@ -246,11 +251,16 @@ class BlockingExecutor(Executor):
         deadline: float | None,
     ) -> Any:
         self._check_interrupt(None)
+        self._count_write(sql)
         try:
             return session.run_many(projection, sql, sets, seconds_left(deadline))
         except BaseException as error:
             self._after_signal(session, sql, error)
             raise
+
+    def _count_write(self, sql: str) -> None:
+        if self.writes is not None and _native.statement_kind(sql) != "read":
+            self.writes += 1
 
     def _after_signal(self, session: _native.Connection, sql: str, error: BaseException) -> None:
         """Abandon a statement that was sent before Ctrl-C or another signal ended the wait."""

@@ -1,5 +1,5 @@
 # ruff: noqa: S608 - all names are quoted
-"""`Blob`: reads and writes parts of one value, each with one statement."""
+"""`Blob`: reads and writes parts of one value with ordinary statements."""
 
 from __future__ import annotations
 
@@ -10,9 +10,14 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, SupportsIndex
 
 from dqlite import _native, exceptions
+from dqlite._blocking.executor import BlockingExecutor
 
 _MAX_OFFSET: Final = 2**31 - 1
 _BYTE_VALUES: Final = range(256)
+_BLOCKS: Final = 16
+"""The node loads the whole value for each SELECT. A fixed number of them keeps the time linear."""
+_READ_AHEAD_MIN_BYTES: Final = 64 << 10
+"""Shorter values are cheap to load, and are not read ahead."""
 
 
 class Place(NamedTuple):
@@ -30,10 +35,15 @@ class Blob:
     __iter__ = None
 
     def __init__(
-        self, value_of: Callable[..., Any], is_closed: Callable[[], bool], place: Place, mode: str
+        self, value_of: Callable[..., Any], core: BlockingExecutor, place: Place, mode: str
     ) -> None:
         """Made by `Connection.blobopen`; `value_of` runs a statement and returns its first cell."""
-        self._value_of, self._is_connection_closed, self._mode = value_of, is_closed, mode
+        self._value_of, self._core, self._mode = value_of, core, mode
+        self._block, self._block_start = b"", 0
+        """The bytes that were read ahead, and their offset."""
+        self._writes: int | None = None
+        """`core.writes` at the last read. Any later write or rollback may have changed the value."""
+        core.writes = core.writes or 0
         self._table = ".".join(map(_native.quote_identifier, (place.schema, place.table)))
         self._name = _native.quote_identifier(place.column)
         # SQLite takes an unknown name in quotes for a text, unless it is qualified.
@@ -90,7 +100,7 @@ class Blob:
 
     def close(self) -> None:
         """End the use of this object. Idempotent."""
-        self._mode = "closed"
+        self._mode, self._block = "closed", b""
 
     def __len__(self) -> int:
         """Return the number of bytes."""
@@ -152,6 +162,21 @@ class Blob:
     def _get(self, start: int, count: int) -> bytes:
         if count == 0:
             return b""
+        if self._writes != self._core.writes or not self._core.usable():
+            self._writes, self._block = self._core.writes, b""
+            return self._select(start, count)
+        size = min(self._length // _BLOCKS + 1, self._core.options.max_frame_bytes // 3)
+        if count >= size or self._length < _READ_AHEAD_MIN_BYTES:
+            return self._select(start, count)
+        if not 0 <= start - self._block_start <= len(self._block) - count:
+            # Aligned blocks serve both directions. A part across a border extends its block.
+            first = (start + count - 1) // size * size
+            lowest = min(first, start)
+            self._block, self._block_start = self._select(lowest, first + size - lowest), lowest
+        offset = start - self._block_start
+        return self._block[offset : offset + count]
+
+    def _select(self, start: int, count: int) -> bytes:
         data: bytes = self._on_row(
             f"SELECT substr({self._bytes}, ?, ?) FROM {self._table} WHERE {self._is_same}",
             start + 1,
@@ -179,8 +204,8 @@ class Blob:
         return value
 
     def _check_open(self) -> None:
-        if self._is_connection_closed() or self._mode == "closed":
-            what = "database" if self._is_connection_closed() else "blob"
+        if self._core.closed or self._mode == "closed":
+            what = "database" if self._core.closed else "blob"
             text = f"Cannot operate on a closed {what}."
             raise exceptions.ClosedError(text)
 

@@ -66,11 +66,12 @@ class Connection(ErrorAttributes, connection.Connection):
     ) -> Blob:
         """Open the BLOB or TEXT in the row with this row id, to read and write parts of it.
 
-        Each read is a SELECT. Each write is an UPDATE of the whole value, which fires triggers and
-        begins no transaction. Use a transaction if others may change the value meanwhile.
+        Reads are SELECTs, which read a sixteenth of a large value ahead. Each write is an UPDATE of
+        the whole value, which fires triggers and begins no transaction. Use a transaction if others
+        may change the value meanwhile.
         """
         place, mode = Place(name, table, column, row), "readonly" if readonly else "writable"
-        return Blob(self.value_of, lambda: self.closed, place, mode)
+        return Blob(self.value_of, self._core, place, mode)
 
     def getlimit(  # pyright: ignore[reportIncompatibleMethodOverride] - the base refuses it
         self, category: int, /

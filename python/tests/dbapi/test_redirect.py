@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import fractions
+import os
 import sqlite3
 from contextlib import closing
 
@@ -101,6 +102,25 @@ def test_blob_changes_a_part_and_keeps_the_type(url, value):
         assert stored == (b"gR" if isinstance(value, bytes) else "gR") + value[2:]
         with pytest.raises(sqlite3.OperationalError, match="of type integer"):
             connection.blobopen("a {}", "b?", 2)
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_blob_in_parts_takes_a_fixed_number_of_queries_and_sees_own_writes(url, step):
+    value, queries = os.urandom(200_000), []
+    with closing(dqlite.dbapi.connect(url)) as connection:
+        connection.execute("CREATE TABLE t AS SELECT ? AS b", [value])
+        with connection.blobopen("t", "b", 1) as blob:
+            connection.set_trace_callback(queries.append)
+            for start in range(0, len(value), 999)[::step]:
+                assert blob[start : start + 999] == value[start : start + 999]
+                connection.execute("SELECT 1")
+            assert sum("substr" in sql for sql in queries) <= 33
+            connection.execute("UPDATE t SET b = zeroblob(length(b))")
+            assert [blob[start], blob[start]] == [0, 0]
+            blob[start] = 7
+            assert [blob[start], blob[start]] == [7, 7]
+            connection.rollback()
+            assert blob[start:][:99] == blob[start : start + 99] == value[start : start + 99]
 
 
 def test_getlimit_reports_what_the_node_enforces(redirected):
