@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import itertools
+from functools import partial
 
 import pytest
 
@@ -180,4 +181,39 @@ def test_unanswered_probe_does_not_prove_an_open_transaction(conn, relay, databa
         with pytest.raises(dqlite.OperationalError, match="must be rolled back"):
             client.execute(INSERT, (2, ""))
         client.rollback()
+    assert take_rows(conn) == []
+
+
+@pytest.mark.parametrize("client", ["sync", "aio"], indirect=True)
+@pytest.mark.parametrize("fault", ["lost", "lost at commit", "timeout"])
+@pytest.mark.parametrize("as_text", [False, True])
+async def test_failed_commit_ends_the_transaction(conn, client, relay, fault, as_text):
+    await done(client.execute("BEGIN"))
+    await done(client.execute(INSERT, (1, "")))
+    if fault == "timeout":
+        await run_failing(client, "execute", fault, 2)
+    else:
+        relay.cut()
+    for n in () if fault == "lost at commit" else (3, 4):
+        with pytest.raises(dqlite.OperationalError):
+            await done(client.execute(INSERT, (n, "")))
+    with pytest.raises(dqlite.OperationalError):
+        await done(client.execute("COMMIT") if as_text else client.commit())
+    assert not client.in_transaction
+    if as_text:
+        await done(client.execute("ROLLBACK"))
+    await done(client.execute(INSERT, (9, "")))
+    assert take_rows(conn) == [9]
+
+
+def test_failed_commit_inside_a_block_lets_no_statement_run_alone(conn, relay, database):
+    with (
+        dqlite.connect(relay, database=database) as client,
+        pytest.raises(dqlite.OperationalError, match="rolled back"),
+        client.transaction(),
+    ):
+        relay.cut()
+        for call in (partial(client.execute, INSERT, (1, "")), client.commit) * 2:
+            with pytest.raises(dqlite.OperationalError):
+                call()
     assert take_rows(conn) == []

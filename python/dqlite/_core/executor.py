@@ -53,8 +53,8 @@ class Executor(SessionState, ABC):
         self.trace: Callable[[str], object] | None = None
         self.on_connect: Callable[[Any], Awaitable[None]] | None = None
         """Called with a temporary executor for each new session."""
-        self.on_success: Callable[[str, SessionState], None] | None = None
-        """Called with each statement that `perform` has run."""
+        self.on_success: Callable[[str, Executor, float | None], Awaitable[None]] | None = None
+        """Called with each statement that `perform` has run and its deadline, under the lock."""
 
     async def perform(
         self,
@@ -88,9 +88,9 @@ class Executor(SessionState, ABC):
             running = self._attempt(projection, sql, args, deadline)
             answer = await (running if timer is None else self._logged(timer, running))
             if self.on_success is not None:
-                self.on_success(sql, self)
+                await self.on_success(sql, self, deadline)
         except exceptions.OperationalError as error:
-            if begin and control and control.withdraws_begin(error) and self.in_transaction:
+            if begin and self.withdraws_begin(control, error) and self.in_transaction:
                 await self._run_implied("ROLLBACK", deadline)
             raise
         finally:
@@ -156,6 +156,26 @@ class Executor(SessionState, ABC):
             await self.perform(RUN, begin, ())
         return begin is not None
 
+    def withdraws_begin(self, control: TransactionControl | None, error: BaseException) -> bool:
+        """Return whether an implicit transaction ends with this error of its first statement.
+
+        A session that is lost at this point takes no other statement with it.
+        """
+        if control is None:
+            return False
+        return control.withdraws_begin(error) or (self.address is None and self._may_recover())
+
+    async def inspect(self, sql: str, deadline: float | None) -> list[_native.Record] | None:
+        """Query the current session once; return None after an error. The caller has the lock."""
+        if self.session is None:
+            return None
+        try:
+            rows = await self._send(self.session, self.projections.all, sql, (), deadline)
+        except exceptions.Error as error:
+            self.note(error, sql)
+            return None
+        return None if rows is UNSENT else rows
+
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one."""
         if self.in_transaction:
@@ -198,10 +218,14 @@ class Executor(SessionState, ABC):
     async def ready(self, deadline: float | None) -> _native.Connection:
         """Return a session that can run a statement, or raise."""
         self.check()
+        if self._has_failed_commit:
+            self._has_failed_commit = False
+            self.settings_changed()
         session = self.session
         if session is not None:
             await self._drain(session, deadline)
         if session is None or session.closed:
+            self.report_temporary_objects()
             session = await self._new_session(deadline)
             self.adopt(session)
         return session
@@ -237,6 +261,8 @@ class Executor(SessionState, ABC):
                 if session is None or not self.usable():
                     if self.broken and _native.statement_kind(sql) == "rollback":
                         return await self._end_broken(deadline)
+                    if self._has_failed_commit and _native.statement_verb(sql) == "rollback":
+                        return None  # the usual reaction to that failure
                     session = await self.ready(deadline)
                 # A transaction is confirmed once, before its BEGIN.
                 if self.options.consistency == "linearizable" and not session.in_transaction:
@@ -279,8 +305,13 @@ class Executor(SessionState, ABC):
         if await self._is_aborted_by(error, deadline):
             self.note(error, sql)
             await self._end_aborted(error, deadline)
+            await self._end_if_commit(error, sql, deadline)
             raise error
-        attempts, pause = self.failed(error, sql, attempts)
+        try:
+            attempts, pause = self.failed(error, sql, attempts)
+        except exceptions.OperationalError:
+            await self._end_if_commit(error, sql, deadline)
+            raise
         if deadline is not None and monotonic() + pause >= deadline:
             raise error
         await self.sleep(pause)
@@ -365,11 +396,27 @@ class Executor(SessionState, ABC):
         A conflict ends it as in ``sqlite3``, because the SQL has asked for the rollback. After any
         other error, and in a block, later statements fail until the caller rolls back.
         """
-        is_in_block = self.is_managed or self._is_inside_transaction_block()
-        if isinstance(error, exceptions.IntegrityError) and not is_in_block:
+        if isinstance(error, exceptions.IntegrityError) and not self._is_in_block():
             await self._end_broken(deadline)
         else:
             self.mark(broken=True)
+
+    async def _end_if_commit(
+        self, error: exceptions.Error, sql: str, deadline: float | None
+    ) -> None:
+        """End a broken transaction with its failed COMMIT, because many callers never roll back."""
+        if self.broken and self._may_recover() and _native.statement_verb(sql) == "commit":
+            self._has_failed_commit = True
+            await self._end_broken(deadline)
+            error.message += "; the transaction has now ended"
+
+    def _may_recover(self) -> bool:
+        """Return whether a broken transaction may end without the caller's rollback."""
+        return self.options.reconnect and not self.closed and not self._is_in_block()
+
+    def _is_in_block(self) -> bool:
+        """Return whether a block ends the transaction. Its later statements must not run alone."""
+        return self.is_managed or self._is_inside_transaction_block()
 
     async def _end_broken(self, deadline: float | None) -> None:
         """Roll back a transaction that is broken, or that a borrower has left."""

@@ -92,6 +92,10 @@ class SessionState:
         """The SQLite version of the server, once this session has asked for it."""
         self.closed = False
         self._is_broken = False
+        self._has_failed_commit = False
+        """Whether the last statement was a COMMIT whose failure has ended the transaction."""
+        self.temporary_objects: list[str] = []
+        """What a new session would lack; see `report_temporary_objects`."""
         self._ended: _native.Connection | None = None
         """A closed session whose transaction was ended by the caller as well."""
         self.on_leader_lost: Callable[[str], None] | None = None
@@ -178,10 +182,25 @@ class SessionState:
             text = f"the session is lost and reconnect is off{f' ({said})' if said else ''}"
             raise exceptions.ConnectionFailedError(text, stage="closed")
 
+    def report_temporary_objects(self) -> None:
+        """Raise once if a lost session had any: their names could now mean other tables."""
+        lost, self.temporary_objects = self.temporary_objects, []
+        if lost and self.session is not None:
+            text = (
+                f"the session with {self.session.address} was lost, with its temporary objects and "
+                f"attached databases ({', '.join(lost)}); create them again. This statement had no "
+                "effect, and the next one opens a new session"
+            )
+            raise exceptions.ConnectionFailedError(
+                text, address=self.session.address, stage="closed", retry="no"
+            )
+
     def usable(self) -> bool:
         """Return whether the session can run a statement immediately."""
         session = self.session
-        return session is not None and not (session.closed or self._is_broken)
+        return session is not None and not (
+            session.closed or self._is_broken or self._has_failed_commit
+        )
 
     def abandoned(self, sql: str) -> None:
         """Handle a statement that was sent and whose answer is no longer awaited."""

@@ -215,15 +215,12 @@ async def all_or_nothing(
         check_readonly(sql)
     has_begun = await core.imply_begin(sql, control)
     block = Block(core, "immediate", force_rollback=False, timeout=timeout)
-    await block.start()
     try:
-        done = await send()
+        async with block:
+            return await send()
     except BaseException as error:
-        await block.undo(error)
         if block.is_savepoint:
             await core.end_if_aborted(error, timeout)
-        if has_begun and control is not None and control.withdraws_begin(error):
+        if has_begun and core.withdraws_begin(control, error):
             await core.rollback()
         raise
-    await block.commit()
-    return done

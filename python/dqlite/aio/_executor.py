@@ -72,7 +72,8 @@ class Executor(executor.Executor):
         looks = self.trace is not None or bool(self.loggers)
         is_limited = self.readonly > 0 or self._deadline is not None
         confirms = self.options.consistency == "linearizable"
-        self.lane.shut(self.broken or self.closed or is_limited or looks or confirms)
+        has_failed = self.broken or self._has_failed_commit
+        self.lane.shut(has_failed or self.closed or is_limited or looks or confirms)
 
     @contextmanager
     def limited(self, deadline: float) -> Generator[None]:

@@ -9,9 +9,10 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Final
 
+from dqlite import _native
 from dqlite._core.executor import Executor
-from dqlite._core.session_state import NO_FOREIGN_KEYS, SessionState
-from dqlite._sql.text import pragma, unquoted, words
+from dqlite._core.session_state import NO_FOREIGN_KEYS
+from dqlite._sql.text import pragma, shortened, unquoted, words
 
 _HEAD_TOKENS: Final = 8
 """The length of ``CREATE UNIQUE INDEX IF NOT EXISTS temp.``"""
@@ -23,14 +24,19 @@ _SETTINGS: Final = frozenset(
     """.split()  # noqa: SIM905 - a table of words
 )
 """PRAGMAs that last as long as a session. Others, such as ``user_version``, must not run again."""
+_DEFINING: Final = frozenset({"alter", "attach", "create", "detach", "drop"})
+_ENDING: Final = frozenset({"commit", "release", "rollback"})
+_TEMPORARY_OBJECTS: Final = """SELECT name FROM sqlite_temp_master WHERE name NOT GLOB 'sqlite_*'
+    UNION ALL SELECT name FROM pragma_database_list WHERE seq > 1"""
 
 
 class SessionSettings:
-    """The PRAGMAs that a connection has set."""
+    """The PRAGMAs that a connection has set, and its temporary objects."""
 
     def __init__(self, core: Executor) -> None:
         """Watch the statements. Take over the option `foreign_keys`, which a PRAGMA may change."""
         self._pragmas: dict[tuple[str | None, str], str] = {}
+        self._is_list_outdated = False
         if not core.options.foreign_keys:
             self._pragmas[None, "foreign_keys"] = NO_FOREIGN_KEYS
         core.options = core.options._replace(foreign_keys=True)
@@ -40,16 +46,22 @@ class SessionSettings:
         """Return the statements that give a new session the same settings."""
         return list(self._pragmas.values())
 
-    def note(self, sql: str, state: SessionState) -> None:
+    async def note(self, sql: str, state: Executor, deadline: float | None) -> None:
         """Take note of a statement that has succeeded.
 
-        Temporary tables and attached databases cannot be restored. Their connection ends with its
-        session, and the pool replaces it.
+        Temporary objects and attached databases cannot be restored, so the executor reports their
+        loss. The node lists them after the transaction, as a rollback undoes CREATE and DROP.
         """
-        verb = words(sql, 1)
-        if verb == ["attach"] or (verb == ["create"] and _is_temporary(sql)):
-            state.options = state.options._replace(reconnect=False)
-        elif verb == ["pragma"] and (found := pragma(sql)) and found.value is not None:
+        verb = _native.statement_verb(sql)
+        if verb == "attach" or (verb == "create" and _is_temporary(sql)):
+            state.temporary_objects.append(shortened(sql))
+        if verb in _DEFINING and state.temporary_objects:
+            self._is_list_outdated = True
+        if self._is_list_outdated and verb in _DEFINING | _ENDING and not state.in_transaction:
+            rows = await state.inspect(_TEMPORARY_OBJECTS, deadline)
+            if rows is not None:
+                state.temporary_objects, self._is_list_outdated = [row[0] for row in rows], False
+        elif verb == "pragma" and (found := pragma(sql)) and found.value is not None:
             is_ignored = found.name == "foreign_keys" and state.in_transaction  # by SQLite
             if found.name in _SETTINGS and not is_ignored:
                 self._pragmas.pop((found.schema, found.name), None)

@@ -22,6 +22,17 @@ def redirected(url, tmp_path, monkeypatch):
         yield connection
 
 
+@pytest.fixture
+def relayed(relay, tmp_path):
+    """A redirected connection whose session `relay` can end."""
+    with (
+        redirect_sqlite3({tmp_path / "app.db": relay}),
+        closing(sqlite3.connect(tmp_path / "app.db")) as connection,
+    ):
+        connection.executescript("DROP TABLE IF EXISTS t; CREATE TABLE t (a)")
+        yield connection
+
+
 def test_only_the_chosen_path_is_redirected_until_undo(url, conn, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     before = sqlite3.connect
@@ -88,6 +99,35 @@ def test_pragmas_outlast_the_session(relay, tmp_path):
         relay.cut()
         assert connection.execute("SELECT * FROM pragma_foreign_keys").fetchone() == (1,)
         assert connection.session_number != session
+
+
+@pytest.mark.parametrize(
+    ("script", "lost"),
+    [
+        ("CREATE TEMP TABLE s (a INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE s", None),
+        ("BEGIN; CREATE TEMP VIEW s AS SELECT 1; ROLLBACK", None),
+        ("ATTACH '' AS s; DETACH s", None),
+        ("CREATE TEMP TABLE s (a); BEGIN; DROP TABLE s; ROLLBACK", "s"),
+        ("CREATE TABLE temp.r (a); ALTER TABLE r RENAME TO s; ATTACH '' AS u", "s, u"),
+    ],
+)
+def test_loss_of_existing_temporary_objects_is_reported_once(relayed, relay, script, lost):
+    relayed.executescript(script)
+    relay.cut()
+    if lost:
+        with pytest.raises(sqlite3.OperationalError, match=rf"databases \({lost}\)"):
+            relayed.execute("SELECT * FROM t")
+    assert relayed.execute("SELECT count(*) FROM t").fetchone() == (0,)
+
+
+@pytest.mark.parametrize(("call", "params"), [("execute", [1]), ("executemany", [[1], [1]])])
+def test_loss_under_the_first_write_needs_no_rollback(relayed, relay, call, params):
+    relay.poison_once = b"INSERT"
+    with pytest.raises(sqlite3.OperationalError):
+        getattr(relayed, call)(f"INSERT INTO t VALUES (?) -- {call}", params)
+    relayed.execute("INSERT INTO t VALUES (2)")
+    relayed.commit()
+    assert relayed.execute("SELECT a FROM t").fetchall() == [(2,)]
 
 
 @pytest.mark.parametrize("value", ["Grüße".encode() + b"\0\xff", "Grüße"])
