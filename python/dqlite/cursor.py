@@ -184,8 +184,11 @@ class Cursor(StreamedCursor):
 
     def _made(self, rows: Iterator[Any]) -> Iterator[Any]:
         """Call the row factory for each row that is fetched."""
-        factory = usable(self.row_factory) or tuple_row
+        factory = self._row_maker()
         return (factory(self, row) for row in rows)
+
+    def _row_maker(self) -> RowFactory:
+        return usable(self.row_factory) or tuple_row
 
     def _reset(self) -> None:
         """Drop the previous result; ClosedError after `close`."""

@@ -42,7 +42,7 @@ class Blob:
         self._block, self._block_start = b"", 0
         """The bytes that were read ahead, and their offset."""
         self._writes: int | None = None
-        """`core.writes` at the last read. Any later write or rollback may have changed the value."""
+        """`core.writes` at the last read. A later write or rollback may change the value."""
         core.writes = core.writes or 0
         self._table = ".".join(map(_native.quote_identifier, (place.schema, place.table)))
         self._name = _native.quote_identifier(place.column)

@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
-from functools import partial
+from contextlib import closing, suppress
+from functools import lru_cache, partial
 from typing import Any, cast
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Target, Timeout
+from dqlite._connect_options import Options, Target, Timeout
+from dqlite._core.cursor import BatchResult
 from dqlite._sql.text import pragma
-from dqlite.dbapi import connection, cursor
+from dqlite.dbapi import _config, connection, cursor
 from dqlite.dbapi._adapters import Converters, adapted
 from dqlite.dbapi._restoring import RestoringConnection
+from dqlite.dbapi._standard_executor import ProgressHandler, StandardExecutor
+from dqlite.rows import RowFactory, Shape
 
 _NATIVE = frozenset({type(None), int, float, str, bytes})
 _OFF = frozenset({"0", "off", "no", "false"})
@@ -24,10 +27,33 @@ _SCHEMA_HAS_LIKE = r"""SELECT count(*) FROM sqlite_master
     WHERE type IN ('table', 'index') AND sql REGEXP '(?i)\blike\b'"""
 
 
+class _RowId:
+    """A connection's last row id between two inserts; None until the node has told it."""
+
+    def __init__(self, value: int | None) -> None:
+        self.value = value
+
+
 class Cursor(cursor.Cursor):
     """A cursor that uses the adapters and converters of ``sqlite3``."""
 
     _converters = Converters(sqlite3.converters, sqlite3.converters)
+    _row_id: _RowId | None = None
+
+    @property
+    def __class__(self) -> type[Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
+        """Pass ``isinstance``. C code would take a real subclass for an open SQLite handle."""
+        return sqlite3.Cursor
+
+    @property
+    def lastrowid(self) -> int | None:
+        """The connection's last row id after the last `execute`; 0 before any insert."""
+        row_id, owner = self._row_id, cast("Connection", self.connection)
+        if row_id is None:
+            return None
+        if row_id.value is None and row_id is owner.row_id and owner.address is not None:
+            row_id.value = owner.last_insert_rowid(owner.statements)
+        return row_id.value
 
     def execute(self, sql: str, params: Any = (), /, *, timeout: Timeout = ...) -> cursor.Cursor:
         """Run one statement, drop the previous result, and return this cursor."""
@@ -35,7 +61,21 @@ class Cursor(cursor.Cursor):
         if isinstance(owner, Connection) and owner.sets_like(sql):
             self._reset()
             return self
-        return super().execute(sql, params, timeout=timeout)
+        super().execute(sql, params, timeout=timeout)
+        if _native.statement_verb(sql) in {"insert", "replace"}:
+            owner.row_id = _RowId(self._result and self._result.lastrowid)
+        self._row_id = owner.row_id
+        return self
+
+    def _shape(self) -> Shape | None:
+        return None if _is_row_class(self.row_factory) else super()._shape()
+
+    def _row_maker(self) -> RowFactory:
+        row_class: Any = self.row_factory
+        if not _is_row_class(row_class) or not (columns := self.description):
+            return super()._row_maker()
+        described = _cursor_with(tuple(column[0] for column in columns))
+        return lambda _cursor, row: row_class(described, row)
 
     def _adapted(self, sql: str, params: Any) -> Any:
         if isinstance(params, Mapping):
@@ -57,6 +97,56 @@ class Connection(RestoringConnection):
 
     _local: sqlite3.Connection | None = None
     """Computes LIKE, once ``PRAGMA case_sensitive_like`` was set."""
+    row_id = _RowId(0)
+    """The last row id. For cursors."""
+
+    @property
+    def __class__(self) -> type[Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
+        """Pass ``isinstance``. C code would take a real subclass for an open SQLite handle."""
+        return sqlite3.Connection
+
+    def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Any:
+        """Run the statements of a script one after the other, and ignore their rows."""
+        self.row_id = _RowId(None)
+        return super().executescript(script, timeout=timeout)
+
+    def run_each(self, *args: Any, **options: Any) -> BatchResult:
+        """Run one statement with each set of parameters. For cursors."""
+        self.row_id = _RowId(None)
+        return super().run_each(*args, **options)
+
+    def set_progress_handler(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, progress_handler: Callable[[], object] | None, n: int
+    ) -> None:
+        """Call a function in another thread during long statements; a true result interrupts."""
+        self._check_open()
+        handler = ProgressHandler(progress_handler, n) if progress_handler and n > 0 else None
+        cast("StandardExecutor", self._core).progress = handler
+
+    def enable_load_extension(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, _enable: bool, /
+    ) -> None:
+        """Do nothing: libraries call this in advance, and only `load_extension` fails."""
+
+    def getconfig(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, op: int, /
+    ) -> bool:
+        """Return the value of an option on the node."""
+        self._check_open()
+        if op in _config.PRAGMAS:
+            return bool(self.value_of(f"PRAGMA {_config.PRAGMAS[op]}"))
+        return _config.FIXED[op] if op in _config.FIXED else super().getconfig(op)
+
+    def setconfig(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, op: int, enable: bool = True, /
+    ) -> None:
+        """Set an option, or ignore a harmless one; NotSupportedError for the others."""
+        if op in _config.PRAGMAS:
+            self.value_of(f"PRAGMA {_config.PRAGMAS[op]} = {int(bool(enable))}")
+        if self.getconfig(op) != bool(enable) and op not in _config.IGNORED:
+            why = "inside a transaction" if op in _config.PRAGMAS else "on a remote database"
+            text = f"setconfig({op}, {enable}) is not possible {why}; the option keeps its value"
+            raise exceptions.NotSupportedError(text)
 
     def cursor(self, factory: Callable[[connection.Connection], Any] = Cursor) -> cursor.Cursor:
         """Return a new cursor of the class `factory`."""
@@ -86,6 +176,9 @@ class Connection(RestoringConnection):
         self._local.execute(sql)
         return True
 
+    def _executor(self, checked: Options) -> StandardExecutor:
+        return StandardExecutor(checked)
+
 
 def connect(  # noqa: PLR0917 - sqlite3's signature
     database: Target,
@@ -106,6 +199,18 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
     arguments = (timeout, detect_types, isolation_level, check_same_thread, factory, *more)
     options = {"foreign_keys": False, "types": "raw", **options}
     return connection.connect(database, *cast("Any", arguments), **options)
+
+
+def _is_row_class(factory: object) -> bool:
+    return isinstance(factory, type) and issubclass(factory, sqlite3.Row)
+
+
+@lru_cache(256)
+def _cursor_with(names: tuple[str, ...]) -> sqlite3.Cursor:
+    """Return a real cursor with these columns: ``sqlite3.Row`` accepts no other."""
+    columns = ", ".join(f"0 AS {_native.quote_identifier(name)}" for name in names)
+    with closing(sqlite3.Connection(":memory:")) as local:
+        return local.execute(f"SELECT {columns} WHERE 0")
 
 
 def _like(local: sqlite3.Connection, *args: Any) -> Any:

@@ -12,7 +12,7 @@ from dqlite._connect_options import Timeout
 from dqlite._core.cursor import BatchResult, Description
 from dqlite._sql.parameters import Params, one_set
 from dqlite.dbapi._adapters import CONVERTERS, PARSE_COLNAMES, PARSE_DECLTYPES, Converters, adapted
-from dqlite.rows import Shape, tuple_row, usable
+from dqlite.rows import Shape
 
 _DECLARED_TYPES: Final = "SELECT declared_types(?), (SELECT 1 FROM sqlite_master)"
 """The second column makes the node notice a changed schema."""
@@ -88,7 +88,7 @@ class Cursor(cursor.Cursor):
         result, text = self._result, self._text
         if result is None or (text is str and not self._parses):
             return super()._made(rows)
-        factory = usable(self.row_factory) or tuple_row
+        factory = self._row_maker()
         to = _converters(result, self._parses, self._converters, self._declared)
         return (factory(self, row) for row in _all_converted(rows, to, text))
 

@@ -18,12 +18,6 @@ DIFFERENCES = {
         RegressionTests: large_sql
         TraceCallbackTests: trace_too_much_expanded_sql
     """,
-    "set_progress_handler: a round trip for each few instructions; calls have timeouts.": """
-        ClosedConTests: closed_set_progress_callback
-        ProgressTests: cancel_operation clear_handler error_in_progress_handler
-            error_in_progress_handler_result opcode_count progress_handler_used
-        RegressionTests: bpo37347
-    """,
     "deserialize: one connection cannot replace the data of a cluster.": """
         SerializeTests: deserialize_corrupt_database deserialize_wrong_args serialize_deserialize
     """,
@@ -87,6 +81,10 @@ DIFFERENCES = {
 }
 
 NOT_RUN = {
+    "Progress handlers are called by time, not by instructions; the result would vary.": """
+        ProgressTests: cancel_operation error_in_progress_handler error_in_progress_handler_result
+            opcode_count progress_handler_used
+    """,
     "The test starts a second Python, which opens a file.": """
         MultiprocessTests: ctx_mgr_rollback_if_commit_failed
     """,

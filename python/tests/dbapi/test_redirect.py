@@ -171,3 +171,62 @@ def test_getlimit_reports_what_the_node_enforces(redirected):
     with pytest.raises(sqlite3.Error, match="too many columns"):
         redirected.execute("SELECT 1" + ",1" * columns)
     assert all(redirected.getlimit(category) >= 0 for category in range(12))
+
+
+def test_connection_cursor_and_row_pass_type_checks(redirected):
+    redirected.row_factory = sqlite3.Row
+    cursor = redirected.execute('SELECT 1 AS "a""b", 2 AS c, 3 AS c')
+    row = cursor.fetchone()
+    assert isinstance(redirected, sqlite3.Connection)
+    assert isinstance(redirected, dqlite.dbapi.Connection)
+    assert isinstance(cursor, sqlite3.Cursor)
+    assert (type(row), row.keys(), row["C"]) == (sqlite3.Row, ['a"b', "c", "c"], 2)
+
+
+def test_other_journal_modes_are_answered_with_wal(redirected):
+    assert redirected.execute("PRAGMA main.journal_mode = DELETE").fetchall() == [("wal",)]
+    redirected.executescript("PRAGMA journal_mode = OFF; CREATE TABLE t (a)")
+
+
+def test_setconfig_sets_or_ignores_or_refuses(redirected):
+    foreign_keys, triggers, quoted_strings = 1002, 1003, 1013  # Python 3.12 has the constants
+    redirected.setconfig(foreign_keys)
+    assert redirected.execute("PRAGMA foreign_keys").fetchone() == (1,)
+    redirected.setconfig(quoted_strings, False)
+    assert redirected.getconfig(quoted_strings)
+    assert redirected.execute('SELECT "text"').fetchone() == ("text",)
+    redirected.setconfig(triggers, True)
+    with pytest.raises(sqlite3.NotSupportedError, match="keeps its value"):
+        redirected.setconfig(triggers, False)
+
+
+@pytest.mark.parametrize("result", ["count(*)", "n"])
+def test_progress_handler_interrupts_an_endless_query(redirected, result):
+    answers = [1, 0]
+    endless = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c)"
+    redirected.set_progress_handler(answers.pop, 1000)
+    with pytest.raises(sqlite3.OperationalError) as caught:
+        sum(1 for _ in redirected.execute(f"{endless} SELECT {result} FROM c"))
+    assert (caught.value.args, answers) == (("interrupted",), [])
+    redirected.set_progress_handler(None, 1000)
+    assert redirected.execute("SELECT 1").fetchone() == (1,)
+
+
+def test_lastrowid_is_that_of_sqlite3(redirected):
+    def row_ids(connection):
+        yield connection.cursor().lastrowid
+        for sql in (
+            "CREATE TABLE t (a INTEGER PRIMARY KEY)",
+            "INSERT INTO t VALUES (5)",
+            "INSERT OR IGNORE INTO t VALUES (5)",
+            "UPDATE t SET a = 6",
+            "INSERT INTO t VALUES (7) RETURNING a",
+        ):
+            yield connection.execute(sql).lastrowid
+        yield connection.executemany("INSERT INTO t VALUES (?)", [[8], [9]]).lastrowid
+        yield connection.execute("SELECT 1").lastrowid
+        connection.executescript("INSERT INTO t VALUES (10)")
+        yield connection.execute("DELETE FROM t").lastrowid
+
+    with closing(sqlite3.connect(":memory:")) as local:
+        assert list(row_ids(redirected)) == list(row_ids(local))
