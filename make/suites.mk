@@ -9,7 +9,7 @@ test-all: test-tools build-tests build ## every test and check of all groups, as
 	tools/run-tests --all $(TESTED)
 	$(MAKE) verify test-compat test-upgrade test-s3 test-containers bench-counts
 	env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$(RELEASED_BEFORE)
-	$(MAKE) test-sqlalchemy test-sqlite3 test-applications ALL=1
+	$(MAKE) test-sqlalchemy test-sqlite3 test-applications test-lowest ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 	$(MAKE) test-valgrind test-io-errors chaos drill-exact poison simulate simulate-cluster plant-faults
 	$(MAKE) test-wheel test-install test-systems test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
@@ -77,9 +77,21 @@ test-sqlite3: build $(SUITES)/sqlite3 ## CPython's own tests of sqlite3, on conn
 	$(STAGE) "CPython's sqlite3" tools/loopback-only $(BIN)/python python/suites/sqlite3/run.py $(SUITES)/sqlite3
 
 .PHONY: test-applications
-test-applications: build $(SUITES)/applications/.installed ## peewee, Tortoise, diskcache, huey, LangGraph and MLflow through a failover
+test-applications: build $(SUITES)/applications/.installed ## libraries for sqlite3, which write while their leaders are killed
 	PYTHONPATH=$(CURDIR)/python $(STAGE) applications tools/loopback-only \
 	  $(SUITES)/applications/bin/pytest -p no:cacheprovider python/suites/applications
+
+# pandas needs a newer SQLAlchemy.
+.PHONY: test-lowest
+test-lowest: build $(SUITES)/lowest/.installed ## our tests of SQLAlchemy and Django, on the lowest versions that the extras allow
+	PYTHONPATH=$(SUITES)/lowest $(STAGE) "lowest versions" $(BIN)/pytest -k "not pandas" \
+	  -m "not slow and not cluster" python/tests/sqlalchemy python/tests/django/test_backend.py
+
+$(SUITES)/lowest/.installed: pyproject.toml | $(BIN)/.test-tools
+	rm -rf $(@D)
+	$(STAGE) "download of the lowest versions" $(BIN)/pip install --no-deps --target $(@D) \
+	  $$(sed -nE '/^\[project.optional-dependencies/,/^$$/s/.*"(.+)>=([0-9.]+).*/\1==\2/p' $<)
+	touch $@
 
 $(SUITES)/sqlalchemy-%: | $(BIN)/.test-tools
 	$(STAGE) "download of SQLAlchemy $*" $(BIN)/pip install --target $@ "sqlalchemy[asyncio]~=$*.0"

@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import pool, util
-from sqlalchemy.connectors.asyncio import (
-    AsyncAdapt_dbapi_cursor,
-    AsyncAdapt_dbapi_ss_cursor,
-    AsyncAdapt_terminate,
-)
+from sqlalchemy.connectors import asyncio as connectors
+from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_dbapi_ss_cursor
 from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
 from sqlalchemy.engine import URL
 from sqlalchemy.util import concurrency
@@ -28,6 +25,20 @@ from dqlite.dbapi._session_settings import SessionSettings
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
+
+if not TYPE_CHECKING and not hasattr(connectors, "AsyncAdapt_terminate"):
+
+    class AsyncAdapt_terminate:  # noqa: N801 - SQLAlchemy's name
+        """SQLAlchemy has this class from 2.0.44 on."""
+
+        __slots__ = ()
+
+        def terminate(self) -> None:
+            """Close the socket without waiting."""
+            self._terminate_force_close()
+
+else:
+    from sqlalchemy.connectors.asyncio import AsyncAdapt_terminate
 
 # Renamed in SQLAlchemy 2.1.
 _await: Any = getattr(util, "await_only", None) or concurrency.await_
