@@ -1,12 +1,19 @@
 # ruff: noqa: D103, PLC0415, PLR2004, S101 - tests, each of which imports its own library
-"""Unchanged libraries on a cluster of three nodes. Each loses the leader while it works."""
+"""Unchanged libraries on a cluster of three nodes. Each loses the leader while it writes."""
 
 from __future__ import annotations
 
 import asyncio
 import datetime as dt
 import decimal
-from collections.abc import Iterator
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from itertools import count, takewhile
+from pathlib import Path
 
 import pytest
 
@@ -23,10 +30,40 @@ class Place:
         self._cluster = cluster
         self.url = cluster.url(database)
 
-    def fail_over(self) -> None:
-        """Kill the leader, and wait for the next one."""
-        self._cluster.kill_leader()
-        self.value("SELECT 1")
+    def fail_over(self, write: Callable[[int], object], stored: str, rows: int = 1) -> None:
+        """Kill two leaders while this thread calls `write` with rising numbers, without a pause.
+
+        The query `stored` must then give each acknowledged number, and every number `rows` times.
+        """
+        acknowledged: list[int] = []
+        errors: list[Exception] = []
+
+        def wait_for_writes() -> None:
+            goal, deadline = len(acknowledged) + 10, time.monotonic() + 60
+            while len(acknowledged) < goal:
+                assert time.monotonic() < deadline, f"no write succeeds: {errors[-1:]}"
+                time.sleep(0.01)
+
+        def kill_leaders() -> None:
+            for _ in range(2):
+                wait_for_writes()
+                self._cluster.kill_leader()
+            wait_for_writes()
+
+        with ThreadPoolExecutor() as threads:
+            killing = threads.submit(kill_leaders)
+            for number in takewhile(lambda _: not killing.done(), count()):
+                try:
+                    write(number)
+                    acknowledged.append(number)
+                except Exception as error:  # noqa: BLE001 - as a program that only logs errors
+                    errors.append(error)
+                    time.sleep(0.01)
+            killing.result()
+        with dqlite.connect(self.url) as connection:
+            found = Counter(int(row[0]) for row in connection.fetch(stored))
+        assert set(acknowledged) <= set(found)
+        assert set(found.values()) == {rows}
 
     def value(self, sql: str) -> object:
         """Ask the cluster itself."""
@@ -65,7 +102,13 @@ def test_peewee(place):
             Author.create(name="Ada")
         Book.create(author=ada, price=decimal.Decimal("1.5"), published=dt.date(1843, 9, 1))
     assert db_url.connect(place.url.rpartition(",")[0].partition(",")[0] + "/app").get_tables()
-    place.fail_over()
+
+    @db.atomic()
+    def write(number: int) -> None:
+        for _ in range(2):
+            Book.create(author=ada, price=number, published=dt.date(2000, 1, 1))
+
+    place.fail_over(write, "SELECT price FROM book WHERE published = '2000-01-01'", rows=2)
     book = Book.select().join(Author).where(Author.name.regexp("^A"), Book.published.year == 1843)
     assert book.get().price == decimal.Decimal("1.5")
     with pytest.raises(peewee.IntegrityError):
@@ -87,7 +130,12 @@ def test_tortoise(place):
             async with transactions.in_transaction():
                 ada = await Author.create(name="Ada")
                 await Book.bulk_create([Book(author=ada, price=decimal.Decimal(n)) for n in "12"])
-            place.fail_over()
+            loop = asyncio.get_running_loop()
+            await asyncio.to_thread(
+                place.fail_over,
+                lambda n: asyncio.run_coroutine_threadsafe(Author.create(name=n), loop).result(),
+                "SELECT name FROM author WHERE name <> 'Ada'",
+            )
             assert await Book.filter(author__name__iposix_regex="^a").count() == 2
             assert await Book.filter(price=decimal.Decimal(2)).update(price=3) == 1
             with pytest.raises(exceptions.IntegrityError):
@@ -110,7 +158,7 @@ def test_diskcache(place):
         cache["object"] = {"a": 1}
         cache.set("old", 1, expire=-1)
         assert cache.incr("count") == 1
-        place.fail_over()
+        place.fail_over(lambda n: cache.set(n, n, tag="n"), "SELECT key FROM Cache WHERE tag = 'n'")
         assert (cache["object"], cache.get("old")) == ({"a": 1}, None)
         assert (len(cache["large"]), cache.incr("count")) == (100_000, 2)
         assert cache.evict("blobs") == 1
@@ -128,7 +176,7 @@ def test_huey(place):
             return a + b
 
         later, first = add(1, 2), add(3, 4, priority=1)
-        place.fail_over()
+        place.fail_over(lambda n: huey.put(str(n), n), "SELECT key FROM kv")
         assert huey.pending_count() == place.value("SELECT count(*) FROM task") == 2
         assert [huey.execute(huey.dequeue()) for _ in range(2)] == [7, 3]
         assert (first(), later(), huey.dequeue()) == (7, 3, None)
@@ -147,7 +195,10 @@ def test_langgraph_store(place):
             store.setup()
             store.put(("users", "ada"), "prefs", {"theme": "dark"})
             store.put(("users", "grace"), "prefs", {"theme": "light"})
-            place.fail_over()
+            place.fail_over(
+                lambda n: store.put(("users", "n"), str(n), {"n": n}),
+                "SELECT key FROM store WHERE prefix = 'users.n'",
+            )
             assert store.get(("users", "grace"), "prefs").value == {"theme": "light"}
             (found,) = store.search(("users",), filter={"theme": "dark"})
             assert found.namespace == ("users", "ada")
@@ -165,8 +216,78 @@ def test_mlflow_tracking_store(place, monkeypatch):
         run = client.create_run(experiment).info.run_id
         client.log_param(run, "rate", "0.1")
         client.log_metric(run, "loss", 0.5, step=1)
-        place.fail_over()
+        place.fail_over(
+            lambda n: client.set_tag(run, f"n{n}", n), "SELECT value FROM tags WHERE key GLOB 'n*'"
+        )
         client.log_metric(run, "loss", 0.25, step=2)
         (found,) = client.search_runs([experiment], "metrics.loss < 0.3 and params.rate = '0.1'")
         assert found.info.run_id == run
     assert place.value("SELECT count(*) FROM metrics") == 2
+
+
+def test_program_that_never_rolls_back(place):
+    def write(number: int) -> None:
+        try:
+            for _ in range(3):
+                connection.execute("INSERT INTO t VALUES (?)", [number])
+        finally:
+            connection.commit()
+
+    with redirect_sqlite3({"app.db": place.url}), closing(sqlite3.connect("app.db")) as connection:
+        connection.executescript("CREATE TABLE t (n); CREATE TEMP TABLE scratch (n)")
+        place.fail_over(write, "SELECT n FROM t", rows=3)
+
+
+def test_beets(place, monkeypatch, tmp_path):
+    monkeypatch.setenv("BEETSDIR", str(tmp_path))
+    from beets.library import Item, Library
+
+    def write(number: int) -> None:
+        nonlocal library
+        # beets keeps its own lock after a failed commit, so that `Library` must be replaced.
+        used, library = library or Library("library.db"), None
+        used.add(Item(title="n", track=number))
+        library = used
+
+    with redirect_sqlite3({"library.db": place.url}):
+        library = Library("library.db")
+        library.add_album([Item(title="Blue", artist="Ada", album="First", mood="calm")])
+        place.fail_over(
+            write,
+            "SELECT track FROM items WHERE title = 'n'",
+        )
+        assert [item.title for item in library.items("artist::^A mood:calm")] == ["Blue"]
+        assert [album.album for album in library.albums()] == ["First"]
+
+
+def test_datasette(place):
+    from datasette.app import Datasette
+
+    with redirect_sqlite3({"app.sqlite": place.url}), closing(asyncio.new_event_loop()) as loop:
+        Path("app.sqlite").touch()  # Datasette shows the size of the file
+        site, run = Datasette(["app.sqlite"]), loop.run_until_complete
+        write = site.get_database("app").execute_write
+        run(write("CREATE TABLE t (id INTEGER PRIMARY KEY, n)"))
+        place.fail_over(
+            lambda n: run(write("INSERT INTO t (n) VALUES (?)", [n])), "SELECT n FROM t"
+        )
+        for page in ("/", "/app", "/app/t?_facet=n", "/app/t/1", "/app/t.csv"):
+            assert run(site.client.get(page)).status_code == 200, page
+        assert run(site.client.get("/app/t.json?n__lt=2")).json()["rows"] == [[1, 0], [2, 1]]
+        endless = "WITH RECURSIVE c AS (SELECT 1 UNION ALL SELECT 1 FROM c) SELECT count(*) FROM c"
+        assert "took too long" in run(site.client.get("/app", params={"sql": endless})).text
+
+
+def test_openai_agents_session(place):
+    from agents import SQLiteSession
+
+    with redirect_sqlite3({"chat.db": place.url}), closing(asyncio.new_event_loop()) as loop:
+        session, run = SQLiteSession("ada", "chat.db"), loop.run_until_complete
+        place.fail_over(
+            lambda n: run(session.add_items([{"role": "user", "content": str(n)}] * 2)),
+            "SELECT message_data ->> 'content' FROM agent_messages",
+            rows=2,
+        )
+        items = run(session.get_items())
+        assert (items[0]["content"], run(session.pop_item())) == ("0", items[-1])
+        session.close()
