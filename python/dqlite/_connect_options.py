@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Mapping, Sequence
 from time import monotonic
@@ -22,6 +23,7 @@ a DataError otherwise. ``raw``: as the stored str or int.
 """
 
 
+NO_FOREIGN_KEYS: Final = "PRAGMA foreign_keys = OFF"
 BYTES_MAX: Final = 64 << 20
 """Default for the largest message, and for the unread part of a result that is buffered."""
 
@@ -107,6 +109,8 @@ class Options(NamedTuple):
     name: str
     foreign_keys: bool = True
     consistency: Consistency = "leader"
+    sends_busy_timeout: bool = False
+    """Whether `busy_timeout` replaces the node's `busy_timeout_ms`. The default value does not."""
     max_frame_bytes: int = BYTES_MAX
 
     def at_level(self, level: ReadLevel) -> Options:
@@ -114,10 +118,20 @@ class Options(NamedTuple):
         config = level.applied(self.config)
         return self._replace(config=config, consistency=config.consistency, reconnect=True)
 
-    @property
-    def disables_foreign_keys(self) -> bool:
-        """Whether new sessions switch foreign keys off. Local sessions refuse all settings."""
-        return not self.foreign_keys and self.consistency != "local"
+    def without_busy_retries(self) -> Options:
+        """Return options with which a statement waits only in the node's queue."""
+        return self._replace(busy_timeout=0.0, sends_busy_timeout=False)
+
+    def session_settings(self) -> list[str]:
+        """Return the statements for each new session. Local sessions refuse all settings."""
+        settings = [] if self.foreign_keys else [NO_FOREIGN_KEYS]
+        if self.sends_busy_timeout:
+            settings.append(self.busy_timeout_setting())
+        return [] if self.consistency == "local" else settings
+
+    def busy_timeout_setting(self) -> str:
+        """Return the statement that tells the node. Upstream and older nodes ignore it."""
+        return f"PRAGMA dqlite_busy_timeout = {math.ceil(self.busy_timeout * 1000)}"
 
 
 def options(
@@ -186,7 +200,8 @@ def options(
         config.database if name is None else name,
         foreign_keys,
         config.consistency,
-        max_frame_bytes,
+        sends_busy_timeout=busy_timeout != 5.0,  # noqa: PLR2004 - the default above
+        max_frame_bytes=max_frame_bytes,
     )
 
 

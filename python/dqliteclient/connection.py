@@ -150,11 +150,10 @@ class DqliteConnection:
             database=self._database,
             timeout=self._timeout,
             connect_timeout=self._attempt_timeout,
-            busy_timeout=0.0,
             types="raw",
             reconnect=False,
             redirect_policy=self.redirect_policy if self._bridge is None else reject_all,
-        )
+        ).without_busy_retries()
         executor = Executor(checked)
         with connect_errors(self._address, self._attempt_timeout):
             await executor.open(self._attempt_timeout)

@@ -272,11 +272,10 @@ class ConnectionPool:
             database=self._database,
             timeout=self._timeout,
             connect_timeout=self._cluster.attempt_timeout,
-            busy_timeout=0.0,
             types="raw",
             reconnect=True,
             redirect_policy=self._cluster.redirect_policy if self._bridge is None else reject_all,
-        )
+        ).without_busy_retries()
         executors = ExecutorPool(
             checked, PoolLimits(min_size, max_size, 0, _NO_LIMIT_S, _NO_LIMIT_S)
         )

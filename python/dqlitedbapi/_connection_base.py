@@ -373,11 +373,10 @@ class ConnectionBase(ErrorAttributes):
             database=self._database,
             timeout=self._timeout,
             connect_timeout=self._connect_timeout,
-            busy_timeout=0.0,
             types="raw",
             reconnect=False,
             redirect_policy=None if self._dial_func is None else reject_all,
-        )
+        ).without_busy_retries()
 
     def _state_name(self) -> str:
         if self._closed:

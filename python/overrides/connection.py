@@ -125,7 +125,7 @@ class Connection:
 
     @busy_timeout.setter
     def busy_timeout(self, value: float) -> None:
-        self._core.options = self._core.options._replace(busy_timeout=value)
+        self._core.set_busy_timeout(value)
 
     @property
     def server_version(self) -> tuple[int, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import closing
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 import dqlite
 import dqlite.aio
 import dqlite.dbapi
+from dqlite.testing import Cluster
 
 ACCEPTED = [
     ("journal_mode=WAL", [("wal",)]),
@@ -91,6 +93,22 @@ def test_auto_vacuum_of_a_new_database_takes_effect(conn, url, mode, number):
     conn.execute("PRAGMA incremental_vacuum")
     assert (conn.fetchval("PRAGMA page_count") < 10) == bool(number)
     assert conn.fetchval("PRAGMA integrity_check") == "ok"
+
+
+async def test_busy_timeout_replaces_the_wait_of_the_node(tmp_path):
+    with Cluster(tmp_path, size=1, busy_timeout_ms=3_600_000) as cluster:
+        url, write = cluster.url("app"), "CREATE TABLE t (x)"
+        with dqlite.connect(url) as holder, holder.transaction():
+            with dqlite.connect(url, busy_timeout=0.2, timeout=20) as conn:
+                begun = time.monotonic()
+                with pytest.raises(dqlite.BusyError):
+                    conn.execute(write)
+                assert time.monotonic() - begun >= 0.2
+            async with await dqlite.aio.connect(url, timeout=20) as conn:
+                await conn.execute("BEGIN DEFERRED")
+                await conn.execute("PRAGMA busy_timeout = 0")
+                with pytest.raises(dqlite.BusyError):
+                    await conn.execute(write)
 
 
 def test_only_databases_without_a_file_can_be_attached(conn):

@@ -76,8 +76,8 @@ class BlockingExecutor(Executor):
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
         if is_watched or (control and control.manual) or self.options.consistency == "linearizable":
             return finish(self.perform(projection, sql, args, timeout, control))
-        seconds, lock = self.seconds(timeout), self.lock
-        deadline = None if seconds is None else monotonic() + seconds
+        seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()
+        deadline = None if seconds is None else begun + seconds
         taken = lock.take(seconds)
         try:
             self.start_statement()
@@ -89,7 +89,7 @@ class BlockingExecutor(Executor):
             try:
                 return session.run(projection, sql, args, seconds_left(deadline))
             except exceptions.Error as error:
-                return finish(self._resume(error, projection, sql, args, deadline))
+                return finish(self._resume(error, projection, sql, args, deadline, begun=begun))
             except BaseException as error:
                 self._after_signal(session, sql, error)
                 raise

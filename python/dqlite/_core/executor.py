@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after, seconds_left
 from dqlite._core import consistency
-from dqlite._core.session_state import NO_FOREIGN_KEYS, SessionState, applying_settings
+from dqlite._core.session_state import SessionState, applying_settings
 from dqlite._core.transaction_control import TransactionControl, check_readonly
 from dqlite._query_log import Logger, QueryTimer, shown_text
 
@@ -228,15 +228,28 @@ class Executor(SessionState, ABC):
             self.report_temporary_objects()
             session = await self._new_session(deadline)
             self.adopt(session)
+        if self._has_new_busy_timeout:
+            await self._send_busy_timeout(session, deadline)
         return session
+
+    async def _send_busy_timeout(self, session: _native.Connection, deadline: float | None) -> None:
+        self._has_new_busy_timeout = False
+        self.settings_changed()
+        try:
+            with applying_settings():
+                await self._send(session, RUN, self.options.busy_timeout_setting(), (), deadline)
+        except exceptions.Error as error:
+            # A local session refuses all settings, and so may the client's authorizer.
+            if error.sqlite_errorname not in {"SQLITE_READONLY", "SQLITE_AUTH"}:
+                raise
 
     async def set_up(self, session: _native.Connection, deadline: float | None) -> None:
         """Apply the options to a new session, and call `on_connect`."""
-        session.use_functions(self.callee.table.definitions, self.callee)
-        if self.options.disables_foreign_keys:
+        for setting in self.options.session_settings():
             end = monotonic() + self._connect_seconds(deadline)
             with applying_settings():
-                await self._send(session, RUN, NO_FOREIGN_KEYS, (), end)
+                await self._send(session, RUN, setting, (), end)
+        session.use_functions(self.callee.table.definitions, self.callee)
         if self.on_connect is not None:
             guest = self._guest()
             guest.adopt(session)
@@ -255,6 +268,7 @@ class Executor(SessionState, ABC):
         attempts: StatementAttempts | None = None,
     ) -> Any:
         """Send a statement until it succeeds or must not be retried."""
+        begun = monotonic()
         while True:
             try:
                 session = self.session
@@ -275,7 +289,7 @@ class Executor(SessionState, ABC):
             except exceptions.Error as error:
                 replaced = self.replace_pragma(error, sql)
                 if replaced is None:
-                    attempts = await self._wait_for_retry(error, sql, attempts, deadline)
+                    attempts = await self._wait_for_retry(error, sql, attempts, begun, deadline)
                 else:
                     sql, args = replaced, ()
 
@@ -286,12 +300,14 @@ class Executor(SessionState, ABC):
         sql: str,
         args: tuple[Any, ...],
         deadline: float | None,
+        *,
+        begun: float,
     ) -> Any:
         """Continue after the first attempt, which a fast path has made: retry, or raise."""
         replaced = self.replace_pragma(error, sql)
         if replaced is not None:
             return await self._attempt(projection, replaced, (), deadline)
-        attempts = await self._wait_for_retry(error, sql, None, deadline)
+        attempts = await self._wait_for_retry(error, sql, None, begun, deadline)
         return await self._attempt(projection, sql, args, deadline, attempts)
 
     async def _wait_for_retry(
@@ -299,6 +315,7 @@ class Executor(SessionState, ABC):
         error: exceptions.Error,
         sql: str,
         attempts: StatementAttempts | None,
+        begun: float,
         deadline: float | None,
     ) -> StatementAttempts:
         """Wait before the next attempt of `sql`; raise `error` if there is none."""
@@ -308,7 +325,7 @@ class Executor(SessionState, ABC):
             await self._end_if_commit(error, sql, deadline)
             raise error
         try:
-            attempts, pause = self.failed(error, sql, attempts)
+            attempts, pause = self.failed(error, sql, attempts, begun)
         except exceptions.OperationalError:
             await self._end_if_commit(error, sql, deadline)
             raise

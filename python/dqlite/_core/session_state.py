@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Generator
 from time import monotonic
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Types
@@ -13,9 +13,6 @@ from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import Shape
 from dqlite._core.functions import Callee, FunctionKind
 from dqlite._core.statement_retry import StatementAttempts
-
-NO_FOREIGN_KEYS: Final = "PRAGMA foreign_keys = OFF"
-"""Sent in each new session of a connection with ``foreign_keys=False``."""
 
 
 @contextlib.contextmanager
@@ -92,6 +89,7 @@ class SessionState:
         """The SQLite version of the server, once this session has asked for it."""
         self.closed = False
         self._is_broken = False
+        self._has_new_busy_timeout = False
         self._has_failed_commit = False
         """Whether the last statement was a COMMIT whose failure has ended the transaction."""
         self.temporary_objects: list[str] = []
@@ -165,6 +163,11 @@ class SessionState:
         """Change the level of later statements."""
         self.options = self.options._replace(consistency=level)
 
+    def set_busy_timeout(self, seconds: float) -> None:
+        """Change the wait for the write lock. The node is told before the next statement."""
+        self.options = self.options._replace(busy_timeout=seconds, sends_busy_timeout=True)
+        self._has_new_busy_timeout = True
+
     def check(self) -> None:
         """Raise if no statement may be sent."""
         if self.closed:
@@ -199,7 +202,10 @@ class SessionState:
         """Return whether the session can run a statement immediately."""
         session = self.session
         return session is not None and not (
-            session.closed or self._is_broken or self._has_failed_commit
+            session.closed
+            or self._is_broken
+            or self._has_new_busy_timeout
+            or self._has_failed_commit
         )
 
     def abandoned(self, sql: str) -> None:
@@ -231,7 +237,7 @@ class SessionState:
             self._ended = session
 
     def failed(
-        self, error: exceptions.Error, sql: str, attempts: StatementAttempts | None
+        self, error: exceptions.Error, sql: str, attempts: StatementAttempts | None, begun: float
     ) -> tuple[StatementAttempts, float]:
         """Return the seconds to wait before `sql` is retried; raise `error` if it must not be."""
         if error.outcome is exceptions.Outcome.NOT_SENT and error.retry == "no":
@@ -240,7 +246,7 @@ class SessionState:
         inside = self.in_transaction
         self.note(error, sql)
         if attempts is None:
-            attempts = StatementAttempts(kind, busy_until=monotonic() + self.options.busy_timeout)
+            attempts = StatementAttempts(kind, busy_until=begun + self.options.busy_timeout)
         if inside and kind == "rollback" and self.broken:
             return attempts, 0.0  # the loss of the session has rolled back
         pause = attempts.pause_after(error, monotonic(), in_transaction=inside)
@@ -265,10 +271,10 @@ class SessionState:
 
         replacement = pragmas.replace(sql, self.options.busy_timeout)
         if replacement is None:
-            error.message = pragmas.explain(sql)
+            error.message = pragmas.explain(sql, error.raw_message)
             return None
         if replacement.busy_timeout is not None:
-            self.options = self.options._replace(busy_timeout=replacement.busy_timeout)
+            self.set_busy_timeout(replacement.busy_timeout)
         return replacement.sql
 
     def judge(self, session: _native.Connection) -> None:

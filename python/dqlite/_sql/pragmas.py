@@ -1,32 +1,16 @@
 """PRAGMAs that applications send to SQLite and that a dqlite server refuses.
 
 Nodes accept the everyday ones. For upstream servers and older nodes, the client runs the same
-substitutes. `busy_timeout` sets an option of the client. All other refusals get a reason.
+substitutes. `busy_timeout` sets an option of the client.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from dqlite import _native
 from dqlite._sql.text import pragma
-
-_PROCESS: Final = "it would change all databases of the node"
-
-_REASONS: Final = {
-    "case_sensitive_like": "rows could break constraints and indexes that use LIKE",
-    "data_store_directory": _PROCESS,
-    "delete_database": "it would delete the database on one node only",
-    "hard_heap_limit": _PROCESS,
-    "ignore_check_constraints": "CHECK constraints are always enforced",
-    "journal_mode": "the journal mode is always WAL",
-    "locking_mode": "several clients use the database",
-    "page_size": "the page size is always 4096",
-    "soft_heap_limit": _PROCESS,
-    "temp_store_directory": _PROCESS,
-    "writable_schema": "it allows changes that damage the database on all nodes",
-}
 
 
 class Replacement(NamedTuple):
@@ -37,10 +21,10 @@ class Replacement(NamedTuple):
     """The new busy timeout of the connection in seconds, if the PRAGMA sets it."""
 
 
-def explain(sql: str) -> str:
-    """Return the error text of a PRAGMA that is not accepted."""
+def explain(sql: str, refusal: str) -> str:
+    """Return the error text of a PRAGMA that is not accepted. Our nodes give the reason."""
     name, _ = _parse(sql)
-    return f"PRAGMA {name} is not authorized: {_REASONS.get(name, 'the server refuses it')}"
+    return f"PRAGMA {name} is {refusal}"
 
 
 def replace(sql: str, busy_timeout: float) -> Replacement | None:

@@ -67,13 +67,18 @@ class Executor(executor.Executor):
         super().set_consistency(level)
         self.settings_changed()
 
+    def set_busy_timeout(self, seconds: float) -> None:
+        """Change the wait for the write lock."""
+        super().set_busy_timeout(seconds)
+        self.settings_changed()
+
     def settings_changed(self) -> None:
         """Allow the fast path if no state, logger or consistency level needs `perform`."""
         looks = self.trace is not None or bool(self.loggers)
         is_limited = self.readonly > 0 or self._deadline is not None
         confirms = self.options.consistency == "linearizable"
-        has_failed = self.broken or self._has_failed_commit
-        self.lane.shut(has_failed or self.closed or is_limited or looks or confirms)
+        is_unready = self.broken or self._has_failed_commit or self._has_new_busy_timeout
+        self.lane.shut(is_unready or self.closed or is_limited or looks or confirms)
 
     @contextmanager
     def limited(self, deadline: float) -> Generator[None]:
@@ -122,9 +127,10 @@ class Executor(executor.Executor):
                 self.lane.give(inside)
             raise error
         seconds = self.options.timeout if timeout is ... else timeout
-        deadline = None if seconds is None else monotonic() + seconds - self.lane.age()
+        begun = monotonic() - self.lane.age()
+        deadline = None if seconds is None else begun + seconds
         try:
-            return await self._resume(error, projection, sql, args, deadline)
+            return await self._resume(error, projection, sql, args, deadline, begun=begun)
         finally:
             self.lane.give(inside)
 

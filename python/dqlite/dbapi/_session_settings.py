@@ -10,8 +10,8 @@ from itertools import pairwise
 from typing import Final
 
 from dqlite import _native
+from dqlite._connect_options import NO_FOREIGN_KEYS
 from dqlite._core.executor import Executor
-from dqlite._core.session_state import NO_FOREIGN_KEYS
 from dqlite._sql.text import pragma, shortened, unquoted, words
 
 _HEAD_TOKENS: Final = 8
