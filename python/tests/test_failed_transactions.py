@@ -199,6 +199,8 @@ async def test_failed_commit_ends_the_transaction(conn, client, relay, fault, as
             await done(client.execute(INSERT, (n, "")))
     with pytest.raises(dqlite.OperationalError):
         await done(client.execute("COMMIT") if as_text else client.commit())
+    with pytest.raises(dqlite.OperationalError, match="has ended the transaction"):
+        await done(client.commit())
     assert not client.in_transaction
     if as_text:
         await done(client.execute("ROLLBACK"))

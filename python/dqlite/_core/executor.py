@@ -211,6 +211,7 @@ class Executor(SessionState, ABC):
     def forget_borrower(self) -> None:
         """Forget the borrower: its loggers, and its transaction blocks. For pools."""
         self.borrower += 1
+        self.check_end("ROLLBACK")
         if self.trace is not None or self.loggers:
             self.trace, self.loggers = None, []
             self.settings_changed()
@@ -276,7 +277,7 @@ class Executor(SessionState, ABC):
                     if self.broken and _native.statement_kind(sql) == "rollback":
                         return await self._end_broken(deadline)
                     if self._has_failed_commit and _native.statement_verb(sql) == "rollback":
-                        return None  # the usual reaction to that failure
+                        return self.check_end("ROLLBACK")  # the usual reaction to that failure
                     session = await self.ready(deadline)
                 # A transaction is confirmed once, before its BEGIN.
                 if self.options.consistency == "linearizable" and not session.in_transaction:

@@ -185,6 +185,15 @@ class SessionState:
             text = f"the session is lost and reconnect is off{f' ({said})' if said else ''}"
             raise exceptions.ConnectionFailedError(text, stage="closed")
 
+    def check_end(self, sql: str) -> None:
+        """Raise if a failed COMMIT is repeated: a loop that retries it must not see a success."""
+        if self._has_failed_commit and sql == "COMMIT":
+            text = "the failed commit has ended the transaction, and cannot be repeated"
+            raise exceptions.OperationalError(text, outcome="not_sent", retry="no")
+        if self._has_failed_commit:
+            self._has_failed_commit = False
+            self.mark(broken=False)
+
     def report_temporary_objects(self) -> None:
         """Raise once if a lost session had any: their names could now mean other tables."""
         lost, self.temporary_objects = self.temporary_objects, []

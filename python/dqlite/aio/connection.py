@@ -401,12 +401,14 @@ class Connection(SharedConnection[Executor]):
 
         Raises AmbiguousCommitError if the response is lost.
         """
+        self._core.check_end("COMMIT")
         if self._has_own_transaction():
             await self._core.commit()
             self._begun = False
 
     async def rollback(self) -> None:
         """Roll back the open transaction; nothing happens without one."""
+        self._core.check_end("ROLLBACK")
         if self._has_own_transaction():
             await self._core.rollback()
             self._begun = False

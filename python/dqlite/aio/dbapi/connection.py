@@ -356,6 +356,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         return self
 
     async def _end(self, sql: str) -> None:
+        self._core.check_end(sql)
         if self._control.manual and self._core.in_transaction:
             await self._core.perform(RUN, sql, ())
 
