@@ -71,7 +71,7 @@ def one_call(self: _Connection, deadline: float | None = None) -> AbstractContex
     return self._core.one_call(deadline)
 
 
-def pause(self: _Connection, seconds: float, call: object = None) -> None:  # noqa: ARG001 - it was public
+def pause(self: _Connection, seconds: float, call: object = None) -> None:  # noqa: ARG001
     """Sleep, but return early after an interrupt."""
     finish(self._core.sleep(seconds))
 
@@ -95,6 +95,6 @@ def run_line(self: _Connection, sql: str, timeout: Timeout, *, begins: bool) -> 
 # A method of `dqlite.ConnectionPool`.
 
 
-def take_back(self: object, lent: Any, member: object) -> None:  # noqa: ARG001 - it was public
+def take_back(self: object, lent: Any, member: object) -> None:  # noqa: ARG001
     """Clean a connection and return it to the pool."""
     lent.release()

@@ -128,8 +128,8 @@ impl Connection {
     /// Keeps the file of the temporary tables small. Call this after a statement that may have
     /// created the file, or has filled it.
     pub fn trim_temporary_database(&self) {
-        // With `secure_delete`, a DROP would copy the table into the journal. And SQLite undoes a write
-        // that has found no space only at the next read.
+        // With `secure_delete`, a DROP would copy the table into the journal. And SQLite undoes a
+        // write that has found no space only at the next read.
         let sql = "PRAGMA temp.secure_delete = FAST; PRAGMA temp.schema_version";
         if !vfs::has_only_main(&self.sqlite) {
             // A failure only leaves the file larger.

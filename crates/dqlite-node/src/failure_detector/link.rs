@@ -190,7 +190,8 @@ impl Task {
                         if activity == Activity::Stopping {
                             return Ok(activity);
                         }
-                        let (asked, own_busy) = pending.pop_front().ok_or(io::ErrorKind::InvalidData)?;
+                        let (asked, own_busy) =
+                            pending.pop_front().ok_or(io::ErrorKind::InvalidData)?;
                         self.record(asked, own_busy, activity);
                     }
                     continue;

@@ -301,7 +301,7 @@ pub(crate) fn claim(path: &Path) -> io::Result<Result<Vec<Flock<File>>, String>>
             Ok(lock) => locks.push(lock),
             Err((mut file, Errno::EWOULDBLOCK)) => {
                 let holder = LockHolder::read(&mut file).map(LockHolder::describe);
-                let unknown = "an engine that this program does not host".to_owned();
+                let unknown = "the node of another program".to_owned();
                 return Ok(Err(holder.unwrap_or(unknown)));
             }
             Err((_, errno)) => return Err(errno.into()),

@@ -90,7 +90,7 @@ impl NodeLock {
             Ok(lock) => Ok(lock),
             Err((_, Errno::EWOULDBLOCK)) => Err(HostError::Locked {
                 path: directory.to_owned(),
-                by: "an engine that is not hosted by this program".to_owned(),
+                by: "the node of another program".to_owned(),
             }),
             Err((_, errno)) => Err(HostError::data_dir(&path, &errno.into())),
         }
