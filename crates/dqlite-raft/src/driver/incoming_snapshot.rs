@@ -25,6 +25,22 @@ pub(super) enum Incoming {
     Installing(u64, Arc<dyn Snapshot>),
 }
 
+/// A message with a whole snapshot that has arrived behind an older one. An upstream leader would
+/// repeat the message only after 30 s.
+pub(super) struct Postponed(Peer, SnapshotHeader, Vec<u8>);
+
+impl Incoming {
+    const fn index(&self) -> Option<u64> {
+        match self {
+            Self::None => None,
+            Self::Reading(_, header) | Self::Complete(_, header, _) => {
+                Some(header.snapshot.last.index)
+            }
+            Self::Installing(index, _) => Some(*index),
+        }
+    }
+}
+
 impl Driver {
     pub(super) fn is_receiving_snapshot(&self) -> bool {
         !matches!(*self.incoming.borrow(), Incoming::None)
@@ -33,10 +49,17 @@ impl Driver {
     /// Begins to read the data of a snapshot, unless another one is on its way.
     pub(super) fn hold_snapshot(&self, sender: &Peer, header: SnapshotHeader, data: Vec<u8>) {
         let is_outdated = header.term < self.read(|raft| raft.current_term);
-        if is_outdated || self.is_receiving_snapshot() || self.is_unwritable() {
+        if is_outdated || self.is_unwritable() {
             return;
         }
         let last = header.snapshot.last;
+        if let Some(index) = self.incoming.borrow().index() {
+            if index < last.index && ticket_bytes(&data).is_none() {
+                self.postponed_snapshot
+                    .replace(Some(Postponed(sender.clone(), header, data)));
+            }
+            return;
+        }
         if self.has_entry(last) {
             // This is a copy of a message, or a late one. Raft only answers it.
             return self.deliver_header(sender, header);
@@ -64,6 +87,11 @@ impl Driver {
 
     /// Gives raft the message of a complete snapshot, once all earlier writes have ended.
     pub(super) fn deliver_snapshot(&self) {
+        if !self.is_receiving_snapshot()
+            && let Some(Postponed(sender, header, data)) = self.postponed_snapshot.take()
+        {
+            self.hold_snapshot(&sender, header, data);
+        }
         let is_complete = matches!(*self.incoming.borrow(), Incoming::Complete(..));
         if !is_complete || self.snapshots.is_writing() || self.write_queue.has_appends() {
             return;

@@ -174,6 +174,7 @@ impl Driver {
             wants_commits_until: Cell::new(None),
             followers: RefCell::default(),
             incoming: RefCell::default(),
+            postponed_snapshot: RefCell::default(),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),
             outbox: RefCell::default(),
             write_queue: WriteQueue::default(),

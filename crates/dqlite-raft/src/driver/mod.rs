@@ -40,7 +40,7 @@ pub(crate) use self::shared::{Call, NewStream, Shared};
 pub(crate) use self::snapshot_job::SnapshotJob;
 pub(crate) use self::write_queue::LogWrite;
 
-use self::incoming_snapshot::Incoming;
+use self::incoming_snapshot::{Incoming, Postponed};
 use self::leader::Leadership;
 use self::lease::Lease;
 use self::lifecycle::Library;
@@ -87,6 +87,7 @@ pub(crate) struct Driver {
     wants_commits_until: Cell<Option<Instant>>,
     followers: RefCell<HashMap<u64, Follower>>,
     incoming: RefCell<Incoming>,
+    postponed_snapshot: RefCell<Option<Postponed>>,
     snapshots: Snapshots,
     /// The term of a leader, and the last entry that this log is known to share with it.
     matched: Cell<(u64, u64)>,

@@ -268,3 +268,22 @@ fn a_start_removes_the_log_that_contradicts_an_installed_snapshot() {
     cluster.network.heal();
     crash_before_the_old_log_is_removed(cluster, 1, new.id, count);
 }
+
+#[test]
+fn snapshot_that_arrives_behind_an_older_one_need_not_be_repeated() {
+    let (mut cluster, count) = with_absent_member();
+    let mut is_first = true;
+    cluster.network.filter(move |message| match message.kind {
+        SNAPSHOT if std::mem::take(&mut is_first) => {
+            let mut older = message.clone();
+            older.header[1] -= 2 * u64::from(KEEP_FEW.keep_entries);
+            vec![older, message]
+        }
+        SNAPSHOT => Vec::new(),
+        _ => vec![message.unmodified()],
+    });
+    let member = cluster.start(3);
+    let committed = cluster.node(1).raft.status().committed;
+    until("snapshot", || member.raft.status().applied >= committed);
+    member.await_numbers(0..count);
+}
