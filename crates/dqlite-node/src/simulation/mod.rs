@@ -194,7 +194,9 @@ impl World {
     }
 
     fn run_until(&mut self, failure: &str, is_done: fn(&Self) -> bool) {
-        let deadline = self.now + RECOVERY_TIMEOUT;
+        // With one entry in each message, a member gets only about one entry for each heartbeat.
+        let factor = if self.scenario.splits_messages { 3 } else { 1 };
+        let deadline = self.now + RECOVERY_TIMEOUT * factor;
         while !is_done(self) {
             assert!(self.now < deadline, "{failure}: {:#?}", self.servers);
             self.run_for(CONDITION_INTERVAL);
