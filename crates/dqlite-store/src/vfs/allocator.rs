@@ -8,6 +8,9 @@ use rusqlite::ffi;
 
 use crate::limits::memory;
 
+/// Each block has its size in front of it. SQLite needs no larger alignment than this.
+const HEADER_BYTES: usize = 8;
+
 /// Has no effect if SQLite is in use already.
 pub(super) fn install() {
     let methods = ffi::sqlite3_mem_methods {
@@ -30,34 +33,40 @@ extern "C" fn allocate(bytes: c_int) -> *mut c_void {
 }
 
 unsafe extern "C" fn reallocate(block: *mut c_void, bytes: c_int) -> *mut c_void {
-    let bytes = bytes.cast_unsigned() as usize;
-    // SAFETY: SQLite passes a positive size, and null or a block of this allocator.
+    // SAFETY: SQLite passes a positive size, and null or a block of this allocator. The C library
+    // aligns the header.
     unsafe {
-        let old_bytes = libc::malloc_usable_size(block);
-        let admit = || bytes <= old_bytes || memory::admit((bytes - old_bytes) as u64);
-        if !catch_unwind(admit).unwrap_or(false) {
+        let (header, old_bytes) = if block.is_null() {
+            (block, 0)
+        } else {
+            (block.byte_sub(HEADER_BYTES), size(block))
+        };
+        let [old, new] = [old_bytes, bytes].map(|it| u64::from(it.cast_unsigned()));
+        if new > old && !catch_unwind(|| memory::admit(new - old)).unwrap_or(false) {
             return ptr::null_mut();
         }
-        let block = libc::realloc(block, bytes);
-        if !block.is_null() {
-            memory::count(old_bytes as u64, libc::malloc_usable_size(block) as u64);
+        let header = libc::realloc(header, HEADER_BYTES + bytes.cast_unsigned() as usize);
+        if header.is_null() {
+            return header;
         }
-        block
+        memory::count(old, new);
+        header.cast::<c_int>().write(bytes);
+        header.byte_add(HEADER_BYTES)
     }
 }
 
 unsafe extern "C" fn free(block: *mut c_void) {
     // SAFETY: SQLite passes a block of this allocator, and does not use the block again.
     unsafe {
-        let bytes = libc::malloc_usable_size(block);
-        libc::free(block);
-        memory::count(bytes as u64, 0);
+        let bytes = size(block);
+        libc::free(block.byte_sub(HEADER_BYTES));
+        memory::count(bytes.cast_unsigned().into(), 0);
     }
 }
 
 unsafe extern "C" fn size(block: *mut c_void) -> c_int {
-    // SAFETY: SQLite passes a block of this allocator.
-    c_int::try_from(unsafe { libc::malloc_usable_size(block) }).unwrap_or(c_int::MAX)
+    // SAFETY: SQLite passes a block of this allocator, which has a header.
+    unsafe { block.byte_sub(HEADER_BYTES).cast::<c_int>().read() }
 }
 
 extern "C" fn round_up(bytes: c_int) -> c_int {
