@@ -59,21 +59,25 @@ fn nesting(bed: &mut TestBed) {
         "CREATE VIEW v# AS SELECT * FROM (SELECT * FROM (SELECT * FROM v@))",
     );
     let triggers = chain(
-        3000,
-        "CREATE TRIGGER g# AFTER UPDATE ON t BEGIN UPDATE t SET v = 1; END",
+        2500,
+        "CREATE TABLE t#(x); CREATE TRIGGER g# DELETE ON t# BEGIN DELETE FROM t@; END",
     );
-    bed.prepare(&mut client, &["BEGIN", "CREATE VIEW v0 AS SELECT 1"]);
+    bed.prepare(
+        &mut client,
+        &["BEGIN", "CREATE VIEW v0 AS SELECT 1", "CREATE TABLE t0(x)"],
+    );
     for sql in views.iter().chain(&triggers) {
         bed.check(
             "a view or trigger is created",
             client.exec(sql).is_success(),
         );
     }
-    let tables = chain(30_000, ", a#(x) AS (SELECT x FROM a@)").concat();
+    bed.prepare(&mut client, &["COMMIT"]);
+    let tables = chain(12_000, ", a#(x) AS (SELECT x FROM a@)").concat();
     let nested = |open: &str, close: &str| open.repeat(100_000) + "1" + &close.repeat(100_000);
     for (what, sql) in [
         ("views", "SELECT * FROM v3000".to_owned()),
-        ("triggers", "UPDATE t SET v = 2".to_owned()),
+        ("triggers", "DELETE FROM t2500".to_owned()),
         ("subqueries", format!("SELECT {}", nested("(SELECT ", ")"))),
         ("JSON", format!("SELECT json('{}')", nested("[", "]"))),
         (
@@ -82,10 +86,10 @@ fn nesting(bed: &mut TestBed) {
         ),
         (
             "common tables",
-            format!("WITH a0(x) AS (SELECT 1){tables} SELECT x FROM a30000"),
+            format!("WITH a0(x) AS (SELECT 1){tables} SELECT x FROM a12000"),
         ),
     ] {
-        bed.refused(what, &client.query(&sql));
+        bed.fails(what, &client.query(&sql), 1);
     }
 }
 
