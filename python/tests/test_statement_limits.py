@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 
@@ -72,6 +73,15 @@ def test_statement_beyond_its_share_of_memory_fails_alone(small, database, sql):
         other.execute(f'CREATE TABLE "{database}" AS SELECT zeroblob(100000)')
         for conn in other, greedy:
             assert conn.fetchval("SELECT length(hex(zeroblob(8 << 20)))") == 16 << 20
+
+
+def test_finished_statements_leave_their_memory_to_others(small, database):
+    with ExitStack() as stack:
+        for _ in range(16):
+            conn = stack.enter_context(dqlite.connect(small.url(database)))
+            for size in 30_000_000, 25_000_000:
+                assert conn.fetchval("SELECT instr(zeroblob(?), x'00')", size) == 1
+        conn.execute("CREATE TABLE t AS SELECT zeroblob(2 << 20)")
 
 
 @pytest.mark.parametrize("sql", ["DROP TABLE t", "DELETE FROM t"])

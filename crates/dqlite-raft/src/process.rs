@@ -16,3 +16,14 @@ pub fn release_free_memory() {
         libc::malloc_trim(0);
     }
 }
+
+/// Lets the heap return large blocks as soon as they are freed. After the first such block, glibc
+/// would keep up to 64 MiB for each thread, which even [`release_free_memory`] does not return.
+pub fn release_large_blocks() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the function can be called at any time.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 2 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 4 << 20);
+    }
+}

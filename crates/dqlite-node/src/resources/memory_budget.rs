@@ -3,6 +3,7 @@
 //! Linux grants any allocation, and kills the process when it uses too much. So the node asks here
 //! before it commits a large transaction, copies a snapshot, or lets a statement take much memory.
 
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dqlite_raft::memory_advice;
@@ -74,6 +75,7 @@ impl MemoryBudget {
 
     /// Changes the grant of one session. Returns false if the session may not have that much.
     pub(crate) fn resize_grant(&self, old: u64, new: u64) -> bool {
+        static FIRST_GRANT: Once = Once::new();
         let Some(limits) = self.limits else {
             return true;
         };
@@ -81,6 +83,8 @@ impl MemoryBudget {
             self.grants.lock().total -= old - new;
             return true;
         }
+        // Memory that a large statement has freed must not count against other writers.
+        FIRST_GRANT.call_once(dqlite_raft::release_large_blocks);
         let grow = || {
             let mut grants = self.grants.lock();
             grants.measure(resident_bytes().unwrap_or(0));
@@ -95,8 +99,9 @@ impl MemoryBudget {
     /// The resident memory without that of large statements, which must not stop other writers.
     pub(crate) fn lasting_bytes(&self) -> Option<u64> {
         let mut grants = self.grants.lock();
-        grants.measure(resident_bytes()?);
-        Some(grants.rest)
+        let resident = resident_bytes()?;
+        grants.measure(resident);
+        Some(resident.saturating_sub(grants.total))
     }
 
     /// Returns false while the limit is exceeded. Deletions, and insertions into the pages that
