@@ -47,13 +47,11 @@ class NodeOptions(TypedDict, total=False):
         Transactions that end while a log entry is replicated share the next entry. With
         `false`, each transaction has its own.
     snapshot_threshold: integer, 1 to 130000; default 1024
-        The maximum number of log entries between two snapshots. From 256 MiB of data, the
-        threshold is multiplied by size / 128 MiB, up to 65,000 entries. The memory limit of the
-        log can trigger a snapshot earlier.
+        The maximum number of log entries between two snapshots. The size of the log can trigger
+        a snapshot earlier.
     snapshot_trailing: integer, 4 to 130000; default 8192
         The maximum number of log entries that remain after a snapshot, for lagging nodes. At
-        least `snapshot_threshold`, and raised with it. The memory limit of the log can leave
-        fewer.
+        least `snapshot_threshold`. The size of the log can leave fewer.
     snapshot_trailing_strategy: static, dynamic; default static
         With `dynamic`, fewer log entries remain if they are larger than the snapshot.
     copy_above_bytes: integer, 65536 to 524288000; default 268435456
@@ -62,7 +60,7 @@ class NodeOptions(TypedDict, total=False):
         The maximum rate at which this node fetches a snapshot from the leader; 0 means no
         limit.
     memory_limit_bytes: integer, 0 to 1125899906842624
-        The memory that the node may use. When it is used up, databases cannot grow any more. By
+        The memory that the node may use. The cache and the log in memory follow from it. By
         default 80 % of the memory of the machine or container; 0 means no limit.
     snapshot_compression: true or false
         Compresses new snapshots, which is the default. Both formats are read.
@@ -163,6 +161,12 @@ class NodeOptions(TypedDict, total=False):
         Logs statements that take longer than this; 0 logs none.
     leader_probe_limit: integer, 1 to 256; default 10
         The maximum number of nodes that are asked for the leader at the same time.
+    page_file_threshold_bytes: integer, 0 to 524288000
+        With more data, the node moves it from memory to the page file, once. By default 128
+        MiB, or a quarter of `memory_limit_bytes` if that is less.
+    page_cache_bytes: integer, 65536 to 1099511627776
+        The memory for pages of the page file. By default a quarter of `memory_limit_bytes`, or
+        1 GiB without a limit.
     admin_token_file: path
         A file that contains the admin token. It is reloaded every `tls_reload_interval`.
     archive: path
@@ -258,6 +262,8 @@ class NodeOptions(TypedDict, total=False):
     trace_sql: Literal["off", "error", "warn", "info", "debug", "trace"] | None
     slow_statement_ms: int | None
     leader_probe_limit: int | None
+    page_file_threshold_bytes: int | None
+    page_cache_bytes: int | None
     admin_token_file: Path | None
     archive: Path | None
     archive_keep: float | None

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::ops::Range;
 
-use memmap2::{Advice, MmapMut};
+use memmap2::MmapMut;
 
 use crate::directory::{Directory, File};
 use crate::encoding::to_usize;
@@ -45,9 +45,10 @@ impl Buffer {
             block_bytes
         };
         let memory = MmapMut::map_anon(bytes + alignment)?;
+        #[cfg(target_os = "linux")]
         if is_huge {
             // A kernel without huge pages refuses the advice.
-            let _ = memory.advise(Advice::HugePage);
+            let _ = memory.advise(memmap2::Advice::HugePage);
         }
         let start = memory.as_ptr().addr().wrapping_neg() % alignment;
         Ok(Self {
@@ -115,6 +116,11 @@ impl Write for BlockWriter {
     fn flush(&mut self) -> io::Result<()> {
         self.flush_padded(self.position())
     }
+}
+
+/// Creates or replaces a file durably. A crash leaves the old content or the new one.
+pub fn replace_file(directory: &dyn Directory, name: &str, content: &[u8]) -> io::Result<()> {
+    create_atomically(directory, name, |file| file.write_all(content))
 }
 
 /// Creates a durable file with the bytes that `fill` writes. A crash leaves all of it or nothing.

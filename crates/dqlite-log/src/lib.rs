@@ -30,8 +30,11 @@ mod segment;
 pub mod snapshot;
 mod writer;
 
+pub use block_writer::replace_file;
 pub use damage::Damage;
-pub use directory::{Directory, File, SimulatedDirectory, SystemDirectory};
+#[cfg(target_os = "linux")]
+pub use directory::SystemDirectory;
+pub use directory::{Directory, File, SimulatedDirectory, read_start};
 pub use entry::{Entry, EntryKind, Position};
 pub use load::{Loaded, LoadedSnapshot, Tolerance, load};
 pub use members::{Member, Role};

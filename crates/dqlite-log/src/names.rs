@@ -8,6 +8,7 @@
 //! snapshot-T-I-MS        the data up to entry I of term T, written at the time MS
 //! snapshot-T-I-MS.meta   its description
 //! checksum-T-I-MS        its checksum, if it is not compressed
+//! pages                  the pages to which snapshots of format 2 refer
 //! tmp-*                  spare segments and unfinished files, which each start removes
 //! corrupt-NS-*           damaged files that were set aside at the time NS
 //! ```
@@ -21,6 +22,8 @@ use crate::entry::Position;
 
 /// The term and the vote go to these two files in turn.
 pub const METADATA: [&str; 2] = ["metadata1", "metadata2"];
+/// The page file of the store.
+pub const PAGES: &str = "pages";
 /// The names of files that were set aside begin with this.
 pub const ASIDE_PREFIX: &str = "corrupt-";
 /// The names of files that each start removes begin with this.
@@ -120,9 +123,10 @@ pub fn is_of_member(name: &str) -> bool {
     is_closed || name.starts_with(SNAPSHOT_PREFIX) || name.starts_with("metadata")
 }
 
-/// Returns true for metadata, segments and snapshots.
+/// Returns true for metadata, segments, snapshots and the page file.
 pub fn is_of_raft(name: &str) -> bool {
-    is_of_member(name) || name.starts_with(OPEN_PREFIX) || name.starts_with(CHECKSUM_PREFIX)
+    let has_prefix = name.starts_with(OPEN_PREFIX) || name.starts_with(CHECKSUM_PREFIX);
+    is_of_member(name) || has_prefix || name == PAGES
 }
 
 /// The segments among these names: the closed ones by their index, then the open ones.

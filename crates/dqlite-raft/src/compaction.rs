@@ -16,6 +16,9 @@ pub struct Compaction {
     pub keep_entries: u32,
     /// The kept entries have at most this size.
     pub keep_bytes: u64,
+    /// A node takes no more entries once so many bytes have followed a snapshot that is still being
+    /// written. That bounds its memory, whatever the writers do.
+    pub pause_bytes: u64,
 }
 
 /// The number of entries that stay behind a snapshot.
@@ -68,6 +71,11 @@ impl AppliedLog {
         self.bytes_since_snapshot >= limits.after_bytes
     }
 
+    /// The size of the log that the newest snapshot lacks, without the surplus of unwanted entries.
+    pub(crate) const fn backlog_bytes(&self) -> u64 {
+        self.bytes_since_snapshot % UNWANTED_ENTRY_BYTES
+    }
+
     /// What stays behind a snapshot of the last applied entry, which is `index`.
     pub(crate) fn trailing(&self, index: u64, limits: Compaction) -> Trailing {
         let mut bytes = 0;
@@ -111,6 +119,7 @@ mod tests {
         after_bytes: 1000,
         keep_entries: 20,
         keep_bytes: 1000,
+        pause_bytes: 1000,
     };
 
     fn log(entries: u64, bytes: u64) -> AppliedLog {

@@ -40,6 +40,10 @@ pub(crate) mod features {
     pub(crate) const WANTS_COMMITS: u64 = 1 << 36;
     /// The follower acknowledges and commits only what it has compared with the leader's log.
     pub(crate) const MATCHED_INDEX: u64 = 1 << 37;
+    /// The follower fetches only the pages that it lacks.
+    pub(crate) const PAGED_TICKETS: u64 = 1 << 38;
+    /// The follower wants no more entries until its snapshot is written.
+    pub(crate) const PAUSED: u64 = 1 << 31;
 }
 
 /// How many of the missing entries, given by term and size, form the next message. `None` if they
@@ -155,6 +159,10 @@ impl Follower {
     pub(crate) fn is_unwritable(&self) -> bool {
         self.features
             .is_some_and(|it| it & features::UNWRITABLE != 0)
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.features.is_some_and(|it| it & features::PAUSED != 0)
     }
 
     pub(crate) const fn is_congested(&self) -> bool {

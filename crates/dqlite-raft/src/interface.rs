@@ -1,5 +1,6 @@
 //! What raft needs from the program that runs it.
 
+use std::any::Any;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -53,13 +54,27 @@ pub enum Change {
     Transfer(u64),
 }
 
-/// The whole state of a state machine after some entry. A snapshot never changes.
-pub trait Snapshot: Content {
+/// The whole state of a state machine after some entry. A snapshot never changes. Its content is
+/// what any other node can read.
+pub trait Snapshot: Content + Any {
+    /// Returns true if a member should fetch only the pages that it lacks.
+    fn is_paged(&self) -> bool {
+        false
+    }
+    /// The bytes that the disk must take for this snapshot.
+    fn unstored_bytes(&self) -> u64 {
+        self.size()
+    }
+    /// Makes the state durable outside raft's files, and returns the content for the snapshot file.
+    /// With `None`, that file gets the whole state.
+    fn checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
     /// Makes this the state of its state machine.
     fn install(&self);
 }
 
-/// What is replicated. Raft's thread calls all functions but `read_snapshot`.
+/// What is replicated. Raft's thread calls all functions but those that read a snapshot.
 pub trait StateMachine: Send + Sync {
     /// This node leads, and has applied all older entries.
     fn lead(&self);
@@ -85,8 +100,12 @@ pub trait StateMachine: Send + Sync {
     }
     /// The current state. This must be fast.
     fn snapshot(&self) -> Arc<dyn Snapshot>;
-    /// Reads and checks a snapshot, without changing the current state.
+    /// Reads and checks the snapshot of another node, without changing the current state.
     fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>>;
+    /// Reads a snapshot file of this node. The file may be the result of a checkpoint.
+    fn load_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
+        self.read_snapshot(input)
+    }
     /// When to take a snapshot, and how much of the log to keep.
     fn compaction(&self) -> Compaction;
 }
@@ -98,6 +117,8 @@ pub struct Ticket {
     pub index: u64,
     /// The size of the snapshot.
     pub bytes: u64,
+    /// True if the member may ask for single pages, instead of the whole content.
+    pub is_paged: bool,
 }
 
 /// The clock and the network of a node. Raft's thread calls these functions; none may block.

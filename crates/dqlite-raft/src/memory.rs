@@ -2,6 +2,7 @@
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::ffi::{CStr, CString, c_char, c_int};
+use std::io::{self, Write};
 use std::mem::{ManuallyDrop, MaybeUninit};
 use std::{ptr, slice};
 
@@ -78,6 +79,21 @@ pub(crate) fn result(code: c_int) -> Result<(), Error> {
     })
 }
 
+/// The part of a new block that is still to be written.
+struct Unfilled<'a>(&'a mut [MaybeUninit<u8>]);
+
+impl Write for Unfilled<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let part = self.0.split_off_mut(..bytes.len());
+        let part = part.ok_or(io::ErrorKind::WriteZero)?;
+        Ok(part.write_copy_of_slice(bytes).len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Bytes that raft may free.
 pub(crate) struct Buffer(sys::raft_buffer);
 
@@ -91,20 +107,13 @@ impl Buffer {
         let len = usize::try_from(content.size()).unwrap_or(usize::MAX);
         // SAFETY: any size may be asked for.
         let base = checked(unsafe { sys::raft_malloc(len.max(1)) }.cast::<u8>());
-        let mut filled = 0;
-        for part in content.parts() {
-            assert!(
-                part.len() <= len - filled,
-                "the parts are larger than their size"
-            );
-            // SAFETY: the new block has room for the part, as just checked.
-            unsafe {
-                base.add(filled)
-                    .copy_from_nonoverlapping(part.as_ptr(), part.len());
-            }
-            filled += part.len();
-        }
-        assert_eq!(filled, len, "the parts are smaller than their size");
+        // SAFETY: the new block has so many bytes, and nothing else points to it.
+        let mut unfilled = Unfilled(unsafe { slice::from_raw_parts_mut(base.cast(), len) });
+        let written = content.write_to(&mut unfilled);
+        assert!(
+            written.is_ok() && unfilled.0.is_empty(),
+            "the content has another size than {len}"
+        );
         Self(sys::raft_buffer { base, len })
     }
 

@@ -117,7 +117,7 @@ impl Simulation {
             write.run(&mut self.writer);
         }
         if let Some(job) = self.snapshot.take() {
-            cut(32);
+            cut(48);
             // Nobody learns the result.
             let _ = job.write();
         }

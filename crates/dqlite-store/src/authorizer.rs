@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rusqlite::ffi;
 
 use crate::limits::{self, Violation};
-use crate::readers::Access;
+use crate::store::Access;
 
 const MEMORY_REASON: &str = "the limit is for all databases; set the node's memory_limit_bytes";
 const DIRECTORY_REASON: &str = "the place is for all databases; set SQLITE_TMPDIR for the node";

@@ -13,9 +13,8 @@ use crate::error::Error;
 use crate::functions::{MAX_LENGTH_BYTES, add_functions};
 use crate::host::Interrupt;
 use crate::limits::{Client, Violation, has_violation};
-use crate::readers::Access;
 use crate::schema_guard::SchemaGuard;
-use crate::store::Store;
+use crate::store::{Access, Store};
 use crate::sync::lock;
 use crate::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
@@ -25,7 +24,7 @@ use crate::{upgrade, vfs};
 
 /// Instructions of SQLite's machine between two looks at the interrupt.
 const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 100;
-/// The page cache is small, because a miss only copies a page from memory. Queries do not use it:
+/// The page cache is small, because a miss mostly copies a page from the store's memory. Queries do not use it:
 /// any `mmap_size` lets them read all pages in place. Debian's default of `secure_delete` would
 /// rewrite and replicate each page of a dropped table.
 const SETTINGS: &str = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; \
@@ -135,6 +134,36 @@ impl Connection {
             // A failure only leaves the file larger.
             let _ = self.sqlite.execute_batch(sql);
         }
+    }
+
+    /// Runs VACUUM on the main database as a restore, within [`Self::limit`] and outside a
+    /// transaction. All members must be able to apply a [`Transfer::Reference`](crate::Transfer).
+    #[cfg(target_os = "linux")]
+    pub fn vacuum_by_restore(&self, store: &Store) -> Result<(), Error> {
+        use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+        let (name, busy_timeout) = {
+            let view = lock(&self.view);
+            (view.name(), view.busy_timeout)
+        };
+        let target = crate::Target {
+            store,
+            name: &name,
+            busy_timeout,
+            interrupt: &*self.client.interrupt,
+        };
+        vfs::authorize(&self.sqlite, None)?;
+        // The session can outlive a panic, and must not do so without its authorizer.
+        let vacuumed = catch_unwind(AssertUnwindSafe(|| {
+            crate::vacuum::run(&self.sqlite, target)
+        }));
+        self.authorize()?;
+        vacuumed.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// The size of the database.
+    pub fn bytes(&self) -> u64 {
+        u64::from(lock(&self.view).page_count()) * crate::PAGE_BYTES as u64
     }
 
     /// Makes these built-in functions fail in statements that write.

@@ -18,11 +18,10 @@ use crate::error::Error;
 use crate::format::FormatError;
 use crate::format::entry::{Entry, Frames};
 use crate::header;
-use crate::host::Host;
 use crate::invariant::invariant;
+use crate::page_pool::PAGE_BYTES;
 use crate::read_set::ReadSet;
-use crate::readers::Readers;
-use crate::state::{PAGE_BYTES, State};
+use crate::state::State;
 use crate::sync::lock;
 use crate::transaction::Changes;
 use crate::watchers::Watchers;
@@ -35,7 +34,6 @@ const MAX_BACKLOG_PAGES: usize = (16 << 20) / PAGE_BYTES;
 
 pub(crate) struct Database {
     pub(crate) name: Vec<u8>,
-    pub(crate) readers: Readers,
     blank: State,
     versions: Mutex<Versions>,
     /// How often the database was deleted. The count changes under the lock of the versions.
@@ -84,6 +82,8 @@ struct Batch {
 struct Versions {
     presence: Presence,
     committed: State,
+    /// The newest checkpoint of the committed line. States that were on their way move to it.
+    stored: Option<State>,
     committed_number: u64,
     last_number: u64,
     proposed: Option<Arc<Batch>>,
@@ -126,6 +126,14 @@ impl Versions {
         self.queued.back_mut().expect("it has the transaction")
     }
 
+    fn rebased(&self, state: State) -> State {
+        let rebased = self
+            .stored
+            .as_ref()
+            .and_then(|stored| state.rebased(stored));
+        rebased.unwrap_or(state)
+    }
+
     fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -166,7 +174,8 @@ impl Database {
     pub(crate) fn new(name: &[u8], blank: &State) -> Self {
         let versions = Versions {
             presence: Presence::Absent,
-            committed: blank.clone(),
+            committed: blank.fork(),
+            stored: None,
             committed_number: 0,
             last_number: 0,
             proposed: None,
@@ -177,7 +186,6 @@ impl Database {
         };
         Self {
             name: name.to_owned(),
-            readers: Readers::default(),
             blank: blank.clone(),
             versions: Mutex::new(versions),
             deletions: AtomicU64::new(0),
@@ -238,7 +246,7 @@ impl Database {
     /// Moves the tip. The caller holds `write_lock`, and has made its changes to the tip.
     pub(crate) fn publish(
         &self,
-        changes: Changes,
+        mut changes: Changes,
         write_lock: &WriteLock,
     ) -> Result<Published, Error> {
         let mut versions = lock(&self.versions);
@@ -250,6 +258,7 @@ impl Database {
             .as_deref()
             .is_some_and(|it| std::ptr::eq(it, write_lock));
         invariant(is_current, "only a writer of this leadership moves the tip");
+        changes.state = versions.rebased(changes.state);
         let was_ready = versions.is_ready();
         let number = versions.next_number();
         let commit = versions.enqueue(changes, number).commit.clone();
@@ -309,7 +318,6 @@ impl Database {
     pub(crate) fn apply_own(
         &self,
         frames: &Frames<'_>,
-        host: &dyn Host,
         before_waking: impl FnOnce(u32, Duration),
     ) -> Option<()> {
         // Only this thread makes proposals, so the comparison needs no lock.
@@ -326,23 +334,22 @@ impl Database {
         let mut versions = lock(&self.versions);
         // Another thread may have ended the leadership meanwhile.
         versions.proposed.take()?;
-        let change = self.commit(&mut versions, kept.cloned(), batch.number);
+        let _change = self.commit(&mut versions, kept.cloned(), batch.number);
         let round = versions.proposed_at.elapsed();
         drop(versions);
         before_waking(batch.transactions, round);
         batch.commit.end(Outcome::Committed);
-        self.limit_readers(change, batch.changes.numbers.len(), host);
         Some(())
     }
 
     /// Applies an entry that gives this database the pages of `source`, if that still exists.
-    pub(crate) fn apply_reference(&self, source: Option<State>, host: &dyn Host) {
+    pub(crate) fn apply_reference(&self, source: Option<State>) {
         let mut versions = lock(&self.versions);
         let own = versions.proposed.take_if(|batch| batch.source.is_some());
         let _abandoned = own.is_none().then(|| versions.abandon());
         let change = source.map(|source| {
             let (state, number) = (
-                replacing(&source, &versions.committed),
+                replacing(&source.fork(), &versions.committed),
                 versions.next_number(),
             );
             self.commit(&mut versions, Some(state), number)
@@ -352,56 +359,51 @@ impl Database {
             let outcome = change.as_ref().map(|_| Outcome::Committed);
             batch.commit.end(outcome.unwrap_or(Outcome::NoSource));
         }
-        if let Some(change) = change {
-            let new_pages = change.after.page_count() as usize;
-            self.limit_readers(change, new_pages, host);
-        }
     }
 
     /// Applies the entry of another leader, or of an earlier leadership.
-    pub(crate) fn apply_foreign(
-        &self,
-        frames: &Frames<'_>,
-        host: &dyn Host,
-    ) -> Result<(), FormatError> {
-        let state = frames.apply_to(&self.committed().state)?;
-        self.replace(state, frames.pages().count(), host);
+    pub(crate) fn apply_foreign(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
+        self.replace(frames.apply_to(&self.committed().state)?);
         Ok(())
     }
 
     /// Commits a state that no writer here has made; `None` deletes the database.
-    pub(crate) fn replace(&self, state: Option<State>, new_pages: usize, host: &dyn Host) {
+    fn replace(&self, state: Option<State>) {
         let mut versions = lock(&self.versions);
         let _abandoned = versions.abandon();
         let number = versions.next_number();
-        let change = self.commit(&mut versions, state, number);
+        let _change = self.commit(&mut versions, state, number);
         drop(versions);
-        self.limit_readers(change, new_pages, host);
     }
 
     /// Deletes the database, but keeps its write lock, whose holder has nothing uncommitted.
-    pub(crate) fn forget(&self, host: &dyn Host) {
+    pub(crate) fn forget(&self) {
         let mut versions = lock(&self.versions);
         let number = versions.next_number();
-        let change = self.commit(&mut versions, None, number);
+        let _change = self.commit(&mut versions, None, number);
         drop(versions);
-        self.limit_readers(change, 0, host);
     }
 
     /// Commits the state of a snapshot. A snapshot hides a deletion if the database was created
     /// again.
-    pub(crate) fn restore(&self, state: Option<&State>, host: &dyn Host) {
+    pub(crate) fn restore(&self, state: Option<&State>) {
         let before = self.committed().state;
         if state
             .is_some_and(|it| header::reuses_schema_version(before.first_page(), it.first_page()))
         {
-            self.replace(None, 0, host);
+            self.replace(None);
         }
-        self.replace(
-            state.cloned(),
-            state.map_or(0, State::page_count) as usize,
-            host,
-        );
+        self.replace(state.map(State::fork));
+    }
+
+    /// Lets the committed state forget the pages that a checkpoint has stored.
+    pub(crate) fn rebase(&self, stored: &State) {
+        let mut versions = lock(&self.versions);
+        if let Some(rebased) = versions.committed.rebased(stored) {
+            let _before = mem::replace(&mut versions.committed, rebased);
+            versions.stored = Some(stored.clone());
+            drop(versions);
+        }
     }
 
     /// Forgets what is not committed. If raft commits it after all, it arrives as a foreign entry.
@@ -415,8 +417,7 @@ impl Database {
             number > versions.committed_number,
             "commits keep their order",
         );
-        let is_deleted = state.is_none() && versions.presence == Presence::Stored;
-        if is_deleted {
+        if state.is_none() && versions.presence == Presence::Stored {
             self.deletions.fetch_add(1, Ordering::Release);
         }
         versions.presence = match state {
@@ -424,25 +425,16 @@ impl Database {
             None => Presence::Absent,
         };
         versions.committed_number = number;
-        let after = state.unwrap_or_else(|| self.blank.clone());
-        let before = mem::replace(&mut versions.committed, after.clone());
-        let woken = (versions.watchers.as_mut()).map(|it| it.commit(&before, &after, number));
+        let after = versions.rebased(state.unwrap_or_else(|| self.blank.fork()));
+        versions
+            .stored
+            .take_if(|stored| !stored.is_in_line_with(&after));
+        let woken =
+            (versions.watchers.as_mut()).map(|it| it.commit(&versions.committed, &after, number));
         Change {
             _woken: Wakers(woken.unwrap_or_default()),
-            before,
-            after,
-            is_deleted,
+            _before: mem::replace(&mut versions.committed, after),
         }
-    }
-
-    #[expect(clippy::needless_pass_by_value, reason = "it frees the old pages")]
-    fn limit_readers(&self, change: Change, new_pages: usize, host: &dyn Host) {
-        let Change { before, after, .. } = &change;
-        if change.is_deleted {
-            return self.readers.expire();
-        }
-        let removed_pages = before.page_count().saturating_sub(after.page_count()) as usize;
-        self.readers.limit(new_pages + removed_pages, after, host);
     }
 }
 
@@ -455,9 +447,7 @@ pub(crate) fn replacing(new: &State, before: &State) -> State {
 /// A step of the committed state. The old one is freed with it, after the lock.
 struct Change {
     _woken: Wakers,
-    before: State,
-    after: State,
-    is_deleted: bool,
+    _before: State,
 }
 
 /// Watchers that are woken when this value is dropped, after the lock is released.

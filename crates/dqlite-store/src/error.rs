@@ -1,5 +1,7 @@
 //! Why a connection could not be opened, or why a statement did not take effect.
 
+use std::{fmt, io};
+
 /// A failure that SQLite's own result code does not tell.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -33,13 +35,19 @@ pub enum Error {
     /// The file for a restore cannot be used.
     #[error("{0}")]
     BadFile(&'static str),
-    /// The reader kept too many old pages in memory.
-    #[error("the state that the statement was reading is gone; run it again")]
-    StateExpired,
+    /// A page cannot be read. The reason names the database and the page.
+    #[error(transparent)]
+    Damaged(io::Error),
     /// The transaction has read a state that is no longer the newest, and cannot write.
     #[error("database is locked")]
     BusySnapshot,
     /// SQLite has failed.
     #[error(transparent)]
     Sqlite(#[from] rusqlite::Error),
+}
+
+/// Adds the name of a database to the reason why one of its pages cannot be read.
+pub fn in_database(name: &[u8], reason: &dyn fmt::Display) -> io::Error {
+    let name = String::from_utf8_lossy(name);
+    io::Error::other(format!("the database {name:?}: {reason}"))
 }

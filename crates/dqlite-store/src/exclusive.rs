@@ -3,14 +3,16 @@
 //! Each is one entry, so clients see the old database or the new one. Its author holds the write
 //! lock from a committed tip until the outcome.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::database::{Database, Presence, replacing};
-use crate::error::Error;
+use crate::error::{Error, in_database};
 use crate::header;
 use crate::host::{Host, Interrupt};
-use crate::state::{PAGE_BYTES, State};
+use crate::page_pool::{PAGE_BYTES, Page};
+use crate::state::State;
 use crate::store::{Shared, Store};
 use crate::transaction::{Changes, SMALL_PAGES, fits_entry};
 use crate::write_lock::{Ticket, WriteLock};
@@ -79,7 +81,7 @@ impl Target<'_> {
         let exclusive = self.lock_for(existing)?;
         let state = self.store.stored_state(source).ok_or(Error::NoDatabase)?;
         match transfer {
-            Transfer::Entry => exclusive.write(&state),
+            Transfer::Entry => exclusive.write(source.as_bytes(), &state),
             Transfer::Reference => exclusive.refer_to(source.as_bytes()),
         }
     }
@@ -126,14 +128,16 @@ pub(crate) struct Exclusive {
 
 impl Exclusive {
     /// Commits all pages of a state in one entry.
-    pub(crate) fn write(&self, state: &State) -> Result<(), Error> {
+    pub(crate) fn write(&self, source: &[u8], state: &State) -> Result<(), Error> {
         let before = self.database.committed().state;
         if !fits_entry(state.page_count().into()) {
             return Err(Error::TransactionTooLarge);
         }
         let grows = state.page_count() > before.page_count();
         check_room(&*self.store.host, state.page_count() as usize, grows)?;
-        self.commit(Changes::whole(replacing(state, &before)), None)
+        let pages: io::Result<_> = replacing(state, &before).pages().collect();
+        let pages = pages.map_err(|reason| Error::Damaged(in_database(source, &reason)))?;
+        self.commit(Changes::whole(&before, pages), None)
     }
 
     /// Commits an entry that takes the pages of another database.
@@ -145,8 +149,16 @@ impl Exclusive {
         self.commit(unchanged, Some(source.to_owned()))
     }
 
-    /// Moves the tip. The call waits only while too many pages are uncommitted.
-    pub(crate) fn append(&self, changes: Changes) -> Result<(), Error> {
+    /// Moves the tip by these pages. The call waits only while too many pages are uncommitted.
+    pub(crate) fn append(&self, pages: Vec<(u32, Page)>, page_count: u32) -> Result<(), Error> {
+        let changes = Changes {
+            numbers: pages.iter().map(|(number, _)| *number).collect(),
+            state: self
+                .database
+                .tip()
+                .state
+                .with(pages.into_iter(), page_count),
+        };
         check_room(&*self.store.host, changes.numbers.len(), true)?;
         let published = self.database.publish(changes, &self.write_lock)?;
         if published.became_ready {

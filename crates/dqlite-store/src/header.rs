@@ -11,7 +11,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::state::{PAGE_BYTES, Page, new_page};
+use crate::page_pool::{PAGE_BYTES, Page, new_page};
 
 type Bytes = [u8; PAGE_BYTES];
 

@@ -8,7 +8,8 @@
 //!                                      ▲──── apply, restore ──┘
 //! ```
 //!
-//! A [`State`] is an immutable list of pages. Readers, snapshots and backups hold one, and hinder
+//! A [`State`] is an immutable list of pages: those in memory, over a checkpoint in the
+//! [`PageFile`] if the data is large. Readers, snapshots and backups hold one, and hinder
 //! nobody. Each database has a *committed* state, which readers see, and a *tip*, which also has
 //! the transactions that raft has not committed yet. The one writer sees the tip.
 //!
@@ -18,10 +19,13 @@
 //! that may have seen it.
 
 mod authorizer;
+mod catch_up;
+mod checkpoint;
 mod commit;
 mod commit_delay;
 mod connection;
 mod database;
+mod disk;
 mod error;
 mod exclusive;
 mod format;
@@ -30,10 +34,11 @@ mod header;
 mod host;
 mod invariant;
 mod limits;
+mod overlay;
 mod page_cache;
 mod page_pool;
 mod read_set;
-mod readers;
+mod repair;
 mod schema_guard;
 mod state;
 mod store;
@@ -41,6 +46,8 @@ mod sync;
 mod transaction;
 mod upgrade;
 mod upload;
+#[cfg(target_os = "linux")]
+mod vacuum;
 mod vfs;
 mod view;
 mod watchers;
@@ -49,9 +56,12 @@ mod write_lock;
 pub use rusqlite;
 
 pub use crate::authorizer::{Action, ClientAuthorizer};
+pub use crate::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_BLOCKS};
+pub use crate::checkpoint::inspect_snapshot;
 pub use crate::connection::Connection;
 pub use crate::database::Watch;
-pub use crate::error::Error;
+pub use crate::disk::PageFile;
+pub use crate::error::{Error, in_database};
 pub use crate::exclusive::{IfExists, Target, Transfer};
 pub use crate::format::FormatError;
 pub use crate::format::entry::{Entry, check_entry, is_portable};
@@ -61,10 +71,10 @@ pub use crate::host::{Host, Interrupt};
 #[cfg(target_os = "linux")]
 pub use crate::limits::temporary_file::set_data_directory;
 pub use crate::limits::{THREAD_STACK_BYTES, Violation, has_violation};
-pub use crate::page_pool::{prepare_blocks_with, release_free_pages, with_prefaulting};
-pub use crate::readers::Access;
-pub use crate::state::{PAGE_BYTES, State};
-pub use crate::store::{Settings, Statistics, Store};
+pub use crate::page_pool::{PAGE_BYTES, Page, PageBuffer, prepare_blocks_with, release_free_pages};
+pub use crate::repair::{CheckPosition, Damage};
+pub use crate::state::State;
+pub use crate::store::{Access, Settings, Statistics, Store};
 pub use crate::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::upload::Upload;
 pub use crate::vfs::change_counts::{ChangeCounts, Counts};

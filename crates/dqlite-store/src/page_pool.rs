@@ -4,11 +4,8 @@
 //! reading it from a snapshot. The pool grows by huge pages, and still returns single free pages.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, OnceLock};
-use std::time::Duration;
-use std::{mem, thread};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
+use std::{fmt, mem};
 
 use crate::sync::lock;
 
@@ -19,10 +16,6 @@ const BLOCK_BYTES: usize = 2 << 20;
 /// Addresses are reserved for so many blocks at a time. A block takes no memory before its first
 /// use.
 const RESERVED_BLOCKS: usize = 16;
-/// While data is loaded, one block is ready for every so many that the pool has, up to the limit.
-const BLOCKS_PER_PREFAULTED: usize = 16;
-const MAX_PREFAULTED_BLOCKS: usize = 16;
-const PREFAULT_INTERVAL: Duration = Duration::from_millis(2);
 
 static POOL: Pool = Pool::new();
 static PREPARE_BLOCK: OnceLock<fn(&mut [u8])> = OnceLock::new();
@@ -31,29 +24,25 @@ type Slot = &'static mut [u8; PAGE_BYTES];
 
 /// The bytes of one page. Readable memory follows them, as SQLite requires of a mapped file.
 #[derive(PartialEq, Eq)]
-pub(crate) struct PageBuffer(Option<Slot>);
+pub struct PageBuffer(Option<Slot>);
+
+/// A page that stays in memory while anything holds it.
+pub type Page = Arc<PageBuffer>;
+
+pub(crate) fn new_page(bytes: &[u8; PAGE_BYTES]) -> Page {
+    Arc::new(PageBuffer::copy_of(bytes))
+}
+
+/// Stands for a page that SQLite has not written, such as the lock page at 1 GiB.
+pub(crate) fn zero_page() -> Page {
+    static ZEROS: LazyLock<Page> = LazyLock::new(|| new_page(&[0; PAGE_BYTES]));
+    Arc::clone(&ZEROS)
+}
 
 /// Passes each new block of the pool to this function, which can back it with a huge page. Only the
 /// first call of a process counts.
 pub fn prepare_blocks_with(prepare: fn(&mut [u8])) {
     PREPARE_BLOCK.get_or_init(|| prepare);
-}
-
-/// Runs `load` while another thread grows the pool in advance. The page faults of new memory take
-/// longer than filling it.
-pub fn with_prefaulting<T>(load: impl FnOnce() -> T) -> T {
-    thread::scope(|scope| {
-        let (_loading, loaded) = mpsc::channel::<()>();
-        let prefault = move || {
-            while loaded.recv_timeout(PREFAULT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                POOL.prefault();
-            }
-        };
-        // Without the thread, the load only takes longer.
-        let thread = thread::Builder::new().name("dqlite-prefault".to_owned());
-        drop(thread.spawn_scoped(scope, prefault));
-        load()
-    })
 }
 
 /// Lets `release` return unused pages to the system. The pages are sorted, and fill whole system
@@ -63,10 +52,21 @@ pub fn release_free_pages(system_page_bytes: usize, release: fn(&mut [&mut [u8; 
 }
 
 impl PageBuffer {
-    pub(crate) fn copy_of(bytes: &[u8; PAGE_BYTES]) -> Self {
-        let slot = POOL.take();
-        slot.copy_from_slice(bytes);
-        Self(Some(slot))
+    /// A buffer that still has the bytes of an earlier page.
+    pub(crate) fn unfilled() -> Self {
+        Self(Some(POOL.take()))
+    }
+
+    fn copy_of(bytes: &[u8; PAGE_BYTES]) -> Self {
+        let mut buffer = Self::unfilled();
+        buffer.copy_from_slice(bytes);
+        buffer
+    }
+}
+
+impl fmt::Debug for PageBuffer {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("PageBuffer")
     }
 }
 
@@ -102,8 +102,6 @@ struct Pool {
     /// The system has their memory.
     released: Mutex<Vec<Slot>>,
     reserved: Mutex<Vec<&'static mut [u8]>>,
-    /// The number of blocks that have left `reserved`.
-    blocks: AtomicUsize,
 }
 
 impl Pool {
@@ -112,7 +110,6 @@ impl Pool {
             free: Mutex::new(Vec::new()),
             released: Mutex::new(Vec::new()),
             reserved: Mutex::new(Vec::new()),
-            blocks: AtomicUsize::new(0),
         }
     }
 
@@ -122,17 +119,7 @@ impl Pool {
         used_before.unwrap_or_else(|| self.grow())
     }
 
-    fn prefault(&self) {
-        let blocks = self.blocks.load(Ordering::Relaxed) / BLOCKS_PER_PREFAULTED;
-        let wanted = blocks.min(MAX_PREFAULTED_BLOCKS) * BLOCK_BYTES / PAGE_BYTES;
-        while lock(&self.free).len() < wanted {
-            let slot = self.grow();
-            lock(&self.free).push(slot);
-        }
-    }
-
     fn grow(&self) -> Slot {
-        self.blocks.fetch_add(1, Ordering::Relaxed);
         let block = self.next_block();
         if let Some(prepare) = PREPARE_BLOCK.get() {
             prepare(block);
@@ -213,16 +200,6 @@ mod tests {
             assert_eq!(used.len() + free.len(), spared);
             assert_eq!(released.len(), 1024 - spared);
             assert!(all_have(&used, 7) && all_have(&free, 7) && all_have(&released, 0));
-        }
-    }
-
-    #[test]
-    fn only_a_large_pool_grows_in_advance() {
-        let (pool, block) = (Pool::new(), BLOCK_BYTES / PAGE_BYTES);
-        for (taken, ready) in [(BLOCKS_PER_PREFAULTED - 1, 0), (1, 1), (0, 1)] {
-            take_filled(&pool, taken * block);
-            pool.prefault();
-            assert_eq!(lock(&pool.free).len(), ready * block);
         }
     }
 

@@ -1,4 +1,4 @@
-//! The pages on which the reads of a connection may depend. PURE.
+//! The pages on which the reads of a connection may depend.
 
 use crate::header;
 use crate::state::State;
@@ -58,13 +58,15 @@ impl ReadSet {
 
     /// Returns true if all these pages have the same contents in both states.
     ///
-    /// The first page always counts, because it has the version of the schema.
+    /// The first page always counts, because it has the version of the schema. A page that cannot
+    /// be compared counts as changed.
     pub(crate) fn is_unchanged(&self, before: &State, after: &State) -> bool {
-        let is_same = |number: u32| match (before.page(number), after.page(number)) {
-            (Some(before), Some(after)) if number == 1 => header::is_same_content(before, after),
-            (before, after) => !self.contains(number) || before == after,
+        let is_same = |number: u32| match number {
+            1 => header::is_same_content(before.first_page(), after.first_page()),
+            _ => !self.contains(number) || before.has_same_page(after, number).unwrap_or(false),
         };
-        before.replaced_in(after).all(is_same)
+        let numbers = before.possible_differences(after);
+        numbers.is_ok_and(|numbers| numbers.into_iter().all(is_same))
     }
 
     fn contains(&self, number: u32) -> bool {
@@ -87,7 +89,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::state::{PAGE_BYTES, new_page, zero_page};
+    use crate::page_pool::{PAGE_BYTES, new_page, zero_page};
 
     proptest! {
         #[test]

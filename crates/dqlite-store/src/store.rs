@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::commit_delay::CommitDelay;
 use crate::database::{Database, Presence};
+use crate::disk::{PageFile, forbid_access};
 use crate::error::Error;
 use crate::format::FormatError;
 use crate::format::entry::{Command, Entry, Frames};
@@ -13,7 +14,6 @@ use crate::format::snapshot::Snapshot;
 use crate::header;
 use crate::host::Host;
 use crate::invariant::invariant;
-use crate::readers::Access;
 use crate::state::State;
 use crate::sync::lock;
 use crate::transaction::Changes;
@@ -23,12 +23,23 @@ use crate::write_lock::WriteLock;
 /// can open it.
 pub(crate) const STAGING: &[u8] = b"\xffdqlite-restore";
 
+/// What a connection may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Reads and writes, for as long as the present leadership lasts.
+    ReadWrite,
+    /// The consistency level `local`: reads on any node, whoever leads.
+    ReadOnly,
+}
+
 /// How a store works.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// If false, a writer keeps the write lock until its transaction is committed. Each entry then
     /// has one transaction.
     pub group_commit: bool,
+    /// More data goes to the page file.
+    pub page_file_threshold_bytes: u64,
 }
 
 /// Counts of this node's committed entries with more than one transaction.
@@ -44,10 +55,15 @@ pub struct Statistics {
 
 /// The databases of a node.
 ///
-/// Any thread may open connections and look at sizes, states and statistics. Only raft's thread
-/// may call the other methods.
+/// Only raft's thread may lead, follow, propose, apply and restore. That thread calls no method
+/// that returns `io::Result`.
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
+    pub(crate) page_file: Arc<PageFile>,
+    /// The size of the data in the two newest snapshot files; `None` for one that is no root.
+    pub(crate) root_bytes: Mutex<[Option<u64>; 2]>,
+    /// What a failed attempt to catch up has fetched.
+    pub(crate) partial_copy: Mutex<Option<Snapshot>>,
 }
 
 /// The part of the store that connections keep.
@@ -77,7 +93,7 @@ struct Catalog {
 
 impl Store {
     /// An empty store that follows.
-    pub fn new(settings: Settings, host: Arc<dyn Host>) -> Self {
+    pub fn new(settings: Settings, host: Arc<dyn Host>, page_file: Arc<PageFile>) -> Self {
         let mut blank = State::default();
         blank.push(header::blank());
         let catalog = Catalog {
@@ -94,6 +110,9 @@ impl Store {
         };
         Self {
             shared: Arc::new(shared),
+            page_file,
+            root_bytes: Mutex::default(),
+            partial_copy: Mutex::default(),
         }
     }
 
@@ -179,7 +198,7 @@ impl Store {
     pub fn next_entry(&self) -> Option<Entry> {
         loop {
             let database = lock(&self.shared.outbox).ready.pop_front()?;
-            if let Some(entry) = database.propose() {
+            if let Some(entry) = forbid_access(|| database.propose()) {
                 lock(&self.shared.outbox).delay.record_proposal();
                 return Some(entry);
             }
@@ -190,31 +209,31 @@ impl Store {
     ///
     /// Afterwards [`Self::next_entry`] may have more, without a call of [`Host::entry_ready`].
     pub fn apply(&self, entry: &[u8]) -> Result<(), FormatError> {
-        match Command::parse(entry)? {
-            Command::Nothing => {}
-            Command::Frames(frames) => self.apply_frames(&frames)?,
-            Command::Reference { database, source } => self.apply_reference(&database, &source),
-        }
-        Ok(())
+        forbid_access(|| {
+            match Command::parse(entry)? {
+                Command::Nothing => {}
+                Command::Frames(frames) => self.apply_frames(&frames)?,
+                Command::Reference { database, source } => self.apply_reference(&database, &source),
+            }
+            Ok(())
+        })
     }
 
     fn apply_reference(&self, database: &[u8], source: &[u8]) {
-        let host = &*self.shared.host;
         let [database, source] =
             [database, source].map(|name| lock(&self.shared.catalog).database(name));
         let state = source.state(Presence::Stored);
         if source.name == STAGING {
-            source.forget(host);
+            source.forget();
         }
-        database.apply_reference(state, host);
+        database.apply_reference(state);
     }
 
     fn apply_frames(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
-        let host = &*self.shared.host;
         let database = lock(&self.shared.catalog).database(&frames.database);
         let record = |transactions, round| self.record_commit(&database, transactions, round);
-        let applied = database.apply_own(frames, host, record);
-        applied.map_or_else(|| database.apply_foreign(frames, host), Ok)
+        let applied = database.apply_own(frames, record);
+        applied.map_or_else(|| database.apply_foreign(frames), Ok)
     }
 
     fn record_commit(&self, database: &Arc<Database>, transactions: u32, round: Duration) {
@@ -238,16 +257,24 @@ impl Store {
         Snapshot::new(self.states(Presence::Stored))
     }
 
-    /// Replaces all databases. Readers keep their states, within the limits of [`Access`].
+    /// Replaces all databases. Readers keep their states.
     pub fn restore(&self, snapshot: &Snapshot) {
         let mut catalog = lock(&self.shared.catalog);
         let _created: Vec<_> = snapshot
-            .names()
-            .map(|name| catalog.database(name))
+            .databases()
+            .map(|(name, _)| catalog.database(name))
             .collect();
         drop(catalog);
         for database in self.databases() {
-            database.restore(snapshot.state(&database.name), &*self.shared.host);
+            forbid_access(|| database.restore(snapshot.state(&database.name)));
+        }
+    }
+
+    /// Moves a database to the checkpoint of one of its committed states.
+    pub(crate) fn rebase(&self, name: &[u8], stored: &State) {
+        let database = lock(&self.shared.catalog).databases.get(name).cloned();
+        if let Some(database) = database {
+            database.rebase(stored);
         }
     }
 

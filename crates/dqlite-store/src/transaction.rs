@@ -1,11 +1,13 @@
 //! The pages that an open transaction has written, and the limits on them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use crate::error::Error;
 use crate::header;
 use crate::host::Host;
-use crate::state::{PAGE_BYTES, Page, State, new_page, zero_page};
+use crate::page_pool::{PAGE_BYTES, Page, new_page, zero_page};
+use crate::state::State;
 
 /// The most that one transaction may change. Nodes drop messages of more than 500 MiB.
 pub const MAX_TRANSACTION_BYTES: u64 = 400 << 20;
@@ -31,17 +33,18 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Changes that write every page of this state.
-    pub(crate) fn whole(state: State) -> Self {
-        let numbers = (1..=state.page_count()).collect();
-        Self { state, numbers }
+    /// Changes that give `before` exactly these pages.
+    pub(crate) fn whole(before: &State, pages: Vec<Page>) -> Self {
+        let count = u32::try_from(pages.len()).expect("the pages fit into an entry");
+        Self {
+            state: before.with((1..).zip(pages), count),
+            numbers: (1..=count).collect(),
+        }
     }
 
     /// The entry of these changes deletes the database.
     pub(crate) fn deletion() -> Self {
-        let mut state = State::default();
-        state.push(header::blank_of(0));
-        Self::whole(state)
+        Self::whole(&State::default(), vec![header::blank_of(0)])
     }
 
     /// Adds the changes that follow these.
@@ -51,9 +54,13 @@ impl Changes {
     }
 
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &Page)> {
-        self.numbers
-            .iter()
-            .map_while(|number| Some((*number, self.state.page(*number)?)))
+        let page = |number| {
+            self.state
+                .page_in_memory(number)
+                .expect("no checkpoint has it yet")
+        };
+        let numbers = self.numbers.range(..=self.state.page_count());
+        numbers.map(move |number| (*number, page(*number)))
     }
 }
 
@@ -87,8 +94,11 @@ impl Transaction {
         self.page_count
     }
 
-    pub(crate) fn page(&self, number: u32) -> Option<&Page> {
-        self.written.get(&number).or_else(|| self.base.page(number))
+    pub(crate) fn page(&self, number: u32) -> io::Result<Option<Page>> {
+        match self.written.get(&number) {
+            Some(page) => Ok(Some(Page::clone(page))),
+            None => self.base.page(number),
+        }
     }
 
     /// A page that gets its old contents back is never refused, so a rollback cannot fail.
@@ -98,15 +108,16 @@ impl Transaction {
         bytes: &[u8; PAGE_BYTES],
         host: &dyn Host,
     ) -> Result<(), Error> {
-        let before = self.base.page(number);
-        let page = match before {
+        // A damaged page can be overwritten.
+        let before = self.base.page(number).unwrap_or(None);
+        let page = match &before {
             Some(before) if number == 1 => {
                 self.change_counter = Some(header::change_counter(bytes));
                 header::stored(bytes, before)
             }
             _ => new_page(bytes),
         };
-        if before == Some(&page) {
+        if before.as_ref() == Some(&page) {
             self.written.remove(&number);
             return Ok(());
         }
@@ -134,10 +145,7 @@ impl Transaction {
             numbers.insert(1);
         }
         let state = self.base.with(self.written.into_iter(), self.page_count);
-        debug_assert_eq!(
-            state.page(1).map(|page| header::page_count(page)),
-            Some(self.page_count)
-        );
+        debug_assert_eq!(header::page_count(state.first_page()), self.page_count);
         Some((Changes { state, numbers }, change_counter))
     }
 

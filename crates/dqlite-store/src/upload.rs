@@ -3,21 +3,21 @@
 //! A small file becomes one entry. A large one is replicated as it arrives, in ordinary entries of
 //! the database [`STAGING`]; the last entry moves that to its name.
 
-use std::iter;
-
 use crate::error::Error;
 use crate::exclusive::{Exclusive, IfExists, Target, Transfer};
 use crate::header;
-use crate::state::{PAGE_BYTES, State, new_page};
+use crate::page_pool::{PAGE_BYTES, Page, new_page};
+use crate::state::State;
 use crate::store::STAGING;
-use crate::transaction::Changes;
 
 /// A file on its way into a database. If it is dropped before its end, nothing has changed.
 pub struct Upload<'a> {
     target: Target<'a>,
     existing: IfExists,
     page_count: u32,
-    received: State,
+    received_pages: u32,
+    /// The received pages; only the first one if the others are staged.
+    kept: State,
     /// Present for [`Transfer::Reference`]. So large uploads take turns.
     staging: Option<Exclusive>,
 }
@@ -40,19 +40,20 @@ impl<'a> Upload<'a> {
             target,
             existing,
             page_count,
-            received: State::default(),
+            received_pages: 0,
+            kept: State::default(),
             staging: staging.transpose()?,
         })
     }
 
     /// Returns true if all pages have arrived.
     pub fn is_complete(&self) -> bool {
-        self.received.page_count() == self.page_count
+        self.received_pages == self.page_count
     }
 
     /// Adds the next pages.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let (before, (pages, rest)) = (self.received.page_count(), bytes.as_chunks());
+        let (before, (pages, rest)) = (self.received_pages, bytes.as_chunks());
         if pages.is_empty() || !rest.is_empty() || pages.len() > (self.page_count - before) as usize
         {
             return Err(Error::BadFile("the pages do not fit the size of the file"));
@@ -60,38 +61,46 @@ impl<'a> Upload<'a> {
         if before == 0 {
             header::check_file(&pages[0], self.page_count).map_err(Error::BadFile)?;
         }
-        if !self.target.store.shared.host.may_grow() {
-            return Err(Error::GrowthForbidden);
+        let mut staged = Vec::new();
+        for page in pages.iter().map(new_page) {
+            self.received_pages += 1;
+            if self.staging.is_some() && self.received_pages > 1 {
+                staged.push((self.received_pages, page));
+            } else {
+                self.kept.push(page);
+            }
         }
-        for page in pages {
-            self.received.push(new_page(page));
-        }
-        match &self.staging {
-            Some(staging) => staging.append(self.staged_since(before)),
-            None => Ok(()),
-        }
+        let Some(staging) = &self.staging else {
+            return Ok(());
+        };
+        staged.push((1, self.staged_first_page()));
+        staging.append(staged, self.received_pages)
     }
 
     /// Replaces the database. All pages must have arrived.
     pub fn finish(self) -> Result<(), Error> {
+        if let Some(staging) = &self.staging {
+            staging.settle()?;
+        }
+        self.replace(&self.target.lock_for(self.existing)?)
+    }
+
+    /// Replaces the database, whose write lock the caller has.
+    pub(crate) fn replace(&self, exclusive: &Exclusive) -> Result<(), Error> {
         assert!(self.is_complete(), "pages are missing");
-        let Some(staging) = &self.staging else {
-            return self.target.lock_for(self.existing)?.write(&self.received);
-        };
-        staging.settle()?;
-        self.target.lock_for(self.existing)?.refer_to(STAGING)
+        match &self.staging {
+            Some(staging) => staging.settle().and_then(|()| exclusive.refer_to(STAGING)),
+            None => exclusive.write(self.target.name.as_bytes(), &self.kept),
+        }
     }
 
     /// Until its last pages, the staged database is a valid one without a schema.
-    fn staged_since(&self, before: u32) -> Changes {
-        let count = self.received.page_count();
-        let mut first = header::blank_of(count);
+    fn staged_first_page(&self) -> Page {
+        let blank = header::blank_of(self.received_pages);
         if self.is_complete() {
-            first = header::replacing(self.received.first_page(), count, &first);
-        }
-        Changes {
-            state: self.received.with(iter::once((1, first)), count),
-            numbers: iter::once(1).chain(before + 1..=count).collect(),
+            header::replacing(self.kept.first_page(), self.page_count, &blank)
+        } else {
+            blank
         }
     }
 }

@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use crate::commit::Commit;
 use crate::database::{Database, Watch};
-use crate::error::Error;
+use crate::error::{Error, in_database};
 use crate::header;
 use crate::host::Interrupt;
 use crate::invariant::invariant;
 use crate::page_cache::{PageCache, Purpose};
-use crate::readers::{Access, Reader};
+use crate::page_pool::{PAGE_BYTES, Page};
 use crate::schema_guard::SchemaGuard;
-use crate::state::{PAGE_BYTES, Page, State};
-use crate::store::Shared;
+use crate::state::State;
+use crate::store::{Access, Shared};
 use crate::transaction::{Changes, Transaction};
 use crate::write_lock::{Ticket, WriteLock};
 
@@ -40,7 +40,7 @@ pub(crate) enum Refusal {
     ReadOnly,
     /// A limit on transactions is reached.
     Full,
-    /// The state or the leadership is gone.
+    /// The database or the leadership is gone, or a page is damaged.
     Gone,
 }
 
@@ -57,7 +57,8 @@ enum Activity {
 pub(crate) struct View {
     store: Arc<Shared>,
     database: Arc<Database>,
-    reader: Arc<Reader>,
+    /// The state that SQLite is reading.
+    state: Option<State>,
     /// `None` if the connection only reads.
     write_lock: Option<Arc<WriteLock>>,
     pub(crate) busy_timeout: Duration,
@@ -131,7 +132,7 @@ impl View {
         let (database, write_lock) = store.open(name, access)?;
         Ok(Self {
             store: Arc::clone(store),
-            reader: database.readers.add(access),
+            state: None,
             deletions: database.deletions(),
             database,
             write_lock,
@@ -149,6 +150,11 @@ impl View {
             failure: None,
             schema_guard: SchemaGuard::Off,
         })
+    }
+
+    #[cfg(target_os = "linux")]
+    pub(crate) fn name(&self) -> String {
+        String::from_utf8_lossy(&self.database.name).into_owned()
     }
 
     pub(crate) fn write_lock(&self) -> Option<Arc<WriteLock>> {
@@ -255,14 +261,14 @@ impl View {
                 || self.is_over(),
             "only the holder of the write lock sees uncommitted states",
         );
-        self.reader.set(Some(state));
+        self.state = Some(state);
         self.activity = Activity::Reading;
         Ok(())
     }
 
     pub(crate) fn end_read(&mut self) {
         self.activity = Activity::Idle;
-        self.reader.set(None);
+        self.state = None;
     }
 
     pub(crate) fn begin_write(&mut self) -> Result<(), Refusal> {
@@ -283,8 +289,8 @@ impl View {
     pub(crate) fn begin_upgrade(&mut self) -> Result<Origin, Refusal> {
         self.failure = None;
         self.take_lock()?;
-        let (state, number) = (self.reader.with_state(State::clone).zip(self.cache.number))
-            .ok_or_else(|| self.fail(Error::StateExpired))?;
+        let (state, number) = (self.state.clone().zip(self.cache.number)).ok_or(Refusal::Gone)?;
+        self.check_not_dropped()?;
         let tip = self.database.tip();
         self.seen = tip.commit.or(self.seen.take());
         self.purpose = Purpose::Upgrade;
@@ -317,7 +323,7 @@ impl View {
             && let Some((changes, change_counter)) = transaction.commit()
         {
             self.cache.change_counter = change_counter;
-            self.reader.set(Some(changes.state.clone()));
+            self.state = Some(changes.state.clone());
             match &mut self.staged {
                 Some(staged) => staged.merge(changes),
                 None => self.staged = Some(changes),
@@ -325,20 +331,19 @@ impl View {
         }
     }
 
-    pub(crate) fn page_count(&mut self) -> Result<u32, Refusal> {
-        let count = match &self.activity {
-            Activity::Idle => Some(self.database.committed().state.page_count()),
-            Activity::Writing(transaction) => Some(transaction.page_count()),
-            _ => self.reader.with_state(State::page_count),
-        };
-        count.ok_or_else(|| self.fail(Error::StateExpired))
+    pub(crate) fn page_count(&self) -> u32 {
+        match (&self.activity, &self.state) {
+            (Activity::Writing(transaction), _) => transaction.page_count(),
+            (_, Some(state)) => state.page_count(),
+            (_, None) => self.database.committed().state.page_count(),
+        }
     }
 
-    /// Lends a page to SQLite until [`Self::unfetch`], even if its state expires meanwhile. Returns
-    /// `None` if SQLite must read it instead.
+    /// Lends a page to SQLite until [`Self::unfetch`]. Returns `None` if SQLite must read the page
+    /// instead.
     pub(crate) fn fetch(&mut self, number: u32) -> Result<Option<&Page>, Refusal> {
         // SQLite does not see the first page as it is stored.
-        let page = self.with_page(number, Page::clone)?.filter(|_| number > 1);
+        let page = self.page(number)?.filter(|_| number > 1);
         Ok(page.map(|page| &*self.fetched.push_mut(page)))
     }
 
@@ -355,27 +360,25 @@ impl View {
         offset: usize,
         output: &mut [u8],
     ) -> Result<bool, Refusal> {
-        let change_counter = self.cache.change_counter;
-        let copy = |page: &Page| {
-            output.copy_from_slice(&page[offset..offset + output.len()]);
-            if number == 1 {
-                header::show(page, change_counter, offset, output);
-            }
+        let Some(page) = self.page(number)? else {
+            return Ok(false);
         };
-        Ok(self.with_page(number, copy)?.is_some())
+        output.copy_from_slice(&page[offset..offset + output.len()]);
+        if number == 1 {
+            header::show(&page, self.cache.change_counter, offset, output);
+        }
+        Ok(true)
     }
 
-    fn with_page<T>(
-        &mut self,
-        number: u32,
-        read: impl FnOnce(&Page) -> T,
-    ) -> Result<Option<T>, Refusal> {
+    fn page(&mut self, number: u32) -> Result<Option<Page>, Refusal> {
+        self.check_not_dropped()?;
         self.cache.pages.insert(number);
-        let result = match &self.activity {
-            Activity::Writing(transaction) => Some(transaction.page(number).map(read)),
-            _ => self.reader.with_state(|state| state.page(number).map(read)),
+        let page = match (&self.activity, &self.state) {
+            (Activity::Writing(transaction), _) => transaction.page(number),
+            (_, Some(state)) => state.page(number),
+            (_, None) => return Err(Refusal::Gone),
         };
-        result.ok_or_else(|| self.fail(Error::StateExpired))
+        page.map_err(|reason| self.fail(Error::Damaged(in_database(&self.database.name, &reason))))
     }
 
     pub(crate) fn write(&mut self, number: u32, page: &[u8; PAGE_BYTES]) -> Result<(), Refusal> {
@@ -392,6 +395,13 @@ impl View {
             return Err(Refusal::ReadOnly);
         };
         transaction.truncate(page_count);
+        Ok(())
+    }
+
+    fn check_not_dropped(&mut self) -> Result<(), Refusal> {
+        if self.is_dropped() {
+            return Err(self.fail(Error::Dropped));
+        }
         Ok(())
     }
 
@@ -417,9 +427,7 @@ impl View {
         } else {
             self.database.committed()
         };
-        if self.is_dropped() {
-            return Err(self.fail(Error::Dropped));
-        }
+        self.check_not_dropped()?;
         self.cache.begin(version.number, self.purpose);
         self.seen = version.commit.or(self.seen.take());
         Ok(version.state)

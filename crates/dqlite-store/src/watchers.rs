@@ -60,12 +60,17 @@ impl Watchers {
     /// Records that `after` is committed with this number. Returns those to wake.
     #[must_use]
     pub(crate) fn commit(&mut self, before: &State, after: &State, number: u64) -> Vec<Waker> {
+        let Some(pages) = after.changed_since(before) else {
+            // The database was replaced as a whole.
+            self.known_since = number;
+            return self.take_all();
+        };
         // Almost every commit changes the size of the file or its free pages.
         let counts = |page: &u32| {
             *page != 1 || !header::is_same_content(before.first_page(), after.first_page())
         };
         let mut changed = ReadSet::default();
-        for page in before.replaced_in(after).filter(counts) {
+        for page in pages.into_iter().filter(counts) {
             if slot(page) >= self.changed_in.len() {
                 self.changed_in.resize(slot(page) + 1, 0);
             }
@@ -98,7 +103,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::state::{PAGE_BYTES, new_page};
+    use crate::page_pool::{PAGE_BYTES, new_page};
 
     const PAGES: u32 = 200;
 

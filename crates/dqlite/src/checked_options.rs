@@ -235,7 +235,7 @@ fn add_environment_secret(options: &mut Options, variable: impl Fn(&str) -> Opti
 fn stored_id(file: &Path) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     let id = text.lines().find_map(|line| line.strip_prefix("ID:"))?;
-    id.trim().parse().ok()
+    id.split_whitespace().next()?.parse().ok()
 }
 
 /// Encodes a value of a URL.

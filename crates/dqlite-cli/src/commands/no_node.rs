@@ -10,7 +10,7 @@ use crate::cli::exit_status::ExitStatus;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum NodeCommand {
     #[command(hide = true, disable_help_flag = true)]
-    #[command(aliases = ["doctor", "engine", "node", "play", "recover"])]
+    #[command(aliases = ["convert", "doctor", "engine", "node", "play", "recover"])]
     Serve {
         #[arg(allow_hyphen_values = true)]
         arguments: Vec<OsString>,

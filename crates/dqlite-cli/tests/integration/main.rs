@@ -30,6 +30,7 @@ mod membership;
 mod memory_limit;
 mod node_addresses;
 mod node_api;
+mod page_file;
 mod parent_exit;
 mod promotion;
 mod queries;

@@ -43,7 +43,7 @@ fn bytes_in_snapshot(directory: &Path, database: &str) -> Result<Option<u64>, Bo
         .pop_last()
         .ok_or("no snapshot")?;
     let read = snapshot::read(&SystemDirectory::at(directory)?, newest, &|input, _| {
-        Snapshot::read(input).map_err(std::io::Error::other)
+        Snapshot::read(input)
     });
     let (_, snapshot) = read?.map_err(|damage| damage.to_string())?;
     let found = (snapshot.databases()).find(|(name, _)| *name == database.as_bytes());

@@ -1,5 +1,8 @@
 //! `info.yaml`: the identity of a directory, in exactly the format of go-dqlite.
 
+/// Follows the id in a directory of format 2, so that older versions cannot parse the file.
+const FORMAT_2_MARK: &str = " in format 2";
+
 /// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredIdentity {
@@ -23,10 +26,16 @@ impl StoredIdentity {
         )
     }
 
+    /// The content of the file in a directory that has a page file.
+    pub fn render_for_format_2(&self) -> String {
+        self.render()
+            .replacen('\n', &format!("{FORMAT_2_MARK}\n"), 1)
+    }
+
     /// Accepts keys in any order and case, quotes and comments.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let Entry { id, address } =
-            serde_saphyr::from_str(text).map_err(|reason| reason.to_string())?;
+        let Entry { id, address } = serde_saphyr::from_str(&text.replacen(FORMAT_2_MARK, "", 1))
+            .map_err(|reason| reason.to_string())?;
         match (id, address.is_empty()) {
             (0, _) => Err("the id is 0".to_owned()),
             (_, true) => Err("no address".to_owned()),

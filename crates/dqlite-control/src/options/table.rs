@@ -123,13 +123,11 @@ options! {
         /// Transactions that end while a log entry is replicated share the next entry. With
         /// `false`, each transaction has its own.
         group_commit: bool = true, Bool;
-        /// The maximum number of log entries between two snapshots. From 256 MiB of data, the
-        /// threshold is multiplied by size / 128 MiB, up to 65,000 entries. The memory limit of
-        /// the log can trigger a snapshot earlier.
+        /// The maximum number of log entries between two snapshots. The size of the log can
+        /// trigger a snapshot earlier.
         snapshot_threshold: u32 = 1024, Integer(1, MAX_LOG_ENTRIES);
         /// The maximum number of log entries that remain after a snapshot, for lagging nodes. At
-        /// least `snapshot_threshold`, and raised with it. The memory limit of the log can leave
-        /// fewer.
+        /// least `snapshot_threshold`. The size of the log can leave fewer.
         snapshot_trailing: u32 = 8192, Integer(4, MAX_LOG_ENTRIES);
         /// With `dynamic`, fewer log entries remain if they are larger than the snapshot.
         snapshot_trailing_strategy: TrailingStrategy = TrailingStrategy::Static,
@@ -139,7 +137,7 @@ options! {
         /// The maximum rate at which this node fetches a snapshot from the leader; 0 means no
         /// limit.
         copy_bytes_per_second: u64 = 0, Integer(0, 1 << 40);
-        /// The memory that the node may use. When it is used up, databases cannot grow any more. By
+        /// The memory that the node may use. The cache and the log in memory follow from it. By
         /// default 80 % of the memory of the machine or container; 0 means no limit.
         memory_limit_bytes: Option<u64> = None, Integer(0, 1 << 50);
         /// Compresses new snapshots, which is the default. Both formats are read.
@@ -246,6 +244,12 @@ options! {
     /// gets no more.
     #[non_exhaustive]
     ExtraConfig {
+        /// With more data, the node moves it from memory to the page file, once. By default
+        /// 128 MiB, or a quarter of `memory_limit_bytes` if that is less.
+        page_file_threshold_bytes: Option<u64> = None, Integer(0, 500 * MIB);
+        /// The memory for pages of the page file. By default a quarter of `memory_limit_bytes`, or
+        /// 1 GiB without a limit.
+        page_cache_bytes: Option<u64> = None, Integer(64 * KIB, 1 << 40);
         /// A file that contains the admin token. It is reloaded every `tls_reload_interval`.
         admin_token_file: Option<PathBuf> = None, Path;
         /// A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give

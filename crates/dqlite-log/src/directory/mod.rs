@@ -1,13 +1,16 @@
-//! The interface through which the log reaches its files.
+//! The interface through which the log and the page file reach their files.
 
 mod simulated;
+#[cfg(target_os = "linux")]
 mod system;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
+use std::ops::Range;
 
 pub use self::simulated::SimulatedDirectory;
+#[cfg(target_os = "linux")]
 pub use self::system::SystemDirectory;
 
 /// A disk writes a sector completely or not at all.
@@ -47,17 +50,15 @@ pub trait File: Debug + Send + Sync {
     fn allocate(&self, size: u64) -> io::Result<()>;
     /// Shortens the file.
     fn truncate(&self, size: u64) -> io::Result<()>;
+    /// Returns the space of these bytes to the file system. Their content is undefined afterwards.
+    fn punch_hole(&self, bytes: Range<u64>) -> io::Result<()>;
     /// Makes content and size durable. After an error, any change since the last successful sync
     /// may be lost, even if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
 }
 
 /// Reads at most the first `limit` bytes of a file.
-pub(crate) fn read_start(
-    directory: &dyn Directory,
-    name: &str,
-    limit: usize,
-) -> io::Result<Vec<u8>> {
+pub fn read_start(directory: &dyn Directory, name: &str, limit: usize) -> io::Result<Vec<u8>> {
     let file = directory.open(name)?;
     let mut bytes = vec![0; crate::encoding::to_usize(file.size()?).min(limit)];
     file.read_at(&mut bytes, 0)?;

@@ -273,6 +273,13 @@ impl File for SimulatedFile {
         Ok(())
     }
 
+    fn punch_hole(&self, bytes: Range<u64>) -> io::Result<()> {
+        let (_disk, mut content) = (self.0.change()?, self.1.lock());
+        let end = to_usize(bytes.end).min(content.bytes.len());
+        content.bytes[to_usize(bytes.start).min(end)..end].fill(0);
+        Ok(())
+    }
+
     fn sync(&self) -> io::Result<()> {
         let result = self.0.change().map(drop);
         let (mut disk, content) = (self.0.0.lock(), &mut *self.1.lock());

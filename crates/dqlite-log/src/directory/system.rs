@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -181,6 +182,13 @@ impl File for SystemFile {
 
     fn truncate(&self, size: u64) -> io::Result<()> {
         self.named("truncate", self.file.set_len(size))
+    }
+
+    fn punch_hole(&self, bytes: Range<u64>) -> io::Result<()> {
+        let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        let [start, length] = [bytes.start, bytes.end - bytes.start].map(u64::cast_signed);
+        let punched = fallocate(&self.file, flags, start, length);
+        self.named("punch a hole in", punched.map_err(io::Error::from))
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -170,7 +170,12 @@ impl<T> Loaded<T> {
                 _ => None,
             };
             let files = name.files().into_iter().filter(|it| names.contains(it));
-            if let Some(damage) = damage {
+            if let (Some(damage), false, true) = (&damage, is_needed, names.contains(names::PAGES))
+            {
+                // The older root and the log have all entries, and the page file keeps that root.
+                self.harmless_damage.push(damage.clone());
+                self.unfinished.extend(files);
+            } else if let Some(damage) = damage {
                 self.is_cut |= is_needed;
                 self.damage.push(damage);
                 self.damaged_snapshots.extend(files);

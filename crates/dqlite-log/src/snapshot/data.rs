@@ -8,13 +8,13 @@
 //! An upstream node without compression reads nothing but the plain content, and ignores files
 //! with other names. That is why this checksum has a file of its own.
 
-use std::io::{self, BufReader, ErrorKind, Read, Write as _};
+use std::io::{self, BufReader, ErrorKind, Read, Write};
 
 use crc32fast::Hasher;
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
 use super::Content;
-use crate::block_writer::{PIECE_BYTES, create_atomically};
+use crate::block_writer::{PIECE_BYTES, create_atomically, replace_file};
 use crate::directory::{Directory, File, read_start};
 use crate::encoding::{WORD, to_usize};
 use crate::names::SnapshotName;
@@ -36,9 +36,7 @@ pub(super) fn write_frame(
         .block_size(BlockSize::Max256KB);
     create_atomically(directory, &name.data(), |output| {
         let mut encoder = FrameEncoder::with_frame_info(frame, output);
-        content
-            .parts()
-            .try_for_each(|part| encoder.write_all(part))?;
+        content.write_to(&mut encoder)?;
         Ok(encoder.try_finish()?)
     })
 }
@@ -49,14 +47,26 @@ pub(super) fn write_plain(
     content: &dyn Content,
 ) -> io::Result<()> {
     create_atomically(directory, &name.data(), |output| {
-        let mut sum = Hasher::new();
-        for part in content.parts() {
-            sum.update(part);
-            output.write_all(part)?;
-        }
-        let sum = sum.finalize().to_le_bytes();
-        create_atomically(directory, &name.checksum(), |file| file.write_all(&sum))
+        let mut summing = Summing(output, Hasher::new());
+        content.write_to(&mut summing)?;
+        let sum = summing.1.finalize().to_le_bytes();
+        replace_file(directory, &name.checksum(), &sum)
     })
+}
+
+/// Computes the checksum of the bytes that pass through.
+struct Summing<W>(W, Hasher);
+
+impl<W: Write> Write for Summing<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes)?;
+        self.1.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// The size of the content, if the data is an LZ4 frame that announces it.

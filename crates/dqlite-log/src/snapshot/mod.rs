@@ -11,13 +11,13 @@
 mod data;
 mod read_ahead;
 
-use std::io::{self, Read, Write as _};
+use std::io::{self, Read, Write};
 
 use self::data::Reader;
-use crate::block_writer::create_atomically;
+use crate::block_writer::replace_file;
 use crate::damage::Damage;
 use crate::directory::{Directory, read_start};
-use crate::encoding::{FORMAT, WORD, checksum, put_words, take_words};
+use crate::encoding::{FORMAT, WORD, checksum, put_words, take_words, to_usize};
 use crate::entry::Position;
 use crate::members::{self, Member};
 use crate::names::{self, SegmentName, SnapshotName};
@@ -29,12 +29,18 @@ pub(crate) const THREADED_BYTES: u64 = 256 << 10;
 /// A smaller snapshot stays until two newer ones are complete.
 const LARGE_BYTES: u64 = 256 << 20;
 
-/// The bytes of an entry or of a snapshot, in the parts in which they lie in memory.
+/// The bytes of an entry or of a snapshot.
 pub trait Content: Send + Sync {
-    /// The size of all parts.
+    /// The number of bytes.
     fn size(&self) -> u64;
-    /// The parts, in order.
-    fn parts(&self) -> Box<dyn Iterator<Item = &[u8]> + '_>;
+    /// Writes all bytes. A snapshot may have to read them from the disk.
+    fn write_to(&self, output: &mut dyn Write) -> io::Result<()>;
+
+    /// All bytes in one block.
+    fn to_bytes(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(to_usize(self.size()));
+        self.write_to(&mut bytes).map(|()| bytes)
+    }
 }
 
 impl Content for Vec<u8> {
@@ -42,8 +48,8 @@ impl Content for Vec<u8> {
         self.len() as u64
     }
 
-    fn parts(&self) -> Box<dyn Iterator<Item = &[u8]> + '_> {
-        Box::new(std::iter::once(self.as_slice()))
+    fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
+        output.write_all(self)
     }
 }
 
@@ -59,8 +65,18 @@ pub struct Description {
 }
 
 /// Turns the content of a snapshot into a state. The flag is true if a checksum covers the content;
-/// some snapshots of upstream and of earlier versions have none.
+/// some snapshots of upstream and of earlier versions have none. An error counts as damage, unless
+/// it comes from [`disk_failure`].
 pub type Decode<'a, T> = &'a (dyn Fn(&mut dyn Read, bool) -> io::Result<T> + Sync);
+
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct DiskFailure(io::Error);
+
+/// Marks an error of a decoder that does not lie in the snapshot, such as a full disk.
+pub fn disk_failure(reason: io::Error) -> io::Error {
+    io::Error::new(reason.kind(), DiskFailure(reason))
+}
 
 /// Writes a durable snapshot. `write_data` creates the data, usually with [`write_data()`].
 pub fn write(
@@ -75,8 +91,7 @@ pub fn write(
     };
     make_room(directory)?;
     let meta = encode_meta(description);
-    let written = create_atomically(directory, &name.meta(), |file| file.write_all(&meta))
-        .and_then(|()| write_data(name));
+    let written = replace_file(directory, &name.meta(), &meta).and_then(|()| write_data(name));
     // The first error is reported. The next snapshot or start removes what is left.
     written.inspect_err(|_| drop(remove(directory, name)))
 }
@@ -141,14 +156,15 @@ pub fn read<T>(
     } else {
         read_ahead::with(&mut reader, decode_all)?
     };
-    Ok(match state {
+    Ok(match state.map_err(io::Error::downcast) {
         Ok(state) => Ok((description, state)),
-        Err(reason) => Err(Damage::new(name.data(), reader.explain(&reason)?)),
+        Err(Ok(DiskFailure(reason))) => return Err(reason),
+        Err(Err(reason)) => Err(Damage::new(name.data(), reader.explain(&reason)?)),
     })
 }
 
-/// The data goes first, because data without its description counts as damage.
-fn remove(directory: &dyn Directory, name: SnapshotName) -> io::Result<()> {
+/// Removes a snapshot durably. The data goes first, because data without its description counts as damage.
+pub fn remove(directory: &dyn Directory, name: SnapshotName) -> io::Result<()> {
     let remove = |file: &String| directory.remove(file).and_then(|()| directory.sync());
     name.files().iter().try_for_each(remove)
 }

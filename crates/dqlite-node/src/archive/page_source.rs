@@ -1,15 +1,16 @@
 //! Tells an archiver what has changed.
 //!
 //! The source keeps the states of its last capture, and compares the committed ones with them by
-//! pointer. So commits do no work for it, and a capture costs as much as has changed.
+//! version or by hash. So commits do no work for it, and a capture reads no stored page.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
-use dqlite_archive::{Capture, Change, Error, PAGE_BYTES, Result, Source, Time, Uptime, page_hash};
-use dqlite_store::State;
+use dqlite_archive::{Capture, Change, Error, PAGE_BYTES, Result, Source, Time, Uptime};
+use dqlite_store::{State, in_database};
 use nix::sys::sysinfo::sysinfo;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -98,7 +99,8 @@ impl Source for PageSource {
                 continue;
             };
             let (older, checksum) = before.get(name).cloned().unwrap_or_default();
-            let change = describe(name, state, &older, checksum);
+            let change =
+                describe(name, state, &older, checksum).map_err(|it| damaged(name, &it))?;
             pinned
                 .databases
                 .insert(name.to_owned(), (state.clone(), change.checksum));
@@ -122,7 +124,8 @@ impl Source for PageSource {
         let (state, _) = pinned.databases.get(database).ok_or_else(lacking)?;
         let mut pages = Vec::with_capacity(numbers.len() * PAGE_BYTES);
         for &number in numbers {
-            pages.extend_from_slice(state.page_bytes(number).ok_or_else(lacking)?);
+            let page = state.page(number).map_err(|it| damaged(database, &it))?;
+            pages.extend_from_slice(page.ok_or_else(lacking)?.as_slice());
         }
         Ok(pages)
     }
@@ -148,19 +151,21 @@ fn boot_id() -> Option<u64> {
 }
 
 /// Describes a state by its difference from an older one with this checksum.
-fn describe(name: &str, state: &State, older: &State, checksum: u64) -> Change {
-    let hashed = |(number, page): (u32, &[u8; PAGE_BYTES])| (number, page_hash(number, page));
-    let pages: Vec<_> = state.pages_not_in(older).map(hashed).collect();
-    let removed = older.pages_not_in(state).map(hashed);
-    let checksum = removed.fold(checksum, |sum, (_, hash)| sum.wrapping_sub(hash));
-    Change {
+fn describe(name: &str, state: &State, older: &State, checksum: u64) -> io::Result<Change> {
+    let (pages, removed) = (state.pages_not_in(older)?, older.pages_not_in(state)?);
+    let sum = |pages: &[(u32, u64)]| pages.iter().fold(0, |sum: u64, it| sum.wrapping_add(it.1));
+    Ok(Change {
         name: name.to_owned(),
         page_count: state.page_count(),
-        checksum: pages
-            .iter()
-            .fold(checksum, |sum, (_, hash)| sum.wrapping_add(*hash)),
+        checksum: checksum
+            .wrapping_sub(sum(&removed))
+            .wrapping_add(sum(&pages)),
         pages,
-    }
+    })
+}
+
+fn damaged(database: &str, reason: &io::Error) -> Error {
+    Error::Cluster(in_database(database.as_bytes(), reason).to_string())
 }
 
 async fn release_when_unused(pinned: Weak<Mutex<Pinned>>) {

@@ -8,11 +8,10 @@ use tokio::task::spawn_blocking;
 
 use super::commands::CommandHandler;
 use super::recovery;
-use crate::config::NodeConfig;
+use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
 use crate::membership::discovery::NodeIdentity;
 use crate::replica::{Network, Replica, Setup};
-use crate::resources::memory_limit;
 use crate::server::Server;
 use crate::storage::aside;
 use crate::storage::data_dir::DataDir;
@@ -45,7 +44,12 @@ pub(super) async fn launch_or_rejoin(
 }
 
 /// The setup of a replica that reaches no other node.
-pub(super) fn offline(config: &NodeConfig, dir: &DataDir, identity: &NodeIdentity) -> Setup {
+pub(super) fn offline(
+    config: &NodeConfig,
+    extra: ExtraConfig,
+    dir: &DataDir,
+    identity: &NodeIdentity,
+) -> Setup {
     Setup {
         own: Peer {
             id: identity.id,
@@ -53,7 +57,7 @@ pub(super) fn offline(config: &NodeConfig, dir: &DataDir, identity: &NodeIdentit
         },
         directory: dir.path().to_owned(),
         auto_recovery: recovery::may_auto_recover(config, &identity.members),
-        memory: Arc::new(memory_limit::budget(config)),
+        extra,
         network: None,
         config: config.clone(),
     }
@@ -73,7 +77,12 @@ async fn launch(
     });
     let setup = Setup {
         network,
-        ..offline(config, dir, identity)
+        ..offline(
+            config,
+            handler.live.get(|_, extra| extra.clone()),
+            dir,
+            identity,
+        )
     };
     let started = spawn_blocking(move || Replica::start(setup)).await;
     let started = started.map_err(|panic| HostError::Bug(panic.to_string()))?;

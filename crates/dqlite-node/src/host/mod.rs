@@ -87,7 +87,7 @@ pub async fn run(
             joining,
         } => (NodeIdentity::known(info.id, members), joining),
         StartPlan::NewAddress { info, members } => (
-            new_address::change(&config, &dir, info, members).await?,
+            new_address::change(&config, &extra, &dir, info, members).await?,
             false,
         ),
         first => {

@@ -35,9 +35,9 @@ pub(crate) fn may_auto_recover(config: &NodeConfig, members: &[NodeInfo]) -> boo
     config.auto_recovery.unwrap_or_else(alone)
 }
 
-/// Refuses a directory from which a part of the files was moved away. The rest may look intact.
+/// Refuses a directory that is marked as damaged. Its files may look intact.
 pub(crate) fn check(dir: &DataDir) -> Result<(), HostError> {
-    damaged_data::interrupted(dir.path()).map_or(Ok(()), |damage| {
+    damaged_data::marked(dir.path()).map_or(Ok(()), |damage| {
         let reason = dqlite_raft::Error::Damaged(damage.to_string());
         Err(HostError::start(dir.path(), &reason))
     })

@@ -23,6 +23,7 @@ use crate::membership::disk_handover;
 use crate::membership::handover::{self, HandoverResult};
 use crate::membership::{MembershipLoop, cluster_record, leader_watch, leave, peer_check};
 use crate::node_context::NodeContext;
+use crate::replica::page_maintenance::Maintenance;
 use crate::resources::memory_limit;
 use crate::server::status_document;
 use crate::server::{Backend, Server};
@@ -75,6 +76,13 @@ impl<'a> RunningNode<'a> {
             state,
         ));
         tasks.spawn(async move { memory_limit::run(&own.replica.memory, &own.state).await });
+        let (replica, state) = (Arc::clone(&node.replica), Arc::clone(&node.state));
+        tasks.spawn(Maintenance::run(
+            replica,
+            state,
+            Arc::clone(&node.dir),
+            node.config.on_damage,
+        ));
         let membership =
             tokio::spawn(MembershipLoop::new(Arc::clone(&node), seen, known).run(joining));
         let (verdict, verdicts) = mpsc::channel(1);

@@ -56,7 +56,7 @@ impl<'a> Progress<'a> {
         self.reported = Instant::now();
         let left = scaled(
             self.begun.elapsed(),
-            self.total - self.received,
+            self.total.saturating_sub(self.received),
             self.received,
         )
         .as_secs();

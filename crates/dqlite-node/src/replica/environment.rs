@@ -10,7 +10,7 @@ use dqlite_raft::{DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, Ticket, 
 use super::Signals;
 use super::dialer::Dialer;
 use super::machine::Machine;
-use super::snapshot_transfer;
+use super::{page_transfer, snapshot_transfer};
 use crate::resources::disk_health::DiskHealth;
 use crate::resources::memory_budget::Need;
 
@@ -47,14 +47,16 @@ impl Host for Environment {
         let (raft, machine, leader) =
             (self.raft.clone(), Arc::clone(&self.machine), leader.clone());
         dialer.network.runtime.clone().spawn_blocking(move || {
-            done(snapshot_transfer::fetch(
-                &dialer, &raft, &*machine, &leader, ticket,
-            ));
+            done(if machine.fetches_pages(ticket) {
+                page_transfer::fetch(&dialer, &raft, &machine, &leader, ticket)
+            } else {
+                snapshot_transfer::fetch(&dialer, &raft, &*machine, &leader, ticket)
+            });
         });
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        self.machine.memory.has_room(bytes, Need::Growth)
+        self.machine.host.memory.has_room(bytes, Need::Growth)
     }
 
     fn disk(&self) -> DiskFitness {

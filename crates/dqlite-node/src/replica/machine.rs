@@ -1,15 +1,20 @@
 //! The store as raft's state machine.
 
-use std::io::{self, Read};
+use std::any::Any;
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_raft::{Compaction, Content, Raft, Snapshot, StateMachine, memory_advice};
-use dqlite_store::{Entry, Settings, Store};
+use dqlite_log::Directory;
+use dqlite_raft::{Compaction, Content, Raft, Snapshot, StateMachine, Ticket, memory_advice};
+use dqlite_store::{FetchBlocks, PageFile, Settings, Store};
+use parking_lot::Mutex;
 
-use super::log_limit::LogLimit;
+use super::sizes::Sizes;
 use crate::config::NodeConfig;
+use crate::resources::disk_health::DiskHealth;
 use crate::resources::memory_budget::{MemoryBudget, Need};
+use crate::storage::format_mark;
 
 /// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
 /// the message, and it has as much memory as its leader.
@@ -17,36 +22,78 @@ const COPIES: u64 = 3;
 
 pub(crate) struct Machine {
     pub(crate) store: Arc<Store>,
+    pub(crate) host: Arc<StoreHost>,
+    directory: Arc<dyn Directory>,
+}
+
+/// What the store may use.
+pub(crate) struct StoreHost {
+    raft: Raft,
     pub(super) memory: Arc<MemoryBudget>,
-    log_limit: LogLimit,
+    pub(super) disk: Arc<DiskHealth>,
+    page_file: Arc<PageFile>,
+    sizes: Sizes,
 }
 
 impl Machine {
-    pub(crate) fn new(config: &NodeConfig, raft: Raft, memory: Arc<MemoryBudget>) -> Self {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        sizes: Sizes,
+        raft: Raft,
+        memory: Arc<MemoryBudget>,
+        directory: Arc<dyn Directory>,
+    ) -> Self {
         dqlite_store::prepare_blocks_with(memory_advice::use_huge_page);
+        let page_file = Arc::new(PageFile::new(Arc::clone(&directory), sizes.cache_bytes));
         let host = Arc::new(StoreHost {
+            disk: Arc::new(DiskHealth::new(raft.clone())),
             raft,
-            memory: Arc::clone(&memory),
-        });
-        let store = Store::new(
-            Settings {
-                group_commit: config.group_commit,
-            },
-            host,
-        );
-        Self {
-            store: Arc::new(store),
-            log_limit: LogLimit::new(config, memory.limit()),
             memory,
+            page_file: Arc::clone(&page_file),
+            sizes,
+        });
+        let settings = Settings {
+            group_commit: config.group_commit,
+            page_file_threshold_bytes: sizes.threshold_bytes,
+        };
+        Self {
+            store: Arc::new(Store::new(settings, host.clone(), page_file)),
+            host,
+            directory,
         }
+    }
+
+    /// A member whose threshold lets it keep the data in memory fetches all, and stays in format 1.
+    pub(crate) fn fetches_pages(&self, ticket: Ticket) -> bool {
+        ticket.is_paged && self.store.is_paged(ticket.bytes)
+    }
+
+    /// Fetches the pages by which the leader's snapshot with this root differs from the store.
+    pub(crate) fn catch_up(
+        &self,
+        root: &[u8],
+        fetch: FetchBlocks<'_>,
+    ) -> io::Result<Arc<dyn Snapshot>> {
+        Ok(self.wrap(self.store.catch_up(root, fetch)?))
     }
 
     fn wrap(&self, snapshot: dqlite_store::Snapshot) -> Arc<dyn Snapshot> {
         Arc::new(StoreSnapshot {
-            snapshot,
+            size: snapshot.size(),
+            data_bytes: snapshot.bytes(),
+            snapshot: Mutex::new(snapshot),
             store: Arc::clone(&self.store),
+            directory: Arc::clone(&self.directory),
         })
     }
+}
+
+/// Stores a snapshot that raft offers to a member, so that it has hashes. Returns it with its root.
+pub(crate) fn store_offer(offer: &dyn Snapshot) -> io::Result<(dqlite_store::Snapshot, Vec<u8>)> {
+    let offer: &StoreSnapshot = (offer as &dyn Any)
+        .downcast_ref()
+        .expect("the machine made it");
+    offer.store_with(Store::store)
 }
 
 impl StateMachine for Machine {
@@ -63,7 +110,7 @@ impl StateMachine for Machine {
     }
 
     fn next_entry(&self) -> Option<Box<dyn Content>> {
-        Some(Box::new(StoreEntry(self.store.next_entry()?)))
+        Some(Box::new(self.store.next_entry()?))
     }
 
     fn check(&self, entry: &[u8]) -> io::Result<()> {
@@ -83,18 +130,36 @@ impl StateMachine for Machine {
     }
 
     fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
-        let snapshot = dqlite_store::Snapshot::read_sharing(input, &self.store.snapshot());
-        Ok(self.wrap(snapshot.map_err(io::Error::other)?))
+        Ok(self.wrap(self.store.read_snapshot(input)?))
+    }
+
+    fn load_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
+        Ok(self.wrap(self.store.load_snapshot(input)?))
     }
 
     fn compaction(&self) -> Compaction {
-        self.log_limit.for_data(self.store.bytes())
+        let mut limits = self.host.sizes.compaction(self.store.bytes());
+        if self.store.wants_checkpoint() {
+            limits.after_bytes = 0;
+        }
+        limits
     }
 }
 
-struct StoreHost {
-    raft: Raft,
-    memory: Arc<MemoryBudget>,
+impl StoreHost {
+    /// Returns true if the disk has room for so many more bytes in the page file.
+    pub(crate) fn has_disk_space(&self, bytes: u64) -> bool {
+        let free = self
+            .disk
+            .free_bytes()
+            .saturating_add(self.page_file.reusable_bytes());
+        free >= self.sizes.disk_reserve_bytes().saturating_add(bytes)
+    }
+
+    /// Returns true while the disk keeps databases from growing.
+    pub(crate) fn lacks_disk_space(&self) -> bool {
+        self.page_file.is_used() && !self.has_disk_space(0)
+    }
 }
 
 impl dqlite_store::Host for StoreHost {
@@ -103,7 +168,7 @@ impl dqlite_store::Host for StoreHost {
     }
 
     fn may_grow(&self) -> bool {
-        self.memory.may_grow()
+        self.memory.may_grow() && !self.lacks_disk_space()
     }
 
     fn resize_grant(&self, old_bytes: u64, new_bytes: u64) -> bool {
@@ -118,35 +183,60 @@ impl dqlite_store::Host for StoreHost {
     }
 }
 
-struct StoreEntry(Entry);
-
-impl Content for StoreEntry {
-    fn size(&self) -> u64 {
-        self.0.size() as u64
-    }
-
-    fn parts(&self) -> Box<dyn Iterator<Item = &[u8]> + '_> {
-        Box::new(self.0.parts())
-    }
+struct StoreSnapshot {
+    /// A checkpoint replaces the snapshot by an equal one that holds no pages in memory.
+    snapshot: Mutex<dqlite_store::Snapshot>,
+    size: u64,
+    data_bytes: u64,
+    store: Arc<Store>,
+    directory: Arc<dyn Directory>,
 }
 
-struct StoreSnapshot {
-    snapshot: dqlite_store::Snapshot,
-    store: Arc<Store>,
+impl StoreSnapshot {
+    fn store_with(
+        &self,
+        store: fn(&Store, &mut dqlite_store::Snapshot) -> io::Result<Vec<u8>>,
+    ) -> io::Result<(dqlite_store::Snapshot, Vec<u8>)> {
+        let mut snapshot = self.get();
+        let root = store(&self.store, &mut snapshot)?;
+        let _unstored = std::mem::replace(&mut *self.snapshot.lock(), snapshot.clone());
+        Ok((snapshot, root))
+    }
+
+    fn get(&self) -> dqlite_store::Snapshot {
+        self.snapshot.lock().clone()
+    }
 }
 
 impl Content for StoreSnapshot {
     fn size(&self) -> u64 {
-        self.snapshot.size()
+        self.size
     }
 
-    fn parts(&self) -> Box<dyn Iterator<Item = &[u8]> + '_> {
-        Box::new(self.snapshot.parts())
+    fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
+        self.get().write_to(output)
     }
 }
 
 impl Snapshot for StoreSnapshot {
+    fn is_paged(&self) -> bool {
+        self.store.is_paged(self.data_bytes)
+    }
+
+    fn unstored_bytes(&self) -> u64 {
+        self.get().unstored_bytes()
+    }
+
+    fn checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+        if !self.is_paged() {
+            return Ok(None);
+        }
+        let (_, root) = self.store_with(Store::checkpoint)?;
+        format_mark::set(&*self.directory)?;
+        Ok(Some(root))
+    }
+
     fn install(&self) {
-        self.store.restore(&self.snapshot);
+        self.store.restore(&self.get());
     }
 }

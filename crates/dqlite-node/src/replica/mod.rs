@@ -12,8 +12,10 @@ mod environment;
 pub(crate) mod freshness;
 pub(crate) mod internal_database;
 mod last_backups;
-mod log_limit;
 pub(crate) mod machine;
+pub(crate) mod page_maintenance;
+pub(crate) mod page_transfer;
+pub(crate) mod sizes;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod thread_activity;
 pub(crate) mod traffic;
@@ -23,7 +25,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{NodeInfo, Role};
+use dqlite_log::SystemDirectory;
+use dqlite_proto::{NodeInfo, RequestKind, Role};
 use dqlite_raft::{Change, Error, Peer, Raft, State, boot_time};
 use dqlite_store::Store;
 use parking_lot::Mutex;
@@ -32,16 +35,19 @@ use tokio::sync::{Notify, oneshot};
 use self::clock::{Clock, RaftTimes};
 use self::environment::Environment;
 use self::freshness::Freshness;
-use self::machine::Machine;
+use self::machine::{Machine, StoreHost};
+use self::sizes::Sizes;
 use self::traffic::RaftTraffic;
-use crate::config::NodeConfig;
+use crate::config::{ExtraConfig, NodeConfig};
 use crate::peer::ClusterView;
 use crate::peer::affiliation::{Affiliation, Standing};
+use crate::peer::client::PeerClient;
 use crate::peer::comparison::is_lone_voter;
 use crate::peer::first_stream::FirstStream;
 use crate::peer::link_protocol::Activity;
 use crate::resources::disk_health::DiskHealth;
 use crate::resources::memory_budget::MemoryBudget;
+use crate::resources::memory_limit;
 use crate::storage::data_dir::is_bootstrap;
 use crate::storage::raft_log::node_info;
 
@@ -55,14 +61,17 @@ const BARRIER_TIMEOUT: Duration = Duration::from_mins(2);
 /// Raft ends a promotion by itself if the member goes away or makes no progress.
 const CHANGE_TIMEOUT: Duration = Duration::from_hours(1);
 
+/// The time for a member to say what it supports.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// What a replica is made from.
 #[derive(Debug)]
 pub(crate) struct Setup {
     pub(crate) config: NodeConfig,
+    pub(crate) extra: ExtraConfig,
     pub(crate) own: Peer,
     pub(crate) directory: PathBuf,
     pub(crate) auto_recovery: bool,
-    pub(crate) memory: Arc<MemoryBudget>,
     /// `None` while a directory is repaired.
     pub(crate) network: Option<Network>,
 }
@@ -86,6 +95,8 @@ pub(crate) struct Replica {
     pub(crate) freshness: Freshness,
     pub(crate) disk: Arc<DiskHealth>,
     pub(crate) memory: Arc<MemoryBudget>,
+    pub(crate) resources: Arc<StoreHost>,
+    dialer: Option<Arc<dialer::Dialer>>,
     pub(crate) times: RaftTimes,
     pub(crate) failure_domain: u64,
     pub(crate) weight: AtomicU64,
@@ -103,8 +114,10 @@ pub(crate) struct Replica {
 impl Replica {
     /// Loads the directory and starts raft. Much data takes time.
     pub(crate) fn start(setup: Setup) -> Result<Self, Error> {
-        let (mut replica, config, machine, environment) = Self::assemble(setup);
-        dqlite_store::with_prefaulting(|| replica.raft.start(config, machine, environment))?;
+        let (mut replica, config, environment) = Self::assemble(setup)?;
+        replica
+            .raft
+            .start(config, environment.machine.clone(), Arc::new(environment))?;
         replica.first_stream = FirstStream::new(replica.raft.status().log_end() > 0);
         // Only a lone voter leads without hearing of its peers.
         if !is_lone_voter(&replica.members(), replica.own.id) {
@@ -113,21 +126,29 @@ impl Replica {
         Ok(replica)
     }
 
-    fn assemble(setup: Setup) -> (Self, dqlite_raft::Config, Arc<Machine>, Arc<Environment>) {
+    fn assemble(setup: Setup) -> Result<(Self, dqlite_raft::Config, Environment), Error> {
         let Setup {
             config,
+            extra,
             own,
             directory,
             auto_recovery,
-            memory,
             network,
         } = setup;
         let (raft, times) = (Raft::default(), RaftTimes::new(config.network_latency_ms));
-        let cluster = cluster_id_file::read(&directory, own.id);
-        let machine = Arc::new(Machine::new(&config, raft.clone(), Arc::clone(&memory)));
+        let affiliation = Arc::new(Affiliation::new(cluster_id_file::read(&directory, own.id)));
+        let memory = Arc::new(memory_limit::budget(&config));
+        let sizes = Sizes::new(&config, &extra, memory.limit());
+        let files = Arc::new(SystemDirectory::at(&directory)?);
+        let machine = Machine::new(&config, sizes, raft.clone(), Arc::clone(&memory), files);
+        let dialer =
+            |network| dialer::Dialer::new(network, &config, own.clone(), Arc::clone(&affiliation));
+        let dialer = network.map(dialer);
         let raft_config = raft_config(&config, own.clone(), directory, auto_recovery);
         let replica = Self {
-            disk: Arc::new(DiskHealth::new(raft.clone())),
+            disk: Arc::clone(&machine.host.disk),
+            resources: Arc::clone(&machine.host),
+            dialer,
             own,
             raft,
             store: Arc::clone(&machine.store),
@@ -137,22 +158,21 @@ impl Replica {
             times,
             failure_domain: config.failure_domain.0,
             weight: AtomicU64::new(config.weight.into()),
-            affiliation: Arc::new(Affiliation::new(cluster)),
+            affiliation,
             first_stream: FirstStream::new(false),
             retired: Mutex::default(),
             backups: last_backups::LastBackups::read(&raft_config.directory),
             archived_ms: AtomicU64::new(0),
             wanted_voters: config.voters,
         };
-        let (own, affiliation) = (replica.own.clone(), Arc::clone(&replica.affiliation));
         let environment = Environment {
             raft: replica.raft.clone(),
-            machine: Arc::clone(&machine),
+            machine: Arc::new(machine),
             signals: Arc::clone(&replica.signals),
             disk: Arc::clone(&replica.disk),
-            dialer: network.map(|network| dialer::Dialer::new(network, &config, own, affiliation)),
+            dialer: replica.dialer.clone(),
         };
-        (replica, raft_config, machine, Arc::new(environment))
+        Ok((replica, raft_config, environment))
     }
 
     /// The members in this node's log.
@@ -245,6 +265,20 @@ impl Replica {
             .ok()
             .and_then(Result::ok)
             .unwrap_or(Err(Error::LeadershipLost))
+    }
+
+    /// Asks another node whether it knows a request.
+    pub(crate) fn peer_supports(&self, address: &str, kind: RequestKind) -> Result<bool, String> {
+        let network = &self
+            .dialer
+            .as_ref()
+            .ok_or("this node has no network")?
+            .network;
+        let asked = network.runtime.block_on(async {
+            let peer = PeerClient::connect(&network.security, address, MEMBER_TIMEOUT);
+            peer.await?.supports(kind).await
+        });
+        asked.map_err(|reason| reason.to_string())
     }
 
     /// Why this other node may get no messages from raft at the moment.

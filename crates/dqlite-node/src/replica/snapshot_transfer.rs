@@ -1,4 +1,4 @@
-//! Carries the snapshot of a ticket from the leader to a member, beside raft.
+//! Carries the whole snapshot of a ticket from the leader to a member, in format 1, beside raft.
 //!
 //! ```text
 //! member:  HEARTBEAT of schema 2 with its introduction; u64 index, u64 size, u64 offset
@@ -27,7 +27,7 @@ use crate::peer::client::{PeerClient, Stream};
 pub(crate) const SCHEMA: u8 = 2;
 const PIECE_BYTES: usize = 256 << 10;
 /// The time for a connection, a request and each piece.
-const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member gives up after this time without a new piece.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -36,18 +36,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(crate) fn send(raft: &Raft, member: u64, socket: &mut Socket) -> io::Result<()> {
     let mut request = [[0; 8]; 3];
     socket.read_exact(request.as_flattened_mut(), Wait::within(Some(STEP_TIMEOUT)))?;
-    let [index, bytes, mut skipped] = request.map(u64::from_le_bytes);
-    let Some(snapshot) = raft.offered(member, Ticket { index, bytes }) else {
-        return socket.write_all(&[0; 8]);
+    let [index, bytes, skipped] = request.map(u64::from_le_bytes);
+    let ticket = Ticket {
+        index,
+        bytes,
+        is_paged: false,
     };
-    let mut pieces = BufWriter::with_capacity(PIECE_BYTES, Pieces(socket));
-    for part in snapshot.parts() {
-        let skip = part
-            .len()
-            .min(usize::try_from(skipped).unwrap_or(usize::MAX));
-        skipped -= skip as u64;
-        pieces.write_all(&part[skip..])?;
-    }
+    let Some(snapshot) = raft.offered(member, ticket) else {
+        return write_piece(socket, &[]);
+    };
+    let mut pieces = BufWriter::with_capacity(PIECE_BYTES, Pieces { socket, skipped });
+    snapshot.write_to(&mut pieces)?;
     pieces.flush()
 }
 
@@ -80,19 +79,78 @@ pub(super) fn fetch(
     Ok(snapshot)
 }
 
-/// Sends each write as one piece.
-struct Pieces<'a>(&'a mut Socket);
+pub(super) fn write_piece(socket: &mut Socket, piece: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(piece.len()).map_err(io::Error::other)?;
+    let head = [length, crc32fast::hash(piece)].map(u32::to_le_bytes);
+    socket.write_all(head.as_flattened())?;
+    socket.write_all(piece)
+}
+
+pub(super) async fn read_piece(
+    stream: &mut dyn Stream,
+    max_bytes: usize,
+    piece: &mut Vec<u8>,
+) -> io::Result<()> {
+    let (length, checksum) = (stream.read_u32_le().await?, stream.read_u32_le().await?);
+    if length as usize > max_bytes {
+        return Err(io::Error::other(format!(
+            "a piece of {length} bytes is too long"
+        )));
+    }
+    piece.resize(length as usize, 0);
+    stream.read_exact(piece).await?;
+    if crc32fast::hash(piece) != checksum {
+        return Err(io::Error::other("a piece has a wrong checksum"));
+    }
+    Ok(())
+}
+
+/// Opens a stream of this schema, and sends its first words.
+pub(super) async fn connect(
+    dialer: &Dialer,
+    peer: &Peer,
+    schema: u8,
+    words: &[u64],
+) -> io::Result<Box<dyn Stream>> {
+    let client = PeerClient::connect(&dialer.network.security, &peer.address, STEP_TIMEOUT).await;
+    let mut stream = client.map_err(io::Error::other)?.into_stream();
+    let introduction = dialer.affiliation.introduction(&dialer.own, peer.id);
+    let mut messages = HANDSHAKE.to_le_bytes().to_vec();
+    messages.extend(introduction.encode(RequestKind::HEARTBEAT, schema));
+    messages.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+    stream.write_all(&messages).await?;
+    stream.flush().await?;
+    Ok(stream)
+}
+
+/// Fails when a snapshot of this leader is of no more use.
+pub(super) fn check_leader(raft: &Raft, leader: &Peer) -> io::Result<()> {
+    if raft.status().state == State::Unavailable {
+        return Err(io::Error::other("raft has stopped"));
+    }
+    if raft.view().leader.is_some_and(|now| now.id != leader.id) {
+        return Err(io::Error::other("another node leads now"));
+    }
+    Ok(())
+}
+
+/// Sends each write as one piece, behind the bytes that the member has.
+struct Pieces<'a> {
+    socket: &'a mut Socket,
+    skipped: u64,
+}
 
 impl Write for Pieces<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let skip = bytes
+            .len()
+            .min(usize::try_from(self.skipped).unwrap_or(usize::MAX));
+        if skip > 0 || bytes.is_empty() {
+            self.skipped -= skip as u64;
+            return Ok(skip);
+        }
         let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        let length = u32::try_from(piece.len()).map_err(io::Error::other)?;
-        self.0.write_all(
-            [length, crc32fast::hash(piece)]
-                .map(u32::to_le_bytes)
-                .as_flattened(),
-        )?;
-        self.0.write_all(piece).map(|()| piece.len())
+        write_piece(self.socket, piece).map(|()| piece.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -124,13 +182,7 @@ impl Download<'_> {
     fn next_piece(&mut self) -> io::Result<()> {
         let (runtime, begun) = (&self.dialer.network.runtime, Instant::now());
         loop {
-            if self.raft.status().state == State::Unavailable {
-                return Err(io::Error::other("raft has stopped"));
-            }
-            let leader = self.raft.view().leader;
-            if leader.is_some_and(|leader| leader.id != self.leader.id) {
-                return Err(io::Error::other("another node leads now"));
-            }
+            check_leader(self.raft, self.leader)?;
             let received = runtime.block_on(async { timeout(STEP_TIMEOUT, self.receive()).await? });
             let reason = match received {
                 Ok(0) => return Err(io::Error::other("the leader does not offer it any more")),
@@ -149,45 +201,16 @@ impl Download<'_> {
 
     /// Receives one piece, and returns its length. The connection is closed after an error.
     async fn receive(&mut self) -> io::Result<usize> {
+        let Ticket { index, bytes, .. } = self.ticket;
+        let received = self.progress.received();
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
-            None => self.connect().await?,
+            None => connect(self.dialer, self.leader, SCHEMA, &[index, bytes, received]).await?,
         };
-        let (length, checksum) = (stream.read_u32_le().await?, stream.read_u32_le().await?);
-        let left = self.ticket.bytes - self.progress.received();
-        if u64::from(length) > left.min(PIECE_BYTES as u64) {
-            return Err(io::Error::other(format!(
-                "a piece of {length} bytes is too long"
-            )));
-        }
+        let left = usize::try_from(bytes - received).unwrap_or(usize::MAX);
         let piece = self.piece.get_mut();
-        piece.resize(length as usize, 0);
-        stream.read_exact(piece).await?;
-        if crc32fast::hash(piece) != checksum {
-            return Err(io::Error::other("a piece has a wrong checksum"));
-        }
+        read_piece(&mut *stream, left.min(PIECE_BYTES), piece).await?;
         self.stream = Some(stream);
         Ok(piece.len())
-    }
-
-    async fn connect(&self) -> io::Result<Box<dyn Stream>> {
-        let (security, own) = (&self.dialer.network.security, &self.dialer.own);
-        let peer = PeerClient::connect(security, &self.leader.address, STEP_TIMEOUT).await;
-        let mut stream = peer.map_err(io::Error::other)?.into_stream();
-        let introduction = self.dialer.affiliation.introduction(own, self.leader.id);
-        let request = [
-            self.ticket.index,
-            self.ticket.bytes,
-            self.progress.received(),
-        ];
-        let messages = [
-            &HANDSHAKE.to_le_bytes()[..],
-            &introduction.encode(RequestKind::HEARTBEAT, SCHEMA),
-            request.map(u64::to_le_bytes).as_flattened(),
-        ]
-        .concat();
-        stream.write_all(&messages).await?;
-        stream.flush().await?;
-        Ok(stream)
     }
 }

@@ -1,23 +1,17 @@
 //! Answers the requests that list, drop, copy and restore whole databases.
 
-use std::time::Duration;
-
 use dqlite_proto::database_name::check_database;
-use dqlite_proto::{
-    AnyRequest, Code, Failure, RequestKind, Response, Role, ValueRef, Violation, databases_reply,
-};
+use dqlite_proto::{AnyRequest, Code, Failure, Response, ValueRef, Violation, databases_reply};
 use dqlite_store::{Error, IfExists, PAGE_BYTES, Target, Transfer, Upload};
 
 use super::Shared;
 use crate::channel::{Channel, ClientState, Closed, Request};
-use crate::peer::client::PeerClient;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
-use crate::resources::memory_budget::Need;
-use crate::session::failures::{check_disks, failure, not_leader, of_store, refused};
+use crate::session::failures::{
+    check_disks, check_members, failure, not_leader, of_store, refused,
+};
 
-/// The time for a member to say what it supports.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pages of one RESTORE. Two pages of `max_frame_bytes` are left for its other fields.
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
@@ -115,7 +109,8 @@ impl Leader<'_> {
         }
         let target = self.target(name)?;
         let state = self.replica.store.stored_state(source);
-        let transfer = self.prepare_for(state.ok_or(Error::NoDatabase)?.bytes())?;
+        let bytes = state.ok_or(Error::NoDatabase)?.bytes();
+        let transfer = Transfer::choose(bytes, || check_members(self.replica))?;
         target.copy(source, existing, transfer)?;
         tracing::info!("the database {name:?} is now a copy of {source:?}");
         Ok(Response::Empty)
@@ -123,7 +118,8 @@ impl Leader<'_> {
 
     fn restore(&self, name: &str, bytes: u64, existing: IfExists) -> Result<Response, Stop> {
         let target = self.target(name)?;
-        let transfer = self.prepare_for(bytes)?;
+        self.check_disk_space(bytes)?;
+        let transfer = Transfer::choose(bytes, || check_members(self.replica))?;
         let mut upload = Upload::begin(target, bytes, existing, transfer)?;
         let (mut request, mut checksum) = (Request::default(), crc32fast::Hasher::new());
         let limit = self.shared.max_request_bytes - 2 * PAGE_BYTES;
@@ -142,7 +138,7 @@ impl Leader<'_> {
         }
         if transfer == Transfer::Reference {
             // Members may have come meanwhile.
-            self.check_members()?;
+            check_members(self.replica)?;
         }
         upload.finish()?;
         tracing::info!("the database {name:?} was restored from a file of {bytes} bytes");
@@ -165,38 +161,19 @@ impl Leader<'_> {
         })
     }
 
-    /// Checks that the cluster can take a database of this size. Even a copy that shares its pages
-    /// needs that much memory after a restart.
-    fn prepare_for(&self, bytes: u64) -> Result<Transfer, Failure> {
-        if !self.replica.memory.has_room(bytes, Need::Growth) {
+    /// Refuses a restore at its beginning if the disk would refuse it later.
+    fn check_disk_space(&self, bytes: u64) -> Result<(), Failure> {
+        let Replica {
+            store, resources, ..
+        } = self.replica;
+        if store.is_paged(store.bytes().saturating_add(bytes)) && !resources.has_disk_space(bytes) {
             let message = format!(
-                "refused: the node lacks the memory for {} MiB beside its present databases \
-                 (memory_limit_bytes); drop one first, or give all nodes more memory",
+                "refused: the disk of {} lacks the space for {} MiB beside its present databases; \
+                 drop one first, or free some space",
+                self.replica.own.address,
                 bytes.div_ceil(1 << 20)
             );
             return Err(failure(Code::FULL, message));
-        }
-        Transfer::choose(bytes, || self.check_members())
-    }
-
-    /// Fails unless each member that gets the log can apply a [`Transfer::Reference`].
-    fn check_members(&self) -> Result<(), Failure> {
-        let members = self.replica.members().into_iter();
-        for member in members.filter(|it| it.role != Role::Spare && it.id != self.replica.own.id) {
-            let address = &member.address;
-            let asked = self.shared.sessions.runtime.block_on(async {
-                let peer = PeerClient::connect(&self.shared.security, address, MEMBER_TIMEOUT);
-                peer.await?.supports(RequestKind::COPY_DATABASE).await
-            });
-            let why = match asked {
-                Ok(true) => continue,
-                Ok(false) => "is an upstream or earlier node; upgrade it".to_owned(),
-                Err(reason) => format!("does not answer ({reason}); start or remove it"),
-            };
-            let message = format!(
-                "refused: all members must take part in a change of this size, and {address} {why}"
-            );
-            return Err(failure(Code::NOTFOUND, message));
         }
         Ok(())
     }

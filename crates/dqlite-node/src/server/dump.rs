@@ -3,6 +3,7 @@
 use dqlite_proto::encoding::{WORD, put_text, put_u64};
 use dqlite_proto::{Code, Failure, Header, ResponseKind};
 use dqlite_raft::State;
+use dqlite_store::in_database;
 
 use crate::channel::{Channel, Closed};
 use crate::peer::cluster_id::INTERNAL_DATABASE;
@@ -55,7 +56,17 @@ pub(super) fn send(
     };
     before[..WORD].copy_from_slice(&header.encode());
     channel.send(&before)?;
-    state.pages().try_for_each(|page| channel.send_part(page))?;
+    for page in state.pages() {
+        // The reply has begun, so only the end of the connection can tell the client.
+        let page = page.map_err(|reason| {
+            tracing::error!(
+                "a dump ends early: {}",
+                in_database(name.as_bytes(), &reason)
+            );
+            Closed
+        })?;
+        channel.send_part(page.as_slice())?;
+    }
     channel.send_part(&after)
 }
 

@@ -1,4 +1,4 @@
-//! Connections of other nodes: raft's messages, the failure detector's links, and snapshots.
+//! Connections of other nodes: raft's messages, the failure detector's links, snapshots and pages.
 
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
@@ -14,7 +14,7 @@ use crate::channel::{Request, Socket, Wait};
 use crate::peer::affiliation::Standing;
 use crate::peer::introduction;
 use crate::peer::link_protocol::{self, Activity, answer, question};
-use crate::replica::{Replica, snapshot_transfer};
+use crate::replica::{Replica, page_transfer, snapshot_transfer};
 use crate::status::counters::RefusalReason;
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -30,6 +30,7 @@ enum Purpose {
     Raft,
     Link,
     Snapshot,
+    Pages,
 }
 
 impl Introduction {
@@ -38,6 +39,7 @@ impl Introduction {
             (RequestKind::CONNECT, _) if is_first => Purpose::Raft,
             (RequestKind::HEARTBEAT, link_protocol::SCHEMA) => Purpose::Link,
             (RequestKind::HEARTBEAT, snapshot_transfer::SCHEMA) if is_first => Purpose::Snapshot,
+            (RequestKind::HEARTBEAT, page_transfer::SCHEMA) if is_first => Purpose::Pages,
             _ => return None,
         };
         let said = introduction::Introduction::decode(&request.body)?;
@@ -77,6 +79,7 @@ pub(super) fn serve(
         Purpose::Raft => give_to_raft(&replica, sender, &mut socket),
         Purpose::Link => answer_link(shared, &replica, sender.id, &mut socket),
         Purpose::Snapshot => snapshot_transfer::send(&replica.raft, sender.id, &mut socket),
+        Purpose::Pages => page_transfer::serve(&replica, sender.id, &mut socket),
     };
     if let Err(reason) = served {
         tracing::debug!("stream from {address} ended: {reason}");

@@ -27,6 +27,7 @@ use crate::resources::disk_health::assessment::Problem;
 use crate::status::counters::Counters;
 use crate::status::node_state::NodeState;
 use crate::status::process::{open_fds, resident_bytes};
+use crate::storage::inspection::used_bytes;
 use crate::time::unix_ms;
 use crate::tls::Security;
 
@@ -194,7 +195,8 @@ pub(crate) async fn watch_disk_usage(data_dir: Arc<Path>, state: Arc<NodeState>)
 /// Measures the data directory. This waits for the disk.
 pub(crate) fn disk_usage(data_dir: &Path) -> Value {
     let names = SystemDirectory::names(data_dir).unwrap_or_default();
-    let size = |name| fs::symlink_metadata(data_dir.join(name)).map_or(0, |found| found.len());
+    let size =
+        |name| fs::symlink_metadata(data_dir.join(name)).map_or(0, |found| used_bytes(&found));
     let bytes: u64 = names.iter().map(size).sum();
     let free = statvfs(data_dir).map(|found| found.blocks_available() * found.fragment_size());
     json!({

@@ -8,7 +8,6 @@ use dqlite_proto::{Code, Failure, ParamsRef, Response, sql};
 use dqlite_store::rusqlite::{self, Statement, StatementStatus, TransactionState};
 use dqlite_store::{Access, Connection};
 
-use super::auto_vacuum;
 use super::bind::bind;
 use super::failures::{self, failure};
 use super::feed::Feed;
@@ -17,6 +16,7 @@ use super::replay::{Observed, Replay};
 use super::rows::{RowFormat, encode_rows};
 use super::transaction::Transaction;
 use super::upgrade::upgrade;
+use super::vacuum;
 use crate::channel::{Cancellation, Channel};
 use crate::replica::Replica;
 
@@ -225,7 +225,7 @@ impl<'a> Executor<'a> {
         buffer: &mut Vec<u8>,
     ) -> Result<Observed, Failure> {
         let may_write = !statement.readonly();
-        let vacuum = || auto_vacuum::apply(self.connection.sqlite(), sql);
+        let vacuum = || vacuum::apply_auto_vacuum(self.connection.sqlite(), sql);
         let stepped = self.feed.run(&self.functions, sql, || {
             match self.guard(may_write, || self.step((statement, sql), output, buffer)) {
                 // An upgrade cannot repeat the query, because a function may have effects.
@@ -257,6 +257,15 @@ impl<'a> Executor<'a> {
         buffer: &mut Vec<u8>,
     ) -> Result<Observed, Failure> {
         buffer.clear();
+        if !statement.readonly() && vacuum::run_if_large(self.replica, self.connection, sql)? {
+            // The statement itself has no rows, so an empty one gives the same reply.
+            let empty = self.connection.sqlite().prepare("PRAGMA shrink_memory");
+            return self.step(
+                (&mut empty.map_err(failures::of_sqlite)?, ""),
+                output,
+                buffer,
+            );
+        }
         match output {
             Output::None => self.step_without_rows(statement, sql)?,
             Output::Message(message, max_bytes) => {

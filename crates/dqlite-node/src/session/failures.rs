@@ -1,6 +1,6 @@
 //! The failures that clients get, with an upstream server's codes and texts where it has any.
 
-use dqlite_proto::{Code, DecodeError, Failure, outcome};
+use dqlite_proto::{Code, DecodeError, Failure, RequestKind, Role, outcome};
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, Violation, rusqlite};
 
 use crate::channel::Cancellation;
@@ -70,6 +70,24 @@ pub(crate) fn check_disks(replica: &Replica) -> Result<(), Failure> {
             ),
         )),
     }
+}
+
+/// Fails unless each member that gets the log can apply a reference to another database.
+pub(crate) fn check_members(replica: &Replica) -> Result<(), Failure> {
+    let members = replica.members().into_iter();
+    for member in members.filter(|it| it.role != Role::Spare && it.id != replica.own.id) {
+        let address = &member.address;
+        let why = match replica.peer_supports(address, RequestKind::COPY_DATABASE) {
+            Ok(true) => continue,
+            Ok(false) => "is an upstream or earlier node; upgrade it".to_owned(),
+            Err(reason) => format!("does not answer ({reason}); start or remove it"),
+        };
+        let message = format!(
+            "refused: all members must take part in a change of this size, and {address} {why}"
+        );
+        return Err(failure(Code::NOTFOUND, message));
+    }
+    Ok(())
 }
 
 pub(super) fn dropped() -> Failure {
@@ -170,21 +188,31 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
             Code::FULL,
             format!(
                 "refused: a transaction may write {} MiB at most; \
-                 use several smaller transactions, or bulk_load; for a VACUUM, vacuum a backup \
-                 and restore it",
+                 use several smaller transactions, or bulk_load",
                 MAX_TRANSACTION_BYTES >> 20
             ),
         ),
         Error::LacksMemory => memory_full(
             "and has too little left to commit this transaction; use smaller transactions",
         ),
+        Error::GrowthForbidden if replica.memory.may_grow() => failure(
+            Code::FULL,
+            format!(
+                "refused: the disk of {} is almost full, so databases cannot grow; delete data, or \
+                 free some space",
+                replica.own.address
+            ),
+        ),
         Error::GrowthForbidden => {
             memory_full("and has none left, so databases cannot grow; delete data")
         }
-        Error::StateExpired => failure(
-            Code::BUSY_STALE,
-            "the state that the query was reading is gone: too much has changed meanwhile; run \
-             it again",
+        Error::Damaged(reason) => failure(
+            Code::CORRUPT,
+            format!(
+                "{reason}, on {}; the node repairs it if another member has it, so try again, or \
+                 restore the database",
+                replica.own.address
+            ),
         ),
         Error::Dropped => dropped(),
         Error::NoDatabase => failure(Code::CANTOPEN, error.to_string()),

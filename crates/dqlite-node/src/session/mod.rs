@@ -5,7 +5,6 @@
 //!            lease, or position                       frees the write lock, waits for the commit
 //! ```
 
-mod auto_vacuum;
 mod batch;
 mod bind;
 mod consistency;
@@ -19,6 +18,7 @@ mod statement_log;
 mod statements;
 mod transaction;
 mod upgrade;
+mod vacuum;
 mod wait;
 
 use std::sync::Arc;

@@ -263,6 +263,7 @@ impl World {
             .flat_map(|it| &it.process)
             .map(|it| &it.machine.store)
         {
+            super::pages::assert_intact(&store.snapshot(), "a replica");
             for (database, table) in DATABASES.into_iter().zip(&self.history.tables) {
                 let connection = open(store, (database, Access::ReadOnly)).expect("it only reads");
                 let rows: BTreeMap<i64, i64> = query(&connection, |sqlite| {

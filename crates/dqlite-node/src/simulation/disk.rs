@@ -1,12 +1,14 @@
 //! The disk of a server, and the faults that change its files.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dqlite_log::names::{self, SegmentName};
-use dqlite_log::{Directory as _, SimulatedDirectory};
+use dqlite_log::{Directory, SimulatedDirectory};
 use fastrand::Rng;
 
 use super::scenario::pick;
+use crate::storage::raft_log;
 
 pub(super) struct Disk {
     pub(super) directory: SimulatedDirectory,
@@ -14,6 +16,8 @@ pub(super) struct Disk {
     pub(super) stored: u64,
     /// True if a call of the running process may have failed. Only then may raft stop.
     pub(super) is_faulty: bool,
+    /// True if a fault has damaged a root or its pages, or has brought back a deleted root.
+    pub(super) has_bad_old_roots: bool,
     /// The files at an earlier time.
     pub(super) old_copy: Option<BTreeMap<String, Vec<u8>>>,
 }
@@ -24,6 +28,7 @@ impl Disk {
             directory: SimulatedDirectory::new(random.u64(..)),
             stored: 0,
             is_faulty: false,
+            has_bad_old_roots: false,
             old_copy: None,
         }
     }
@@ -41,6 +46,7 @@ impl Disk {
 
     /// Brings deleted files back, as a copy over the old copy does.
     pub(super) fn merge_old_copy(&mut self) {
+        self.has_bad_old_roots = true;
         let present = self.directory.list().expect("the disk is in memory");
         for (name, bytes) in self.old_copy.take().unwrap_or_default() {
             if !present.contains(&name) {
@@ -49,14 +55,15 @@ impl Disk {
         }
     }
 
-    /// Flips a bit in a segment or a snapshot. Returns true if the loader refuses the result.
-    pub(super) fn flip_bit(&self, random: &mut Rng) -> bool {
+    /// Flips a bit in a segment, a snapshot or the page file. Returns true if the loader refuses the result.
+    pub(super) fn flip_bit(&mut self, random: &mut Rng) -> bool {
+        self.has_bad_old_roots = true;
         let files = self.directory.files();
         // The format has no room for a checksum of the metadata.
         let has_checksum = |name| names::is_of_raft(name) && !names::METADATA.contains(&name);
         let choices: Vec<_> = files
             .iter()
-            .filter(|(name, _)| has_checksum(name))
+            .filter(|(name, bytes)| has_checksum(name) && !bytes.is_empty())
             .collect();
         if choices.is_empty() {
             return false;
@@ -69,7 +76,7 @@ impl Disk {
         bytes[random.u32(..size) as usize] ^= 1 << random.u8(..8);
         self.directory.put(name, &bytes);
 
-        let loaded = dqlite_log::load(&self.directory, &crate::storage::raft_log::check_snapshot);
+        let loaded = raft_log::load(&(Arc::new(self.directory.clone()) as Arc<dyn Directory>));
         let loaded = loaded.expect("the disk is in memory");
         let covered = loaded.snapshot.map_or(0, |it| it.name.last.index);
         if matches!(SegmentName::parse(name), Some(SegmentName::Closed(_, last)) if last <= covered)

@@ -64,6 +64,7 @@ impl World {
             }
             Fault::FlippedBit => self.flip_bit(server, time),
             Fault::OldCopy => self.copy_directory(server, time),
+            Fault::Convert => self.convert_directory(server, time),
             Fault::AddMember => self.add_member(),
             Fault::RemoveMember => self.remove_member(server),
             Fault::Handover => self.hand_over(server, other),
@@ -179,11 +180,11 @@ impl World {
         }
     }
 
-    /// A node whose data the loader refuses moves the data aside, and joins again.
+    /// A node whose data the loader refuses, or whose page no peer has any more, moves the data aside, and joins again.
     fn flip_bit(&mut self, server: usize, time: Duration) {
         if self.survives_loss_of(server) {
             self.turn_off(server, time);
-            if self.servers[server].disk.flip_bit(&mut self.random) {
+            if self.servers[server].disk.flip_bit(&mut self.random) || !self.repair_pages(server) {
                 self.discard_data(server);
             }
         }

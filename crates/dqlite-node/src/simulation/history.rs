@@ -53,6 +53,10 @@ pub(super) struct Counts {
     pub(super) lost_disks: u64,
     pub(super) terms: u64,
     pub(super) snapshots: u64,
+    /// The snapshots that were fetched by hashes.
+    pub(super) paged_snapshots: u64,
+    pub(super) sweeps: u64,
+    pub(super) repairs: u64,
     pub(super) writes: u64,
     pub(super) reads: u64,
     /// The leases that were taken from a holder.
@@ -91,7 +95,13 @@ impl History {
         }
         let mut checksum = crc32fast::Hasher::new();
         let snapshot = process.machine.store.snapshot();
-        snapshot.parts().for_each(|part| checksum.update(part));
+        for (name, state) in snapshot.databases() {
+            checksum.update(name);
+            let pages = state.pages_not_in(&dqlite_store::State::default());
+            for (_, page) in pages.expect("no table is lost") {
+                checksum.update(&page.to_le_bytes());
+            }
+        }
         let checksum = checksum.finalize();
         let first = *self.pages.entry(index).or_insert(checksum);
         assert_eq!(
@@ -171,6 +181,9 @@ impl std::ops::AddAssign for Counts {
         self.lost_disks += other.lost_disks;
         self.terms += other.terms;
         self.snapshots += other.snapshots;
+        self.paged_snapshots += other.paged_snapshots;
+        self.sweeps += other.sweeps;
+        self.repairs += other.repairs;
         self.writes += other.writes;
         self.reads += other.reads;
         self.takeovers += other.takeovers;

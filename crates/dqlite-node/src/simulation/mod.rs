@@ -5,6 +5,7 @@
 //! | raft and its driver: lease, barriers, tickets, compaction | threads and timers |
 //! | the writer and the loader of the log, and the encoding of messages | files and streams |
 //! | SQLite and the store | sessions, and the requests of clients |
+//! | the page file: checkpoints, sweeps, repairs, `convert` | the thread that maintains it |
 //! | the failure detector and raft's clock | its links |
 //! | the decisions about ids, joining and roles | the loops that act on them |
 //! | offering, checking and installing a snapshot | the transport of its bytes |
@@ -22,6 +23,7 @@ mod history;
 mod membership;
 mod network;
 mod padding;
+mod pages;
 mod process;
 mod raft;
 mod rare_orders;

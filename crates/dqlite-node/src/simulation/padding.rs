@@ -31,7 +31,11 @@ impl StateMachine for PaddedMachine {
     }
 
     fn next_entry(&self) -> Option<Box<dyn Content>> {
-        let mut entry = self.0.next_entry()?.parts().collect::<Vec<_>>().concat();
+        let mut entry = self
+            .0
+            .next_entry()?
+            .to_bytes()
+            .expect("an entry is in memory");
         let mut random = self.1.lock();
         let sectors = entry.len().div_ceil(SECTOR_BYTES) + usize::from(random.u8(1..3));
         // The headers of a segment and a batch take five words.
@@ -56,6 +60,10 @@ impl StateMachine for PaddedMachine {
 
     fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
         self.0.read_snapshot(input)
+    }
+
+    fn load_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
+        self.0.load_snapshot(input)
     }
 
     fn compaction(&self) -> Compaction {

@@ -14,7 +14,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::disk::Disk;
 use super::padding::PaddedMachine;
-use super::scenario::Scenario;
+use super::pages::check_roots;
+use super::scenario::{Scenario, pick};
 use crate::failure_detector::detector::Detector;
 use crate::failure_detector::evidence::VoterEvidence;
 use crate::replica::clock::RaftClock;
@@ -36,6 +37,8 @@ pub(super) struct Process {
     pub(super) is_writing: bool,
     /// The last entry whose pages were compared with those of the other replicas.
     pub(super) compared: u64,
+    /// The states that a slow reader holds.
+    pub(super) long_read: dqlite_store::Snapshot,
 }
 
 pub(super) struct SimulatedHost {
@@ -73,7 +76,16 @@ impl Process {
         mut random: Rng,
     ) -> Self {
         let (raft, config) = (Raft::default(), &scenario.config);
-        let machine = Arc::new(Machine::new(config, raft.clone(), Arc::default()));
+        let sizes = scenario.sizes(pick(&mut random, scenario.thresholds));
+        let directory = Arc::new(disk.directory.clone());
+        let machine = Arc::new(Machine::new(
+            config,
+            sizes,
+            raft.clone(),
+            Arc::default(),
+            directory,
+        ));
+        check_roots(disk);
         let state = Mutex::new(HostState {
             now,
             clock: RaftClock::new(),
@@ -113,6 +125,7 @@ impl Process {
             looks: 0,
             is_writing: false,
             compared: 0,
+            long_read: dqlite_store::Snapshot::default(),
         }
     }
 }

@@ -10,6 +10,7 @@ use super::{Step, World};
 use crate::failure_detector::detector::Detector;
 use crate::failure_detector::evidence::Observation;
 use crate::replica::clock::{BUSY_INTERVALS, RaftTimes};
+use crate::replica::machine::store_offer;
 
 /// The longest time that the bytes of a snapshot need.
 const FETCH_TIME: Duration = Duration::from_millis(300);
@@ -36,6 +37,7 @@ impl World {
 
     pub(super) fn tick(&mut self, server: usize) {
         self.servers[server].running().simulation.tick();
+        self.maintain_pages(server);
         let interval = self.servers[server].true_time(self.times().heartbeat);
         self.plan_step(interval, server, Step::Tick);
     }
@@ -57,12 +59,24 @@ impl World {
         let leader = self.reach(server, &fetch.leader.address);
         let leader = leader.and_then(|leader| self.servers[leader].process.as_ref());
         let offered = leader.and_then(|leader| leader.raft.offered(id, fetch.ticket));
-        let bytes = offered.map(|snapshot| snapshot.parts().collect::<Vec<_>>().concat());
-        self.history.counts.snapshots += u64::from(bytes.is_some());
+        let Some(offered) = offered else {
+            return (fetch.done)(Err(io::ErrorKind::TimedOut.into()));
+        };
+        self.history.counts.snapshots += 1;
         let machine = &self.servers[server].running().machine;
-        (fetch.done)(match bytes {
-            Some(bytes) => machine.read_snapshot(&mut &bytes[..]),
-            None => Err(io::ErrorKind::TimedOut.into()),
+        (fetch.done)(if machine.fetches_pages(fetch.ticket) {
+            self.history.counts.paged_snapshots += 1;
+            // The connection can break at any request.
+            let mut requests = self.random.u8(..24);
+            store_offer(&*offered).and_then(|(snapshot, root)| {
+                machine.catch_up(&root, &mut |request| {
+                    requests = requests.checked_sub(1).ok_or(io::ErrorKind::TimedOut)?;
+                    snapshot.read_blocks(request)
+                })
+            })
+        } else {
+            let bytes = offered.to_bytes().expect("the leader's pages are intact");
+            machine.read_snapshot(&mut &bytes[..])
         });
     }
 

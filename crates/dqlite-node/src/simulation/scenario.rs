@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use dqlite_control::Options;
 use fastrand::Rng;
 use serde_json::json;
 
-use crate::config::NodeConfig;
+use crate::config::{ExtraConfig, NodeConfig};
+use crate::replica::sizes::Sizes;
 
 /// The most members of a cluster.
 pub(super) const SERVERS: usize = 5;
@@ -37,12 +39,14 @@ pub(super) enum Fault {
     FlippedBit,
     /// The directory is copied over an older copy of itself.
     OldCopy,
+    /// `dqlite convert` runs on the stopped node.
+    Convert,
     AddMember,
     RemoveMember,
     Handover,
 }
 
-const FAULTS: [Fault; 19] = [
+const FAULTS: [Fault; 20] = [
     Fault::Kill,
     Fault::PowerLoss,
     Fault::Blackout,
@@ -62,7 +66,11 @@ const FAULTS: [Fault; 19] = [
     Fault::RemoveMember,
     Fault::Handover,
     Fault::Rejection,
+    Fault::Convert,
 ];
+
+/// The data begins with less than 20 KiB, and exceeds that in most runs.
+const THRESHOLDS: [&[u64]; 4] = [&[u64::MAX], &[0], &[20 << 10], &[0, 28 << 10, u64::MAX]];
 
 /// How a node with an empty directory gets its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +93,9 @@ pub(super) struct Scenario {
     pub(super) latency: Duration,
     pub(super) write_time: Duration,
     pub(super) segment_bytes: u64,
+    /// Each process takes one of these thresholds for its page file.
+    pub(super) thresholds: &'static [u64],
+    pause_bytes: u64,
     pub(super) has_applications: bool,
     /// Each message has one entry, so a member catches up only while the clients pause.
     pub(super) splits_messages: bool,
@@ -113,10 +124,20 @@ impl Scenario {
             latency: Duration::from_micros(pick(random, &[200, 2000, 20_000])),
             write_time: Duration::from_micros(pick(random, &[300, 3000, 30_000])),
             segment_bytes: pick(random, &[5, 11, 32, 64]) << 10,
+            thresholds: pick(random, &THRESHOLDS),
+            pause_bytes: pick(random, &[20 << 10, 1 << 30]),
             has_applications,
             splits_messages: !has_applications && random.bool(),
             drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),
         }
+    }
+
+    /// The sizes of a process with the smallest cache.
+    pub(super) fn sizes(&self, threshold_bytes: u64) -> Sizes {
+        let mut extra = ExtraConfig::read_checked(&Options::new());
+        (extra.page_file_threshold_bytes, extra.page_cache_bytes) =
+            (Some(threshold_bytes), Some(0));
+        Sizes::new(&self.config, &extra, None).pausing_after(self.pause_bytes)
     }
 
     pub(super) fn draw_clock_rate(&self, random: &mut Rng) -> f64 {
@@ -134,6 +155,8 @@ impl std::fmt::Debug for Scenario {
         f.debug_struct("Scenario")
             .field("members", &self.members)
             .field("snapshot_threshold", &self.config.snapshot_threshold)
+            .field("thresholds", &self.thresholds)
+            .field("pause_bytes", &self.pause_bytes)
             .field("ids", &self.ids)
             .field("faults", &self.faults)
             .field("drift", &self.drift)

@@ -14,11 +14,13 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use dqlite_log::names::{ASIDE_PREFIX, is_of_raft};
+use dqlite_log::names::{ASIDE_PREFIX, PAGES, is_of_raft};
 use dqlite_log::{Damage, SystemDirectory};
 
 use crate::time::unix_ms;
 
+/// Exists if the page file has damage that no peer can repair.
+pub(crate) const LOST_TABLE: &str = "pages.damaged";
 const UNFINISHED: &str = "damaged.part";
 const PREFIX: &str = "damaged-";
 /// These go last. Without them, the node would take itself for a new one.
@@ -45,7 +47,8 @@ pub(super) fn collect(directory: &Path, folder: &Path, last: &[&str]) -> io::Res
     sync(directory)?;
     let names = SystemDirectory::names(directory)?;
     let data = names.iter().map(String::as_str);
-    let data = data.filter(|name| is_of_raft(name) || name.starts_with(ASIDE_PREFIX));
+    let data = data
+        .filter(|name| is_of_raft(name) || name.starts_with(ASIDE_PREFIX) || *name == LOST_TABLE);
     for name in data.chain(last.iter().copied().filter(|name| names.contains(*name))) {
         fs::rename(directory.join(name), folder.join(name))?;
     }
@@ -53,12 +56,17 @@ pub(super) fn collect(directory: &Path, folder: &Path, last: &[&str]) -> io::Res
     sync(directory)
 }
 
-/// Finds a move that was interrupted.
-pub(crate) fn interrupted(directory: &Path) -> Option<Damage> {
-    directory.join(UNFINISHED).exists().then(|| Damage {
-        file: UNFINISHED.to_owned(),
-        what: "has a part of the files, whose move was interrupted".to_owned(),
-    })
+/// Finds a move that was interrupted, or damage that a running node has noted.
+pub(crate) fn marked(directory: &Path) -> Option<Damage> {
+    let interrupted = || {
+        Damage::new(
+            UNFINISHED,
+            "has a part of the files, whose move was interrupted",
+        )
+    };
+    let lost_table = || fs::read_to_string(directory.join(LOST_TABLE)).ok();
+    (directory.join(UNFINISHED).exists().then(interrupted))
+        .or_else(|| Some(Damage::new(PAGES, lost_table()?)))
 }
 
 /// The directories with damaged data that take space within this one.
@@ -84,9 +92,9 @@ mod tests {
         for name in ["damaged.part/open-1", "metadata1", "info.yaml", "node.key"] {
             fs::write(directory.join(name), "x").unwrap();
         }
-        assert!(interrupted(&directory).is_some());
+        assert!(marked(&directory).is_some());
         let aside = move_aside(&directory).unwrap();
-        assert_eq!(interrupted(&directory), None);
+        assert_eq!(marked(&directory), None);
         assert_eq!(aside.parent(), Some(parent.path()));
         let list = |path| Vec::from_iter(SystemDirectory::names(path).unwrap());
         assert_eq!(list(&aside), ["info.yaml", "metadata1", "open-1"]);

@@ -275,8 +275,13 @@ impl DataDir {
         .map_err(fail)?;
         self.write_members(members)
             .map_err(|reason| fail(io::Error::other(reason)))?;
-        self.write("info.yaml", info.render().as_bytes())
-            .map_err(fail)
+        let has_pages = self.path.join(names::PAGES).exists();
+        let text = if has_pages {
+            info.render_for_format_2()
+        } else {
+            info.render()
+        };
+        self.write("info.yaml", text.as_bytes()).map_err(fail)
     }
 
     /// Call this after the first start of raft.
@@ -294,7 +299,8 @@ impl DataDir {
         let open = names::segments(&names)
             .into_iter()
             .map(|name| (format!("lost-{now}-{name}"), name.to_string()));
-        let own = ["cluster.yaml", "info.yaml"].map(|it| (format!("{it}.lost-{now}"), it.into()));
+        let own = [names::PAGES, "cluster.yaml", "info.yaml"]
+            .map(|it| (format!("{it}.lost-{now}"), it.into()));
         for (new, name) in open.chain(own) {
             let old = self.path.join(name);
             match fs::rename(&old, self.path.join(new)) {

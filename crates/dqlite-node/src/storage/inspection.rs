@@ -2,10 +2,13 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use dqlite_client::node_store::parse_yaml;
-use dqlite_log::{Damage, Directory as _, EntryKind, Loaded, SystemDirectory, names, snapshot};
+use dqlite_log::{Damage, Directory, EntryKind, Loaded, SystemDirectory, names, snapshot};
+use dqlite_store::CheckPosition;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statvfs::statvfs;
@@ -14,12 +17,14 @@ use crate::config::address::canonical;
 use crate::storage::data_dir::{ConfiguredIdentity, DirectoryContents, StartPlan, plan};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::lock::LockHolder;
-use crate::storage::raft_log::{RaftLog, check_snapshot};
+use crate::storage::raft_log::{self, RaftLog};
 use crate::storage::{aside, damaged_data};
 
 /// Raft prepares three segments of 8 MiB.
 const SEGMENTS_BYTES: u64 = 24 << 20;
 const MAX_FILE_BYTES: u64 = 1 << 20;
+const CHECKED_PAGES: u32 = 4096;
+const MAX_LISTED_PAGES: usize = 20;
 
 /// A directory and everything that is known of it.
 #[derive(Clone, Debug)]
@@ -142,13 +147,10 @@ impl Inspection {
 
     /// Checks raft's files.
     fn check_data(&mut self) -> io::Result<()> {
-        let directory = SystemDirectory::at(&self.path)?;
-        let loaded = dqlite_log::load(&directory, &check_snapshot)?;
+        let directory: Arc<dyn Directory> = Arc::new(SystemDirectory::at(&self.path)?);
+        let loaded = raft_log::load(&directory)?;
         self.log = RaftLog::of(&loaded);
-        let others = [
-            damaged_data::interrupted(&self.path),
-            invalid_entry(&loaded),
-        ];
+        let others = [damaged_data::marked(&self.path), invalid_entry(&loaded)];
         for Damage { file, what } in loaded
             .damage
             .into_iter()
@@ -167,7 +169,10 @@ impl Inspection {
                 self.check_older_snapshot(&directory, *older)?;
             }
             self.unchecked
-                .extend((!newest.state).then(|| newest.name.data()));
+                .extend((!newest.state.has_checksum).then(|| newest.name.data()));
+            if let Some(stored) = &newest.state.stored {
+                self.check_pages(stored);
+            }
         }
         if let Some(problem) = aside::report(&aside::names(&self.path)?) {
             let advice = "compare the data with another member or a backup, then delete the files";
@@ -176,14 +181,35 @@ impl Inspection {
         Ok(())
     }
 
+    /// Reads all pages and tables of the newest root. A start reads only the first pages.
+    fn check_pages(&mut self, stored: &dqlite_store::Snapshot) {
+        let advice = "check the disk; a running node repairs this from a second copy or another \
+                      member; without one, restore the database";
+        let (mut next, mut count) = (Some(CheckPosition::default()), 0);
+        while let Some(position) = next {
+            let damage;
+            (damage, next) = stored.check(position, CHECKED_PAGES);
+            for reason in damage.iter().take(MAX_LISTED_PAGES.saturating_sub(count)) {
+                self.find(Severity::Damage, names::PAGES, reason.to_string(), advice);
+            }
+            count += damage.len();
+        }
+        if count > MAX_LISTED_PAGES {
+            let problem = format!("{} more blocks are damaged", count - MAX_LISTED_PAGES);
+            self.find(Severity::Damage, names::PAGES, problem, advice);
+        }
+    }
+
     /// The start does not read an older snapshot, but a salvage may need it.
     fn check_older_snapshot(
         &mut self,
-        directory: &SystemDirectory,
+        directory: &Arc<dyn Directory>,
         name: names::SnapshotName,
     ) -> io::Result<()> {
-        match snapshot::read(directory, name, &check_snapshot)? {
-            Ok((_, has_checksum)) => self.unchecked.extend((!has_checksum).then(|| name.data())),
+        match snapshot::read(&**directory, name, &raft_log::snapshot_checker(directory))? {
+            Ok((_, it)) => self
+                .unchecked
+                .extend((!it.has_checksum).then(|| name.data())),
             Err(Damage { file, what }) => {
                 let advice =
                     "check the disk; the node starts without this older snapshot, and replaces it";
@@ -316,11 +342,26 @@ pub(crate) fn free(path: &Path) -> io::Result<u64> {
     Ok(disk.blocks_available() * disk.fragment_size())
 }
 
+/// The size of a file without its holes.
+pub(crate) fn used_bytes(file: &fs::Metadata) -> u64 {
+    file.len().min(file.blocks() * 512)
+}
+
+/// Gives the directory `new` and its files to the owner of `directory`.
+pub(crate) fn give_to_owner(new: &Path, directory: &Path) -> io::Result<()> {
+    let owner = fs::metadata(directory)?;
+    for entry in fs::read_dir(new)? {
+        chown(entry?.path(), Some(owner.uid()), Some(owner.gid()))?;
+    }
+    chown(new, Some(owner.uid()), Some(owner.gid()))?;
+    fs::set_permissions(new, owner.permissions())
+}
+
 fn size(path: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(path)? {
         // A running node may delete the file meanwhile.
-        bytes += entry?.metadata().map_or(0, |data| data.len());
+        bytes += entry?.metadata().map_or(0, |data| used_bytes(&data));
     }
     Ok(bytes)
 }

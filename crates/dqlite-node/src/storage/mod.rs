@@ -1,8 +1,10 @@
 //! The data directory: its lock, its files and the check of raft's files.
 
 pub(crate) mod aside;
+pub mod convert;
 pub(crate) mod damaged_data;
 pub mod data_dir;
+pub(crate) mod format_mark;
 pub(crate) mod former_data;
 pub mod inspection;
 pub(crate) mod interrupted_copy;

@@ -4,10 +4,15 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 
 pub use dqlite_log::Position;
-use dqlite_log::{EntryKind, Loaded, Member, SystemDirectory, members};
+use dqlite_log::{Directory, EntryKind, Loaded, Member, SystemDirectory, members};
 use dqlite_proto::{NodeInfo, Role};
+use dqlite_store::{PageFile, Snapshot};
+
+/// The tools read pages in order, so their cache needs only a few tables.
+const CACHE_BYTES: u64 = 4 << 20;
 
 /// The members from an entry on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -111,18 +116,37 @@ impl RaftLog {
     }
 }
 
-/// Checks the content of a snapshot as the start does. Returns true if a checksum covers it.
-pub(crate) fn check_snapshot(input: &mut dyn Read, has_checksum: bool) -> io::Result<bool> {
-    dqlite_store::Snapshot::read(input).map_err(io::Error::other)?;
-    Ok(has_checksum)
+/// A snapshot that a start would accept.
+#[derive(Debug)]
+pub(crate) struct CheckedSnapshot {
+    pub(crate) has_checksum: bool,
+    /// The databases of a root, whose pages are in the page file.
+    pub(crate) stored: Option<Snapshot>,
+}
+
+/// Reads a directory as the start does, in bounded memory.
+pub(crate) fn load(directory: &Arc<dyn Directory>) -> io::Result<Loaded<CheckedSnapshot>> {
+    dqlite_log::load(&**directory, &snapshot_checker(directory))
+}
+
+pub(crate) fn snapshot_checker(
+    directory: &Arc<dyn Directory>,
+) -> impl Fn(&mut dyn Read, bool) -> io::Result<CheckedSnapshot> + use<> {
+    let page_file = PageFile::new(Arc::clone(directory), CACHE_BYTES);
+    move |input, has_checksum| {
+        let stored = dqlite_store::inspect_snapshot(&page_file, input)?;
+        Ok(CheckedSnapshot {
+            has_checksum,
+            stored,
+        })
+    }
 }
 
 /// Makes this node the only member in the log, in a new term. Damaged files are set aside.
 pub(crate) fn force_only_member(path: &Path, id: u64, address: &str) -> io::Result<()> {
     let (address, role) = (address.to_owned(), dqlite_log::Role::Voter);
-    let directory = SystemDirectory::at(path)?;
-    dqlite_log::load(&directory, &check_snapshot)?
-        .force_members(&directory, &[Member { id, address, role }])
+    let directory: Arc<dyn Directory> = Arc::new(SystemDirectory::at(path)?);
+    load(&directory)?.force_members(&*directory, &[Member { id, address, role }])
 }
 
 pub(crate) const fn raft_role(role: Role) -> dqlite_log::Role {

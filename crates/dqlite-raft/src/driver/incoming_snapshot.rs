@@ -8,9 +8,9 @@ use std::{io, thread};
 use dqlite_log::Position;
 use dqlite_log::message::{Message, SnapshotHeader};
 
-use super::offers::ticket_bytes;
+use super::offers::parse_ticket;
 use super::{Call, Driver};
-use crate::interface::{Done, Snapshot, Ticket};
+use crate::interface::{Done, Snapshot};
 use crate::status::Peer;
 
 /// The snapshot that this node gets from a leader, or from its own disk.
@@ -54,7 +54,7 @@ impl Driver {
         }
         let last = header.snapshot.last;
         if let Some(index) = self.incoming.borrow().index() {
-            if index < last.index && ticket_bytes(&data).is_none() {
+            if index < last.index && parse_ticket(last.index, &data).is_none() {
                 self.postponed_snapshot
                     .replace(Some(Postponed(sender.clone(), header, data)));
             }
@@ -127,8 +127,8 @@ impl Driver {
     fn read_snapshot(&self, sender: &Peer, index: u64, data: Vec<u8>) {
         let shared = Arc::clone(&self.shared);
         let done: Done<_> = Box::new(move |snapshot| shared.post(Call::Received(snapshot)));
-        if let Some(bytes) = ticket_bytes(&data) {
-            return self.host.fetch(sender, Ticket { index, bytes }, done);
+        if let Some(ticket) = parse_ticket(index, &data) {
+            return self.host.fetch(sender, ticket, done);
         }
         let machine = Arc::clone(&self.machine);
         let thread = thread::Builder::new().name("dqlite-snapshot".to_owned());

@@ -74,6 +74,7 @@ impl Driver {
         }
         while self.may_propose()
             && !self.is_round_running()
+            && !self.is_paused()
             && !self.is_delayed()
             && let entries = self.next_entries()
             && !entries.is_empty()

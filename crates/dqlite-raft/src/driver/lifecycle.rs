@@ -121,7 +121,7 @@ fn load(parts: &Parts, directory: &dyn Directory) -> Result<Loaded<Arc<dyn Snaps
     let Parts {
         config, machine, ..
     } = parts;
-    let load = || dqlite_log::load(directory, &|input, _| machine.read_snapshot(input));
+    let load = || dqlite_log::load(directory, &|input, _| machine.load_snapshot(input));
     let loaded = load()?;
     let tolerated = if config.auto_recovery {
         Tolerance::DamagedEnd

@@ -1,7 +1,7 @@
 //! Offers the newest state to members that need a snapshot.
 //!
 //! Our members get a message with a ticket, and fetch the data beside raft. Other members get the
-//! data in the message, as from an upstream leader. Nothing is read from the disk.
+//! data in the message, as from an upstream leader.
 
 use std::sync::Arc;
 use std::thread;
@@ -21,6 +21,7 @@ use crate::status::Peer;
 
 /// No snapshot begins like this: its first word is its format.
 const TICKET_MARK: [u8; 8] = *b"dqticket";
+const PAGED_TICKET_MARK: [u8; 8] = *b"dqpages\0";
 /// An offer ends if the member does not work on it for so long.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A ticket is sent again after this time, unless the member works on it.
@@ -37,19 +38,21 @@ pub(super) struct Offer {
 }
 
 impl Offer {
-    pub(super) fn ticket(&self) -> Ticket {
-        Ticket {
-            index: self.header.snapshot.last.index,
-            bytes: self.snapshot.size(),
-        }
+    pub(super) fn has_ticket(&self, ticket: Ticket) -> bool {
+        (self.header.snapshot.last.index, self.snapshot.size()) == (ticket.index, ticket.bytes)
     }
 }
 
-/// The size of the snapshot, if this data of a message is a ticket.
-pub(super) fn ticket_bytes(data: &[u8]) -> Option<u64> {
-    Some(u64::from_le_bytes(
-        data.strip_prefix(&TICKET_MARK)?.try_into().ok()?,
-    ))
+/// Returns the ticket if the data of a message is one.
+pub(super) fn parse_ticket(index: u64, data: &[u8]) -> Option<Ticket> {
+    let (mark, bytes) = data.split_first_chunk()?;
+    let is_paged = *mark == PAGED_TICKET_MARK;
+    let bytes = u64::from_le_bytes(bytes.try_into().ok()?);
+    (is_paged || *mark == TICKET_MARK).then_some(Ticket {
+        index,
+        bytes,
+        is_paged,
+    })
 }
 
 impl Driver {
@@ -91,7 +94,13 @@ impl Driver {
         );
         drop(offers);
         if knows_tickets {
-            let ticket = [TICKET_MARK, snapshot.size().to_le_bytes()];
+            let is_paged = flags & features::PAGED_TICKETS != 0 && snapshot.is_paged();
+            let mark = if is_paged {
+                PAGED_TICKET_MARK
+            } else {
+                TICKET_MARK
+            };
+            let ticket = [mark, snapshot.size().to_le_bytes()];
             self.send_offer(member.id, index, ticket.concat());
             return Ok(());
         }
@@ -144,9 +153,9 @@ impl Driver {
             return Ok(());
         }
         let (shared, id) = (Arc::clone(&self.shared), member.id);
-        let encode = move || {
-            let data = snapshot.parts().collect::<Vec<_>>().concat();
-            shared.post(Call::Encoded(id, index, data));
+        let encode = move || match snapshot.to_bytes() {
+            Ok(data) => shared.post(Call::Encoded(id, index, data)),
+            Err(reason) => tracing::error!("read the snapshot for node {id}: {reason}"),
         };
         let thread = thread::Builder::new().name("dqlite-snapshot".to_owned());
         thread

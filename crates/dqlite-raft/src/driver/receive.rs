@@ -60,7 +60,9 @@ impl Driver {
     pub(super) fn features(&self) -> u64 {
         let flag = |is_set: bool, flag: u64| if is_set { flag } else { 0 };
         features::TICKETS
+            | features::PAGED_TICKETS
             | features::MATCHED_INDEX
+            | flag(self.is_paused(), features::PAUSED)
             | flag(self.is_receiving_snapshot(), features::RECEIVING_SNAPSHOT)
             | flag(self.waits_for_entry(), features::WANTS_ENTRY)
             | flag(self.is_unwritable(), features::UNWRITABLE)

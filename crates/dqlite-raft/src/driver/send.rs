@@ -83,7 +83,7 @@ impl Driver {
     ) {
         let (now, previous) = (self.host.instant(), message.previous);
         let (is_congested, is_useless, least_term) = self.with_follower(recipient.id, |it| {
-            let is_useless = it.awaits(previous.index, now) || it.is_unwritable();
+            let is_useless = it.awaits(previous.index, now) || it.is_unwritable() || it.is_paused();
             (
                 it.is_congested(),
                 is_useless,

@@ -130,7 +130,7 @@ impl Shared {
         let offers = self.offers.lock();
         let offer = offers
             .get(&member)
-            .filter(|offer| offer.ticket() == ticket)?;
+            .filter(|offer| offer.has_ticket(ticket))?;
         Some(Arc::clone(&offer.snapshot))
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dqlite_log::Directory;
 use dqlite_log::snapshot::{self, Description};
 
-use crate::interface::{Host, Snapshot};
+use crate::interface::{Content, Host, Snapshot};
 
 /// A snapshot for the disk. Any thread can write it.
 #[derive(Clone)]
@@ -25,9 +25,12 @@ impl SnapshotJob {
     /// Writes the snapshot, and removes the files that it replaces.
     pub(crate) fn write(&self) -> io::Result<()> {
         let (directory, index) = (&*self.directory, self.description.last.index);
-        let written = snapshot::write(directory, &self.description, self.time_ms, |name| {
-            self.host.writing_snapshot();
-            snapshot::write_data(directory, name, &*self.data, self.compress)
+        let written = self.data.checkpoint().and_then(|root| {
+            let content: &dyn Content = root.as_ref().map_or(&*self.data, |root| root);
+            snapshot::write(directory, &self.description, self.time_ms, |name| {
+                self.host.writing_snapshot();
+                snapshot::write_data(directory, name, content, self.compress)
+            })
         });
         written.map_err(|reason| {
             io::Error::new(

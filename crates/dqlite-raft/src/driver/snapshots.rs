@@ -31,6 +31,8 @@ pub(super) struct Snapshots {
     writing: RefCell<Option<Writing>>,
     /// The snapshot of this node, from the closing of the segment until a thread takes it.
     pub(super) job: Cell<Option<SnapshotJob>>,
+    /// When the snapshot that is being written is tried again, because the log is full.
+    retry_at: Cell<Option<Instant>>,
     failed_at: Cell<Option<Instant>>,
     /// Why the state machine has refused an entry or a snapshot.
     pub(super) failure: RefCell<Option<Error>>,
@@ -44,6 +46,7 @@ impl Snapshots {
             limits_read: Cell::new(now),
             writing: RefCell::default(),
             job: Cell::new(None),
+            retry_at: Cell::new(None),
             failed_at: Cell::new(None),
             failure: RefCell::default(),
         }
@@ -55,7 +58,7 @@ impl Snapshots {
 
     /// The index of the newest snapshot, which may not be complete yet.
     pub(super) fn newest(&self) -> u64 {
-        let writing = self.writing.borrow().as_ref().map(|it| it.index);
+        let writing = self.writing.borrow().as_ref().map(Writing::index);
         writing.unwrap_or_else(|| self.log.borrow().snapshot())
     }
 
@@ -69,11 +72,18 @@ impl Snapshots {
 
 /// The snapshot that is being written.
 struct Writing {
-    index: u64,
-    bytes: u64,
+    job: SnapshotJob,
+    /// The size of the entries that the snapshot replaces.
+    replaced_bytes: u64,
     /// The number of entries that stay in memory. `None` if the snapshot replaces the log.
     trailing: Option<u32>,
     report: Report,
+}
+
+impl Writing {
+    const fn index(&self) -> u64 {
+        self.job.description.last.index
+    }
 }
 
 impl Driver {
@@ -107,6 +117,31 @@ impl Driver {
         if self.waits_for_entry() {
             self.want_entry();
         }
+        if self.snapshots.retry_at.get().is_some_and(|at| now >= at) {
+            self.snapshots.retry_at.set(None);
+            let writing = self.snapshots.writing.borrow();
+            self.snapshots
+                .job
+                .set(writing.as_ref().map(|it| it.job.clone()));
+        }
+    }
+
+    /// Returns true while new entries must wait for the snapshot that is being written.
+    pub(super) fn is_paused(&self) -> bool {
+        let Snapshots {
+            log,
+            limits,
+            writing,
+            ..
+        } = &self.snapshots;
+        writing.borrow().as_ref().is_some_and(|it| {
+            let later_bytes = log.borrow().backlog_bytes() - it.replaced_bytes;
+            later_bytes >= limits.get().pause_bytes || self.is_log_full()
+        })
+    }
+
+    pub(super) fn is_log_full(&self) -> bool {
+        self.shared.disk_writes.lock().is_log_full
     }
 
     /// Returns true if the log takes too much memory, and only an entry is missing for a snapshot.
@@ -146,7 +181,10 @@ impl Driver {
     /// Without room they need another snapshot, which is better than refusing writes.
     fn with_needed_log(&self, index: u64, trailing: u32) -> u32 {
         let needed = (self.log_needed_after())
-            .filter(|_| self.host.has_room(0))
+            .filter(|_| {
+                self.host
+                    .has_room(self.snapshots.limits.get().pause_bytes.saturating_mul(4))
+            })
             .map_or(0, |after| index.saturating_sub(after) + 1);
         trailing.max(u32::try_from(needed).unwrap_or(u32::MAX))
     }
@@ -179,16 +217,6 @@ impl Driver {
                     Some(log.borrow().trailing(index, limits.get())),
                 )
             };
-        let writing = Writing {
-            index,
-            bytes: data.size(),
-            trailing: trailing.map(|it| it.memory),
-            report,
-        };
-        assert!(
-            self.snapshots.writing.replace(Some(writing)).is_none(),
-            "two snapshots at once"
-        );
         let job = SnapshotJob {
             directory: Arc::clone(&self.directory),
             host: Arc::clone(&self.host),
@@ -198,6 +226,16 @@ impl Driver {
             compress: self.config.compress_snapshots,
             first_kept: trailing.map_or(index, |it| (index + 1).saturating_sub(it.disk.into())),
         };
+        let writing = Writing {
+            job: job.clone(),
+            replaced_bytes: log.borrow().backlog_bytes(),
+            trailing: trailing.map(|it| it.memory),
+            report,
+        };
+        assert!(
+            self.snapshots.writing.replace(Some(writing)).is_none(),
+            "two snapshots at once"
+        );
         self.write_queue.push(match trailing {
             Some(_) => Request::Snapshot(job),
             None => Request::Install(job),
@@ -205,25 +243,39 @@ impl Driver {
     }
 
     pub(super) fn snapshot_written(&self, result: &io::Result<()>) {
-        let writing = self
-            .snapshots
-            .writing
-            .take()
-            .expect("a snapshot is being written");
-        self.shared.disk_writes.lock().failed_snapshot_bytes =
-            result.is_err().then_some(writing.bytes);
+        let Snapshots {
+            log,
+            limits,
+            writing,
+            ..
+        } = &self.snapshots;
+        let written = writing.take().expect("a snapshot is being written");
+        limits.set(self.machine.compaction());
+        let is_log_full =
+            result.is_err() && log.borrow().backlog_bytes() / 2 >= limits.get().pause_bytes;
+        let mut writes = self.shared.disk_writes.lock();
+        writes.failed_snapshot_bytes = result.is_err().then(|| written.job.data.unstored_bytes());
+        writes.is_log_full = is_log_full;
+        drop(writes);
         if let Err(reason) = result {
             tracing::error!("{reason}");
+            if is_log_full {
+                // Raft begins a snapshot only after an entry, and the log takes no more of those.
+                self.snapshots
+                    .retry_at
+                    .set(Some(self.host.instant() + RETRY_DELAY));
+                return drop(writing.replace(Some(written)));
+            }
             self.snapshots.failed_at.set(Some(self.host.instant()));
-            return (writing.report)(sys::RAFT_IOERR);
+            return (written.report)(sys::RAFT_IOERR);
         }
-        if let Some(trailing) = writing.trailing {
-            let kept = self.with_needed_log(writing.index, trailing);
-            self.snapshots.log.borrow_mut().compact(writing.index, kept);
+        if let Some(trailing) = written.trailing {
+            let kept = self.with_needed_log(written.index(), trailing);
+            log.borrow_mut().compact(written.index(), kept);
             // SAFETY: an initialized raft. The call only stores the number.
             unsafe { sys::raft_set_snapshot_trailing(self.raft(), kept) };
         }
-        (writing.report)(0);
+        (written.report)(0);
     }
 }
 

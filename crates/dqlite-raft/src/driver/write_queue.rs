@@ -221,7 +221,7 @@ impl Driver {
 
     fn record_failed_install(&self) {
         if let Some(Request::Install(job)) = self.write_queue.requests.borrow().front() {
-            self.shared.disk_writes.lock().failed_snapshot_bytes = Some(job.data.size());
+            self.shared.disk_writes.lock().failed_snapshot_bytes = Some(job.data.unstored_bytes());
         }
     }
 }

@@ -115,7 +115,7 @@ impl Host for Node {
         let offered = leader.and_then(|leader| leader.offered(self.id, ticket));
         let offered = offered.ok_or_else(|| io::Error::other("not offered"));
         let read = offered.and_then(|snapshot| {
-            let bytes = snapshot.parts().collect::<Vec<_>>().concat();
+            let bytes = snapshot.to_bytes()?;
             assert_eq!(bytes.len() as u64, ticket.bytes);
             self.machine.read_snapshot(&mut &bytes[..])
         });

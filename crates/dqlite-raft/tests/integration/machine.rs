@@ -14,6 +14,7 @@ pub(crate) const KEEP_ALL: Compaction = Compaction {
     after_bytes: u64::MAX,
     keep_entries: 8192,
     keep_bytes: u64::MAX,
+    pause_bytes: u64::MAX,
 };
 pub(crate) const KEEP_FEW: Compaction = Compaction {
     after_entries: 4,
@@ -119,8 +120,9 @@ impl Content for Numbers {
         self.bytes.len() as u64
     }
 
-    fn parts(&self) -> Box<dyn Iterator<Item = &[u8]> + '_> {
-        Box::new(self.bytes.chunks(20))
+    fn write_to(&self, output: &mut dyn io::Write) -> io::Result<()> {
+        let mut parts = self.bytes.chunks(20);
+        parts.try_for_each(|part| output.write_all(part))
     }
 }
 

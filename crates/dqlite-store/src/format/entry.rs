@@ -20,12 +20,17 @@
 //! name of the database, name of the source
 //! ```
 
+use std::io::{self, Write};
+
+use dqlite_log::snapshot::Content;
+
 use super::{
     FormatError, Problem, WORD_BYTES, check_page_count, check_page_number, put_name, read_array,
     read_name, read_word,
 };
 use crate::header;
-use crate::state::{PAGE_BYTES, Page, State, new_page};
+use crate::page_pool::{PAGE_BYTES, Page, new_page};
+use crate::state::State;
 
 const SUBJECT: &str = "an entry";
 const FORMAT: u8 = 1;
@@ -62,15 +67,18 @@ impl Entry {
         let pages = Vec::new();
         Self { head, pages }
     }
+}
 
-    /// The size in bytes.
-    pub fn size(&self) -> usize {
-        self.head.len() + self.pages.len() * PAGE_BYTES
+impl Content for Entry {
+    fn size(&self) -> u64 {
+        (self.head.len() + self.pages.len() * PAGE_BYTES) as u64
     }
 
-    /// The bytes, in pieces.
-    pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        std::iter::once(self.head.as_slice()).chain(self.pages.iter().map(|page| page.as_slice()))
+    fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
+        output.write_all(&self.head)?;
+        self.pages
+            .iter()
+            .try_for_each(|page| output.write_all(page.as_slice()))
     }
 }
 

@@ -27,7 +27,9 @@ enum Problem {
     Truncated,
     #[error("{0}")]
     Io(io::Error),
-    #[error("its format is {0}, and only format 1 is known")]
+    #[error("{0}")]
+    Disk(io::Error),
+    #[error("its format is {0}, but only format 1 is possible here")]
     Format(u64),
     #[error("its type {0} is unknown")]
     Type(u8),

@@ -8,16 +8,18 @@
 //! Only upstream before 1.17 writes a WAL.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, ErrorKind, Read};
-use std::iter;
-use std::sync::Arc;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+
+use dqlite_log::snapshot::{Content, disk_failure};
 
 use super::{
-    FormatError, Problem, check_page_count, check_page_number, put_name, read_array, read_name,
+    Problem, WORD_BYTES, check_page_count, check_page_number, put_name, read_array, read_name,
     read_word,
 };
+use crate::error::in_database;
 use crate::header;
-use crate::state::{PAGE_BYTES, Page, State, new_page};
+use crate::page_pool::{PAGE_BYTES, Page, new_page};
+use crate::state::State;
 
 const SUBJECT: &str = "the snapshot";
 const FORMAT: u64 = 1;
@@ -28,87 +30,119 @@ const FRAME_HEADER_BYTES: usize = 24;
 const FRAME_BYTES: u64 = (FRAME_HEADER_BYTES + PAGE_BYTES) as u64;
 
 /// All databases at one moment. A snapshot shares their pages, so a clone is cheap.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    head: Arc<[u8]>,
-    databases: Arc<BTreeMap<Vec<u8>, Section>>,
+    databases: BTreeMap<Vec<u8>, State>,
 }
 
-#[derive(Debug)]
-struct Section {
-    head: Vec<u8>,
-    state: State,
-}
+/// Takes the pages of an incomplete snapshot out of memory. An error is one of the disk.
+pub(crate) type Relieve<'a> = &'a mut dyn FnMut(&mut Snapshot) -> io::Result<()>;
 
 impl Snapshot {
     pub(crate) fn new(states: impl IntoIterator<Item = (Vec<u8>, State)>) -> Self {
-        let section = |(name, state): (Vec<u8>, State)| {
-            let mut head = Vec::new();
-            put_name(&mut head, &name);
-            head.extend([state.bytes(), 0].map(u64::to_le_bytes).as_flattened());
-            (name, Section { head, state })
-        };
-        let databases: BTreeMap<_, _> = states.into_iter().map(section).collect();
-        let head = [FORMAT, databases.len() as u64].map(u64::to_le_bytes);
-        Self {
-            head: head.as_flattened().into(),
-            databases: Arc::new(databases),
-        }
+        let databases = states.into_iter().collect();
+        Self { databases }
     }
 
-    /// Reads an uncompressed snapshot, up to the end of the input.
+    /// Reads an uncompressed snapshot into memory, up to the end of the input.
     ///
     /// Memory is taken page by page as the bytes arrive, whatever sizes the input claims.
-    pub fn read(input: &mut dyn Read) -> Result<Self, FormatError> {
-        Self::read_sharing(input, &Self::new([]))
+    pub fn read(input: &mut dyn Read) -> io::Result<Self> {
+        Self::read_in_steps(input, u64::MAX, &mut |_| Ok(()))
     }
 
-    /// Reads a snapshot. Pages that have not changed since `older` take no more memory.
-    pub fn read_sharing(input: &mut dyn Read, older: &Self) -> Result<Self, FormatError> {
-        let input = &mut BufReader::with_capacity(BUFFER_BYTES, input);
-        let general = |problem: Problem| problem.of(SUBJECT);
-        let mut states = Vec::new();
-        for _ in 0..read_head(input).map_err(general)? {
-            let name = read_name(input).map_err(general)?;
-            let state = read_database(input, older.state(&name));
-            let state = state.map_err(|problem| problem.of_database(SUBJECT, &name))?;
-            states.extend(state.map(|state| (name, state)));
+    /// Reads a snapshot, and calls `relieve` each time that so many bytes of pages have arrived.
+    pub(crate) fn read_in_steps(
+        input: &mut dyn Read,
+        step_bytes: u64,
+        relieve: Relieve<'_>,
+    ) -> io::Result<Self> {
+        let mut reader = Reader {
+            input: BufReader::with_capacity(BUFFER_BYTES, input),
+            snapshot: Self::default(),
+            read_bytes: 0,
+            step_bytes,
+            relieve,
+        };
+        let general = |problem: Problem| io::Error::other(problem.of(SUBJECT));
+        for _ in 0..read_head(&mut reader.input).map_err(general)? {
+            let name = read_name(&mut reader.input).map_err(general)?;
+            reader
+                .read_database(&name)
+                .map_err(|problem| match problem {
+                    Problem::Disk(reason) => disk_failure(reason),
+                    problem => io::Error::other(problem.of_database(SUBJECT, &name)),
+                })?;
         }
-        match input.bytes().next() {
-            None => Ok(Self::new(states)),
+        match reader.input.bytes().next() {
+            None => Ok(reader.snapshot),
             Some(Ok(_)) => Err(general(Problem::TrailingBytes)),
             Some(Err(error)) => Err(general(error.into())),
         }
     }
 
-    /// The size in bytes.
-    pub fn size(&self) -> u64 {
-        let size = |section: &Section| section.head.len() as u64 + section.state.bytes();
-        self.head.len() as u64 + self.databases.values().map(size).sum::<u64>()
+    /// The size of all pages.
+    pub fn bytes(&self) -> u64 {
+        self.databases.values().map(State::bytes).sum()
     }
 
-    /// The uncompressed bytes, in pieces.
-    pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        let sections = self.databases.values().flat_map(|section| {
-            let pages = section.state.pages().map(<[u8; PAGE_BYTES]>::as_slice);
-            iter::once(section.head.as_slice()).chain(pages)
-        });
-        iter::once(&*self.head).chain(sections)
+    /// The size of the pages that the page file lacks.
+    pub fn unstored_bytes(&self) -> u64 {
+        let updates = self.databases.values().filter_map(State::update);
+        updates.map(|it| (it.pages.len() * PAGE_BYTES) as u64).sum()
     }
 
     /// The names and states.
     pub fn databases(&self) -> impl Iterator<Item = (&[u8], &State)> {
-        let databases = self.databases.iter();
-        databases.map(|(name, section)| (name.as_slice(), &section.state))
-    }
-
-    pub(crate) fn names(&self) -> impl Iterator<Item = &[u8]> {
-        self.databases.keys().map(Vec::as_slice)
+        self.databases
+            .iter()
+            .map(|(name, state)| (name.as_slice(), state))
     }
 
     pub(crate) fn state(&self, name: &[u8]) -> Option<&State> {
-        self.databases.get(name).map(|section| &section.state)
+        self.databases.get(name)
     }
+
+    /// The state of a database, which is created without pages if necessary.
+    pub(crate) fn state_mut(&mut self, name: &[u8]) -> &mut State {
+        if !self.databases.contains_key(name) {
+            self.databases.insert(name.to_owned(), State::default());
+        }
+        self.databases.get_mut(name).expect("it was just inserted")
+    }
+
+    pub(crate) fn states_mut(&mut self) -> impl Iterator<Item = &mut State> {
+        self.databases.values_mut()
+    }
+}
+
+/// The uncompressed bytes of format 1.
+impl Content for Snapshot {
+    fn size(&self) -> u64 {
+        let heads = self
+            .databases()
+            .map(|(name, state)| database_head(name, state).len());
+        (2 * WORD_BYTES + heads.sum::<usize>()) as u64 + self.bytes()
+    }
+
+    fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
+        let head = [FORMAT, self.databases.len() as u64];
+        output.write_all(head.map(u64::to_le_bytes).as_flattened())?;
+        for (name, state) in self.databases() {
+            output.write_all(&database_head(name, state))?;
+            for page in state.pages() {
+                output.write_all(page.map_err(|it| in_database(name, &it))?.as_slice())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn database_head(name: &[u8], state: &State) -> Vec<u8> {
+    let mut head = Vec::new();
+    put_name(&mut head, name);
+    head.extend([state.bytes(), 0].map(u64::to_le_bytes).as_flattened());
+    head
 }
 
 /// Returns the number of databases.
@@ -119,30 +153,41 @@ fn read_head(input: &mut impl Read) -> Result<u64, Problem> {
     }
 }
 
-/// Returns `None` for a database that has no pages or was deleted.
-fn read_database(
-    input: &mut impl BufRead,
-    older: Option<&State>,
-) -> Result<Option<State>, Problem> {
-    let (main_bytes, wal_bytes) = (read_word(input)?, read_word(input)?);
-    let page_count = u32::try_from(main_bytes / PAGE_BYTES as u64).ok();
-    let page_count = page_count.filter(|_| main_bytes.is_multiple_of(PAGE_BYTES as u64));
-    let mut state = State::default();
-    for number in 1..=page_count.ok_or(Problem::FileSize("main file", main_bytes))? {
-        let page = read_page(input)?;
-        let same = older
-            .and_then(|older| older.page(number))
-            .filter(|old| **old == page);
-        state.push(same.map_or(page, Arc::clone));
-    }
-    if wal_bytes > 0 {
-        state = read_wal(input, wal_bytes, state)?;
-    }
-    match state.page(1) {
-        None => Ok(None),
-        Some(first) if !header::has_our_page_size(first) => Err(Problem::PageSize),
-        Some(first) if state.page_count() == 1 && header::page_count(first) == 0 => Ok(None),
-        Some(_) => Ok(Some(state)),
+struct Reader<'a, R> {
+    input: R,
+    snapshot: Snapshot,
+    read_bytes: u64,
+    step_bytes: u64,
+    relieve: Relieve<'a>,
+}
+
+impl<R: BufRead> Reader<'_, R> {
+    /// Leaves out a database that has no pages or was deleted.
+    fn read_database(&mut self, name: &[u8]) -> Result<(), Problem> {
+        let (main_bytes, wal_bytes) = (read_word(&mut self.input)?, read_word(&mut self.input)?);
+        let page_count = u32::try_from(main_bytes / PAGE_BYTES as u64).ok();
+        let page_count = page_count.filter(|_| main_bytes.is_multiple_of(PAGE_BYTES as u64));
+        self.snapshot.databases.remove(name);
+        for _ in 0..page_count.ok_or(Problem::FileSize("main file", main_bytes))? {
+            self.snapshot
+                .state_mut(name)
+                .push(read_page(&mut self.input)?);
+            self.read_bytes += PAGE_BYTES as u64;
+            if self.read_bytes.is_multiple_of(self.step_bytes) {
+                (self.relieve)(&mut self.snapshot).map_err(Problem::Disk)?;
+            }
+        }
+        let mut state = self.snapshot.databases.remove(name).unwrap_or_default();
+        if wal_bytes > 0 {
+            state = read_wal(&mut self.input, wal_bytes, state)?;
+        }
+        match state.page_in_memory(1) {
+            None => {}
+            Some(first) if !header::has_our_page_size(first) => return Err(Problem::PageSize),
+            Some(first) if state.page_count() == 1 && header::page_count(first) == 0 => {}
+            Some(_) => drop(self.snapshot.databases.insert(name.to_owned(), state)),
+        }
+        Ok(())
     }
 }
 

@@ -59,6 +59,11 @@ impl TemporaryFile {
         })
     }
 
+    /// A handle that keeps the content after SQLite has closed the file.
+    pub(crate) fn duplicate(&self) -> io::Result<File> {
+        self.file.try_clone()
+    }
+
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -11,7 +11,7 @@ use std::{ptr, slice};
 
 use rusqlite::ffi::{self, sqlite3_file};
 
-use crate::state::PAGE_BYTES;
+use crate::page_pool::PAGE_BYTES;
 use crate::view::{Refusal, View};
 
 pub(super) static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
@@ -201,7 +201,9 @@ extern "C" fn sync(_: *mut sqlite3_file, _: c_int) -> c_int {
 unsafe extern "C" fn size(file: *mut sqlite3_file, bytes: *mut i64) -> c_int {
     let size = |pages| (u64::from(pages) * PAGE_BYTES as u64).cast_signed();
     // SAFETY: an open file, and a place for the answer.
-    code(unsafe { with_view(file, View::page_count).map(|pages| bytes.write(size(pages))) })
+    code(unsafe {
+        with_view(file, |view| Ok(view.page_count())).map(|pages| bytes.write(size(pages)))
+    })
 }
 
 unsafe extern "C" fn lock(file: *mut sqlite3_file, level: c_int) -> c_int {

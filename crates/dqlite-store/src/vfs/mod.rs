@@ -27,6 +27,8 @@ use std::sync::{Arc, LazyLock, Mutex};
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use self::file::File;
+#[cfg(target_os = "linux")]
+pub(crate) use self::temporary::vacuum_into_temporary_file;
 use crate::authorizer::{Action, Rules};
 use crate::view::View;
 
@@ -164,7 +166,11 @@ unsafe extern "C" fn open_file(
         }
         match name.is_null() {
             #[cfg(target_os = "linux")]
-            true => temporary::open(file),
+            true => temporary::open(file, false),
+            #[cfg(target_os = "linux")]
+            false if temporary::takes_named_files() => {
+                temporary::open(file, flags & ffi::SQLITE_OPEN_MAIN_DB != 0)
+            }
             false if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 => {
                 File::create(file);
                 ffi::SQLITE_OK

@@ -3,9 +3,10 @@
 //! SQLite calls them only with a file from [`open`] that it has not closed, and from one thread at
 //! a time. The SAFETY comments call this *an open file*.
 
+use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 use std::io::{self, ErrorKind};
-use std::slice;
+use std::{fs, slice};
 
 use rusqlite::ffi::{self, sqlite3_file};
 
@@ -28,6 +29,26 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     ..main_file::METHODS
 };
 
+thread_local! {
+    /// `Some` during a `VACUUM INTO`, with the new database once SQLite has opened it.
+    static OUTPUT: RefCell<Option<Vec<fs::File>>> = const { RefCell::new(None) };
+}
+
+/// Returns a file with the compacted content of the main database.
+pub(crate) fn vacuum_into_temporary_file(
+    sqlite: &rusqlite::Connection,
+) -> rusqlite::Result<fs::File> {
+    OUTPUT.set(Some(Vec::new()));
+    let vacuumed = sqlite.execute_batch("VACUUM main INTO '/vacuum'");
+    let output = OUTPUT.take().and_then(|mut files| files.pop());
+    vacuumed.map(|()| output.expect("VACUUM INTO opens a database"))
+}
+
+/// Returns true while the database and the journal of a `VACUUM INTO` are temporary files.
+pub(super) fn takes_named_files() -> bool {
+    OUTPUT.with_borrow(Option::is_some)
+}
+
 #[repr(C)]
 struct File {
     base: sqlite3_file,
@@ -36,11 +57,17 @@ struct File {
 
 /// # Safety
 /// `file` is SQLite's memory for a new file, with the size and the alignment of a main file.
-pub(super) unsafe fn open(file: *mut sqlite3_file) -> c_int {
+pub(super) unsafe fn open(file: *mut sqlite3_file, is_output: bool) -> c_int {
     const { assert!(size_of::<File>() <= size_of::<main_file::File>()) };
     let Some(content) = TemporaryFile::create().map(Box::new) else {
         return ffi::SQLITE_CANTOPEN;
     };
+    if is_output {
+        let Ok(output) = content.duplicate() else {
+            return ffi::SQLITE_CANTOPEN;
+        };
+        OUTPUT.set(Some(vec![output]));
+    }
     let base = sqlite3_file {
         pMethods: &raw const METHODS,
     };

@@ -58,6 +58,7 @@ fn transactions_behind_a_proposal_share_the_next_entry() {
 fn without_group_commit_the_writer_keeps_the_lock_until_its_commit() {
     let node = Node::with(Settings {
         group_commit: false,
+        ..crate::node::SETTINGS
     });
     node.store.lead();
     node.writer().script(TABLE);

@@ -341,6 +341,7 @@ fn corpora_of_the_fuzzers_break_no_promise() {
     for (target, run) in [
         ("entry", fuzz::entry as fn(&[u8])),
         ("snapshot", fuzz::snapshot),
+        ("root", fuzz::root),
     ] {
         let files = fs::read_dir(corpus(target)).unwrap();
         assert!(

@@ -5,8 +5,7 @@ use std::sync::atomic::Ordering;
 use dqlite_store::rusqlite::ffi;
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, PAGE_BYTES};
 
-use crate::formats::entry;
-use crate::node::{Client, NAME, Node, code, insert_pages};
+use crate::node::{Client, Node, code, insert_pages};
 
 const TABLE: &str = "CREATE TABLE t (a)";
 const COUNT: &str = "SELECT count(*) FROM t";
@@ -78,59 +77,8 @@ fn database_that_may_not_grow_can_reuse_its_pages() {
     assert_eq!(client.value(COUNT), "5");
 }
 
-/// Replaces the same pages again, with their own contents.
-fn rewrite(node: &Node, first: u64, count: usize) {
-    let state = node.store.state(NAME).unwrap();
-    let pages = (1..)
-        .zip(state.pages())
-        .skip_while(|(number, _)| *number < first)
-        .take(count);
-    node.store
-        .apply(&entry(NAME.as_bytes(), &pages.collect::<Vec<_>>()))
-        .unwrap();
-}
-
 #[test]
-fn reader_loses_its_state_when_it_keeps_too_many_replaced_pages() {
-    let node = Node::leader();
-    let writer = node.writer();
-    writer.script("CREATE TABLE t (a); INSERT INTO t VALUES (zeroblob(140 << 20))");
-    writer.script("CREATE TABLE u (a); CREATE TABLE v (a); CREATE TABLE w (a)");
-    let (local, default) = (node.reader(), node.writer());
-    // An open statement keeps the state. Each later one has to read a page that is not cached.
-    let mut open = local
-        .connection
-        .sqlite()
-        .prepare("SELECT rowid FROM t")
-        .unwrap();
-    let mut rows = open.query([]).unwrap();
-    rows.next().unwrap();
-    default.script("BEGIN; SELECT rowid FROM t");
-
-    for _ in 0..40 {
-        rewrite(&node, 3, 1000);
-    }
-    local.step("SELECT * FROM u").unwrap();
-    rewrite(&node, 3, 33_000);
-    assert_eq!(
-        code(&local.step("SELECT * FROM v").unwrap_err()),
-        ffi::SQLITE_IOERR
-    );
-    drop(rows);
-    assert!(matches!(
-        local.connection.finish_statement(false),
-        Err(Error::StateExpired)
-    ));
-    local.script("SELECT * FROM v");
-
-    default.script("SELECT * FROM v");
-    node.raft.forbids_growth.store(true, Ordering::SeqCst);
-    rewrite(&node, 3, 3000);
-    default.step("SELECT * FROM w").unwrap_err();
-}
-
-#[test]
-fn open_cursor_keeps_its_page_when_its_state_is_freed() {
+fn open_cursor_keeps_its_page_when_its_database_is_deleted() {
     let node = Node::with_script("CREATE TABLE t (a); INSERT INTO t VALUES ('one'), ('two')");
     let reader = node.reader();
     let mut open = reader
@@ -140,7 +88,7 @@ fn open_cursor_keeps_its_page_when_its_state_is_freed() {
         .unwrap();
     let mut rows = open.query([]).unwrap();
     rows.next().unwrap();
-    // A deletion takes the state away, and the release fills its free pages with zeros.
+    // The database is deleted, and the release fills its free pages with zeros.
     node.store.restore(&Node::follower().store.snapshot());
     dqlite_store::release_free_pages(PAGE_BYTES, |pages| {
         for page in pages {

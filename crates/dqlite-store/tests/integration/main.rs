@@ -7,5 +7,6 @@ mod formats;
 mod limits;
 mod model;
 mod node;
+mod page_file;
 mod statements;
 mod whole_databases;

@@ -1,12 +1,14 @@
 //! Random programs on several connections give the same results as plain SQLite in WAL mode.
 //!
 //! Between the programs, the leader loses its tip or hands over to a follower that has only seen
-//! entries and snapshots. `DQLITE_SIM_SEED=n` repeats one run.
+//! entries and snapshots. In every other run the nodes have page files, with checkpoints and sweeps
+//! at any moment. `DQLITE_SIM_SEED=n` repeats one run.
 
 use std::{env, thread};
 
+use dqlite_log::SimulatedDirectory;
+use dqlite_store::Error;
 use dqlite_store::rusqlite::{self, ffi};
-use dqlite_store::{Error, Snapshot};
 use fastrand::Rng;
 use tempfile::TempDir;
 
@@ -51,16 +53,21 @@ struct Model {
 
 impl Model {
     fn new(seed: u64) -> Self {
-        let with_reader = |node: Node| {
+        let with_reader = || {
+            let node = match seed % 2 {
+                0 => Node::follower(),
+                _ => Node::paged(&SimulatedDirectory::new(seed)),
+            };
             let reader = node.reader();
             (node, reader)
         };
         let model = Self {
             random: Rng::with_seed(seed),
-            leader: with_reader(Node::leader()),
-            follower: with_reader(Node::follower()),
+            leader: with_reader(),
+            follower: with_reader(),
             directory: tempfile::tempdir().unwrap(),
         };
+        model.leader.0.store.lead();
         let pair = model.connect();
         pair.run(&format!("PRAGMA auto_vacuum = {}", seed % 3));
         pair.run("VACUUM");
@@ -86,6 +93,7 @@ impl Model {
         let pairs = [(); CLIENTS].map(|()| self.connect());
         let mut pair = &pairs[0];
         for _ in 0..STATEMENTS {
+            maybe_store(&self.leader.0, &mut self.random);
             if self.random.u8(..3) == 0 {
                 pair = &pairs[self.random.usize(..CLIENTS)];
             }
@@ -132,6 +140,7 @@ impl Model {
                 client.connection.finish_statement(true)
             }));
             node.await_writers();
+            maybe_store(node, &mut self.random);
             if self.random.bool() {
                 if let Some((entry, transactions)) = proposal.take() {
                     node.commit(&entry);
@@ -171,12 +180,19 @@ impl Model {
         let entries = std::mem::take(&mut *leader.raft.log.lock().unwrap());
         if self.random.u8(..4) == 0 {
             let bytes = snapshot_bytes(&leader.store.snapshot());
-            follower
+            let snapshot = follower.store.read_snapshot(&mut bytes.as_slice());
+            follower.store.restore(&snapshot.unwrap());
+        } else if leader.store.page_file().is_used() && self.random.u8(..3) == 0 {
+            let mut offer = leader.store.snapshot();
+            let root = leader.store.store(&mut offer).unwrap();
+            let copy = follower
                 .store
-                .restore(&Snapshot::read(&mut bytes.as_slice()).unwrap());
+                .catch_up(&root, &mut |it| offer.read_blocks(it));
+            follower.store.restore(&copy.unwrap());
         } else {
             for entry in entries {
                 follower.store.apply(&entry).unwrap();
+                maybe_store(follower, &mut self.random);
             }
         }
         assert!(leader.file() == follower.file());
@@ -199,6 +215,13 @@ impl Model {
 
     fn hand_over(&mut self) {
         std::mem::swap(&mut self.leader, &mut self.follower);
+    }
+}
+
+fn maybe_store(node: &Node, random: &mut Rng) {
+    if node.store.is_paged(1) && random.u8(..4) == 0 {
+        node.store.store(&mut node.store.snapshot()).unwrap();
+        node.store.sweep().unwrap();
     }
 }
 

@@ -5,15 +5,22 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use dqlite_log::SimulatedDirectory;
+use dqlite_log::snapshot::Content as _;
 use dqlite_store::rusqlite::types::Value;
 use dqlite_store::{
-    Access, Connection, Entry, Error, Host, Interrupt, PAGE_BYTES, Settings, Snapshot, State,
-    Store, rusqlite,
+    Access, Connection, Entry, Error, Host, Interrupt, PageFile, Settings, Snapshot, State, Store,
+    rusqlite,
 };
 
 pub(crate) const NAME: &str = "app";
 /// No wait of a test that passes takes so long.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
+
+pub(crate) const SETTINGS: Settings = Settings {
+    group_commit: true,
+    page_file_threshold_bytes: u64::MAX,
+};
 
 pub(crate) type Rows = Vec<Vec<Value>>;
 
@@ -60,17 +67,31 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn with(settings: Settings) -> Self {
+        Self::on(settings, &SimulatedDirectory::new(0))
+    }
+
+    /// A follower whose checkpoints go to a page file, and whose cache has 16 blocks.
+    pub(crate) fn paged(directory: &SimulatedDirectory) -> Self {
+        let settings = Settings {
+            page_file_threshold_bytes: 0,
+            ..SETTINGS
+        };
+        Self::on(settings, directory)
+    }
+
+    fn on(settings: Settings, directory: &SimulatedDirectory) -> Self {
+        let page_file = Arc::new(PageFile::new(Arc::new(directory.clone()), 0));
         let raft = Arc::new(Raft {
             room_bytes: u64::MAX.into(),
             ..Raft::default()
         });
-        let store = Arc::new(Store::new(settings, raft.clone()));
+        let store = Arc::new(Store::new(settings, raft.clone(), page_file));
         raft.store.set(Arc::downgrade(&store)).unwrap();
         Self { store, raft }
     }
 
     pub(crate) fn follower() -> Self {
-        Self::with(Settings { group_commit: true })
+        Self::with(SETTINGS)
     }
 
     pub(crate) fn leader() -> Self {
@@ -270,23 +291,22 @@ pub(crate) fn insert_pages(count: usize) -> String {
 }
 
 pub(crate) fn entry_bytes(entry: &Entry) -> Vec<u8> {
-    let bytes = entry.parts().collect::<Vec<_>>().concat();
-    assert_eq!(bytes.len(), entry.size());
+    let bytes = entry.to_bytes().unwrap();
+    assert_eq!(bytes.len() as u64, entry.size());
     bytes
 }
 
 pub(crate) fn snapshot_bytes(snapshot: &Snapshot) -> Vec<u8> {
-    let bytes = snapshot.parts().collect::<Vec<_>>().concat();
+    let bytes = snapshot.to_bytes().unwrap();
     assert_eq!(bytes.len() as u64, snapshot.size());
     bytes
 }
 
 pub(crate) fn file_bytes(state: &State) -> Vec<u8> {
-    let bytes = state
-        .pages()
-        .map(<[u8; PAGE_BYTES]>::as_slice)
-        .collect::<Vec<_>>()
-        .concat();
+    let mut bytes = Vec::new();
+    for page in state.pages() {
+        bytes.extend_from_slice(page.unwrap().as_slice());
+    }
     assert_eq!(bytes.len() as u64, state.bytes());
     bytes
 }

@@ -3,8 +3,10 @@
 //! A disk is a file system in a file. It is mounted in a mount namespace of this process, so the
 //! kernel removes it when the process ends, however it ends.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -16,6 +18,7 @@ use nix::sched::{CloneFlags, unshare};
 /// Only the written part takes space.
 const DISK_BYTES: u32 = 2 << 30;
 const BLOCK_BYTES: i64 = 4096;
+const FLIPPED_BLOCKS: u64 = 200;
 /// A frozen file system outlives its users, who cannot even be killed. So a process of its own
 /// thaws it when its input ends, which also happens if this one is killed, or after a minute.
 const FREEZER: &str = r#"
@@ -112,6 +115,30 @@ impl Drop for Stall {
         // Waiting ends its input first. It reports its own failure on standard error.
         drop(self.0.wait());
     }
+}
+
+/// Damages some blocks in the page file of a stopped node, but never both copies of one.
+pub(super) fn flip_bits(directory: &Path) -> io::Result<()> {
+    let file = match File::options()
+        .read(true)
+        .write(true)
+        .open(directory.join("pages"))
+    {
+        Err(reason) if reason.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?,
+    };
+    let (mut block, mut seen) = ([0; 4096], HashSet::new());
+    // The lowest slots are used first.
+    let slots = (file.metadata()?.len() / block.len() as u64).min(2000);
+    for _ in 0..slots.min(FLIPPED_BLOCKS) {
+        let offset = fastrand::u64(..slots) * block.len() as u64;
+        file.read_exact_at(&mut block, offset)?;
+        if seen.insert(block) {
+            block[fastrand::usize(..block.len())] ^= 1;
+            file.write_all_at(&block, offset)?;
+        }
+    }
+    Ok(())
 }
 
 fn run(command: &mut Command) -> io::Result<()> {

@@ -30,11 +30,13 @@ pub enum Fault {
     StallingDisk,
     /// A client commits a large transaction to another database.
     LargeTransaction,
+    /// The process is killed, and blocks of its page file are damaged.
+    FlippedBits,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Kill,
         Self::Freeze,
         Self::CutOff,
@@ -46,6 +48,7 @@ impl Fault {
         Self::FullDisk,
         Self::StallingDisk,
         Self::LargeTransaction,
+        Self::FlippedBits,
     ];
 
     /// Returns true if it needs a [`Network`](super::network::Network).
@@ -67,6 +70,7 @@ impl Fault {
                 | Self::PlannedStop
                 | Self::LostDisk
                 | Self::LostDiskWithId
+                | Self::FlippedBits
         )
     }
 }
@@ -85,6 +89,7 @@ impl fmt::Display for Fault {
             Self::FullDisk => "full disk",
             Self::StallingDisk => "stalling disk",
             Self::LargeTransaction => "large transaction",
+            Self::FlippedBits => "flipped bits",
         })
     }
 }

@@ -7,7 +7,7 @@ use std::{fs, io};
 use dqlite::{Config, Node, blocking};
 use serde_json::Value;
 
-use super::disks::{Disk, Filling, Stall};
+use super::disks::{Disk, Filling, Stall, flip_bits};
 use super::faults::{Fault, Step, node_id};
 use super::network::Network;
 use crate::cluster::{Cluster, ClusterError};
@@ -87,6 +87,10 @@ impl Injector<'_> {
             Fault::LostDisk | Fault::LostDiskWithId => {
                 self.cluster.kill(node)?;
                 empty(self.cluster.node(node).data_dir())?;
+            }
+            Fault::FlippedBits => {
+                self.cluster.kill(node)?;
+                flip_bits(self.cluster.node(node).data_dir())?;
             }
             Fault::FullDisk => held.fillings.push(self.disks[node].fill()?),
             Fault::StallingDisk => held.stalls.push(self.disks[node].stall()?),

@@ -52,6 +52,10 @@ const LARGE_DATABASE: &str = "large";
 /// The time for the last calls after the last fault.
 const SETTLED: Duration = Duration::from_millis(500);
 
+/// Nodes have a page file from the start, after some seconds, or after a large transaction.
+const PAGE_FILE_THRESHOLDS: [u64; 3] = [0, 256 << 10, 16 << 20];
+const PAGE_CACHE_BYTES: u64 = 128 << 10;
+
 /// An error that prevents a run.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -135,7 +139,11 @@ fn describe(settings: &Settings, addresses: &[String]) -> Result<Cluster, Error>
         addresses,
         |builder| {
             let mut builder = builder.voters(voters).local_reads(settings.local_reads);
-            if let Some(id) = faults::node_id(index.replace(index.get() + 1)) {
+            let index = index.replace(index.get() + 1);
+            builder = builder
+                .page_file_threshold_bytes(PAGE_FILE_THRESHOLDS[index % PAGE_FILE_THRESHOLDS.len()])
+                .page_cache_bytes(PAGE_CACHE_BYTES);
+            if let Some(id) = faults::node_id(index) {
                 builder = builder.node_id(id);
             }
             if settings.logs.is_some() {

@@ -109,7 +109,7 @@ fn crates_depend_on_allowed_crates_only() {
         ("dqlite-raft-sys", &[]),
         ("dqlite-log", &[]),
         ("dqlite-raft", &["dqlite-log", "dqlite-raft-sys"]),
-        ("dqlite-store", &[]),
+        ("dqlite-store", &["dqlite-log"]),
         ("dqlite-client", &["dqlite-proto"]),
         ("dqlite-control", &["dqlite-client"]),
         (

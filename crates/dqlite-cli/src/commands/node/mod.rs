@@ -1,6 +1,7 @@
 //! The commands that run a node or open its data directory. They need Linux; other systems get
 //! `no_node.rs`.
 
+mod convert;
 mod doctor;
 mod play;
 mod recover;
@@ -13,6 +14,7 @@ use clap::{Subcommand, ValueEnum};
 use dqlite_control::VERSION;
 use dqlite_control::options::help_text;
 
+use self::convert::Convert;
 use self::doctor::Doctor;
 use self::play::Play;
 use self::recover::Recover;
@@ -25,6 +27,7 @@ use crate::node_process;
 pub(crate) enum NodeCommand {
     Doctor(Doctor),
     Recover(Recover),
+    Convert(Convert),
     Serve(Serve),
     Play(Play),
     /// Run a node for the application that starts this process.
@@ -49,6 +52,7 @@ impl NodeCommand {
             Self::Compat(command) => return command.run(),
             Self::Doctor(doctor) => doctor::run(doctor),
             Self::Recover(recover) => recover::run(recover),
+            Self::Convert(convert) => convert::run(convert),
             Self::Serve(serve) => serve::run(serve),
             Self::Play(play) => play::run(*play),
         })

@@ -1,19 +1,21 @@
 //! Carries a recovery out on a copy, and exchanges the copy with the original at the end.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, chown};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use dqlite_proto::{NodeInfo, Role};
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, SeekFrom, StatxAttributes, StatxFlags, seek, statx};
+use rustix::io::Errno;
 
 use super::{exchange, trial};
 use crate::error::HostError;
 use crate::membership::discovery::random_id;
+use crate::storage::damaged_data::LOST_TABLE;
 use crate::storage::data_dir::{DataDir, is_bootstrap};
 use crate::storage::info_yaml::StoredIdentity;
-use crate::storage::inspection::{Inspection, claim, free};
+use crate::storage::inspection::{Inspection, claim, free, give_to_owner};
 use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.
@@ -133,16 +135,6 @@ fn is_mount_point(directory: &Path) -> io::Result<bool> {
     Ok(is_root || fs::metadata(directory)?.dev() != fs::metadata(parent)?.dev())
 }
 
-/// The node may run as another user than this process.
-fn give_to_owner(copy: &Path, directory: &Path) -> io::Result<()> {
-    let owner = fs::metadata(directory)?;
-    for entry in fs::read_dir(copy)? {
-        chown(entry?.path(), Some(owner.uid()), Some(owner.gid()))?;
-    }
-    chown(copy, Some(owner.uid()), Some(owner.gid()))?;
-    fs::set_permissions(copy, owner.permissions())
-}
-
 /// Copies what a node needs.
 fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
     let free = free(copy)?;
@@ -164,8 +156,20 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
 fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(to)?;
-    io::copy(&mut File::open(from)?, &mut file)?;
-    file.sync_all()
+    let mut source = File::open(from)?;
+    file.set_len(source.metadata()?.len())?;
+    // The holes of the page file stay holes.
+    let mut end = 0;
+    loop {
+        let start = match seek(&source, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return file.sync_all(),
+            start => start?,
+        };
+        end = seek(&source, SeekFrom::Hole(start))?;
+        seek(&source, SeekFrom::Start(start))?;
+        seek(&file, SeekFrom::Start(start))?;
+        io::copy(&mut (&mut source).take(end - start), &mut file)?;
+    }
 }
 
 /// The identity, marks, locks and temporary files of the former node.
@@ -180,6 +184,7 @@ fn is_transient(name: &str) -> bool {
         "node.lock",
         "dqlite-lock",
         "node.sock",
+        LOST_TABLE,
     ];
     ours.contains(&name) || name.starts_with("tmp-") || name.starts_with("corrupt-")
 }

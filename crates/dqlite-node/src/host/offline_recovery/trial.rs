@@ -1,19 +1,19 @@
 //! Starts the copy of a directory without a network: once to recover it, and once to check it.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
-use std::sync::Arc;
+use std::{fs, io};
 
-use dqlite_archive::page_hash;
 use dqlite_control::Options;
+use dqlite_log::message::MAX_DATA_BYTES;
 use dqlite_raft::Peer;
 use dqlite_store::{State, Store};
 
 use crate::archive::lineage;
-use crate::config::NodeConfig;
+use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
 use crate::replica::{Replica, Setup};
+use crate::resources::memory_limit;
 use crate::storage::data_dir::DataDir;
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::{aside, raft_log};
@@ -38,7 +38,7 @@ pub(super) fn replace_members(
     as_leader(info, directory, |store| {
         lineage::record_recovery(store)
             .map_err(|reason| HostError::Start(format!("record the recovery: {reason}")))?;
-        Ok(checksums(store))
+        checksums(store).map_err(fail)
     })
 }
 
@@ -52,7 +52,8 @@ pub(super) fn check_restart(
         path: directory.path().to_owned(),
         reason: format!("the recovered copy {what}; the original directory is unchanged"),
     };
-    let found = as_leader(info, directory.path(), |store| Ok(checksums(store)))
+    let read = |store: &Store| checksums(store).map_err(|reason| failed(reason.to_string()));
+    let found = as_leader(info, directory.path(), read)
         .map_err(|reason| failed(format!("does not start a second time: {reason}")))?;
     let mut names = expected.keys().chain(found.keys());
     match names.find(|name| expected.get(*name) != found.get(*name)) {
@@ -76,34 +77,43 @@ fn as_leader<T>(
 }
 
 fn setup(info: &StoredIdentity, directory: &Path) -> Setup {
+    let config = NodeConfig {
+        snapshot_threshold: SNAPSHOT_THRESHOLD,
+        ..NodeConfig::read_checked(&Options::new())
+    };
+    // The node's own threshold is not known, so the format stays if the memory allows it.
+    let mut extra = ExtraConfig::read_checked(&Options::new());
+    let memory = memory_limit::budget(&config).limit().unwrap_or(u64::MAX);
+    extra.page_file_threshold_bytes = Some(MAX_DATA_BYTES.min(memory / 2));
     Setup {
-        config: NodeConfig {
-            snapshot_threshold: SNAPSHOT_THRESHOLD,
-            ..NodeConfig::read_checked(&Options::new())
-        },
+        config,
+        extra,
         own: Peer {
             id: info.id,
             address: info.address.clone(),
         },
         directory: directory.to_owned(),
         auto_recovery: false,
-        memory: Arc::default(),
         network: None,
     }
 }
 
-/// Reads pages and runs no SQL, so that one corrupt database does not prevent the recovery of all.
-fn checksums(store: &Store) -> Checksums {
-    let checksum = |state: State| {
-        let hashes = (1..)
-            .zip(state.pages())
-            .map(|(at, page)| page_hash(at, page));
-        hashes.fold(0, u64::wrapping_add)
+/// Runs no SQL and reads no stored page, so that one corrupt database does not prevent the recovery
+/// of all.
+fn checksums(store: &Store) -> io::Result<Checksums> {
+    let checksum = |(name, state): (&[u8], &State)| {
+        let pages = state.pages_not_in(&State::default())?;
+        let sum = pages
+            .iter()
+            .fold(0, |sum: u64, (_, page)| sum.wrapping_add(*page));
+        Ok((name.escape_ascii().to_string(), sum))
     };
-    let names = store.stored_sizes().into_iter().map(|(name, _)| name);
-    names
-        .filter_map(|name| store.stored_state(&name).map(|it| (name, checksum(it))))
-        .collect()
+    // Each start discards an unfinished restore, whose name is not UTF-8.
+    let snapshot = store.snapshot();
+    let named = snapshot
+        .databases()
+        .filter(|(name, _)| str::from_utf8(name).is_ok());
+    named.map(checksum).collect()
 }
 
 #[cfg(test)]

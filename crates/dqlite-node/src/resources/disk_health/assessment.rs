@@ -90,6 +90,11 @@ impl Evidence {
                 },
             );
         }
+        if let (true, Some(bytes)) = (self.writes.is_log_full, self.writes.failed_snapshot_bytes) {
+            let failed =
+                || Problem::Failed("no snapshot can be written, and the log is full".to_owned());
+            return Some(free_below(bytes + SEGMENT_BYTES).map_or_else(failed, |_| Problem::Full));
+        }
         let is_low = |before| self.writes.total_bytes - before >= SEGMENT_BYTES;
         let snapshot = self.writes.failed_snapshot_bytes;
         let snapshot = snapshot.filter(|bytes| free_below(*bytes).is_some());

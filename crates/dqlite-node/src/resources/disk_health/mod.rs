@@ -13,7 +13,7 @@ pub(crate) mod succession;
 mod tester;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{mem, thread};
@@ -41,6 +41,7 @@ pub(crate) struct DiskHealth {
     known: Mutex<Known>,
     test_changed: Condvar,
     is_handing_over: AtomicBool,
+    free_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +75,7 @@ impl DiskHealth {
             known: Mutex::default(),
             test_changed: Condvar::new(),
             is_handing_over: AtomicBool::new(false),
+            free_bytes: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -96,6 +98,11 @@ impl DiskHealth {
     /// The time until the next look at the disk.
     pub(crate) fn interval(&self) -> Duration {
         self.current().interval()
+    }
+
+    /// The free space at the last look; the largest number if it is not known.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.free_bytes.load(Ordering::Relaxed)
     }
 
     /// The problem at this moment.
@@ -181,6 +188,8 @@ impl DiskHealth {
     /// Measures the free space, and runs a test or waits for an interval.
     fn examine(&self, directory: &Path) {
         let free_bytes = tester::free_bytes(directory);
+        self.free_bytes
+            .store(free_bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
         let (mut known, began) = (self.current(), Instant::now());
         known.evidence.measure(free_bytes);
         let wanted = mem::take(&mut known.wants_test).then_some(Test::Write);

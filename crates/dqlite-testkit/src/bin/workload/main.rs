@@ -57,7 +57,7 @@ enum Command {
 struct Run {
     /// What each client does again and again.
     work: Work,
-    /// A URL of dqlite; for `sqlite-rows` a database file, for `floor` a directory, and for the
+    /// A URL of dqlite; for SQLite a database file, for `floor` a directory, and for the
     /// echoes an address.
     target: String,
     /// The number of clients; each has its own connection and thread.
@@ -66,6 +66,9 @@ struct Run {
     /// The clients are spread over so many databases.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     databases: u32,
+    /// Keys are drawn at random from 1 to this number. By default they go round the first 100,000.
+    #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
+    random_keys: Option<i64>,
     /// The time to measure, after a warm-up of a tenth of it.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
@@ -102,7 +105,10 @@ impl Run {
         let operations = (0..self.clients).map(connect).collect::<Result<Vec<_>>>()?;
         let time = Duration::try_from_secs_f64(self.seconds)?;
         let begin = Instant::now() + time / 10;
-        let start = |(client, operation)| {
+        let start = |(client, mut operation): (_, Operation)| {
+            if let Some(keys) = self.random_keys {
+                operation = Box::new(move |_| operation(fastrand::i64(1..=keys)));
+            }
             thread::spawn(move || repeat(operation, client, begin, begin + time))
         };
         let clients: Vec<_> = (0..).zip(operations).map(start).collect();

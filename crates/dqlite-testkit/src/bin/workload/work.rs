@@ -43,6 +43,10 @@ pub(crate) enum Work {
     JobTransaction,
     /// Reads one row by its key.
     Point,
+    /// As `point`, with SQLite in this process.
+    SqlitePoint,
+    /// Changes one row by its key.
+    Update,
     /// Reads 100,000 rows.
     Rows,
     /// As `rows`, with SQLite in this process.
@@ -83,6 +87,15 @@ impl Work {
                 Ok(Box::new(move |_| job(&mut connection, &mut queue, writes)))
             }
             Self::Point => remote(point),
+            Self::SqlitePoint => {
+                let connection = rusqlite::Connection::open(target)?;
+                Ok(Box::new(move |key| {
+                    let id: i64 = connection.query_row(POINT, (key,), |row| row.get(0))?;
+                    assert_eq!(id, key);
+                    Ok(())
+                }))
+            }
+            Self::Update => remote(update),
             Self::Rows => remote(rows),
             Self::SqliteRows => {
                 let connection = rusqlite::Connection::open(target)?;
@@ -105,6 +118,11 @@ pub(crate) fn is_busy(error: &(dyn Error + 'static)) -> bool {
 
 fn insert(connection: &mut Connection, key: i64) -> Result<()> {
     connection.execute("INSERT INTO t (v) VALUES (?)", (key,))?;
+    Ok(())
+}
+
+fn update(connection: &mut Connection, key: i64) -> Result<()> {
+    connection.execute("UPDATE point SET count = 1 - count WHERE id = ?", (key,))?;
     Ok(())
 }
 

@@ -52,6 +52,8 @@ impl NodeBuilder {
         fn copy_above_bytes(bytes: u32) => option(copy_above_bytes);
         fn copy_bytes_per_second(bytes: u64) => option(copy_bytes_per_second);
         fn memory_limit_bytes(bytes: u64) => option(memory_limit_bytes);
+        fn page_file_threshold_bytes(bytes: u64) => option(page_file_threshold_bytes);
+        fn page_cache_bytes(bytes: u64) => option(page_cache_bytes);
         fn block_size_bytes(bytes: u32) => option(block_size_bytes);
         fn auto_recovery(recover: bool) => option(auto_recovery);
         fn on_damage(policy: OnDamage) => option(on_damage);
@@ -214,6 +216,8 @@ mod tests {
             .copy_above_bytes(65_536)
             .copy_bytes_per_second(1)
             .memory_limit_bytes(1)
+            .page_file_threshold_bytes(1)
+            .page_cache_bytes(65_536)
             .block_size_bytes(4096)
             .auto_recovery(false)
             .on_damage(OnDamage::Fail)

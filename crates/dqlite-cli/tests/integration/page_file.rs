@@ -1,0 +1,392 @@
+//! Nodes whose data is in the page file.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "helpers of tests fail by panicking, too"
+)]
+
+use std::fs;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+use std::process::{Command, Output};
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use dqlite::blocking::Connection;
+use dqlite::control::FromNode;
+use dqlite::{Config, Consistency, Event, Node, NodeBuilder, Outcome};
+use dqlite_client::admin::blocking::Admin;
+use dqlite_log::{SystemDirectory, names};
+use dqlite_testkit::Cluster;
+use dqlite_testkit::cluster::await_that;
+
+const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
+/// Reads each row.
+const SUM: &str = "SELECT sum(CAST(trim(text) AS INTEGER)) FROM t";
+const PAGE_BYTES: usize = 4096;
+
+fn paged(node: NodeBuilder) -> NodeBuilder {
+    let node = node
+        .page_file_threshold_bytes(1 << 20)
+        .page_cache_bytes(256 << 10);
+    node.snapshot_threshold(8).snapshot_trailing(8)
+}
+
+fn config(cluster: &Cluster) -> Config {
+    let mut config = Config::parse(&cluster.addresses().join(",")).unwrap();
+    config.connect_timeout = Duration::from_mins(1);
+    config.with_database("app")
+}
+
+fn connect(cluster: &Cluster) -> Connection {
+    Connection::open(&config(cluster)).unwrap()
+}
+
+/// Starts nodes with so many rows of one page each, and waits until all have them in a root.
+fn start(nodes: usize, rows: i64, options: impl Fn(NodeBuilder) -> NodeBuilder) -> Cluster {
+    let options = |node| options(paged(node));
+    let cluster = Cluster::start_with(Path::new(EXECUTABLE), nodes, options).unwrap();
+    let mut client = connect(&cluster);
+    client
+        .execute("CREATE TABLE t (id INTEGER PRIMARY KEY, text)", ())
+        .unwrap();
+    let insert = "WITH RECURSIVE n (i) AS (SELECT ?1 UNION ALL SELECT i + 1 FROM n WHERE i < ?2) \
+                  INSERT INTO t SELECT i, printf('%4000d', i) FROM n";
+    for first in (1..=rows).step_by(1000) {
+        client
+            .execute(insert, (first, rows.min(first + 999)))
+            .unwrap();
+    }
+    replace_log(&cluster);
+    cluster
+}
+
+fn snapshots(node: &Node) -> Vec<names::SnapshotName> {
+    let names = SystemDirectory::names(node.data_dir()).unwrap();
+    names::snapshots(&names).into_iter().collect()
+}
+
+/// Writes to another database until both snapshots of each running node have all earlier entries.
+fn replace_log(cluster: &Cluster) {
+    let mut client = Connection::open(&config(cluster).with_database("other")).unwrap();
+    let running = || cluster.nodes().iter().filter(|node| node.pid().is_some());
+    let committed = running().map(|it| {
+        it.status(Duration::from_mins(1)).unwrap()["raft"]["committed"]
+            .as_u64()
+            .unwrap()
+    });
+    let end = committed.max().unwrap() + 16;
+    await_that("new snapshots", || {
+        client.execute("PRAGMA user_version = 1", ()).unwrap();
+        let is_new = |it: &Node| snapshots(it).first().is_some_and(|it| it.last.index > end);
+        running().all(is_new).then_some(()).ok_or(())
+    })
+    .unwrap();
+}
+
+fn local_sum(node: &Node) -> Result<i64, dqlite::Error> {
+    let local = node
+        .client("app")
+        .unwrap()
+        .with_consistency(Consistency::Local);
+    Connection::open(&local)?.query_scalar(SUM, ())
+}
+
+fn await_sum(node: &Node, sum: i64) {
+    await_that("all rows", || match local_sum(node) {
+        Ok(found) if found == sum => Ok(()),
+        other => Err(other),
+    })
+    .unwrap();
+}
+
+/// Flips a bit in each block of a stopped node that `is_hit`.
+fn damage(node: &Node, is_hit: impl Fn(&[u8]) -> bool) {
+    let path = node.data_dir().join(names::PAGES);
+    let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
+    let bytes = fs::read(path).unwrap();
+    let mut hit = (0..)
+        .zip(bytes.chunks(PAGE_BYTES))
+        .filter(|(_, block)| is_hit(block))
+        .peekable();
+    assert!(hit.peek().is_some());
+    for (slot, block) in hit {
+        file.write_all_at(&[block[99] ^ 1], slot * PAGE_BYTES as u64 + 99)
+            .unwrap();
+    }
+}
+
+fn has_row_777(block: &[u8]) -> bool {
+    block.ends_with(b"   777")
+}
+
+/// Unlike the pages of the tests, a full table has a small slot number at the start of each link.
+fn is_table(block: &[u8]) -> bool {
+    block
+        .chunks(32)
+        .all(|link| link[..2] != [0, 0] && link[2..8] == [0; 6])
+}
+
+fn await_warning(events: &Receiver<Event>, wanted: &str) -> String {
+    await_that(wanted, || {
+        let found = events.try_iter().find_map(|event| match event {
+            Event::Control(FromNode::Warn { code, text, .. }) if code == wanted => Some(text),
+            _ => None,
+        });
+        found.ok_or(())
+    })
+    .unwrap()
+}
+
+fn run(command: &str, node: &Node) -> (Option<i32>, String) {
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = Command::new(EXECUTABLE)
+        .arg(command)
+        .arg(node.data_dir())
+        .output()
+        .unwrap();
+    (
+        status.code(),
+        String::from_utf8([stdout, stderr].concat()).unwrap(),
+    )
+}
+
+fn used_bytes(node: &Node) -> u64 {
+    fs::metadata(node.data_dir().join(names::PAGES))
+        .unwrap()
+        .blocks()
+        * 512
+}
+
+fn is_marked(node: &Node) -> bool {
+    fs::read_to_string(node.data_dir().join("info.yaml"))
+        .unwrap()
+        .contains(" in format 2\n")
+}
+
+#[test]
+fn small_data_has_no_page_file() {
+    let cluster = start(1, 100, |node| node);
+    assert!(!cluster.node(0).data_dir().join(names::PAGES).exists() && !is_marked(cluster.node(0)));
+}
+
+#[test]
+fn data_of_twice_the_memory_limit_survives_a_kill() {
+    let cluster = start(1, 50_000, |node| {
+        node.memory_limit_bytes(96 << 20).page_cache_bytes(8 << 20)
+    });
+    assert!(is_marked(cluster.node(0)));
+    connect(&cluster)
+        .execute("UPDATE t SET text = 0 WHERE id % 100 = 0", ())
+        .unwrap();
+    let sum = connect(&cluster).query_scalar(SUM, ()).unwrap();
+    cluster.kill(0).unwrap();
+    assert_eq!(run("doctor", cluster.node(0)).0, Some(0));
+    cluster.start_node(0).unwrap();
+    await_sum(cluster.node(0), sum);
+}
+
+#[test]
+fn member_fetches_only_the_pages_that_it_lacks() {
+    let cluster = start(3, 5000, |node| node.log_level(dqlite::LogLevel::Info));
+    let away = (cluster.wait_for_leader().unwrap() + 1) % 3;
+    let (node, id) = (cluster.node(away), cluster.node(away).id());
+    cluster.stop_node(away).unwrap();
+    connect(&cluster)
+        .execute(
+            "UPDATE t SET text = printf('%4000d', 0) WHERE id % 100 = 0",
+            (),
+        )
+        .unwrap();
+    replace_log(&cluster);
+
+    let events = node.events();
+    cluster.start_node(away).unwrap();
+    await_sum(node, connect(&cluster).query_scalar(SUM, ()).unwrap());
+    assert_eq!(node.id(), id);
+    let fetched: u32 = await_that("the log line", || {
+        let parse = |event| {
+            let line = format!("{event:?}");
+            line.split_once(" KiB were fetched")?
+                .0
+                .rsplit(' ')
+                .next()?
+                .parse()
+                .ok()
+        };
+        events.try_iter().find_map(parse).ok_or(())
+    })
+    .unwrap();
+    // 50 pages, and the 40 tables above them.
+    assert!((360..500).contains(&fetched), "{fetched} KiB");
+}
+
+#[test]
+fn page_that_nobody_reads_is_repaired_from_a_peer() {
+    let cluster = start(3, 1000, |node| node);
+    let follower = (cluster.wait_for_leader().unwrap() + 1) % 3;
+    let (node, id) = (cluster.node(follower), cluster.node(follower).id());
+    cluster.stop_node(follower).unwrap();
+    damage(node, has_row_777);
+    let (status, report) = run("doctor", node);
+    assert!(
+        status == Some(2) && report.contains("the database \"app\": page 7"),
+        "{report}"
+    );
+
+    let events = node.events();
+    cluster.start_node(follower).unwrap();
+    assert!(await_warning(&events, "page_repaired").contains("of the database \"app\""));
+    assert_eq!((local_sum(node).unwrap(), node.id()), (500_500, id));
+    cluster.stop_node(follower).unwrap();
+    assert_eq!(run("doctor", node).0, Some(0));
+}
+
+#[test]
+fn single_node_names_a_damaged_page_and_serves_the_others() {
+    let cluster = start(1, 1000, |node| node);
+    cluster.stop_node(0).unwrap();
+    damage(cluster.node(0), has_row_777);
+    let events = cluster.node(0).events();
+    cluster.start_node(0).unwrap();
+
+    let mut client = connect(&cluster);
+    let error = client
+        .execute("UPDATE t SET text = 0 WHERE id > 700", ())
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("the database \"app\": page 7"),
+        "{error}"
+    );
+    assert_eq!(error.outcome(), Outcome::Refused);
+    let rest: i64 = client
+        .query_scalar(&format!("{SUM} WHERE id > 778"), ())
+        .unwrap();
+    assert_eq!(rest, (779..=1000).sum::<i64>());
+    client.execute("DELETE FROM t WHERE id = 5", ()).unwrap();
+    await_warning(&events, "page_damaged");
+    replace_log(&cluster);
+}
+
+#[test]
+fn member_that_has_lost_both_copies_of_a_table_joins_again() {
+    let cluster = start(3, 1000, |node| node.restart(true));
+    let follower = (cluster.wait_for_leader().unwrap() + 1) % 3;
+    let (node, id) = (cluster.node(follower), cluster.node(follower).id());
+    cluster.stop_node(follower).unwrap();
+    damage(node, is_table);
+    let events = node.events();
+    drop(cluster.start_node(follower));
+    assert!(await_warning(&events, "data_damaged").contains("both copies of the table"));
+    cluster.wait_for_voters(3).unwrap();
+    await_sum(node, 500_500);
+    assert_ne!(node.id(), id);
+}
+
+#[test]
+fn older_root_and_the_log_replace_a_damaged_root() {
+    let cluster = start(1, 1000, |node| node.snapshot_trailing(1000));
+    cluster.stop_node(0).unwrap();
+    let node = cluster.node(0);
+    let newest = snapshots(node).pop().unwrap();
+    fs::write(node.data_dir().join(newest.data()), "damaged").unwrap();
+    assert_eq!(run("doctor", node).0, Some(1));
+    cluster.start_node(0).unwrap();
+    await_sum(node, 500_500);
+}
+
+#[test]
+fn vacuum_and_drop_of_a_large_database_return_its_space() {
+    let cluster = start(1, 36_000, |node| node);
+    let (node, mut client) = (cluster.node(0), connect(&cluster));
+    let await_size = |mebibytes: u64| {
+        let is_small = || {
+            Some(used_bytes(node) >> 20)
+                .filter(|it| *it < mebibytes)
+                .ok_or(used_bytes(node))
+        };
+        await_that("free space", is_small).unwrap();
+    };
+    let mut reader = connect(&cluster);
+    // The first result is larger than an entry should be, and the second is not.
+    for (rows, mebibytes) in [(18_000, 100), (1000, 25)] {
+        client
+            .execute("DELETE FROM t WHERE id > ?", (rows,))
+            .unwrap();
+        client.execute("VACUUM", ()).unwrap();
+        let pages: i64 = client.query_scalar("PRAGMA page_count", ()).unwrap();
+        assert!((rows..rows + 100).contains(&pages), "{pages}");
+        assert_eq!(
+            reader.query_scalar::<i64>(SUM, ()).unwrap(),
+            rows * (rows + 1) / 2
+        );
+        await_size(mebibytes);
+    }
+    assert!(client.execute("VACUUM INTO '/copy'", ()).is_err());
+    assert_eq!(
+        client
+            .query_scalar::<String>("PRAGMA integrity_check", ())
+            .unwrap(),
+        "ok"
+    );
+    client
+        .execute("CREATE TABLE u AS SELECT zeroblob(50000000)", ())
+        .unwrap();
+    replace_log(&cluster);
+    Admin::new(&config(&cluster)).drop_database("app").unwrap();
+    await_size(15);
+}
+
+#[test]
+fn convert_goes_back_to_format_1_and_a_start_migrates_again() {
+    let cluster = start(1, 1000, |node| node);
+    let node = cluster.node(0);
+    assert_eq!(run("convert", node).0, Some(5));
+    connect(&cluster)
+        .execute("DELETE FROM t WHERE id = 1000", ())
+        .unwrap();
+    cluster.kill(0).unwrap();
+    assert_eq!(
+        run("convert", node),
+        (Some(0), "converted 4 MiB to format 1\n".to_owned())
+    );
+    assert_eq!(
+        run("convert", node),
+        (Some(0), "the directory has format 1\n".to_owned())
+    );
+    assert!(!is_marked(node) && !node.data_dir().join(names::PAGES).exists());
+    assert_eq!(run("doctor", node).0, Some(0));
+
+    let converted = snapshots(node);
+    cluster.start_node(0).unwrap();
+    await_sum(node, 499_500);
+    await_that("two roots, without a write", || {
+        let now = snapshots(node);
+        (is_marked(node) && !now.contains(&converted[0]))
+            .then_some(())
+            .ok_or(now)
+    })
+    .unwrap();
+}
+
+#[test]
+fn survivor_is_recovered_with_its_page_file() {
+    let cluster = start(3, 1000, |node| node);
+    for index in 0..3 {
+        cluster.kill(index).unwrap();
+    }
+    let node = cluster.node(0);
+    let mut recover = Command::new(EXECUTABLE);
+    let recovered = recover
+        .args(["recover", "--apply"])
+        .arg(node.data_dir())
+        .output()
+        .unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    assert!(is_marked(node));
+    cluster.start_node(0).unwrap();
+    await_sum(node, 500_500);
+}

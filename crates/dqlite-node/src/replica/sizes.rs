@@ -1,0 +1,112 @@
+//! Divides the node's memory between the data, the cache and the log. PURE.
+//!
+//! Raft holds the log in memory, and the store holds the pages that the log has changed. Each takes
+//! up to twice `pause_bytes`: the part that a checkpoint is writing, and the part behind it.
+
+use dqlite_raft::Compaction;
+
+use crate::config::{ExtraConfig, NodeConfig, TrailingStrategy};
+
+const MIB: u64 = 1 << 20;
+const DEFAULT_THRESHOLD_BYTES: u64 = 128 * MIB;
+/// The cache of a node without a memory limit.
+const UNLIMITED_CACHE_BYTES: u64 = 1 << 30;
+/// The data in memory, and later the cache, take this part of the memory limit.
+const DATA_PARTS: u64 = 4;
+/// A checkpoint is due after so much log, and as much stays behind it.
+const LOG_BYTES: u64 = 32 * MIB;
+const MAX_PAUSE_BYTES: u64 = 128 * MIB;
+/// Neither of these two sizes exceeds this part of the memory limit.
+const LOG_PARTS: u64 = 12;
+/// The disk keeps so much for the log, in addition to the room for two checkpoints.
+const LOG_RESERVE_BYTES: u64 = 64 * MIB;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    pub(crate) threshold_bytes: u64,
+    pub(crate) cache_bytes: u64,
+    log: Compaction,
+    strategy: TrailingStrategy,
+}
+
+impl Sizes {
+    pub(crate) fn new(config: &NodeConfig, extra: &ExtraConfig, memory_limit: Option<u64>) -> Self {
+        let data_bytes = memory_limit.map(|limit| limit / DATA_PARTS);
+        let default_threshold = data_bytes.unwrap_or(u64::MAX).min(DEFAULT_THRESHOLD_BYTES);
+        let pause_bytes =
+            (memory_limit.unwrap_or(u64::MAX) / LOG_PARTS).clamp(MIB, MAX_PAUSE_BYTES);
+        Self {
+            threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
+            cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
+            log: Compaction {
+                after_entries: config.snapshot_threshold,
+                after_bytes: pause_bytes.min(LOG_BYTES),
+                keep_entries: config.snapshot_trailing,
+                keep_bytes: pause_bytes.min(LOG_BYTES),
+                pause_bytes,
+            },
+            strategy: config.snapshot_trailing_strategy,
+        }
+    }
+
+    pub(super) fn compaction(self, data_bytes: u64) -> Compaction {
+        let keep_bytes = match self.strategy {
+            TrailingStrategy::Dynamic => self.log.keep_bytes.min(data_bytes),
+            _ => self.log.keep_bytes,
+        };
+        Compaction {
+            keep_bytes,
+            ..self.log
+        }
+    }
+
+    /// Databases in the page file do not grow into the last so many bytes of the disk. Deleting
+    /// needs log and checkpoints, too.
+    pub(super) const fn disk_reserve_bytes(self) -> u64 {
+        LOG_RESERVE_BYTES + 2 * self.log.pause_bytes
+    }
+
+    /// The sizes of a simulated node, whose writers pause after a few pages.
+    #[cfg(test)]
+    pub(crate) const fn pausing_after(mut self, bytes: u64) -> Self {
+        self.log.pause_bytes = bytes;
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dqlite_control::Options;
+
+    use super::*;
+
+    #[test]
+    fn sizes_follow_the_memory_limit_up_to_their_maximum() {
+        let options = Options::new();
+        let (config, extra) = (
+            NodeConfig::read_checked(&options),
+            ExtraConfig::read_checked(&options),
+        );
+        for (limit, expected) in [
+            (Some(96), [24, 24, 8, 8]),
+            (Some(768), [128, 192, 32, 64]),
+            (Some(16_384), [128, 4096, 32, 128]),
+            (None, [128, 1024, 32, 128]),
+        ] {
+            let sizes = Sizes::new(&config, &extra, limit.map(|it| it * MIB));
+            let log = sizes.compaction(MIB);
+            let found = [
+                sizes.threshold_bytes,
+                sizes.cache_bytes,
+                log.keep_bytes,
+                log.pause_bytes,
+            ];
+            assert_eq!(found, expected.map(|it| it * MIB));
+            let dynamic = Sizes {
+                strategy: TrailingStrategy::Dynamic,
+                ..sizes
+            };
+            assert_eq!(dynamic.compaction(MIB).keep_bytes, MIB);
+        }
+    }
+}

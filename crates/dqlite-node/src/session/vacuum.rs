@@ -1,0 +1,61 @@
+//! VACUUM of large databases, and `PRAGMA auto_vacuum` on new ones.
+
+use dqlite_proto::{Failure, sql};
+use dqlite_store::Transfer;
+use dqlite_store::rusqlite::{Connection, Result};
+
+use super::failures;
+use crate::replica::Replica;
+
+/// Runs the statement and returns true if it is a VACUUM that is too large for a transaction.
+pub(super) fn run_if_large(
+    replica: &Replica,
+    connection: &dqlite_store::Connection,
+    sql: &str,
+) -> Result<bool, Failure> {
+    let is_candidate = is_vacuum_of_main(sql)
+        && connection.sqlite().is_autocommit()
+        && replica.store.page_file().is_used();
+    if !is_candidate
+        || Transfer::choose(connection.bytes(), || failures::check_members(replica))?
+            == Transfer::Entry
+    {
+        return Ok(false);
+    }
+    let vacuumed = connection.vacuum_by_restore(&replica.store);
+    vacuumed
+        .map(|()| true)
+        .map_err(|error| failures::of_store(error, replica))
+}
+
+fn is_vacuum_of_main(sql: &str) -> bool {
+    let mut tokens =
+        sql::Tokens::new(sql.as_bytes()).filter(|it| it.kind != sql::TokenKind::Comment);
+    tokens.next().is_some_and(|it| it.is("vacuum"))
+        && tokens.all(|it| it.is("main") || it.kind == sql::TokenKind::Semicolon)
+}
+
+/// Lets `PRAGMA auto_vacuum` take effect on a new database. Call this after a statement has
+/// succeeded, and before its end in the store.
+///
+/// SQLite applies the pragma to an empty file at once, and to any other file with the next VACUUM.
+/// A new database here is no empty file, because the format gives it a first page.
+pub(super) fn apply_auto_vacuum(sqlite: &Connection, sql: &str) -> Result<()> {
+    let read = |pragma| sqlite.query_row(pragma, [], |row| row.get::<_, i64>(0));
+    if is_set_by(sql)
+        && sqlite.is_autocommit()
+        && read("PRAGMA page_count")? == 1
+        && read("PRAGMA auto_vacuum")? == 0
+        && read("PRAGMA query_only")? == 0
+    {
+        sqlite.execute_batch("VACUUM")?;
+    }
+    Ok(())
+}
+
+fn is_set_by(sql: &str) -> bool {
+    let first = sql::Tokens::new(sql.as_bytes()).find(|it| it.kind != sql::TokenKind::Comment);
+    let pragma = || sql::statements(sql).next()?.pragma;
+    first.is_some_and(|it| it.is("pragma"))
+        && pragma().is_some_and(|it| it.is("auto_vacuum") && it.has_value)
+}

@@ -1,0 +1,79 @@
+//! Turns the directory of a stopped node back into format 1.
+//!
+//! After a crash at any step, this version opens the directory, and a second run completes the
+//! conversion. Older versions open the directory only once all roots are gone.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use dqlite_log::names::{self, PAGES, TEMPORARY_PREFIX};
+use dqlite_log::{Directory, LoadedSnapshot, SystemDirectory, snapshot};
+
+use super::format_mark;
+use super::inspection::{claim, give_to_owner};
+use super::raft_log::{self, CheckedSnapshot};
+use crate::error::HostError;
+
+/// Returns the size of the converted data; `None` if the directory had no root.
+pub fn to_format_1(path: &Path) -> Result<Option<u64>, HostError> {
+    let fail = |reason: io::Error| HostError::data_dir(path, &reason);
+    fs::metadata(path.join("info.yaml"))
+        .map_err(|reason| HostError::data_dir(&path.join("info.yaml"), &reason))?;
+    let _locks = claim(path).map_err(fail)?.map_err(|by| HostError::Locked {
+        path: path.to_owned(),
+        by,
+    })?;
+    let directory: Arc<dyn Directory> = Arc::new(SystemDirectory::at(path).map_err(fail)?);
+    let loaded = raft_log::load(&directory).map_err(fail)?;
+    if let Some(damage) = loaded.damage.first() {
+        return Err(HostError::Damaged {
+            path: path.to_owned(),
+            reason: format!("{damage}; nothing was converted, see `dqlite doctor`"),
+        });
+    }
+    let converted = convert(&*directory, loaded.snapshot);
+    // The node may run as another user than this process.
+    let given = give_to_owner(path, path);
+    converted
+        .and_then(|bytes| given.map(|()| bytes))
+        .map_err(fail)
+}
+
+pub(crate) fn convert(
+    directory: &dyn Directory,
+    newest: Option<LoadedSnapshot<CheckedSnapshot>>,
+) -> io::Result<Option<u64>> {
+    let (mut kept, mut bytes) = (newest.as_ref().map(|it| it.name), None);
+    if let Some(LoadedSnapshot {
+        name,
+        description,
+        state,
+    }) = newest
+        && let Some(data) = state.stored
+    {
+        let time_ms = name.time_ms + 1;
+        snapshot::write(directory, &description, time_ms, |name| {
+            snapshot::write_data(directory, name, &data, true)
+        })?;
+        (kept, bytes) = (
+            Some(names::SnapshotName { time_ms, ..name }),
+            Some(data.bytes()),
+        );
+    }
+    let files = directory.list()?;
+    if files.contains(PAGES) {
+        // The kept snapshot must be durable before the others go.
+        directory.sync()?;
+        let mut others = names::snapshots(&files)
+            .into_iter()
+            .filter(|it| Some(*it) != kept);
+        others.try_for_each(|name| snapshot::remove(directory, name))?;
+        let mut unfinished = files.iter().filter(|it| it.starts_with(TEMPORARY_PREFIX));
+        unfinished.try_for_each(|name| directory.remove(name))?;
+    }
+    directory.sync()?;
+    format_mark::clear(directory)?;
+    directory.remove(PAGES)?;
+    directory.sync().map(|()| bytes)
+}

@@ -1,0 +1,89 @@
+//! Reads and checks the blocks of the page file, and remembers the damaged ones.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+
+use dqlite_log::File;
+use dqlite_log::names::PAGES;
+
+use super::cache::Cache;
+use super::table::Block;
+use crate::invariant::invariant;
+use crate::page_pool::{PAGE_BYTES, Page, PageBuffer};
+use crate::sync::lock;
+
+/// More damaged blocks are noted when these are repaired.
+const MAX_DAMAGED_BLOCKS: usize = 4096;
+
+thread_local! {
+    static IS_FORBIDDEN: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The reading side of the page file.
+pub(super) struct Blocks {
+    pub(super) file: Box<dyn File>,
+    pub(super) cache: Cache,
+    pub(super) damaged: Mutex<BTreeSet<Block>>,
+    /// True if a tree was dropped, or a write has failed, since the last sweep began.
+    pub(super) has_garbage: AtomicBool,
+}
+
+/// Runs work of raft's thread. The process ends if the work touches the page file.
+pub(crate) fn forbid_access<T>(work: impl FnOnce() -> T) -> T {
+    IS_FORBIDDEN.set(true);
+    let result = work();
+    IS_FORBIDDEN.set(false);
+    result
+}
+
+pub(super) fn check_access() {
+    invariant(!IS_FORBIDDEN.get(), "raft's thread never waits for a page");
+}
+
+pub(super) fn offset(slot: u32) -> u64 {
+    u64::from(slot) * PAGE_BYTES as u64
+}
+
+impl Blocks {
+    /// Looks at a block in the cache, which gets the block if necessary.
+    pub(super) fn with<T>(&self, block: &Block, read: impl Fn(&Page) -> T) -> io::Result<T> {
+        check_access();
+        if let Some(result) = self.cache.with(&block.link, &read) {
+            return Ok(result);
+        }
+        let page = self.read(block)?;
+        self.cache.insert(&block.link, &page);
+        Ok(read(&page))
+    }
+
+    /// Reads the first intact copy of a block from the file.
+    pub(super) fn read(&self, block: &Block) -> io::Result<Page> {
+        let [first, second] = block.link.slots;
+        self.read_copy(block, first).or_else(|reason| match second {
+            0 => Err(reason),
+            _ => self.read_copy(block, second),
+        })
+    }
+
+    pub(super) fn read_copy(&self, block: &Block, slot: u32) -> io::Result<Page> {
+        let (mut bytes, offset) = (PageBuffer::unfilled(), offset(slot));
+        let reason = match self.file.read_at(&mut *bytes, offset) {
+            Ok(()) if block.place.checksum(&bytes) == block.link.checksum => {
+                return Ok(Page::new(bytes));
+            }
+            Ok(()) => format!("wrong checksum in {PAGES} at byte {offset}"),
+            Err(reason) => reason.to_string(),
+        };
+        let mut damaged = lock(&self.damaged);
+        if damaged.len() < MAX_DAMAGED_BLOCKS {
+            damaged.insert(*block);
+        }
+        Err(io::Error::other(format!(
+            "{} is damaged: {reason}",
+            block.place
+        )))
+    }
+}

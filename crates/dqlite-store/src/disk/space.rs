@@ -1,0 +1,203 @@
+//! The free slots of the page file. PURE.
+//!
+//! Only memory knows them, so after a start the file grows until the first sweep. Free slots that
+//! the next checkpoints will not need become *holes*, which take no space.
+
+use std::io;
+use std::ops::Range;
+
+/// A sweep is due when this part of the used slots was written, so its cost follows the changes.
+const BUDGET_PARTS: u32 = 8;
+const MIN_BUDGET_SLOTS: u32 = 1024;
+/// A run of so many free slots becomes a hole once the reserve has the budget, or this many slots.
+const LONG_RUN_SLOTS: u32 = 256;
+const MAX_RESERVE_SLOTS: u32 = 16 << 10;
+
+/// A set of slots.
+#[derive(Clone, Default)]
+pub(super) struct Slots {
+    words: Vec<u64>,
+    /// No word before this one has a slot.
+    first_word: usize,
+}
+
+pub(super) struct Space {
+    /// The free slots outside holes.
+    free: Slots,
+    holes: Slots,
+    /// No slot from this one on has a block.
+    end: u32,
+}
+
+/// How many slots may be written between two sweeps of a file with so many used slots.
+pub(super) fn sweep_budget(used: u32) -> u32 {
+    MIN_BUDGET_SLOTS.max(used / BUDGET_PARTS)
+}
+
+impl Slots {
+    /// Returns true if the set had the slot.
+    pub(super) fn remove(&mut self, slot: u32) -> bool {
+        let (word, bit) = (self.words.get_mut(slot as usize / 64), 1 << (slot % 64));
+        word.is_some_and(|word| std::mem::replace(word, *word & !bit) & bit != 0)
+    }
+
+    pub(super) fn count(&self) -> u32 {
+        self.words.iter().map(|word| word.count_ones()).sum()
+    }
+
+    fn insert(&mut self, slot: u32) {
+        let index = slot as usize / 64;
+        self.words.resize(self.words.len().max(index + 1), 0);
+        self.words[index] |= 1 << (slot % 64);
+        self.first_word = self.first_word.min(index);
+    }
+
+    fn pop_first(&mut self) -> Option<u32> {
+        self.first_word += self.words[self.first_word..]
+            .iter()
+            .take_while(|it| **it == 0)
+            .count();
+        let bit = self.words.get(self.first_word)?.trailing_zeros();
+        let slot = u32::try_from(self.first_word * 64).expect("a slot") + bit;
+        self.remove(slot).then_some(slot)
+    }
+
+    fn word(&self, index: usize) -> u64 {
+        self.words.get(index).copied().unwrap_or(0)
+    }
+
+    fn iter(&self) -> impl Iterator<Item = u32> {
+        let words = (0..).zip(&self.words).filter(|(_, word)| **word != 0);
+        words.flat_map(|(index, word): (u32, _)| {
+            (0..64)
+                .filter(move |bit| word >> bit & 1 == 1)
+                .map(move |bit| index * 64 + bit)
+        })
+    }
+
+    fn runs(&self) -> Vec<Range<u32>> {
+        let mut runs: Vec<Range<u32>> = Vec::new();
+        for slot in self.iter() {
+            match runs.last_mut() {
+                Some(run) if run.end == slot => run.end += 1,
+                _ => runs.push(slot..slot + 1),
+            }
+        }
+        runs
+    }
+}
+
+impl Space {
+    /// The space of a file with so many slots. Slot 0 is never used, because it stands for none.
+    pub(super) fn new(slots: u32) -> Self {
+        Self {
+            free: Slots::default(),
+            holes: Slots::default(),
+            end: slots.max(1),
+        }
+    }
+
+    pub(super) const fn end(&self) -> u32 {
+        self.end
+    }
+
+    /// The free slots whose use takes no more space from the file system.
+    pub(super) fn reusable_slots(&self) -> u32 {
+        self.free.count()
+    }
+
+    /// Takes the lowest free slot. Holes come next, and then the end of the file.
+    pub(super) fn allocate(&mut self) -> io::Result<u32> {
+        if let Some(slot) = self.free.pop_first().or_else(|| self.holes.pop_first()) {
+            return Ok(slot);
+        }
+        self.end = self.end.checked_add(1).ok_or(io::ErrorKind::FileTooLarge)?;
+        Ok(self.end - 1)
+    }
+
+    /// The slots that may have a block.
+    pub(super) fn allocated(&self) -> Slots {
+        let word = |index| !(self.free.word(index) | self.holes.word(index));
+        let words = (0..self.end.div_ceil(64) as usize).map(word).collect();
+        let mut slots = Slots {
+            words,
+            first_word: 0,
+        };
+        slots.remove(0);
+        for slot in self.end..=(self.end - 1) | 63 {
+            slots.remove(slot);
+        }
+        slots
+    }
+
+    /// Frees slots. Returns those that should become holes, which nothing uses until
+    /// [`Self::add_holes`].
+    ///
+    /// Short runs fragment the file, and updates use them again. So they become holes only if the
+    /// reserve has twice the budget, as after a drop of a database that was mixed with others.
+    pub(super) fn release(&mut self, garbage: &Slots, budget: u32) -> Vec<Range<u32>> {
+        garbage.iter().for_each(|slot| self.free.insert(slot));
+        let (mut reserve, mut holes) = (0_u32, Vec::new());
+        for Range { start, end } in self.free.runs() {
+            let wanted = match end - start {
+                LONG_RUN_SLOTS.. => budget.min(MAX_RESERVE_SLOTS),
+                _ => 2 * budget,
+            };
+            let kept = wanted.saturating_sub(reserve).min(end - start);
+            reserve += kept;
+            holes.extend(Some(start + kept..end).filter(|run| !run.is_empty()));
+        }
+        for slot in holes.iter().cloned().flatten() {
+            self.free.remove(slot);
+        }
+        holes
+    }
+
+    /// Records holes. Returns true if the file can end earlier.
+    pub(super) fn add_holes(&mut self, holes: Vec<Range<u32>>) -> bool {
+        holes
+            .into_iter()
+            .flatten()
+            .for_each(|slot| self.holes.insert(slot));
+        let end = self.end;
+        while self.holes.remove(self.end - 1) {
+            self.end -= 1;
+        }
+        self.end < end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn no_slot_is_taken_twice_or_lost_and_the_reserve_is_bounded(
+            rounds in vec((0..1500_u32, 0..3000_u32, 0..3000_u32, 1..4_u32, 0..600_u32), 1..8),
+        ) {
+            let (mut space, mut used) = (Space::new(0), BTreeSet::new());
+            for (taken, first, count, step, budget) in rounds {
+                for _ in 0..taken {
+                    let slot = space.allocate().unwrap();
+                    prop_assert!(slot > 0 && slot < space.end() && used.insert(slot));
+                }
+                used.retain(|slot| !(first..first + count).contains(slot) || slot % step > 0);
+                let mut garbage = space.allocated();
+                for slot in &used {
+                    garbage.remove(*slot);
+                }
+                let holes = space.release(&garbage, budget);
+                prop_assert!(holes.iter().all(|run| used.range(run.clone()).next().is_none()));
+                space.add_holes(holes);
+                prop_assert!(space.allocated().iter().eq(used.iter().copied()));
+                prop_assert!(space.reusable_slots() <= 2 * budget);
+            }
+        }
+    }
+}
