@@ -44,7 +44,7 @@ pub struct DatabaseSpan {
 
 /// What an archive has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct Inventory {
     /// The id of the cluster.
     pub cluster: u64,
     /// The number of points in the ranges.
@@ -63,7 +63,7 @@ pub struct Survey {
     pub damage: Vec<String>,
 }
 
-impl Survey {
+impl Inventory {
     /// The times between the ranges.
     pub fn gaps(&self) -> impl Iterator<Item = Span> {
         self.breaks().filter(|span| span.from <= span.to)
@@ -84,7 +84,7 @@ impl Survey {
 
 impl Archive {
     /// Follows the whole chain. Damage is part of the result.
-    pub fn survey(&self, depth: Depth) -> Result<Survey> {
+    pub fn inventory(&self, depth: Depth) -> Result<Inventory> {
         let listing = self.existing_listing()?;
         let first = listing.origin().map_or(1, |it| it.last.saturating_add(1));
         let mut reader = InventoryReader {
@@ -94,7 +94,7 @@ impl Archive {
             snapshots: listing.snapshots.into(),
             last_file: Default::default(),
             living: BTreeMap::new(),
-            found: Survey::default(),
+            found: Inventory::default(),
         };
         reader.pass_snapshots(first)?;
         self.walk(first, |step| reader.step(step).map(ControlFlow::Continue))?;
@@ -113,7 +113,7 @@ struct InventoryReader<'a> {
     last_file: (String, Contents),
     /// The positions in the inventory of the databases that exist.
     living: BTreeMap<String, usize>,
-    found: Survey,
+    found: Inventory,
 }
 
 impl InventoryReader<'_> {

@@ -45,7 +45,7 @@ pub use crate::archiver::{Archiver, Event};
 pub use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
 pub use crate::clock::Uptime;
 pub use crate::error::{Error, Result};
-pub use crate::inventory::{DatabaseSpan, Depth, Span, Survey};
+pub use crate::inventory::{DatabaseSpan, Depth, Inventory, Span};
 pub use crate::remote::Remote;
 pub use crate::restore::Target;
 pub use crate::time::Time;

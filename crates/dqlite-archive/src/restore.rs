@@ -39,7 +39,8 @@ impl Archive {
     /// Every page is checked against its hash, and their sum against the leader's checksum.
     pub fn restore(
         &self,
-        (database, target): (&str, Target),
+        database: &str,
+        target: Target,
         file: &File,
         on_progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Time> {

@@ -25,8 +25,11 @@ fn times_around_a_jump_name_their_own_points() {
             archive.compact(Duration::from_mins(1)).unwrap();
         }
         model.check(&archive, Time(0));
-        let survey = sound(&archive);
-        assert_eq!((survey.gaps().count(), survey.setbacks().count()), (1, 1));
+        let inventory = sound(&archive);
+        assert_eq!(
+            (inventory.gaps().count(), inventory.setbacks().count()),
+            (1, 1)
+        );
     }
 }
 

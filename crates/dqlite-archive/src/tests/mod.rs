@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use crate::envelope::Keys;
 use crate::place::Place;
 use crate::{
-    Archive, Archiver, Capture, Change, Depth, Error, Event, Lineage, Mark, PAGE_BYTES, Result,
-    Source, Span, Survey, Target, Time, Uptime, page_hash,
+    Archive, Archiver, Capture, Change, Depth, Error, Event, Inventory, Lineage, Mark, PAGE_BYTES,
+    Result, Source, Span, Target, Time, Uptime, page_hash,
 };
 
 type Databases = BTreeMap<String, Vec<[u8; PAGE_BYTES]>>;
@@ -251,15 +251,15 @@ fn restore(archive: &Archive, name: &str, time: Time) -> Result<Vec<u8>> {
 
 fn restore_to(archive: &Archive, name: &str, target: Target) -> Result<Vec<u8>> {
     let (mut file, mut bytes) = (tempfile::tempfile().unwrap(), Vec::new());
-    archive.restore((name, target), &file, &mut |_, _| {})?;
+    archive.restore(name, target, &file, &mut |_, _| {})?;
     file.read_to_end(&mut bytes).unwrap();
     Ok(bytes)
 }
 
-fn sound(archive: &Archive) -> Survey {
-    let survey = archive.survey(Depth::Pages).unwrap();
-    assert_eq!(survey.damage, [""; 0]);
-    survey
+fn sound(archive: &Archive) -> Inventory {
+    let inventory = archive.inventory(Depth::Pages).unwrap();
+    assert_eq!(inventory.damage, [""; 0]);
+    inventory
 }
 
 /// An archive with a snapshot, packs and recent files, and nothing expired.
@@ -415,7 +415,7 @@ fn damage_to_any_file_is_found_and_never_restored() {
             file[20] ^= 1;
             memory.files.lock().insert(name.clone(), file.into());
         }
-        let (survey, mut lost) = (archive.survey(Depth::Pages).unwrap(), Vec::new());
+        let (inventory, mut lost) = (archive.inventory(Depth::Pages).unwrap(), Vec::new());
         for (&time, databases) in &model.states {
             match restore(&archive, "app", time) {
                 Ok(file) => assert!(file == databases["app"].as_flattened(), "{name}"),
@@ -424,13 +424,13 @@ fn damage_to_any_file_is_found_and_never_restored() {
         }
         // Without its first or last file, an archive is just shorter.
         let is_listed = |time: &Time| {
-            survey
+            inventory
                 .ranges
                 .iter()
                 .any(|it| (it.from..=it.to).contains(time))
         };
         let is_honest = is_deleted && !lost.iter().any(is_listed);
-        assert!(is_honest || !survey.damage.is_empty(), "{name}");
+        assert!(is_honest || !inventory.damage.is_empty(), "{name}");
     }
 }
 
@@ -450,8 +450,8 @@ fn a_broken_chain_is_mended_by_a_full_record() {
     assert!(warnings[0].contains("uploaded again"), "{warnings:?}");
     archive.compact(FOREVER).unwrap();
     model.check(&archive, Time(before.0 + 1));
-    let survey = archive.survey(Depth::Pages).unwrap();
-    assert_eq!((survey.damage.len(), survey.gaps().count()), (1, 1));
+    let inventory = archive.inventory(Depth::Pages).unwrap();
+    assert_eq!((inventory.damage.len(), inventory.gaps().count()), (1, 1));
 }
 
 #[test]

@@ -31,8 +31,10 @@ impl Point<'_> {
         let path = directory.path().join("restored.db");
         progress.begin("reading the archive", Unit::Bytes, 0);
         let on_progress = &mut |done, total| progress.set(done, total);
-        let (wanted, file) = ((self.database, self.target), File::create(&path)?);
-        let time = self.archive.restore(wanted, &file, on_progress)?;
+        let file = File::create(&path)?;
+        let time = self
+            .archive
+            .restore(self.database, self.target, &file, on_progress)?;
         let name = format!("{} at {time}", self.database);
         Ok((Input::of(name.as_ref(), path, Some(directory))?, time))
     }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use dqlite_archive::{Depth, Span, Survey, Target, Time};
+use dqlite_archive::{Depth, Inventory, Span, Target, Time};
 use serde_json::{Value, json};
 
 use super::Key;
@@ -27,14 +27,14 @@ pub(super) struct Inspect {
 
 impl Inspect {
     pub(super) fn list(&self) -> Result<()> {
-        let inventory = self.key.open(&self.place)?.survey(Depth::Records)?;
+        let inventory = self.key.open(&self.place)?.inventory(Depth::Records)?;
         self.report(&inventory, None)
     }
 
     pub(super) fn verify(&self) -> Result<()> {
         partial::remove_at_signals()?;
         let archive = self.key.open(&self.place)?;
-        let mut inventory = archive.survey(Depth::Pages)?;
+        let mut inventory = archive.inventory(Depth::Pages)?;
         let (mut restored, newest) = (0, inventory.ranges.last().map(|range| range.to));
         for database in inventory
             .databases
@@ -60,7 +60,7 @@ impl Inspect {
     }
 
     /// `restored` counts the databases that have passed a trial restore.
-    fn report(&self, inventory: &Survey, restored: Option<u64>) -> Result<()> {
+    fn report(&self, inventory: &Inventory, restored: Option<u64>) -> Result<()> {
         if self.json {
             print_json(&document(inventory, restored))?;
         } else {
@@ -76,7 +76,7 @@ impl Inspect {
     }
 }
 
-fn print(inventory: &Survey, restored: Option<u64>) -> anyhow::Result<()> {
+fn print(inventory: &Inventory, restored: Option<u64>) -> anyhow::Result<()> {
     let databases = inventory.databases.iter().map(|it| {
         let Span { from, to } = it.span;
         vec![
@@ -117,7 +117,7 @@ fn print(inventory: &Survey, restored: Option<u64>) -> anyhow::Result<()> {
     Ok(writeln!(io::stdout(), "{}", escaped(&lines.join("\n")))?)
 }
 
-fn document(inventory: &Survey, restored: Option<u64>) -> Value {
+fn document(inventory: &Inventory, restored: Option<u64>) -> Value {
     let span = |Span { from, to }| json!({ "from": from.to_string(), "to": to.to_string() });
     let databases = inventory.databases.iter().map(|database| {
         let mut described = span(database.span);
