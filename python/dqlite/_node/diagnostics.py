@@ -41,7 +41,7 @@ def engine_info(engine: str | os.PathLike[str] | None = None) -> Engine:
         )
         report = json.loads(asked.stdout)
     except (OSError, subprocess.SubprocessError, ValueError) as error:
-        text = f"ask {command[0]} for the engine: {error}"
+        text = f"ask {command[0]} for the version of libdqlite: {error}"
         tried = [(command[0], str(error))]
         raise exceptions.EngineNotFoundError(text, tried=tried, stage="launch") from error
     return Engine(report["path"], report["version"], None)
@@ -52,8 +52,8 @@ def diagnostics(connection: Connection | None = None) -> dict[str, Any]:
 
         print(json.dumps(dqlite.diagnostics(), indent=2))
 
-    ``versions`` has those of this package, Python and related packages; ``engine`` is the engine
-    that a node would use, or None, and ``engine_tried`` why the executable gave none;
+    ``versions`` has those of this package, Python and related packages; ``engine`` is the
+    libdqlite that a node would use, or None, and ``engine_tried`` why the executable gave none;
     ``faces`` says for each drop-in module whether ours would be imported; ``environment`` has the
     variables that this package reads; ``loop`` is the type of the running event loop, or None. This
     part raises nothing and contains no secrets.
@@ -61,11 +61,11 @@ def diagnostics(connection: Connection | None = None) -> dict[str, Any]:
     With a `connection`, which may raise, there is also ``server``: its address, its SQLite version,
     and whether a NULL in a BOOLEAN column is returned as NULL (our nodes do).
     """
-    engine, tried = _engine()
+    libdqlite, tried = _libdqlite()
     about = {
         "versions": _versions(),
         "executable": str(executable()),
-        "engine": None if engine is None else engine._asdict(),
+        "engine": None if libdqlite is None else libdqlite._asdict(),
         "engine_tried": tried,
         "faces": {name: _face(name) for name in _FACES},
         "environment": {
@@ -78,7 +78,7 @@ def diagnostics(connection: Connection | None = None) -> dict[str, Any]:
     return about
 
 
-def _engine() -> tuple[Engine | None, list[tuple[str, str]]]:
+def _libdqlite() -> tuple[Engine | None, list[tuple[str, str]]]:
     try:
         return engine_info(), []
     except exceptions.EngineNotFoundError as error:

@@ -25,7 +25,7 @@ use dqlite_control::{
 use dqlite_node::command::Command;
 use dqlite_node::config::ExtraConfig;
 use dqlite_node::in_flight::InFlight;
-use dqlite_node::{ENGINE_VERSION, HostError, exit_now, host};
+use dqlite_node::{HostError, LIBDQLITE_VERSION, exit_now, host};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -102,7 +102,7 @@ fn libraries() -> FromNode {
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned(),
-        version: ENGINE_VERSION.to_owned(),
+        version: LIBDQLITE_VERSION.to_owned(),
         bundle: None,
         missing: Vec::new(),
     }

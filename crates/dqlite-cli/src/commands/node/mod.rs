@@ -80,7 +80,7 @@ fn node_help() -> String {
         "This executable links libdqlite {} and SQLite {}.\n\n\
          Options in the first line of stdin, {{\"type\": \"config\", \"v\": {VERSION}, \
          \"options\": {{...}}, ...}}:\n\n{}",
-        dqlite_node::ENGINE_VERSION,
+        dqlite_node::LIBDQLITE_VERSION,
         dqlite_store::sqlite_version(),
         help_text()
     )

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use dqlite_node::ENGINE_VERSION;
+use dqlite_node::LIBDQLITE_VERSION;
 use serde_json::json;
 
 /// Options of `dqlite engine info`.
@@ -29,8 +29,8 @@ pub(super) fn run(options: &Info) -> Result<()> {
         let report = json!({
             "path": path,
             "place": "linked",
-            "version": ENGINE_VERSION,
-            "version_text": ENGINE_VERSION,
+            "version": LIBDQLITE_VERSION,
+            "version_text": LIBDQLITE_VERSION,
             "sqlite": sqlite,
             // Programs that were written for an engine loaded at run time read these.
             "missing": [],
@@ -43,7 +43,7 @@ pub(super) fn run(options: &Info) -> Result<()> {
         let lines = [
             ("path", &*path),
             ("place", "linked"),
-            ("version", ENGINE_VERSION),
+            ("version", LIBDQLITE_VERSION),
             ("sqlite", sqlite),
         ];
         for (name, value) in lines {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use dqlite_node::ENGINE_VERSION;
+use dqlite_node::LIBDQLITE_VERSION;
 
 /// The header of the linked libdqlite. It is empty if the library came without one.
 const HEADER: &[u8] = include_bytes!(env!("DQLITE_HEADER"));
@@ -34,7 +34,9 @@ pub(super) fn run(options: &Install) -> Result<()> {
     if let Some(directory) = &options.directory {
         create(directory)?;
     }
-    eprintln!("dqlite: nothing is needed: libdqlite {ENGINE_VERSION} is part of this executable");
+    eprintln!(
+        "dqlite: nothing is needed: libdqlite {LIBDQLITE_VERSION} is part of this executable"
+    );
     Ok(())
 }
 
