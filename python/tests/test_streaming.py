@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+
 import pytest
 
 import dqlite
@@ -73,3 +75,43 @@ def test_unusable_temporary_directory_fails_only_the_cursor(conn, monkeypatch, t
     assert conn.fetchval("select 1") == 1
     with pytest.raises(dqlite.OperationalError, match=r"missing.*raise max_buffered_bytes"):
         cursor.fetchall()
+
+
+def test_statement_behind_an_endless_result_reports_its_timeout(conn):
+    cursor = conn.execute(ROWS.format(-1, "i"))
+    with pytest.raises(dqlite.StatementTimeoutError, match=r"within 0\.3 s"):
+        conn.execute("select 1", timeout=0.3)
+    with pytest.raises(dqlite.OperationalError):
+        cursor.fetchall()
+    assert conn.fetchval("select 2") == 2
+
+
+def test_timeout_behind_an_endless_result_commits_no_half(conn):
+    conn.execute("create table t(a)")
+    conn.execute("begin")
+    conn.execute("insert into t values (1)")
+    with conn.execute(ROWS.format(-1, "i")), pytest.raises(dqlite.StatementTimeoutError):
+        conn.execute("insert into t values (2)", timeout=0.3)
+    with pytest.raises(dqlite.OperationalError, match="must be rolled back"):
+        conn.execute("insert into t values (3)")
+    conn.rollback()
+    assert conn.fetch("select a from t") == []
+
+
+def test_timeout_ends_a_result_that_arrives_faster_than_it_is_read(url):
+    done = threading.Event()
+
+    def hold_the_gil():
+        while not done.is_set():
+            pass
+
+    rival = threading.Thread(target=hold_the_gil)
+    with dqlite.connect(url, max_rows=300_000) as conn:
+        rival.start()
+        try:
+            with pytest.raises(dqlite.StatementTimeoutError):
+                conn.fetch(ROWS.format(-1, "zeroblob(1000)"), timeout=0.2)
+        finally:
+            done.set()
+            rival.join()
+        assert conn.fetchval("select 1") == 1

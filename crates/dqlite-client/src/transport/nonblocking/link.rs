@@ -22,6 +22,8 @@ use crate::transport::socket;
 
 /// The maximum number of bytes per read.
 const MAX_READ_BYTES: usize = 64 << 10;
+/// An exchange whose socket always has data checks its deadline after this many reads.
+const READS_PER_DEADLINE_CHECK: u32 = 8;
 
 thread_local! {
     /// The read buffer of the thread. A session then stores only the bytes that have arrived.
@@ -308,6 +310,7 @@ fn drive<X: Exchange>(
     deadline: Instant,
     interrupt: Interrupt<'_>,
 ) -> Result<X::Output, StopReason> {
+    let mut reads = 0_u32;
     loop {
         while let Some(event) = link.event().map_err(StopReason::Broken)? {
             let output = exchange
@@ -320,11 +323,13 @@ fn drive<X: Exchange>(
         if let Some(output) = exchange.rest(link.session()) {
             return Ok(output);
         }
-        // During a series of calls there is always something to read, so no wait times out.
-        if let Some(functions) = &link.functions
-            && functions.serve(&mut link.session)
-            && Instant::now() >= deadline
-        {
+        // During a series of calls or a large result there can always be something to read, so no
+        // wait times out.
+        let functions = link.functions.as_ref();
+        let has_served = functions.is_some_and(|it| it.serve(&mut link.session));
+        reads = reads.wrapping_add(1);
+        let is_check_due = has_served || reads.is_multiple_of(READS_PER_DEADLINE_CHECK);
+        if is_check_due && Instant::now() >= deadline {
             let after = deadline.saturating_duration_since(started);
             return Err(StopReason::Late(after));
         }

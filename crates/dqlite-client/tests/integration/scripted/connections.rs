@@ -497,6 +497,19 @@ fn cut_reply_in_transaction_has_stable_outcome() {
 }
 
 #[test]
+fn timeout_ends_a_result_that_arrives_faster_than_it_is_read() {
+    let mut parts = vec![rows(&["n"], &[&[1][..]; 1000], false); 4000];
+    parts.push(rows(&["n"], &[], true));
+    let mut result = Some(Act::replies(&parts));
+    let server =
+        server(move |call| result.take_if(|_| matches!(call.request, Request::QuerySql { .. })));
+    let mut connection = open(&server);
+    let limited = connection.within(Duration::from_millis(50));
+    let error = limited.query("SELECT n FROM t", ()).err();
+    assert_eq!(error.map(|it| it.kind()), Some(ErrorKind::Timeout));
+}
+
+#[test]
 fn cut_stream_is_reported_as_read() {
     let whole = || {
         Act::replies(&[

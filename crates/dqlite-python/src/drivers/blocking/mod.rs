@@ -90,8 +90,9 @@ pub(crate) fn interrupt(connection: &Connection) {
     connection.interrupt_flag.set();
 }
 
-/// Short waits do not notice signals, so they are checked after this many reads, about 2 MiB.
-const READS_PER_SIGNAL_CHECK: u32 = 32;
+/// A socket that always has data ends each wait at once. Such a wait notices neither signals nor
+/// the deadline, so both are checked after this many reads, about 512 KiB.
+const READS_PER_CHECK: u32 = 8;
 
 /// The socket while a synchronous call uses it. It is returned on drop, unless it was closed.
 struct BorrowedSocket<'a> {
@@ -233,7 +234,11 @@ impl<'a> BorrowedSocket<'a> {
                     }
                     Step::Broken(why) => return Err(self.lost(py, &call, ticket, &why)),
                 },
-                Ok(None) => return Err(self.lost(py, &call, ticket, &Loss::Closed)),
+                // The INTERRUPT also ends an unread result in front of the statement, and with that
+                // result the session. The caller must still learn why the INTERRUPT was sent.
+                Ok(None) | Err(WaitError::Lost(Loss::Closed)) => {
+                    return Err(self.lost(py, &call, ticket, &ending.unwrap_or(Loss::Closed)));
+                }
                 Err(WaitError::Lost(why)) => return Err(self.lost(py, &call, ticket, &why)),
                 Err(WaitError::Raised(error)) => {
                     self.abandon(ticket);
@@ -381,8 +386,11 @@ impl<'a> BorrowedSocket<'a> {
             }
             detach(py, || exchange(link, until, interrupt_flag, waker))?;
             self.reads = self.reads.wrapping_add(1);
-            if self.reads.is_multiple_of(READS_PER_SIGNAL_CHECK) {
+            if self.reads.is_multiple_of(READS_PER_CHECK) {
                 py.check_signals().map_err(WaitError::Raised)?;
+                if until.is_some_and(|until| Instant::now() >= until) {
+                    return Err(WaitError::TimedOut);
+                }
             }
         }
     }
