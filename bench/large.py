@@ -107,7 +107,7 @@ def restart(node: dqlite.Node, mebibytes: int) -> Figures:
     """The time until a stopped node has answered a query for its last row."""
     begin = time.perf_counter()
     with started(node) as connection:
-        last = connection.fetchval("SELECT max(id) FROM data")
+        last = connection.fetchval("SELECT max(id) FROM point")
         took = time.perf_counter() - begin
     node.stop(TIMEOUT_S)
     assert last == mebibytes * scale.ROWS_PER_MEBIBYTE

@@ -62,6 +62,7 @@ class Bench:
     turns: int
     seconds: float
     mebibytes: int
+    scale_mebibytes: int
     figures: dict[str, list[Figures]] = field(default_factory=dict)
     targets: list[Target] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)

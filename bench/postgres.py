@@ -16,6 +16,7 @@ from pathlib import Path
 
 from clusters import START_TIMEOUT_S, child, directory, relay, wait_for
 from measure import Bench, Figures
+from memory_group import MemoryGroup, evict
 
 from dqlite.testing import free_addresses
 
@@ -30,34 +31,48 @@ INSERT INTO orders (customer) VALUES (:key) RETURNING id \gset
 INSERT INTO lines (order_id, article) VALUES (:id, 'tea');
 COMMIT;
 """
+LOAD_TIMEOUT_S = 1800
 WARM_UP_S = 0.3
 """New sessions load the catalog and plan their statements."""
 
 
 class Postgres:
-    """A primary and two standbys. Only replication differs from the default configuration."""
+    """A primary and two standbys. Only replication differs from the default configuration.
 
-    def __init__(self, stack: ExitStack, bench: Bench, *, delayed: bool) -> None:
-        self.bench, self.home = bench, directory(stack)
+    With `groups`, there is one server in each. `load` runs before the standbys are copied.
+    """
+
+    def __init__(
+        self,
+        stack: ExitStack,
+        bench: Bench,
+        *,
+        delayed: bool,
+        load: Sequence[str] = (),
+        groups: Sequence[MemoryGroup] = (),
+    ) -> None:
+        self.bench, self.home, self.groups = bench, directory(stack), iter(groups)
         if USER:
             shutil.chown(self.home, USER)
-        primary, *standbys, relayed = free_addresses(4)
+        primary, *standbys, relayed = free_addresses((len(groups) or 3) + 1)
         self.port = port_of(primary)
         if delayed:
             relay(stack, bench, relayed, primary)
         source = f"host=127.0.0.1 port={port_of(relayed if delayed else primary)} user=postgres"
         self.as_server(bench.postgres / "initdb", "-U", "postgres", "-A", "trust", "-N", self.port)
+        if load:
+            self.load(load)
         for port in map(port_of, standbys):
             self.as_server("cp", "-a", self.port, port)
             self.as_server("touch", f"{port}/standby.signal")
-        os.sync()
+        evict(self.home) if groups else os.sync()
         self.start(stack, self.port, "synchronous_standby_names=ANY 1 (*)")
         # A standby that comes too early waits for seconds before it tries again.
         wait_for(lambda: self.psql("SELECT 1").returncode == 0, "the primary does not respond")
         for port in map(port_of, standbys):
             self.start(stack, port, f"primary_conninfo={source}")
         count = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
-        wait_for(lambda: self.psql(count).stdout == "2\n", "a standby is missing")
+        wait_for(lambda: self.psql(count).stdout == f"{len(standbys)}\n", "a standby is missing")
 
     def url(self) -> str:
         return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
@@ -74,10 +89,13 @@ class Postgres:
 
     def orders(self, clients: int) -> Figures:
         """BEGIN, two inserts and COMMIT, as prepared statements over TCP."""
-        seconds = math.ceil(self.bench.seconds + WARM_UP_S)
+        return self.pgbench(ORDER_SCRIPT, clients, self.bench.seconds)
+
+    def pgbench(self, text: str, clients: int, measured_s: float) -> Figures:
+        seconds = math.ceil(measured_s + WARM_UP_S)
         with tempfile.TemporaryDirectory(prefix="bench-") as name:
-            script = Path(name, "order.sql")
-            script.write_text(ORDER_SCRIPT)
+            script = Path(name, "script.sql")
+            script.write_text(text)
             options = ["--no-vacuum", "--protocol=prepared", f"--file={script}", "--log"]
             numbers = ["--client", clients, "--jobs", os.cpu_count(), "--time", seconds]
             program = self.bench.postgres / "pgbench"
@@ -87,7 +105,7 @@ class Postgres:
         lines = [list(map(int, line.split())) for line in logs.splitlines()]
         ends = [(line[4] + line[5] / 1e6, line[2] / 1000) for line in lines]
         begin = min(ends)[0] + WARM_UP_S
-        took = min(self.bench.seconds, max(ends)[0] - begin)
+        took = min(measured_s, max(ends)[0] - begin)
         times = sorted(time for end, time in ends if begin < end <= begin + took)
         return {
             "per_second": len(times) / took,
@@ -99,10 +117,20 @@ class Postgres:
         command = [self.bench.postgres / "postgres", "-D", port, "-p", port, "-k", self.home]
         log = stack.enter_context((self.home / f"{port}.log").open("w"))
         options = {"user": USER, "cwd": self.home, "stderr": log}
-        child(stack, [*command, "-c", setting], signal.SIGQUIT, **options)
+        server = child(stack, [*command, "-c", setting], signal.SIGQUIT, **options)
+        if group := next(self.groups, None):
+            group.add(server.pid)
 
-    def as_server(self, *command: str | Path) -> None:
-        subprocess.check_output(command, user=USER, cwd=self.home, timeout=START_TIMEOUT_S)
+    def load(self, statements: Sequence[str]) -> None:
+        """Runs statements in one transaction, without a WAL. A second start turns the WAL on."""
+        single = [self.bench.postgres / "postgres", "--single", "-D", self.port, "-F"]
+        minimal = ["-c", "wal_level=minimal", "-c", "max_wal_senders=0"]
+        self.as_server(*single, *minimal, "postgres", text="; ".join(statements) + "\n")
+        self.as_server(*single, "postgres")
+
+    def as_server(self, *command: str | Path, text: str = "") -> None:
+        options = {"user": USER, "cwd": self.home, "timeout": LOAD_TIMEOUT_S}
+        subprocess.check_output(command, input=text.encode(), **options)
 
     def psql(self, sql: str) -> subprocess.CompletedProcess[str]:
         command = [self.bench.postgres / "psql", "-XAt", "-c", sql, self.url()]

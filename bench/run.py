@@ -21,6 +21,7 @@ import applications
 import large
 import postgres
 import reads
+import scale
 import writes
 from measure import OURS, ROOT, Bench, markdown
 
@@ -33,6 +34,9 @@ PARTS = {
     "python": reads.python,
     "start": large.start,
 }
+LARGE_PARTS = {"cached": scale.cached, "scale": scale.scale}
+"""These run only when they are named."""
+ALL_PARTS = PARTS | LARGE_PARTS
 PROGRAMS = {
     "executable": ("the nodes to measure", "python/dqlite/_bin/dqlite"),
     "workload": ("the Rust clients, the floor and the relay", "target/release/workload"),
@@ -52,7 +56,7 @@ def main() -> int:
     for name in given.parts or PARTS:
         begun = time.monotonic()
         with bench.attempt(name):
-            PARTS[name](bench)
+            ALL_PARTS[name](bench)
         took, load = time.monotonic() - begun, os.getloadavg()[0]
         print(f"{name}: {took:.0f} s, load average {load:.1f}", file=sys.stderr)
         # An interrupted run keeps its finished parts.
@@ -68,17 +72,18 @@ def main() -> int:
 
 
 def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
-    described = "\n".join(f"  {name:14}{part.__doc__}" for name, part in PARTS.items())
+    described = "\n".join(f"  {name:14}{part.__doc__}" for name, part in ALL_PARTS.items())
     parser = argparse.ArgumentParser(
         description=__doc__,
         epilog=f"parts:\n{described}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("parts", nargs="*", metavar="PART", help="parts to run, by default all")
+    add("parts", nargs="*", metavar="PART", help="parts to run, by default all but the last two")
     add("--turns", type=int, default=5, help="turns of each table; 5")
     add("--seconds", type=float, default=0.7, help="of each measurement; 0.7")
     add("--mebibytes", type=int, default=2000, help="the data for the part start; 2000")
+    add("--scale-mebibytes", type=int, default=10_240, help="the data for the part scale; 10240")
     for name, (text, default) in PROGRAMS.items():
         add(f"--{name}", type=Path, default=ROOT / default, help=f"{text}; {default}")
     newest = max(Path("/usr/lib/postgresql").glob("??/bin"), default=Path("/usr/bin"))
@@ -90,8 +95,8 @@ def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
     add("--json", type=Path, help="a file for the figures of all turns")
     add("--check", action="store_true", help="status 1 if a target is missed")
     given = parser.parse_args(arguments)
-    if unknown := set(given.parts) - set(PARTS):
-        parser.error(f"unknown part {min(unknown)!r}; there are {', '.join(PARTS)}")
+    if unknown := set(given.parts) - set(ALL_PARTS):
+        parser.error(f"unknown part {min(unknown)!r}; there are {', '.join(ALL_PARTS)}")
     others = dict(other.partition("=")[::2] for other in given.other)
     if any(name == OURS or "," in name for name in others):
         parser.error(f"the name of another version cannot be {OURS} or contain a comma")
@@ -100,6 +105,7 @@ def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
         turns=given.turns,
         seconds=given.seconds,
         mebibytes=given.mebibytes,
+        scale_mebibytes=given.scale_mebibytes,
         **{name: getattr(given, name).absolute() for name in [*PROGRAMS, "postgres"]},
     )
     for path in (*bench.versions.values(), bench.workload, bench.python, *given.update):

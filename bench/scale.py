@@ -1,352 +1,276 @@
-"""Three nodes with large databases, and with many small ones: memory, start, backup and more.
-
-Prints the rows of the tables in docs/limits.md, each as soon as it is complete. All nodes run on
-this machine, so each size needs several times as much free disk space and memory. Sizes that do
-not fit are left out.
-
-    python bench/scale.py [--mebibytes 100 700 2000] [--many 250 1000] [--nodes 3]
-                          [--without-restore] [--directory DIR] [--executable FILE]
-"""
+"""Data larger than memory. Each node, and each program that it is compared with, has a cgroup."""
 
 from __future__ import annotations
 
-import argparse
-import os
-import resource
+import json
+import random
 import shutil
-import tempfile
+import subprocess
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from statistics import quantiles
 
+from clusters import DATABASE, Cluster, Nodes, directory
+from measure import OURS, Bench, Figures, Sides, digits, duration, latency, rate_and_latency
+from memory_group import MemoryGroup, evict
+from postgres import POSTGRES, Postgres
+
 import dqlite
-from dqlite import transfer
 from dqlite.testing import free_addresses
 
-ROW_BYTES = 500
-"""Each row has so many random bytes and as many zeros, so that it can be compressed by half."""
-ROWS_PER_MEBIBYTE = 1000
+LIMIT_MEBIBYTES = 512
+ROWS_PER_MEBIBYTE = 1024
+"""Four rows fill a page. Their text cannot be compressed by LZ4."""
 BATCH_MEBIBYTES = 4
-SMALL_WRITES = 200
-"""At least so many are measured while the leader takes snapshots."""
-TIMEOUT_S = 900.0
-CONNECT_TIMEOUT_S = 60.0
-DISK_PER_DATA = 2.5
-"""A node needs less. The rest is for the backup."""
-MEMORY_PER_DATA = 1.7
-MEMORY_AT_REST_PER_DATA = 1.3
-MEMORY_PER_NODE = 200 << 20
+TABLE = "CREATE TABLE point (id INTEGER PRIMARY KEY, name TEXT, count INTEGER)"
+INSERT = (
+    "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?) "
+    "INSERT INTO point (name, count) SELECT 'name ' || hex(randomblob(490)), 2 FROM n"
+)
+POSTGRES_INSERT = (
+    "INSERT INTO point SELECT i, 'name ' || repeat(md5(i::text), 30) || repeat('x', 20), 2 "
+    "FROM generate_series(1, {}) i"
+)
+UPDATE = "UPDATE point SET count = 1 - count WHERE id = {}"
+SCAN = "SELECT sum(count) FROM point"
+TIMEOUT_S = 1800.0
+SECONDS = 10
+"""The time of each measurement, which spans several checkpoints."""
+WRITERS = 16
+SQLITE = "SQLite"
 
 
-@dataclass
-class Measured:
-    """The results for one size; times are in seconds."""
+class LimitedNodes(Cluster):
+    """Three nodes with default options, each in a group of its own."""
 
-    mebibytes: int
-    load: float
-    memory: float
-    peak_memory: float
-    """Of the leader."""
-    disk: float
-    writes: list[float]
-    """The times of small writes during snapshots."""
-    start: float
-    replacement: float
-    backup: float | None
-    restore: float | None
-
-    def row(self) -> str:
-        """The row of the table."""
-        times = [self.start, self.replacement, self.backup, self.restore]
-        start, replacement, backup, restore = (
-            "-" if time is None else f"{time:.1f} s" for time in times
-        )
-        p99 = quantiles(self.writes, n=100)[-1]
-        return (
-            f"| {self.mebibytes} MiB | {self.load:.0f} MiB/s "
-            f"| {self.memory:.1f}, {self.peak_memory:.1f} x | {self.disk:.1f} x "
-            f"| {p99 * 1000:.0f}, {max(self.writes) * 1000:.0f} ms "
-            f"| {start} | {replacement} | {backup} | {restore} |"
-        )
-
-
-@dataclass
-class ManySmall:
-    """The results for so many databases of 1 MiB, and as many connections."""
-
-    count: int
-    memory: float
-    """Of a follower, in relation to the data."""
-    start: float
-    first_open: float
-    """The time to connect to a database and to read all of it, on average."""
-    connection_bytes: float
-    """More memory of the leader for each connection."""
-
-    def row(self) -> str:
-        """The row of the table."""
-        return (
-            f"| {self.count} | {self.memory:.1f} x | {self.start:.1f} s "
-            f"| {self.first_open * 1000:.1f} ms | {self.connection_bytes / 1024:.0f} KiB |"
-        )
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--mebibytes", type=int, nargs="*", default=[100, 700, 2000])
-    parser.add_argument("--many", type=int, nargs="*", default=[250, 1000])
-    parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--without-restore", action="store_true", help="restores take longest")
-    parser.add_argument("--directory", type=Path, help="where the data is stored meanwhile")
-    parser.add_argument("--executable", type=Path)
-    given = parser.parse_args()
-    if given.executable:
-        # Backups are made by an executable, too.
-        os.environ["DQLITE_EXECUTABLE"] = str(given.executable.absolute())
-    # Each connection needs an open file.
-    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
-    if given.mebibytes:
-        print("| data | load | memory at rest, peak | disk | write p99, max ", end="")
-        print("| start | replacement | backup | restore |")
-        print("|---|---|---|---|---|---|---|---|---|", flush=True)
-    for mebibytes in given.mebibytes:
-        if fits(mebibytes, given.nodes, given.directory):
-            with cluster(given.nodes, given.directory) as nodes:
-                row = measure(mebibytes, nodes, restores=not given.without_restore).row()
-                print(row, flush=True)
-    if given.many:
-        print("| databases, connections | memory | start | open | memory for each connection |")
-        print("|---|---|---|---|---|", flush=True)
-    for count in given.many:
-        if fits(count, given.nodes, given.directory):
-            with cluster(given.nodes, given.directory) as nodes:
-                print(measure_many(count, nodes).row(), flush=True)
-
-
-def fits(mebibytes: int, nodes: int, directory: Path | None) -> bool:
-    """Whether the machine has the disk space and memory for so much data; says if not."""
-    disk = shutil.disk_usage(directory or tempfile.gettempdir()).free
-    memory = kernel_bytes(Path("/proc/meminfo"), "MemAvailable")
-    data = mebibytes << 20
-    # A second node joins a single one, when that is at rest.
-    needed_disk = int(max(nodes, 2) * data * DISK_PER_DATA)
-    copies = max(nodes * MEMORY_PER_DATA, 2 * MEMORY_AT_REST_PER_DATA)
-    needed_memory = int(copies * data + nodes * MEMORY_PER_NODE)
-    if disk >= needed_disk and memory >= needed_memory:
-        return True
-    print(
-        f"<!-- {mebibytes} MiB left out: needs {needed_disk >> 20} MiB of disk and "
-        f"{needed_memory >> 20} MiB of memory, free are {disk >> 20} and {memory >> 20} -->",
-        flush=True,
-    )
-    return False
-
-
-@contextmanager
-def cluster(count: int, directory: Path | None) -> Iterator[list[dqlite.Node]]:
-    """Voters with data in a temporary directory."""
-    with ExitStack() as stack:
-        temporary = tempfile.TemporaryDirectory(prefix="dqlite-scale-", dir=directory)
-        paths = [Path(stack.enter_context(temporary)) / f"n{index}" for index in range(count)]
-        addresses = free_addresses(len(paths))
-        nodes = [
-            dqlite.Node(address, path, cluster=addresses)
-            for address, path in zip(addresses, paths, strict=True)
-        ]
-        for node in nodes:
+    def __init__(self, stack: ExitStack, executable: Path) -> None:
+        super().__init__(free_addresses(3))
+        self.nodes: list[dqlite.Node] = []
+        for address in self.addresses:
+            limited = MemoryGroup(stack, LIMIT_MEBIBYTES).wrap(executable)
+            options = {"executable": str(limited), "restart": "never"}
+            node = dqlite.Node(address, directory(stack) / "n", cluster=self.addresses, **options)
             stack.callback(node.stop)
             node.start()
-        for node in nodes:
-            wait_for(lambda node=node: node.role == "voter", f"{node.address} is a voter")
-        yield nodes
+            self.nodes.append(node)
+        for node in self.nodes:
+            wait_for_vote(node)
+
+    def connect(self) -> dqlite.Connection:
+        return dqlite.connect(self.url(), timeout=TIMEOUT_S, connect_timeout=TIMEOUT_S)
+
+    def follower(self) -> dqlite.Node:
+        return next(node for node in self.nodes if not node.is_leader)
+
+    def evict(self) -> None:
+        for node in self.nodes:
+            evict(Path(node.data_dir) / "pages")
 
 
-def url(nodes: list[dqlite.Node], database: str) -> str:
-    return "dqlite://" + ",".join(node.address for node in nodes) + "/" + database
-
-
-def one_to_stop(nodes: list[dqlite.Node]) -> dqlite.Node:
-    """A follower if there is one, because the leader has more to do."""
-    return next((node for node in nodes if not node.is_leader), nodes[0])
-
-
-def kernel_bytes(file: Path, name: str) -> int:
-    """A size in a file of the kernel whose lines are like `MemAvailable: 1024 kB`."""
-    fields = dict(line.split(":", 1) for line in file.read_text().splitlines())
-    return int(fields[name].split()[0]) << 10
-
-
-def connect(nodes: list[dqlite.Node], database: str) -> dqlite.Connection:
-    return dqlite.connect(url(nodes, database), timeout=60, connect_timeout=CONNECT_TIMEOUT_S)
-
-
-def measure(mebibytes: int, nodes: list[dqlite.Node], *, restores: bool) -> Measured:
-    with connect(nodes, "scale") as conn:
-        load = timed(lambda: fill(conn, mebibytes))
-        leader = next(node for node in nodes if node.is_leader)
-        writes, most_disk = small_writes(conn, leader)
-    # On separate machines, the snapshots of other nodes would not slow down a start.
-    wait_for(lambda: not any(takes_snapshot(Path(n.data_dir)) for n in nodes), "all snapshots")
-    peak = peak_bytes(leader) / (mebibytes << 20)
-    follower = one_to_stop(nodes)
-    path = Path(follower.data_dir)
-    # Free memory is returned every 30 s, so the node that nothing happens to is looked at later.
-    at_rest = next((node for node in nodes if node is not follower and not node.is_leader), None)
-    memory = resident_bytes(follower)
-    disk = most_disk / (mebibytes << 20)
-    follower.stop()
-    start = timed(lambda: start_voter(follower))
-    replacement = replace(follower) if len(nodes) > 1 else join(follower)
-    file = path.parent / "backup.db"
-    backup = time_or_none("backup", lambda: transfer.backup(url(nodes, "scale"), file))
-    if at_rest is not None:
-        memory = resident_bytes(at_rest)
-    with connect(nodes, "scale") as conn:
-        expected = (mebibytes * ROWS_PER_MEBIBYTE,)
-        assert conn.execute("SELECT count(*) FROM data").fetchone() == expected
-    restore = None
-    if restores and backup is not None:
-        for node in nodes:
-            node.stop()
-            shutil.rmtree(node.data_dir)
-        with cluster(len(nodes), path.parent) as new:
-            restore = time_or_none("restore", lambda: transfer.restore(file, url(new, "scale")))
-    used = memory / (mebibytes << 20)
-    return Measured(
-        mebibytes, mebibytes / load, used, peak, disk, writes, start, replacement, backup, restore
-    )
-
-
-def replace(node: dqlite.Node) -> float:
-    """The time until a member that has lost its disk is a voter again."""
-    node.stop()
-    shutil.rmtree(node.data_dir)
-    return timed(lambda: start_voter(node))
-
-
-def join(first: dqlite.Node) -> float:
-    """The time until a second node has the data of a single one. Then it leaves again."""
-    address, path = free_addresses(1)[0], Path(first.data_dir).with_name("second")
-    second = dqlite.Node(address, path, cluster=[first.address, address])
-    begin = time.perf_counter()
-    try:
-        second.start(TIMEOUT_S)
-        wait_for(lambda: second.state == "ready" and second.role == "stand-by", "a stand-by")
-        took = time.perf_counter() - begin
-        second.leave()
-    finally:
-        second.stop()
-    shutil.rmtree(path)
-    return took
-
-
-def measure_many(count: int, nodes: list[dqlite.Node]) -> ManySmall:
-    for index in range(count):
-        with connect(nodes, f"small{index}") as conn:
-            fill(conn, 1)
-    follower = one_to_stop(nodes)
-    memory = resident_bytes(follower) / (count << 20)
-    follower.stop()
-    start = timed(lambda: start_voter(follower))
-    leader = next(node for node in nodes if node.is_leader)
-    before = resident_bytes(leader)
+def scale(bench: Bench) -> None:
+    """10 GiB under a memory limit of 512 MiB; needs root, 70 GB of disk and half an hour"""
+    mebibytes = bench.scale_mebibytes
     with ExitStack() as stack:
-
-        def open_all() -> None:
-            for index in range(count):
-                conn = stack.enter_context(connect(nodes, f"small{index}"))
-                row = conn.execute("SELECT count(*) FROM data").fetchone()
-                assert row == (ROWS_PER_MEBIBYTE,)
-
-        first_open = timed(open_all) / count
-        more = resident_bytes(leader) - before
-    return ManySmall(count, memory, start, first_open, more / count)
-
-
-def resident_bytes(node: dqlite.Node) -> int:
-    return node.status()["process"]["rss"]
-
-
-def peak_bytes(node: dqlite.Node) -> int:
-    return kernel_bytes(Path(f"/proc/{node.pid}/status"), "VmHWM")
+        small, large = (LimitedNodes(stack, bench.executable) for _ in range(2))
+        with small.connect() as connection:
+            fill(connection, 100)
+        with large.connect() as connection:
+            rows = [["load", digits(mebibytes / timed(fill, connection, mebibytes), " MiB/s")]]
+        tool = MemoryGroup(stack, LIMIT_MEBIBYTES).wrap(bench.executable)
+        for step in (
+            partial(starts, bench, small, large),
+            partial(replacement, bench, large),
+            partial(reads, bench, large, tool),
+            partial(updates, bench, large),
+            partial(sizes, large),
+        ):
+            with bench.attempt(step.func.__name__):
+                rows += step()
+        bench.table("scale", [f"{mebibytes:,} MiB", "result"], rows)
 
 
-def fill(conn: dqlite.Connection, mebibytes: int) -> None:
-    conn.execute("CREATE TABLE data (id INTEGER PRIMARY KEY, content BLOB, rest BLOB)")
-    insert = (
-        "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?) "
-        "INSERT INTO data (content, rest) SELECT randomblob(?), zeroblob(?) FROM n"
-    )
+def fill(connection: dqlite.Connection, mebibytes: int) -> None:
+    connection.execute(TABLE)
     for begin in range(0, mebibytes, BATCH_MEBIBYTES):
         rows = min(BATCH_MEBIBYTES, mebibytes - begin) * ROWS_PER_MEBIBYTE
-        conn.execute(insert, (rows, ROW_BYTES, ROW_BYTES))
+        connection.execute(INSERT, (rows,))
 
 
-def small_writes(conn: dqlite.Connection, leader: dqlite.Node) -> tuple[list[float], int]:
-    """Writes until the leader has taken whole snapshots.
+def starts(bench: Bench, small: LimitedNodes, large: LimitedNodes) -> list[list[str]]:
+    """The time until a follower that has stopped cleanly answers a query."""
 
-    Returns the times of the writes during them, and the highest disk use.
-    """
-    path = Path(leader.data_dir)
-    conn.execute("CREATE TABLE small (id INTEGER PRIMARY KEY, content TEXT)")
-    wait_for(lambda: not takes_snapshot(path), "the end of a snapshot")
-    times: list[float] = []
-    disk, deadline = 0, time.monotonic() + TIMEOUT_S
-    while (had_begun := takes_snapshot(path)) or len(times) < SMALL_WRITES:
-        if time.monotonic() > deadline:
-            text = "the leader has taken no snapshot"
-            raise TimeoutError(text)
-        took = timed(lambda: conn.execute("INSERT INTO small (content) VALUES ('small')"))
-        if had_begun or takes_snapshot(path):
-            times.append(took)
-            disk = max(disk, directory_bytes(path))
-    return times, disk
+    def restart(node: dqlite.Node) -> Figures:
+        node.stop(TIMEOUT_S)
+        begin = time.perf_counter()
+        node.start(TIMEOUT_S)
+        with node.connect(DATABASE, consistency="local") as connection:
+            connection.fetchval("SELECT max(id) FROM point")
+        took = time.perf_counter() - begin
+        wait_for_vote(node)
+        return {"median_ms": took * 1000}
 
-
-def takes_snapshot(path: Path) -> bool:
-    with os.scandir(path) as entries:
-        return any(entry.name.startswith("tmp-snapshot-") for entry in entries)
+    ours, column = (OURS, "start"), "start"
+    sides = {ours: large.follower(), ("100 MiB", column): small.follower()}
+    taken = bench.in_turns({side: partial(restart, node) for side, node in sides.items()})
+    for node in small.nodes:
+        node.stop(TIMEOUT_S)
+    bench.shorter(taken, ours, "100 MiB", 2)
+    return [["start of a member; with 100 MiB", "; ".join(map(latency, taken.values()))]]
 
 
-def start_voter(node: dqlite.Node) -> None:
-    node.start(TIMEOUT_S)
-    wait_for(lambda: node.state == "ready" and node.role == "voter", "a voter again")
+def replacement(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
+    """The time until a member that has lost its disk votes again, and that of a synced copy."""
+    node = cluster.follower()
+    other = next(Path(it.data_dir) for it in cluster.nodes if it is not node)
+
+    def replace() -> Figures:
+        node.stop(TIMEOUT_S)
+        shutil.rmtree(node.data_dir)
+        cluster.evict()
+        return {"median_ms": timed(lambda: (node.start(TIMEOUT_S), wait_for_vote(node))) * 1000}
+
+    def copy() -> Figures:
+        cluster.evict()
+        with ExitStack() as stack:
+            target = directory(stack) / "pages"
+            shell = MemoryGroup(stack, LIMIT_MEBIBYTES).wrap(Path("/bin/sh"))
+            script = 'cp --reflink=never "$0" "$1" && sync "$1"'
+            return {"median_ms": timed(run, shell, "-c", script, other / "pages", target) * 1000}
+
+    ours = (OURS, "replacement")
+    taken = bench.in_turns({ours: replace, ("cp", ours[1]): copy}, most_turns=3)
+    bench.shorter(taken, ours, "cp", 2)
+    return [["replacing a machine; `cp` and `sync`", "; ".join(map(latency, taken.values()))]]
 
 
-def time_or_none(what: str, work: Callable[[], object]) -> float | None:
-    """Returns the time, or None if the database is too large."""
-    try:
-        return timed(work)
-    except dqlite.Error as error:
-        print(f"<!-- {what}: {error} -->")
-        return None
+def reads(bench: Bench, cluster: LimitedNodes, tool: Path) -> list[list[str]]:
+    """Cold reads, beside SQLite on a backup."""
+    with ExitStack() as stack:
+        file, group = directory(stack) / "backup.db", MemoryGroup(stack, LIMIT_MEBIBYTES)
+        backup = timed(run, tool, "backup", cluster.url(), "-o", file)
+        leader = next(node for node in cluster.nodes if node.is_leader)
+        url = f"dqlite+unix://{leader.socket_path}?address={leader.address}&database={DATABASE}"
+        connection = stack.enter_context(cluster.connect())
+        shell = group.wrap(Path(shutil.which("sqlite3") or "sqlite3"))
+
+        def cold(measure: Callable[[], Figures]) -> Callable[[], Figures]:
+            return lambda: (cluster.evict(), evict(file), measure())[-1]
+
+        def scan(*call: object) -> Callable[[], Figures]:
+            return cold(lambda: {"median_ms": timed(*call) * 1000})
+
+        point, workload = "cold point query", group.wrap(bench.workload)
+        sides: Sides = {
+            (OURS, point): cold(partial(at_random, bench, bench.workload, "point", url)),
+            (SQLITE, point): cold(partial(at_random, bench, workload, "sqlite-point", file)),
+            (OURS, "cold scan"): scan(connection.fetchval, SCAN),
+            (SQLITE, "cold scan"): scan(run, shell, file, SCAN),
+        }
+        taken = bench.in_turns(sides, most_turns=3)
+    bench.shorter(taken, (OURS, point), SQLITE, 1.2)
+    bench.shorter(taken, (OURS, "cold scan"), SQLITE, 1.5)
+    rows = [
+        [f"{column}; {SQLITE}", "; ".join(latency(taken[it, column]) for it in (OURS, SQLITE))]
+        for column in (point, "cold scan")
+    ]
+    return [["`dqlite backup`, with its check", duration(backup * 1000)], *rows]
 
 
-def directory_bytes(path: Path) -> int:
-    total = 0
-    for entry in os.scandir(path):
-        with suppress(FileNotFoundError):
-            total += entry.stat().st_blocks * 512
-    return total
+def updates(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
+    """Updates of random rows, beside PostgreSQL with one synchronous standby."""
+    rows, column = bench.scale_mebibytes * ROWS_PER_MEBIBYTE, f"updates by {WRITERS} clients"
+    with ExitStack() as stack:
+        load = [TABLE, POSTGRES_INSERT.format(rows), "ANALYZE"]
+        groups = [MemoryGroup(stack, LIMIT_MEBIBYTES) for _ in range(2)]
+        postgres = Postgres(stack, bench, delayed=False, load=load, groups=groups)
+        script = f"\\set key random(1, {rows})\n{UPDATE.format(':key')};\n"
+        ours = partial(at_random, bench, bench.workload, "update", cluster.url(), WRITERS)
+        theirs = partial(postgres.pgbench, script, WRITERS, SECONDS)
+        taken = bench.in_turns({(OURS, column): ours, (POSTGRES, column): theirs})
+    bench.faster(taken, (OURS, column), POSTGRES, 1)
+    during, outside = checkpoint_latencies(cluster, rows)
+    bench.target("update: p99 during a checkpoint over outside", during / outside, 2, at_most=True)
+    return [
+        [f"{column}; {POSTGRES}", "; ".join(map(rate_and_latency, taken.values()))],
+        ["p99 of one writer during a checkpoint; outside", f"{during:.1f} ms; {outside:.1f} ms"],
+    ]
 
 
-def timed(work: Callable[[], object]) -> float:
+def checkpoint_latencies(cluster: LimitedNodes, rows: int) -> tuple[float, float]:
+    """The p99 in milliseconds while any node writes a checkpoint, and while none does."""
+
+    def is_writing() -> bool:
+        threads = (it for node in cluster.nodes for it in Path(f"/proc/{node.pid}/task").iterdir())
+        with suppress(OSError):
+            return any((it / "comm").read_text().startswith("dqlite-snapshot") for it in threads)
+        return True
+
+    times: dict[bool, list[float]] = {True: [], False: []}
+    with cluster.connect() as connection:
+        was_writing, deadline = is_writing(), time.monotonic() + 6 * SECONDS
+        while time.monotonic() < deadline:
+            took = timed(connection.execute, UPDATE.format("?"), (random.randint(1, rows),))
+            had_begun, was_writing = was_writing, is_writing()
+            times[had_begun or was_writing].append(took * 1000)
+    return quantiles(times[True], n=100)[-1], quantiles(times[False], n=100)[-1]
+
+
+def sizes(cluster: LimitedNodes) -> list[list[str]]:
+    """The most that any node takes. Nodes return free memory every 30 s."""
+    time.sleep(35)
+
+    def memory(name: str) -> int:
+        lines = [Path(f"/proc/{it.pid}/status").read_text().splitlines() for it in cluster.nodes]
+        return max(int(it.split()[1]) for one in lines for it in one if it.startswith(name)) >> 10
+
+    disk = max(node.status()["disk"]["data_dir_bytes"] for node in cluster.nodes) >> 20
+    return [
+        ["memory of a node: idle; peak", f"{memory('VmRSS')} MiB; {memory('VmHWM')} MiB"],
+        ["disk of a node", f"{disk:,} MiB"],
+    ]
+
+
+def cached(bench: Bench) -> None:
+    """point queries on 1 GiB that is all in memory"""
+    with ExitStack() as stack:
+        sides: Sides = {}
+        for name, executable in bench.versions.items():
+            cluster = Nodes(stack, bench, executable, delayed=False)
+            with dqlite.connect(cluster.url(), timeout=TIMEOUT_S) as connection:
+                fill(connection, 1024)
+                connection.execute(SCAN).fetchall()
+            arguments = ["point", cluster.unix_url(), "--random-keys", 1024 * ROWS_PER_MEBIBYTE]
+            command = [bench.workload, "run", *arguments, "--seconds", bench.seconds]
+            sides[name, "1 reader, 1 GiB"] = lambda it=command: json.loads(bench.output(it))
+        taken = bench.in_turns(sides)
+    bench.grid("cached", "point queries", taken, rate_and_latency)
+    for other in bench.others:
+        bench.faster(taken, (OURS, "1 reader, 1 GiB"), other, 0.9)
+
+
+def at_random(bench: Bench, workload: Path, work: str, target: object, clients: int = 1) -> Figures:
+    keys = bench.scale_mebibytes * ROWS_PER_MEBIBYTE
+    options = ["--clients", clients, "--seconds", SECONDS, "--random-keys", keys]
+    return json.loads(run(workload, "run", work, target, *options))
+
+
+def run(*command: object) -> str:
+    return subprocess.check_output(list(map(str, command)), text=True, timeout=TIMEOUT_S)
+
+
+def timed(work: Callable[..., object], *arguments: object) -> float:
     begin = time.perf_counter()
-    work()
+    work(*arguments)
     return time.perf_counter() - begin
 
 
-def wait_for(condition: Callable[[], bool], what: str) -> None:
+def wait_for_vote(node: dqlite.Node) -> None:
     deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(what)
+    while (node.state, node.role) != ("ready", "voter"):
+        if time.monotonic() > deadline or node.pid is None:
+            text = f"{node.address} does not become a voter"
+            raise TimeoutError(text)
         time.sleep(0.02)
-
-
-if __name__ == "__main__":
-    main()

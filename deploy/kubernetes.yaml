@@ -116,7 +116,7 @@ spec:
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 3
-          # All databases must fit in memory. They stop growing at 80 % of the limit.
+          # A fifth of the limit is the cache. A transaction needs four times its size.
           resources:
             requests: {cpu: 250m, memory: 1Gi}
             limits: {memory: 1Gi}

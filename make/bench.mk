@@ -11,9 +11,8 @@ bench-hiqlite: ## builds hiqlite, so that `make bench` compares with it
 	cargo build --locked --release --manifest-path bench/hiqlite/Cargo.toml --target-dir target/bench/hiqlite
 
 .PHONY: scale
-scale: build-release ## 100 to 8000 MiB: memory, start, a lost machine, backup (23 GB of memory, 42 GB of disk)
-	$(BIN)/python bench/scale.py --mebibytes 100 700 2000
-	$(BIN)/python bench/scale.py --mebibytes 8000 --nodes 1 --many
+scale: ## 10 GiB under a memory limit of 512 MiB, beside SQLite and PostgreSQL (as root, 70 GB of disk)
+	$(MAKE) bench PARTS="cached scale"
 
 .PHONY: bench-arrow
 bench-arrow: build-release ## bulk loads against single inserts, Arrow against rows

@@ -86,7 +86,7 @@ class DatabaseInfo(NamedTuple):
 
     name: str
     bytes: int
-    """The size of its file, which is also the memory that it takes on each node."""
+    """The size of its file."""
 
 
 class LeaderAddress(str):

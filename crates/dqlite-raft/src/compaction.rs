@@ -17,7 +17,8 @@ pub struct Compaction {
     /// The kept entries have at most this size.
     pub keep_bytes: u64,
     /// A node takes no more entries once so many bytes have followed a snapshot that is still being
-    /// written. That bounds its memory, whatever the writers do.
+    /// written, or wait for its disk. A leader queues no more for a follower. That bounds the
+    /// memory, whatever the writers do.
     pub pause_bytes: u64,
 }
 

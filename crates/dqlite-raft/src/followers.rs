@@ -42,7 +42,7 @@ pub(crate) mod features {
     pub(crate) const MATCHED_INDEX: u64 = 1 << 37;
     /// The follower fetches only the pages that it lacks.
     pub(crate) const PAGED_TICKETS: u64 = 1 << 38;
-    /// The follower wants no more entries until its snapshot is written.
+    /// The follower wants no more entries until it has written its snapshot or its log.
     pub(crate) const PAUSED: u64 = 1 << 31;
 }
 
@@ -167,6 +167,12 @@ impl Follower {
 
     pub(crate) const fn is_congested(&self) -> bool {
         self.queued_bytes >= MAX_QUEUED_BYTES || self.queued_messages >= MAX_QUEUED_MESSAGES
+    }
+
+    /// Returns true if entries of this size wait for the stream. The queue keeps them in memory
+    /// after the log has dropped them.
+    pub(crate) const fn has_queued(&self, bytes: u64) -> bool {
+        self.queued_bytes >= bytes
     }
 
     pub(crate) const fn has_large_message_queued(&self) -> bool {

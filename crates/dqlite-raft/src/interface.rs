@@ -140,6 +140,10 @@ pub trait Host: Send + Sync {
     fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>);
     /// Returns true if the process may use so many more bytes for a moment.
     fn has_room(&self, bytes: u64) -> bool;
+    /// Returns true if the process may keep more log than its limits say.
+    fn has_spare_memory(&self) -> bool {
+        self.has_room(0)
+    }
     /// The state of the disk; see [`Raft::disk_writes`](crate::Raft::disk_writes).
     fn disk(&self) -> DiskFitness {
         DiskFitness::Sound

@@ -55,6 +55,10 @@ impl Host for Environment {
         });
     }
 
+    fn has_spare_memory(&self) -> bool {
+        self.machine.host.memory.has_spare()
+    }
+
     fn has_room(&self, bytes: u64) -> bool {
         self.machine.host.memory.has_room(bytes, Need::Growth)
     }

@@ -45,6 +45,7 @@ impl Machine {
     ) -> Self {
         dqlite_store::prepare_blocks_with(memory_advice::use_huge_page);
         let page_file = Arc::new(PageFile::new(Arc::clone(&directory), sizes.cache_bytes));
+        memory.set_page_file(&page_file);
         let host = Arc::new(StoreHost {
             disk: Arc::new(DiskHealth::new(raft.clone())),
             raft,

@@ -1,7 +1,7 @@
 //! Divides the node's memory between the data, the cache and the log. PURE.
 //!
 //! Raft holds the log in memory, and the store holds the pages that the log has changed. Each takes
-//! up to twice `pause_bytes`: the part that a checkpoint is writing, and the part behind it.
+//! the part that a checkpoint is writing, and up to `pause_bytes` behind that part.
 
 use dqlite_raft::Compaction;
 
@@ -15,9 +15,9 @@ const UNLIMITED_CACHE_BYTES: u64 = 1 << 30;
 const DATA_PARTS: u64 = 4;
 /// A checkpoint is due after so much log, and as much stays behind it.
 const LOG_BYTES: u64 = 32 * MIB;
-const MAX_PAUSE_BYTES: u64 = 128 * MIB;
-/// Neither of these two sizes exceeds this part of the memory limit.
+/// Neither exceeds this part of the memory limit.
 const LOG_PARTS: u64 = 12;
+const MAX_PAUSE_BYTES: u64 = 64 * MIB;
 /// The disk keeps so much for the log, in addition to the room for two checkpoints.
 const LOG_RESERVE_BYTES: u64 = 64 * MIB;
 
@@ -33,17 +33,16 @@ impl Sizes {
     pub(crate) fn new(config: &NodeConfig, extra: &ExtraConfig, memory_limit: Option<u64>) -> Self {
         let data_bytes = memory_limit.map(|limit| limit / DATA_PARTS);
         let default_threshold = data_bytes.unwrap_or(u64::MAX).min(DEFAULT_THRESHOLD_BYTES);
-        let pause_bytes =
-            (memory_limit.unwrap_or(u64::MAX) / LOG_PARTS).clamp(MIB, MAX_PAUSE_BYTES);
+        let log_bytes = (memory_limit.unwrap_or(u64::MAX) / LOG_PARTS).max(MIB);
         Self {
             threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
             cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
             log: Compaction {
                 after_entries: config.snapshot_threshold,
-                after_bytes: pause_bytes.min(LOG_BYTES),
+                after_bytes: log_bytes.min(LOG_BYTES),
                 keep_entries: config.snapshot_trailing,
-                keep_bytes: pause_bytes.min(LOG_BYTES),
-                pause_bytes,
+                keep_bytes: log_bytes.min(LOG_BYTES),
+                pause_bytes: (log_bytes / 2).min(MAX_PAUSE_BYTES),
             },
             strategy: config.snapshot_trailing_strategy,
         }
@@ -63,7 +62,7 @@ impl Sizes {
     /// Databases in the page file do not grow into the last so many bytes of the disk. Deleting
     /// needs log and checkpoints, too.
     pub(super) const fn disk_reserve_bytes(self) -> u64 {
-        LOG_RESERVE_BYTES + 2 * self.log.pause_bytes
+        LOG_RESERVE_BYTES + 4 * self.log.pause_bytes
     }
 
     /// The sizes of a simulated node, whose writers pause after a few pages.
@@ -88,10 +87,10 @@ mod tests {
             ExtraConfig::read_checked(&options),
         );
         for (limit, expected) in [
-            (Some(96), [24, 24, 8, 8]),
-            (Some(768), [128, 192, 32, 64]),
-            (Some(16_384), [128, 4096, 32, 128]),
-            (None, [128, 1024, 32, 128]),
+            (Some(96), [24, 24, 8, 4]),
+            (Some(768), [128, 192, 32, 32]),
+            (Some(16_384), [128, 4096, 32, 64]),
+            (None, [128, 1024, 32, 64]),
         ] {
             let sizes = Sizes::new(&config, &extra, limit.map(|it| it * MIB));
             let log = sizes.compaction(MIB);

@@ -3,10 +3,11 @@
 //! Linux grants any allocation, and kills the process when it uses too much. So the node asks here
 //! before it commits a large transaction, copies a snapshot, or lets a statement take much memory.
 
-use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once, OnceLock};
 
 use dqlite_raft::memory_advice;
+use dqlite_store::PageFile;
 use parking_lot::Mutex;
 
 use crate::status::process::resident_bytes;
@@ -20,6 +21,7 @@ pub(crate) struct MemoryBudget {
     limits: Option<Limits>,
     is_full: AtomicBool,
     grants: Mutex<Grants>,
+    page_file: OnceLock<Arc<PageFile>>,
 }
 
 /// The memory that is granted to the statements of sessions.
@@ -60,17 +62,34 @@ impl MemoryBudget {
         self.limits.map(|limits| limits.lasting)
     }
 
+    /// Lets the budget take the memory of this file's cache before it refuses anything.
+    pub(crate) fn set_page_file(&self, page_file: &Arc<PageFile>) {
+        self.page_file.get_or_init(|| Arc::clone(page_file));
+    }
+
+    /// Returns true while a quarter of the limit is unused.
+    pub(crate) fn has_spare(&self) -> bool {
+        self.limit()
+            .is_none_or(|limit| resident_bytes().unwrap_or(0) + reserve(limit) < limit)
+    }
+
+    /// Returns memory to the system until `is_enough`: first free memory, and then the cache.
+    pub(crate) fn reclaim(&self, is_enough: impl Fn() -> bool) -> bool {
+        let is_enough_after_release = || {
+            release_free_memory();
+            is_enough()
+        };
+        is_enough()
+            || is_enough_after_release()
+            || self.page_file.get().is_some_and(|it| it.clear_cache()) && is_enough_after_release()
+    }
+
     /// Returns true if the process may use so many more bytes.
     pub(crate) fn has_room(&self, bytes: u64, need: Need) -> bool {
         let Some(limits) = self.limits else {
             return true;
         };
-        let fits = || limits.allows(resident_bytes().unwrap_or(0).saturating_add(bytes), need);
-        fits() || {
-            // Some of the resident memory may be free.
-            release_free_memory();
-            fits()
-        }
+        self.reclaim(|| limits.allows(resident_bytes().unwrap_or(0).saturating_add(bytes), need))
     }
 
     /// Changes the grant of one session. Returns false if the session may not have that much.
@@ -85,15 +104,11 @@ impl MemoryBudget {
         }
         // Memory that a large statement has freed must not count against other writers.
         FIRST_GRANT.call_once(dqlite_raft::release_large_blocks);
-        let grow = || {
+        self.reclaim(|| {
             let mut grants = self.grants.lock();
             grants.measure(resident_bytes().unwrap_or(0));
             grants.grow(old, new, limits.growth)
-        };
-        grow() || {
-            release_free_memory();
-            grow()
-        }
+        })
     }
 
     /// The resident memory without that of large statements, which must not stop other writers.

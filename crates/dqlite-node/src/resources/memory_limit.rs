@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
@@ -46,11 +47,11 @@ enum Level {
 }
 
 /// Compares the memory of the process with its limit, for as long as the node runs.
-pub(crate) async fn run(budget: &MemoryBudget, state: &NodeState) {
+pub(crate) async fn run(budget: &Arc<MemoryBudget>, state: &NodeState) {
     let (mut level, mut trimmed) = (Level::Normal, Instant::now());
     loop {
         if trimmed.elapsed() >= level.trim_interval() {
-            trim().await;
+            trim(Arc::clone(budget)).await;
             trimmed = Instant::now();
         }
         let mut interval = FAR_CHECK_INTERVAL;
@@ -103,11 +104,16 @@ fn report(state: &NodeState, change: (Level, Level), used: u64, limit: u64) {
 }
 
 /// Returns free memory to the system. The C library would keep what large transactions and old log
-/// entries have left behind.
-async fn trim() {
+/// entries have left behind. Near the limit, the cache goes too.
+async fn trim(budget: Arc<MemoryBudget>) {
     let begun = Instant::now();
+    let release = move || {
+        release_free_memory();
+        let near = budget.limit().map_or(u64::MAX, |it| it / 100 * WARN_PERCENT);
+        budget.reclaim(|| budget.lasting_bytes() < Some(near))
+    };
     // The task cannot panic, and is only cancelled when the process ends.
-    let _ = spawn_blocking(release_free_memory).await;
+    let _ = spawn_blocking(release).await;
     tracing::debug!("returned free memory in {:?}", begun.elapsed());
 }
 

@@ -59,10 +59,11 @@ impl Driver {
     /// The flags for an answer to the leader.
     pub(super) fn features(&self) -> u64 {
         let flag = |is_set: bool, flag: u64| if is_set { flag } else { 0 };
+        let is_paused = self.is_paused() || self.write_queue.append_bytes() >= self.pause_bytes();
         features::TICKETS
             | features::PAGED_TICKETS
             | features::MATCHED_INDEX
-            | flag(self.is_paused(), features::PAUSED)
+            | flag(is_paused, features::PAUSED)
             | flag(self.is_receiving_snapshot(), features::RECEIVING_SNAPSHOT)
             | flag(self.waits_for_entry(), features::WANTS_ENTRY)
             | flag(self.is_unwritable(), features::UNWRITABLE)

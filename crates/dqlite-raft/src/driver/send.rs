@@ -82,8 +82,10 @@ impl Driver {
         mut done: Option<Sent>,
     ) {
         let (now, previous) = (self.host.instant(), message.previous);
+        let pause_bytes = self.pause_bytes();
         let (is_congested, is_useless, least_term) = self.with_follower(recipient.id, |it| {
-            let is_useless = it.awaits(previous.index, now) || it.is_unwritable() || it.is_paused();
+            let is_busy = it.is_paused() || it.has_queued(pause_bytes);
+            let is_useless = is_busy || it.awaits(previous.index, now) || it.is_unwritable();
             (
                 it.is_congested(),
                 is_useless,
@@ -97,7 +99,7 @@ impl Driver {
             .entries
             .iter()
             .map(|it| (it.term, it.data.len() as u64));
-        let count = entries_to_send(least_term, self.config.message_bytes, sizes);
+        let count = entries_to_send(least_term, self.config.message_bytes.min(pause_bytes), sizes);
         if count.is_none() {
             self.offer_snapshot(recipient.clone());
         }

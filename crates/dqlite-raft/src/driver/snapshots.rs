@@ -128,16 +128,15 @@ impl Driver {
 
     /// Returns true while new entries must wait for the snapshot that is being written.
     pub(super) fn is_paused(&self) -> bool {
-        let Snapshots {
-            log,
-            limits,
-            writing,
-            ..
-        } = &self.snapshots;
+        let Snapshots { log, writing, .. } = &self.snapshots;
         writing.borrow().as_ref().is_some_and(|it| {
             let later_bytes = log.borrow().backlog_bytes() - it.replaced_bytes;
-            later_bytes >= limits.get().pause_bytes || self.is_log_full()
+            later_bytes >= self.pause_bytes() || self.is_log_full()
         })
+    }
+
+    pub(super) const fn pause_bytes(&self) -> u64 {
+        self.snapshots.limits.get().pause_bytes
     }
 
     pub(super) fn is_log_full(&self) -> bool {
@@ -181,10 +180,7 @@ impl Driver {
     /// Without room they need another snapshot, which is better than refusing writes.
     fn with_needed_log(&self, index: u64, trailing: u32) -> u32 {
         let needed = (self.log_needed_after())
-            .filter(|_| {
-                self.host
-                    .has_room(self.snapshots.limits.get().pause_bytes.saturating_mul(4))
-            })
+            .filter(|_| self.host.has_spare_memory())
             .map_or(0, |after| index.saturating_sub(after) + 1);
         trailing.max(u32::try_from(needed).unwrap_or(u32::MAX))
     }

@@ -116,6 +116,15 @@ impl WriteQueue {
             .any(|it| matches!(it, Request::Append(_)))
     }
 
+    /// The size of the entries that wait for the disk.
+    pub(super) fn append_bytes(&self) -> u64 {
+        let bytes = |request: &Request| match request {
+            Request::Append(append) => size(&append.entries),
+            _ => 0,
+        };
+        self.requests.borrow().iter().map(bytes).sum()
+    }
+
     /// Removes all appends, and reports this code for them.
     pub(super) fn finish_appends(&self, code: c_int) {
         for request in self.requests.take() {

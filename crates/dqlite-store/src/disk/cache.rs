@@ -38,6 +38,12 @@ impl Cache {
         }
     }
 
+    /// Returns false if the cache was empty.
+    pub(super) fn clear(&self) -> bool {
+        let blocks = self.0.iter().map(|set| lock(set).drain(..).count());
+        blocks.sum::<usize>() > 0
+    }
+
     fn set(&self, link: &Link) -> &Mutex<Vec<(Key, Page)>> {
         // The product's upper half is below the length, and costs less than a division.
         &self.0[((u128::from(link.checksum) * self.0.len() as u128) >> 64) as usize]

@@ -67,6 +67,11 @@ impl PageFile {
         offset(self.reusable_slots.load(Ordering::Relaxed))
     }
 
+    /// Frees the memory of the cache. Returns false if the cache was empty.
+    pub fn clear_cache(&self) -> bool {
+        self.blocks.get().is_some_and(|it| it.cache.clear())
+    }
+
     /// The trees of a root of this directory. Call this before the first sweep or write.
     pub(crate) fn load(&self, root: &Root) -> io::Result<Vec<Arc<Tree>>> {
         let blocks = self.open()?;
