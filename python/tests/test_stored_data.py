@@ -4,6 +4,7 @@ Each archive in `stored_data` has the name of the commit that wrote it. `closed`
 compressed snapshots. `killed` is three nodes that were killed at once while four clients were
 writing; `facts.json` has the number of acknowledged writes of each client. Since 8937a087, the
 database `work` has jobs, leases and a change feed, and `facts.json` has a cursor of that feed.
+`format2` is that last cluster, killed after its data had moved to the page file.
 """
 
 import hashlib
@@ -14,6 +15,7 @@ import struct
 import subprocess
 import sys
 from collections import Counter
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -21,6 +23,7 @@ import pytest
 HERE = Path(__file__).parent / "stored_data"
 # The directories belong to their addresses, whose ports may be taken outside of such a network.
 LOOPBACK_ONLY = Path(__file__).parents[2] / "tools/loopback-only"
+FORMAT_1 = ["2f010bc-closed", "2f010bc-killed", "c9ceebe-killed", "8937a087-killed"]
 
 PEOPLE = [
     (1, "Ada", -(2**63), 5e-324, b""),
@@ -91,18 +94,20 @@ def check_work(work):
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(
-    "name", ["2f010bc-closed", "2f010bc-killed", "c9ceebe-killed", "8937a087-killed"]
+    ("name", "threshold_bytes"),
+    [*product(FORMAT_1, [0, 128 << 20]), ("format2-killed", 128 << 20)],
 )
-def test_stored_directory_opens_whole(name, tmp_path):
+def test_stored_directory_opens_whole(name, threshold_bytes, tmp_path):
     # The Python of `make test-musl` has no lzma.
     unpack = ["tar", "--no-same-owner", "-xf", HERE / f"{name}.tar.xz"]
     subprocess.run(unpack, cwd=tmp_path, check=True)
     facts, expected = json.loads((tmp_path / "facts.json").read_text()), stored_rows()
     reader = [LOOPBACK_ONLY, sys.executable, HERE / "read_cluster.py", tmp_path]
-    printed = subprocess.check_output([*reader, *expected, "writes"])
+    printed = subprocess.check_output([*reader, str(threshold_bytes), *expected, "writes"])
     copies, knows_token, work = pickle.loads(printed)
 
     assert knows_token
+    assert (tmp_path / "n1/pages").exists() == (threshold_bytes == 0 or name not in FORMAT_1)
     if "cursor" in facts:
         check_work(work)
     assert len(copies) == len(facts["addresses"])

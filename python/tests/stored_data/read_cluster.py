@@ -63,12 +63,13 @@ def continue_work(addresses, cursor):
 
 
 def main():
-    top, databases = Path(sys.argv[1]), sys.argv[2:]
+    top, databases = Path(sys.argv[1]), sys.argv[3:]
+    options = {"on_damage": "fail", "page_file_threshold_bytes": int(sys.argv[2])}
     facts = json.loads((top / "facts.json").read_text())
     addresses = facts["addresses"]
     with ExitStack() as stack:
         nodes = [
-            dqlite.Node(address, top / f"n{n}", cluster=addresses, on_damage="fail", ready_grace=0)
+            dqlite.Node(address, top / f"n{n}", cluster=addresses, ready_grace=0, **options)
             for n, address in enumerate(addresses, 1)
         ]
         for node in nodes:

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
-use dqlite::{Config, Error, Event};
+use dqlite::{Config, Error, Event, NodeBuilder, Outcome};
 use dqlite_client::admin::blocking::Admin;
 use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::await_that;
@@ -33,19 +33,24 @@ struct OnOwnDisks {
 
 impl OnOwnDisks {
     fn in_memory(size: usize) -> Self {
-        Self::start(size, "-rm", "mount -t tmpfs -o size=96m none DIR")
+        Self::start(size, "-rm", "mount -t tmpfs -o size=96m none DIR", |it| it)
     }
 
     fn on_loop_devices(size: usize) -> Self {
         let mount = "truncate -s 128m DIR.$$ && mkfs.ext4 -q DIR.$$ && mount -o loop DIR.$$ DIR";
-        Self::start(size, "-m", mount)
+        Self::start(size, "-m", mount, |it| it)
     }
 
     /// Node 0 leads.
-    fn start(size: usize, namespaces: &str, mount: &str) -> Self {
+    fn start(
+        size: usize,
+        namespaces: &str,
+        mount: &str,
+        options: fn(NodeBuilder) -> NodeBuilder,
+    ) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let script = folder.path().join("dqlite-on-its-own-disk");
-        let cluster = Cluster::describe(&script, size, dqlite::NodeBuilder::no_unix_socket);
+        let cluster = Cluster::describe(&script, size, |it| options(it.no_unix_socket()));
         let cluster = cluster.unwrap();
         for index in 0..size {
             let directory = cluster.directory().join(format!("n{index}"));
@@ -237,6 +242,27 @@ fn single_node_names_its_full_disk_and_continues_later() {
     assert_eq!(count(&mut nodes.connect()), 0);
     nodes.free(0);
     await_that("room", || nodes.connect().execute(too_large, ())).unwrap();
+}
+
+#[test]
+fn page_file_stops_growing_before_the_disk_is_full_and_a_delete_makes_room() {
+    let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=192m none DIR", |node| {
+        node.memory_limit_bytes(128 << 20)
+    });
+    let mut connection = nodes.connect();
+    let insert = "INSERT INTO t (data) VALUES (zeroblob(500000))";
+    let refusal = (0..400).find_map(|_| connection.execute(insert, ()).err());
+    let refusal = refusal.unwrap();
+    assert!(refusal.to_string().contains("disk"), "{refusal}");
+    assert_eq!(refusal.outcome(), Outcome::Refused);
+    assert!(count(&mut connection) > 80);
+
+    for statement in ["UPDATE t SET data = 0 WHERE id = 1", "DELETE FROM t"] {
+        connection.execute(statement, ()).unwrap();
+    }
+    Admin::new(&nodes.config()).drop_database("app").unwrap();
+    let large = "CREATE TABLE t AS SELECT zeroblob(8000000)";
+    await_that("room", || nodes.connect().execute(large, ())).unwrap();
 }
 
 /// Lets each new segment of a process take a while, until the returned one is killed.

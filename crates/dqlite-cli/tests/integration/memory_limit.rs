@@ -23,9 +23,10 @@ const INSERT: &str = "INSERT INTO blobs VALUES (randomblob(1000000))";
 /// So many rows of [`fill`] fit into the memory once, but not twice.
 const ROWS: i64 = 270;
 
-/// Starts nodes that have the table `blobs`.
+/// Starts nodes that keep all data in memory, and have the table `blobs`.
 fn start(nodes: usize, options: impl Fn(NodeBuilder) -> NodeBuilder) -> (Cluster, Connection) {
-    let options = |node: NodeBuilder| options(node.memory_limit_bytes(LIMIT));
+    let in_memory = |node: NodeBuilder| node.page_file_threshold_bytes(500 << 20);
+    let options = |node| options(in_memory(node).memory_limit_bytes(LIMIT));
     let cluster = Cluster::start_with(Path::new(EXECUTABLE), nodes, options).unwrap();
     let mut client = Connection::open(&config(&cluster)).unwrap();
     let create = "CREATE TABLE blobs (data BLOB)";

@@ -190,6 +190,20 @@ fn data_of_twice_the_memory_limit_survives_a_kill() {
 }
 
 #[test]
+fn frozen_follower_does_not_use_up_the_memory_of_its_leader() {
+    let cluster = start(3, 1, |node| node.memory_limit_bytes(96 << 20));
+    let frozen = (cluster.wait_for_leader().unwrap() + 1) % 3;
+    cluster.pause(frozen).unwrap();
+    let mut client = connect(&cluster);
+    for _ in 0..200 {
+        let insert = "INSERT INTO t (text) VALUES (printf('%500000d', 1))";
+        client.execute(insert, ()).unwrap();
+    }
+    cluster.resume(frozen).unwrap();
+    await_sum(cluster.node(frozen), 201);
+}
+
+#[test]
 fn member_fetches_only_the_pages_that_it_lacks() {
     let cluster = start(3, 5000, |node| node.log_level(dqlite::LogLevel::Info));
     let away = (cluster.wait_for_leader().unwrap() + 1) % 3;

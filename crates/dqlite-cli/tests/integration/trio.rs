@@ -35,9 +35,17 @@ const LATENCY_MS: u32 = 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Program {
     Ours,
+    /// Ours, with all data in the page file.
+    Paged,
     /// The last released commit, which `make test-upgrade` builds.
     Released,
     Unmodified,
+}
+
+pub(crate) fn released(builder: NodeBuilder) -> NodeBuilder {
+    let path = |name| std::env::var(name).expect("`make test-upgrade` runs this test");
+    let builder = builder.executable(path("DQLITE_RELEASED_EXECUTABLE"));
+    builder.env("DQLITE_ENGINE", &path("DQLITE_RELEASED_ENGINE"))
 }
 
 enum Process {
@@ -114,13 +122,10 @@ impl Trio {
     }
 
     pub(crate) fn start(&mut self, index: usize, program: Program) {
-        let path = |name| std::env::var(name).expect("`make test-upgrade` runs this test");
-        let released = |builder: NodeBuilder| {
-            let builder = builder.executable(path("DQLITE_RELEASED_EXECUTABLE"));
-            builder.env("DQLITE_ENGINE", &path("DQLITE_RELEASED_ENGINE"))
-        };
+        let paged = |builder: NodeBuilder| builder.page_file_threshold_bytes(0);
         match program {
             Program::Ours => self.prepare(index, |same| same).start().unwrap(),
+            Program::Paged => self.prepare(index, paged).start().unwrap(),
             Program::Released => self.prepare(index, released).start().unwrap(),
             Program::Unmodified => {
                 let node = StockNode::start(&StockOptions {

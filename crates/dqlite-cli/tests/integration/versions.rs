@@ -5,9 +5,12 @@
     reason = "helpers of tests fail by panicking, too"
 )]
 
+use std::fs;
+use std::process::Command;
+
 use dqlite_testkit::cluster::await_that;
 
-use crate::trio::{Program, Trio};
+use crate::trio::{Program, Trio, released};
 
 const BALLAST: usize = 10;
 
@@ -95,6 +98,16 @@ mod mixed {
     fn our_member_gets_the_snapshot_of_an_unmodified_leader() {
         send_snapshot(Program::Ours, Program::Unmodified, Program::Ours);
     }
+
+    #[test]
+    fn an_unmodified_member_gets_a_snapshot_of_our_page_file() {
+        send_snapshot(Program::Ours, Program::Paged, Program::Unmodified);
+    }
+
+    #[test]
+    fn our_page_file_takes_the_snapshot_of_an_unmodified_leader() {
+        send_snapshot(Program::Ours, Program::Unmodified, Program::Paged);
+    }
 }
 
 mod upgrade {
@@ -125,5 +138,37 @@ mod upgrade {
     #[ignore = "needs the released executable: make test-upgrade"]
     fn very_slow_our_member_gets_the_snapshot_of_a_released_leader() {
         send_snapshot(Program::Released, Program::Released, Program::Ours);
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_released_member_gets_a_snapshot_of_our_page_file() {
+        send_snapshot(Program::Released, Program::Paged, Program::Released);
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_released_node_leaves_format_2_untouched_until_it_is_converted() {
+        let mut trio = Trio::new(Program::Released, BALLAST);
+        replace_all(&mut trio, Program::Paged, false);
+        trio.stop(0);
+        let contents = |trio: &Trio| -> Vec<_> {
+            // Each start writes its process id into the lock file.
+            let names = trio.files(0).into_iter().filter(|it| !it.contains("lock"));
+            let read = |name| (fs::read(trio.directory(0).join(&name)).ok(), name);
+            names.map(read).collect()
+        };
+        let before = contents(&trio);
+        let refusal = trio.prepare(0, released).start().unwrap_err().to_string();
+        assert!(refusal.contains("in format 2"), "{refusal}");
+        trio.stop(0);
+        assert!(contents(&trio) == before);
+
+        let mut convert = Command::new(env!("CARGO_BIN_EXE_dqlite"));
+        convert.arg("convert").arg(trio.directory(0));
+        assert!(convert.status().unwrap().success());
+        trio.start(0, Program::Released);
+        trio.assert_has(0, BALLAST, &[].into());
+        trio.assert_same_members();
     }
 }

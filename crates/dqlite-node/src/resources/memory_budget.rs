@@ -119,10 +119,10 @@ impl MemoryBudget {
         Some(resident.saturating_sub(grants.total))
     }
 
-    /// Returns false while the limit is exceeded. Deletions, and insertions into the pages that
-    /// they leave, still work then.
+    /// Returns false while data in memory exceeds the limit. Deletions, and insertions into the
+    /// pages that they leave, still work then. Growth in the page file takes no lasting memory.
     pub(crate) fn may_grow(&self) -> bool {
-        !self.is_full.load(Ordering::Relaxed)
+        !self.is_full.load(Ordering::Relaxed) || self.page_file.get().is_some_and(|it| it.is_used())
     }
 
     pub(crate) fn set_full(&self, is_full: bool) {

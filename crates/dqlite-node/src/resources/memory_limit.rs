@@ -63,7 +63,7 @@ pub(crate) async fn run(budget: &Arc<MemoryBudget>, state: &NodeState) {
             level = next(before, used, limit);
             if level != before {
                 budget.set_full(level == Level::Exceeded);
-                report(state, (before, level), used, limit);
+                report(state, (before, level), budget.may_grow(), used, limit);
             }
         }
         sleep(until_next(interval)).await;
@@ -89,11 +89,12 @@ impl Level {
     }
 }
 
-fn report(state: &NodeState, change: (Level, Level), used: u64, limit: u64) {
+fn report(state: &NodeState, change: (Level, Level), may_grow: bool, used: u64, limit: u64) {
     let (used, limit) = (used >> 20, limit >> 20);
     let text = format!("this node uses {used} MiB of its memory limit of {limit} MiB");
     match change {
         (Level::Normal, _) => state.warn("memory_nearly_full", text),
+        (_, Level::Exceeded) if may_grow => state.warn("memory_full", text),
         (_, Level::Exceeded) => {
             let text = format!("{text}: databases cannot grow any more while it is the leader");
             state.warn("memory_full", text);
@@ -109,7 +110,9 @@ async fn trim(budget: Arc<MemoryBudget>) {
     let begun = Instant::now();
     let release = move || {
         release_free_memory();
-        let near = budget.limit().map_or(u64::MAX, |it| it / 100 * WARN_PERCENT);
+        let near = budget
+            .limit()
+            .map_or(u64::MAX, |it| it / 100 * WARN_PERCENT);
         budget.reclaim(|| budget.lasting_bytes() < Some(near))
     };
     // The task cannot panic, and is only cancelled when the process ends.

@@ -99,7 +99,11 @@ impl Driver {
             .entries
             .iter()
             .map(|it| (it.term, it.data.len() as u64));
-        let count = entries_to_send(least_term, self.config.message_bytes.min(pause_bytes), sizes);
+        let count = entries_to_send(
+            least_term,
+            self.config.message_bytes.min(pause_bytes),
+            sizes,
+        );
         if count.is_none() {
             self.offer_snapshot(recipient.clone());
         }

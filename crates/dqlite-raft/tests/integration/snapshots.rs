@@ -88,6 +88,25 @@ fn idle_nodes_take_a_snapshot_after_a_large_entry() {
 }
 
 #[test]
+fn a_member_takes_no_more_entries_until_its_snapshot_is_written() {
+    let limits = Compaction {
+        after_entries: 4,
+        pause_bytes: 64,
+        ..KEEP_ALL
+    };
+    let cluster = Cluster::new(3, limits);
+    let slow = cluster.node(3);
+    let held = slow.snapshot_lock.lock();
+    for number in 0..100 {
+        cluster.node(1).write([number]);
+        cluster.node(2).await_numbers(0..=number);
+    }
+    assert!(slow.list().numbers.len() < 50);
+    drop(held);
+    slow.await_numbers(0..100);
+}
+
+#[test]
 fn a_member_fetches_by_ticket_and_keeps_its_vote_while_another_voter_is_dead() {
     let (mut cluster, count) = with_absent_member();
     cluster.stop(2);
