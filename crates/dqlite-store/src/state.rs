@@ -67,6 +67,16 @@ impl State {
     /// The numbers and checksums of the pages that `other` lacks. This reads tables, but no page.
     pub fn pages_not_in(&self, other: &Self) -> io::Result<Vec<(u32, u64)>> {
         let mut pages = Vec::new();
+        self.visit_pages_not_in(other, |number, checksum| pages.push((number, checksum)))?;
+        Ok(pages)
+    }
+
+    /// Visits the pages of [`Self::pages_not_in`] in order, without that list.
+    pub fn visit_pages_not_in(
+        &self,
+        other: &Self,
+        mut visit: impl FnMut(u32, u64),
+    ) -> io::Result<()> {
         for number in self.possible_differences(other)? {
             let checksum = match self.locate(number) {
                 None => break,
@@ -74,9 +84,9 @@ impl State {
                 Some(Location::Memory(page)) => page_checksum(number, page),
                 Some(Location::Disk(base)) => base.page_link(number)?.checksum,
             };
-            pages.push((number, checksum));
+            visit(number, checksum);
         }
-        Ok(pages)
+        Ok(())
     }
 
     /// Finds the first page, and each page that has changed since the checkpoint.
@@ -192,7 +202,7 @@ impl State {
             let mut pages = Vec::new();
             self.overlay
                 .visit_newer(self.base_version, |number, _, page| {
-                    pages.push((number, page))
+                    pages.push((number, page));
                 });
             Update {
                 base: self.base.as_deref(),
