@@ -12,8 +12,10 @@ use crate::time::Time;
 
 /// After this time a frozen leader is given up.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first capture of a connection hashes all pages.
+/// The first capture of a connection lists all pages. A slow disk may need longer for their tables,
+/// so each capture that reaches this timeout doubles it.
 const FIRST_CAPTURE_TIMEOUT: Duration = Duration::from_mins(1);
+const MAX_FIRST_CAPTURE_TIMEOUT: Duration = Duration::from_mins(16);
 const PAGES_TIMEOUT: Duration = Duration::from_secs(15);
 /// A capture has 12 bytes for each page.
 const MAX_REPLY_BYTES: usize = 1 << 30;
@@ -23,14 +25,18 @@ const MAX_REPLY_BYTES: usize = 1 << 30;
 pub struct Remote {
     config: Config,
     leader: Option<(String, NodeConnection)>,
+    first_capture_timeout: Duration,
 }
 
 impl Remote {
     /// Sends nothing before the first capture.
     pub fn new(mut config: Config) -> Self {
         config.limits.reply_bytes_max = MAX_REPLY_BYTES;
-        let leader = None;
-        Self { config, leader }
+        Self {
+            config,
+            leader: None,
+            first_capture_timeout: FIRST_CAPTURE_TIMEOUT,
+        }
     }
 
     fn connect(&self) -> dqlite_client::Result<(String, NodeConnection)> {
@@ -63,14 +69,16 @@ impl Source for Remote {
     fn capture(&mut self, archived: Time) -> Result<Capture> {
         let timeout = match self.leader {
             Some(_) => CAPTURE_TIMEOUT,
-            None => FIRST_CAPTURE_TIMEOUT,
+            None => self.first_capture_timeout,
         };
-        let archived_ms = archived.0;
-        self.ask(
-            &AnyRequest::Capture { archived_ms },
-            timeout,
-            Capture::from_reply,
-        )
+        let (archived_ms, begun) = (archived.0, Instant::now());
+        let request = AnyRequest::Capture { archived_ms };
+        let capture = self.ask(&request, timeout, Capture::from_reply);
+        if capture.is_err() && begun.elapsed() >= self.first_capture_timeout {
+            self.first_capture_timeout =
+                MAX_FIRST_CAPTURE_TIMEOUT.min(self.first_capture_timeout * 2);
+        }
+        capture
     }
 
     fn pages(&mut self, name: &str, numbers: &[u32]) -> Result<Vec<u8>> {
