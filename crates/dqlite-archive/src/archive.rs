@@ -3,20 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::{fmt, panic, thread};
+use std::{fmt, iter, panic, thread};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::envelope::{Keys, corrupt};
 use crate::error::{Error, Result};
-use crate::layout::{Listing, PACKS, RECENT, SNAPSHOTS};
+use crate::layout::{Listing, PACKS, RECENT, SNAPSHOTS, expected_bytes};
 use crate::place::{self, Place};
 use crate::record::Contents;
 use crate::time::Time;
 
 /// Requests that are sent at the same time.
 const MAX_REQUESTS: usize = 8;
+/// The contents of the files that are read at the same time. A larger file is read alone.
+const MAX_READ_AHEAD_BYTES: u64 = 12 << 20;
 
 /// A folder or a prefix in S3, with its keys. Its calls block. Clones share the connections.
 #[derive(Clone)]
@@ -61,7 +63,7 @@ impl Archive {
     pub(crate) fn read(&self, name: &str) -> Result<Contents> {
         let file = self.place.get(name)?;
         let file = file.ok_or_else(|| Error::Damaged(format!("{name} is missing")))?;
-        Contents::decode(&self.keys.open(name, &file)?).map_err(|error| corrupt(name, error))
+        Contents::decode(self.keys.open(name, file.into())?).map_err(|error| corrupt(name, error))
     }
 
     /// Reads a few files ahead.
@@ -69,17 +71,18 @@ impl Archive {
         &'a self,
         names: &'a [String],
     ) -> impl Iterator<Item = (&'a String, Result<Contents>)> {
-        let batches = names.chunks(MAX_REQUESTS);
+        let mut rest = names;
+        let batches = iter::from_fn(move || rest.split_off(..batch_length(rest)?));
         let contents = batches.flat_map(|names| at_once(names, |name| self.read(name)));
         names.iter().zip(contents)
     }
 
-    pub(crate) fn seal(&self, name: &str, contents: &Contents) -> Result<Bytes> {
+    pub(crate) fn seal(&self, name: &str, contents: Contents) -> Result<Bytes> {
         self.keys.seal(name, &contents.encode()).map(Bytes::from)
     }
 
     /// Creates a file of compaction. If it exists, another process has done the same work.
-    pub(crate) fn create(&self, name: &str, contents: &Contents) -> Result<()> {
+    pub(crate) fn create(&self, name: &str, contents: Contents) -> Result<()> {
         if !self.place.create(name, self.seal(name, contents)?)? {
             self.read(name)?;
         }
@@ -104,6 +107,16 @@ impl fmt::Debug for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Archive({self})")
     }
+}
+
+/// How many of the first files are read together; `None` if there is no file.
+fn batch_length(names: &[String]) -> Option<usize> {
+    let mut bytes = expected_bytes(names.first()?);
+    let further = names[1..].iter().take(MAX_REQUESTS - 1).take_while(|name| {
+        bytes = bytes.saturating_add(expected_bytes(name));
+        bytes <= MAX_READ_AHEAD_BYTES
+    });
+    Some(1 + further.count())
 }
 
 fn at_once<T: Send>(names: &[String], work: impl Fn(&str) -> T + Sync) -> Vec<T> {

@@ -1,12 +1,13 @@
 //! What a leader tells an archiver, and the replies to CAPTURE and PAGES that carry it.
 
 use dqlite_proto::encoding::Reader;
-use dqlite_proto::encoding::{put_blob, put_text, put_u32, put_u64};
+use dqlite_proto::encoding::{put_text, put_u64};
 use dqlite_proto::{DecodeError, File, Response};
 use twox_hash::XxHash3_64;
 
 use crate::clock::Uptime;
 use crate::error::Result;
+use crate::page_list::PageList;
 use crate::time::Time;
 use crate::timeline::{Lineage, Mark};
 
@@ -63,7 +64,7 @@ pub struct Change {
     /// The wrapping sum of the hashes of all its pages.
     pub checksum: u64,
     /// The numbers and hashes of its new pages.
-    pub pages: Vec<(u32, u64)>,
+    pub pages: PageList,
 }
 
 /// The hash of a page in its place. Pages are counted from 1.
@@ -134,25 +135,15 @@ impl Change {
         put_text(out, self.name.as_bytes());
         put_u64(out, self.page_count.into());
         put_u64(out, self.checksum);
-        let mut pages = Vec::with_capacity(self.pages.len() * 12);
-        for &(number, hash) in &self.pages {
-            put_u32(&mut pages, number);
-            put_u64(&mut pages, hash);
-        }
-        put_blob(out, &pages);
+        self.pages.put(out);
     }
 
     pub(crate) fn take(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (name, page_count, checksum) = (take_name(input)?, take_count(input)?, input.u64()?);
-        let (mut list, mut pages) = (Reader::new(input.blob()?), Vec::new());
-        while !list.is_empty() {
-            pages.push((list.u32()?, list.u64()?));
-        }
         Ok(Self {
-            name,
-            page_count,
-            checksum,
-            pages,
+            name: take_name(input)?,
+            page_count: take_count(input)?,
+            checksum: input.u64()?,
+            pages: PageList::take(input)?,
         })
     }
 }

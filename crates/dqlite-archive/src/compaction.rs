@@ -9,10 +9,11 @@ use crate::archive::Archive;
 use crate::capture::{Change, PAGE_BYTES};
 use crate::clock::Reading;
 use crate::error::{Error, Result};
+use crate::index::{Detail, Index};
 use crate::layout::{Listing, PAGES, Summary, pages_number, recent_name};
 use crate::notes::Notes;
-use crate::pages::PageWriter;
-use crate::record::{Contents, Record};
+use crate::pages::{Group, PageWriter};
+use crate::record::{Contents, Extent, Record};
 use crate::replay::Until;
 use crate::time::Time;
 
@@ -21,6 +22,8 @@ const MERGED_PACKS: usize = 30;
 /// A small pack has fewer records and pages.
 const SMALL_PACK_RECORDS: u64 = 2 * MERGED_PACKS as u64 + 15;
 const SMALL_PACK_PAGES: u64 = 100_000;
+/// Each replay holds a whole pack in memory.
+const MAX_MERGED_PAGES: u64 = 750_000;
 const MAX_SNAPSHOT_AGE: Duration = Duration::from_hours(24);
 /// A snapshot is also due when the records since the last one have this multiple of its pages.
 const MAX_GROWTH: u64 = 4;
@@ -56,7 +59,7 @@ impl Archive {
             chosen.map(|&first| recent_name(first)).collect()
         };
         let (mut obsolete, unpacked) = (names(true), names(false));
-        let mut writer = PageWriter::new(|name: &str, pages: &Contents| self.create(name, pages));
+        let mut writer = PageWriter::new(|name: &str, pages: Contents| self.create(name, pages));
         let mut records = Vec::new();
         for (name, read) in self.read_all(&unpacked) {
             let mut contents = match read {
@@ -80,8 +83,9 @@ impl Archive {
             obsolete.push(name.clone());
         }
         writer.flush()?;
-        for run in records.chunk_by(is_followed_by) {
-            self.create_pack(run.to_vec())?;
+        let runs: Vec<_> = records.chunk_by(is_followed_by).map(<[_]>::len).collect();
+        for length in runs {
+            self.create_pack(records.drain(..length).collect())?;
         }
         self.delete_all(&obsolete)
     }
@@ -91,7 +95,7 @@ impl Archive {
         let files = self.read_all(&names).map(|(_, read)| Ok(read?.records));
         let records = match files.collect::<Result<Vec<_>>>() {
             Err(Error::Damaged(_)) => return Ok(()),
-            files => files?.concat(),
+            files => files?.into_iter().flatten().collect(),
         };
         self.create_pack(records)?;
         self.delete_all(&names)?;
@@ -104,46 +108,43 @@ impl Archive {
             return Ok(());
         };
         let pages = Vec::new();
-        self.create(&summary.pack_name(), &Contents { records, pages })
+        self.create(&summary.pack_name(), Contents { records, pages })
     }
 
     /// Copies the pages of the newest point within the archive, which also checks them.
     fn take_snapshot(&self, listing: &Listing) -> Result<()> {
-        let mut replay = self.replay_all()?;
+        let mut replay = self.replay_all(Detail::Locations)?;
         let origin = listing.origin().map_or(0, |origin| origin.last);
         replay.setbacks.retain(|setback| setback.number > origin);
         let (index, point) = (replay.index?, replay.point.unwrap_or_default());
-        let (names, databases): (Vec<_>, Vec<_>) = index.0.iter().unzip();
-        let mut record = Record {
+        let (changes, extents) = self.copy_pages(index, point.number)?;
+        let record = Record {
             point,
             is_full: true,
+            changes,
+            extents,
             notes: Notes {
                 steady: Some(replay.reading.steady),
                 uptime: replay.reading.uptime,
                 timeline: Some(replay.timeline),
                 setbacks: replay.setbacks,
             },
-            ..Record::default()
         };
-        let mut writer = PageWriter::new(|name: &str, pages: &Contents| self.create(name, pages));
-        self.read_pages(&databases, |position, number, page| {
-            let (name, database) = (names[position], databases[position]);
-            let listed = (number, database.pages[number as usize - 1].hash);
-            match record.changes.last_mut() {
-                Some(last) if last.name == *name => last.pages.push(listed),
-                _ => record.changes.push(Change {
-                    name: name.clone(),
-                    page_count: database.pages.len().try_into().unwrap_or(u32::MAX),
-                    checksum: database.checksum,
-                    pages: vec![listed],
-                }),
-            }
-            writer.add(point.number, page, &mut record.extents)
-        })?;
-        writer.flush()?;
         let (records, pages) = (vec![record], Vec::new());
         let summary = Summary::of(&records).expect("there is a record");
-        self.create(&summary.snapshot_name(), &Contents { records, pages })
+        self.create(&summary.snapshot_name(), Contents { records, pages })
+    }
+
+    /// Stores all pages again for a snapshot of this point. Returns their list and locations.
+    fn copy_pages(&self, index: Index, point: u64) -> Result<(Vec<Change>, Vec<Extent>)> {
+        let mut writer = PageWriter::new(|name: &str, pages: Contents| self.create(name, pages));
+        let databases: Vec<_> = index.databases.values().collect();
+        let mut extents = Vec::new();
+        let order = self.read_pages(&index, &databases, |_, page| {
+            writer.add(point, page, &mut extents)
+        })?;
+        writer.flush()?;
+        Ok((list_pages(index, &order), extents))
     }
 
     /// The snapshots up to the last one that has reached the age `keep`. Its age must show in the
@@ -210,10 +211,35 @@ impl Archive {
 
     /// Reads a snapshot completely, before the files that could replace it are deleted.
     fn check_snapshot(&self, snapshot: Summary) -> Result<()> {
-        let (replay, _) = self.replay(Some(snapshot), Until::Number(snapshot.last))?;
-        let index = replay.index?;
-        self.read_pages(&index.0.values().collect::<Vec<_>>(), |_, _, _| Ok(()))
+        let until = Until::Number(snapshot.last);
+        let index = self
+            .replay(Some(snapshot), until, Detail::Locations)?
+            .0
+            .index?;
+        let databases: Vec<_> = index.databases.values().collect();
+        self.read_pages(&index, &databases, |_, _| Ok(())).map(drop)
     }
+}
+
+/// The changes of a full record whose pages were stored in this order.
+fn list_pages(index: Index, order: &[Group]) -> Vec<Change> {
+    // The locations are freed before the lists take their memory.
+    let databases = index.databases.into_iter();
+    let databases: Vec<_> = databases
+        .map(|(name, it)| (name, it.checksum, it.hashes))
+        .collect();
+    let runs = order.chunk_by(|one, next| one.database == next.database);
+    let changes = runs.map(|run| {
+        let (name, checksum, hashes) = &databases[run[0].database];
+        let numbers = run.iter().flat_map(|group| &group.numbers);
+        Change {
+            name: name.clone(),
+            page_count: hashes.len().try_into().unwrap_or(u32::MAX),
+            checksum: *checksum,
+            pages: numbers.map(|&it| (it, hashes[it as usize - 1])).collect(),
+        }
+    });
+    changes.collect()
 }
 
 fn is_followed_by(one: &Record, next: &Record) -> bool {
@@ -230,7 +256,8 @@ fn mergeable(listing: &Listing) -> &[Summary] {
         pack.last.saturating_sub(pack.first) < SMALL_PACK_RECORDS && pack.pages < SMALL_PACK_PAGES
     };
     let is_adjacent = |pair: &[Summary]| pair[0].last.checked_add(1) == Some(pair[1].first);
-    if packs.iter().all(is_small) && packs.windows(2).all(is_adjacent) {
+    let fits = || packs.iter().map(|pack| pack.pages).sum::<u64>() <= MAX_MERGED_PAGES;
+    if packs.iter().all(is_small) && fits() && packs.windows(2).all(is_adjacent) {
         packs
     } else {
         &[]

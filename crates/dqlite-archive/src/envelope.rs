@@ -9,9 +9,11 @@
 //! and the encryption both cover the name of the file. The checksum needs no key, so damage is
 //! never mistaken for a wrong key, nor a wrong key for damage.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use dqlite_client::tls::SecretSource;
+use lz4_flex::block::{compress_into, get_maximum_output_size};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::hmac;
@@ -39,56 +41,69 @@ impl Keys {
     }
 
     pub(crate) fn seal(&self, name: &str, contents: &[u8]) -> Result<Vec<u8>> {
-        let mut body = lz4_flex::compress_prepend_size(contents);
         let mut file = match self.0.first() {
-            None => [PLAIN, &body].concat(),
+            None => compress(name, PLAIN, contents)?,
             Some(secret) => {
                 let failed = |_| Error::Place(format!("cannot encrypt {name}"));
                 let mut salt = [0; SALT_BYTES];
                 SystemRandom::new().fill(&mut salt).map_err(failed)?;
-                file_key(secret, &salt)
-                    .seal_in_place_append_tag(nonce(), Aad::from(name), &mut body)
+                let head = [ENCRYPTED, &key_id(secret), &salt].concat();
+                let mut file = compress(name, &head, contents)?;
+                let tag = file_key(secret, &salt)
+                    .seal_in_place_separate_tag(nonce(), Aad::from(name), &mut file[head.len()..])
                     .map_err(failed)?;
-                [ENCRYPTED, &key_id(secret), &salt, &body].concat()
+                file.extend_from_slice(tag.as_ref());
+                file
             }
         };
         file.extend(checksum(name, &file));
         Ok(file)
     }
 
-    pub(crate) fn open(&self, name: &str, file: &[u8]) -> Result<Vec<u8>> {
-        let checked = file.split_last_chunk();
+    pub(crate) fn open(&self, name: &str, mut file: Vec<u8>) -> Result<Vec<u8>> {
+        let checked = file.split_last_chunk_mut();
         let Some((file, _)) = checked.filter(|(file, sum)| checksum(name, file) == **sum) else {
             return Err(corrupt(name, "its checksum is wrong"));
         };
         let wrong = |why: &str| Err(Error::Settings(format!("{name} {why}")));
-        match (file.split_at_checked(PLAIN.len()), self.0.is_empty()) {
+        let parts = file.split_at_mut_checked(PLAIN.len());
+        match (parts.map(|(head, body)| (&*head, body)), self.0.is_empty()) {
             (Some((PLAIN, body)), true) => decompress(name, body),
-            (Some((ENCRYPTED, body)), false) => decompress(name, &self.decrypt(name, body)?),
+            (Some((ENCRYPTED, body)), false) => decompress(name, self.decrypt(name, body)?),
             (Some((PLAIN, _)), false) => wrong("is not encrypted; leave out the key file"),
             (Some((ENCRYPTED, _)), true) => wrong("is encrypted; name the key file"),
             _ => wrong("has an unknown format; a newer version of dqlite may read it"),
         }
     }
 
-    fn decrypt(&self, name: &str, body: &[u8]) -> Result<Vec<u8>> {
+    fn decrypt<'a>(&self, name: &str, body: &'a mut [u8]) -> Result<&'a [u8]> {
         let (head, sealed) = body
-            .split_at_checked(KEY_ID_BYTES + SALT_BYTES)
+            .split_at_mut_checked(KEY_ID_BYTES + SALT_BYTES)
             .ok_or_else(|| corrupt(name, "it is too short"))?;
         let (id, salt) = head.split_at(KEY_ID_BYTES);
         let secret = self.0.iter().find(|secret| key_id(secret) == id);
         let secret = secret
             .ok_or_else(|| Error::Settings(format!("{name} is encrypted with another key")))?;
-        let mut body = sealed.to_vec();
-        let opened = file_key(secret, salt).open_in_place(nonce(), Aad::from(name), &mut body);
-        let length = opened.map_err(|_| corrupt(name, "it was altered"))?.len();
-        body.truncate(length);
-        Ok(body)
+        let opened = file_key(secret, salt).open_in_place(nonce(), Aad::from(name), sealed);
+        Ok(opened.map_err(|_| corrupt(name, "it was altered"))?)
     }
 }
 
-pub(crate) fn corrupt(name: &str, why: impl std::fmt::Display) -> Error {
+pub(crate) fn corrupt(name: &str, why: impl Display) -> Error {
     Error::Damaged(format!("{name} is corrupt: {why}"))
+}
+
+/// Returns `head`, the size of the contents and their LZ4 block, without a copy of that block.
+fn compress(name: &str, head: &[u8], contents: &[u8]) -> Result<Vec<u8>> {
+    let failed = |why: &dyn Display| Error::Place(format!("cannot compress {name}: {why}"));
+    let size = u32::try_from(contents.len()).map_err(|it| failed(&it))?;
+    let head = [head, &size.to_le_bytes()].concat();
+    let mut file = vec![0; head.len() + get_maximum_output_size(contents.len())];
+    let (start, block) = file.split_at_mut(head.len());
+    start.copy_from_slice(&head);
+    let length = compress_into(contents, block).map_err(|it| failed(&it))?;
+    file.truncate(head.len() + length);
+    Ok(file)
 }
 
 fn decompress(name: &str, body: &[u8]) -> Result<Vec<u8>> {

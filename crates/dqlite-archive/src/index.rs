@@ -1,39 +1,61 @@
 //! The hash and the location of every page at one point. PURE.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::mem;
+use std::num::NonZeroU32;
 
 use crate::capture::Change;
 use crate::error::{Error, Result};
 use crate::record::Record;
 
-/// The databases by name.
-#[derive(Debug, Default)]
-pub(crate) struct Index(pub(crate) BTreeMap<String, Database>);
+/// What an index keeps of each page.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// Enough to check and to continue the chain, in half the memory.
+    #[default]
+    Hashes,
+    /// Also the locations, which a reader of pages needs.
+    Locations,
+}
 
+#[derive(Debug, Default)]
+pub(crate) struct Index {
+    detail: Detail,
+    pub(crate) databases: BTreeMap<String, Database>,
+    /// The numbers by which locations refer to files.
+    pub(crate) files: BTreeMap<String, NonZeroU32>,
+}
+
+/// Its lists are in the order of the database file.
 #[derive(Debug, Default)]
 pub(crate) struct Database {
     pub(crate) checksum: u64,
-    /// In the order of the database file.
-    pub(crate) pages: Vec<Entry>,
+    pub(crate) hashes: Vec<u64>,
+    /// Empty with [`Detail::Hashes`].
+    pub(crate) locations: Vec<Option<Location>>,
 }
 
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Entry {
-    pub(crate) hash: u64,
-    /// The file and the slot; `None` while the page is on its way to the archive.
-    pub(crate) location: Option<(Arc<str>, u32)>,
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Location {
+    pub(crate) file: NonZeroU32,
+    pub(crate) slot: u32,
 }
 
 impl Index {
+    pub(crate) fn new(detail: Detail) -> Self {
+        Self {
+            detail,
+            ..Self::default()
+        }
+    }
+
     /// Moves on to the point of this record. After an error the index is useless.
     pub(crate) fn apply(&mut self, record: &Record) -> Result<()> {
-        let mut file: Arc<str> = Arc::default();
-        let mut locations = record.locations().map(|(name, slot)| {
-            if *file != *name {
-                file = name.into();
-            }
-            (Arc::clone(&file), slot)
+        let mut locations = record.extents.iter().flat_map(|extent| {
+            let next =
+                NonZeroU32::MIN.saturating_add(self.files.len().try_into().unwrap_or(u32::MAX));
+            let file = *self.files.entry(extent.file.clone()).or_insert(next);
+            extent.slots().map(move |slot| Location { file, slot })
         });
         let wrong = |change: &Change| {
             let (name, time) = (&change.name, record.point.time);
@@ -41,20 +63,22 @@ impl Index {
         };
         let mut added = record.page_count();
         for change in &record.changes {
-            let database = self.0.entry(change.name.clone()).or_default();
+            let database = self.databases.entry(change.name.clone()).or_default();
             // Each new page is listed, so a wrong size cannot exhaust the memory.
-            let growth = u64::from(change.page_count).saturating_sub(database.pages.len() as u64);
+            let growth = u64::from(change.page_count).saturating_sub(database.hashes.len() as u64);
             added = added.checked_sub(growth).ok_or_else(|| wrong(change))?;
-            database
-                .apply(change, &mut locations)
-                .ok_or_else(|| wrong(change))?;
+            database.apply(change).ok_or_else(|| wrong(change))?;
+            if self.detail == Detail::Locations {
+                database.locate(change, &mut locations);
+            }
         }
         for change in &record.changes {
-            if self.0.get(&change.name).map(|it| it.checksum) != Some(change.checksum) {
+            if self.databases.get(&change.name).map(|it| it.checksum) != Some(change.checksum) {
                 return Err(wrong(change));
             }
         }
-        self.0.retain(|_, database| !database.pages.is_empty());
+        self.databases
+            .retain(|_, database| !database.hashes.is_empty());
         Ok(())
     }
 
@@ -62,18 +86,18 @@ impl Index {
     pub(crate) fn changes_to(&self, mut databases: Vec<Change>) -> Vec<Change> {
         databases.sort_by(|one, other| one.name.cmp(&other.name));
         let is_gone = |name: &&String| databases.binary_search_by(|it| it.name.cmp(name)).is_err();
-        let dropped = self.0.keys().filter(is_gone).map(|name| Change {
+        let dropped = self.databases.keys().filter(is_gone).map(|name| Change {
             name: name.clone(),
             ..Change::default()
         });
         let mut changes: Vec<Change> = dropped.collect();
         for mut change in databases {
-            if let Some(known) = self.0.get(&change.name) {
+            if let Some(known) = self.databases.get(&change.name) {
                 if known.checksum == change.checksum {
                     continue;
                 }
-                let hash_of = |number| Some(known.pages.get(position(number)?)?.hash);
-                let is_new = |&(number, hash): &(u32, u64)| hash_of(number) != Some(hash);
+                let hash_of = |number| known.hashes.get(position(number)?).copied();
+                let is_new = |(number, hash)| hash_of(number) != Some(hash);
                 change.pages.retain(is_new);
             }
             changes.push(change);
@@ -82,29 +106,31 @@ impl Index {
     }
 
     pub(crate) fn checksums(&self) -> impl Iterator<Item = (&String, u64)> {
-        self.0.iter().map(|(name, it)| (name, it.checksum))
+        self.databases.iter().map(|(name, it)| (name, it.checksum))
     }
 }
 
 impl Database {
     /// Returns `None` if a page is beyond the end.
-    fn apply(
-        &mut self,
-        change: &Change,
-        locations: &mut impl Iterator<Item = (Arc<str>, u32)>,
-    ) -> Option<()> {
+    fn apply(&mut self, change: &Change) -> Option<()> {
         let page_count = change.page_count as usize;
-        for removed in self.pages.iter().skip(page_count) {
-            self.checksum = self.checksum.wrapping_sub(removed.hash);
+        for &removed in self.hashes.iter().skip(page_count) {
+            self.checksum = self.checksum.wrapping_sub(removed);
         }
-        self.pages.resize(page_count, Entry::default());
-        for &(number, hash) in &change.pages {
-            let entry = self.pages.get_mut(position(number)?)?;
-            self.checksum = self.checksum.wrapping_sub(entry.hash).wrapping_add(hash);
-            let location = locations.next();
-            *entry = Entry { hash, location };
+        self.hashes.resize(page_count, 0);
+        for (number, hash) in change.pages.iter() {
+            let replaced = mem::replace(self.hashes.get_mut(position(number)?)?, hash);
+            self.checksum = self.checksum.wrapping_sub(replaced).wrapping_add(hash);
         }
         Some(())
+    }
+
+    /// Takes a change that [`Self::apply`] has accepted.
+    fn locate(&mut self, change: &Change, locations: &mut impl Iterator<Item = Location>) {
+        self.locations.resize(self.hashes.len(), None);
+        for (number, _) in change.pages.iter() {
+            self.locations[number as usize - 1] = locations.next();
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use crate::archive::Archive;
 use crate::capture::PAGE_BYTES;
 use crate::error::{Error, Result};
-use crate::index::Index;
+use crate::index::{Detail, Index};
 use crate::layout::Summary;
 use crate::pages::checked_page;
 use crate::record::{Contents, Record};
@@ -90,7 +90,7 @@ impl Archive {
         let mut reader = InventoryReader {
             archive: self,
             depth,
-            replay: Replay::new(),
+            replay: Replay::new(Detail::Hashes),
             snapshots: listing.snapshots.into(),
             last_file: Default::default(),
             living: BTreeMap::new(),
@@ -153,7 +153,7 @@ impl InventoryReader<'_> {
         let record = self.archive.read_snapshot(snapshot)?;
         match &self.replay.index {
             Ok(chain) if self.replay.point == Some(record.point) => {
-                let mut own = Index::default();
+                let mut own = Index::new(Detail::Hashes);
                 own.apply(&record)?;
                 if !own.checksums().eq(chain.checksums()) {
                     let name = snapshot.snapshot_name();
@@ -201,15 +201,16 @@ impl InventoryReader<'_> {
             }
             None => found.ranges.push(now),
         }
-        self.living.retain(|name, _| index.0.contains_key(name));
-        for (name, database) in &index.0 {
+        self.living
+            .retain(|name, _| index.databases.contains_key(name));
+        for (name, database) in &index.databases {
             if !self.living.contains_key(name) {
                 self.living.insert(name.clone(), found.databases.len());
                 let (name, span, bytes) = (name.clone(), now, 0);
                 found.databases.push(DatabaseSpan { name, span, bytes });
             }
             let life = &mut found.databases[self.living[name]];
-            (life.span.to, life.bytes) = (point.time, (database.pages.len() * PAGE_BYTES) as u64);
+            (life.span.to, life.bytes) = (point.time, (database.hashes.len() * PAGE_BYTES) as u64);
         }
     }
 
@@ -218,8 +219,8 @@ impl InventoryReader<'_> {
         if self.depth == Depth::Records {
             return Ok(());
         }
-        let pages = record.changes.iter().flat_map(|change| &change.pages);
-        for (&(number, hash), (name, slot)) in pages.zip(record.locations()) {
+        let pages = record.changes.iter().flat_map(|change| change.pages.iter());
+        for ((number, hash), (name, slot)) in pages.zip(record.locations()) {
             if name != own.0 && name != self.last_file.0 {
                 self.last_file = (name.to_owned(), self.archive.read(name)?);
             }

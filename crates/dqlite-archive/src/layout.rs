@@ -11,6 +11,8 @@
 
 use std::cmp::Reverse;
 
+use crate::capture::PAGE_BYTES;
+use crate::page_list::LISTED_PAGE_BYTES;
 use crate::record::Record;
 use crate::time::Time;
 
@@ -18,6 +20,9 @@ pub(crate) const RECENT: &str = "recent";
 pub(crate) const PACKS: &str = "packs";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 pub(crate) const PAGES: &str = "pages";
+
+/// The pages in one file.
+pub(crate) const MAX_FILE_PAGES: u32 = 1024;
 
 /// A pack or a snapshot, as its name describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,6 +141,15 @@ impl Listing {
         files.extend(recent.map(|&first| (first, recent_name(first))));
         files.sort();
         files.into_iter().map(|(_, name)| name).collect()
+    }
+}
+
+/// Estimates the memory for the contents of a file. Only a pack has its size in its name.
+pub(crate) fn expected_bytes(name: &str) -> u64 {
+    let pack = name.strip_prefix(PACKS).and_then(|it| it.strip_prefix('/'));
+    match pack.and_then(Summary::of_pack) {
+        Some(pack) => pack.pages.saturating_mul(LISTED_PAGE_BYTES as u64),
+        None => u64::from(MAX_FILE_PAGES) * PAGE_BYTES as u64,
     }
 }
 

@@ -29,6 +29,7 @@ mod index;
 mod inventory;
 mod layout;
 mod notes;
+mod page_list;
 mod pages;
 mod place;
 mod record;
@@ -46,6 +47,7 @@ pub use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Sourc
 pub use crate::clock::Uptime;
 pub use crate::error::{Error, Result};
 pub use crate::inventory::{DatabaseSpan, Depth, Inventory, Span};
+pub use crate::page_list::PageList;
 pub use crate::remote::Remote;
 pub use crate::restore::Target;
 pub use crate::time::Time;

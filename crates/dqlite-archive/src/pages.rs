@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use crate::archive::Archive;
-use crate::capture::{PAGE_BYTES, page_hash};
+use crate::capture::page_hash;
 use crate::envelope::corrupt;
 use crate::error::{Error, Result};
-use crate::index::Database;
-use crate::layout::{RECENT, pages_name};
+use crate::index::{Database, Index, Location};
+use crate::layout::{MAX_FILE_PAGES, RECENT, pages_name};
 use crate::record::{Contents, Extent};
-
-/// The pages in one file.
-pub(crate) const MAX_FILE_PAGES: u32 = 1024;
 
 /// Fills files in `pages`, and hands each to `store`.
 pub(crate) struct PageWriter<F> {
@@ -23,7 +20,7 @@ pub(crate) struct PageWriter<F> {
     count: u32,
 }
 
-impl<F: FnMut(&str, &Contents) -> Result<()>> PageWriter<F> {
+impl<F: FnMut(&str, Contents) -> Result<()>> PageWriter<F> {
     pub(crate) const fn new(store: F) -> Self {
         Self {
             store,
@@ -62,7 +59,7 @@ impl<F: FnMut(&str, &Contents) -> Result<()>> PageWriter<F> {
             return Ok(());
         }
         let records = Vec::new();
-        (self.store)(&name, &Contents { records, pages })
+        (self.store)(&name, Contents { records, pages })
     }
 
     /// The pages that are not stored yet, and the name by which their locations refer to them.
@@ -85,33 +82,73 @@ pub(crate) fn checked_page<'a>(
         .ok_or_else(|| corrupt(name, format_args!("it lacks the right page {number}")))
 }
 
+/// Pages of an index, grouped by their files, in the order in which they are read.
+struct ReadPlan {
+    files: Vec<String>,
+    /// For each file, its pages.
+    groups: Vec<Vec<Group>>,
+}
+
+/// Pages of one database in one file.
+pub(crate) struct Group {
+    /// The position of the database among those that are read.
+    pub(crate) database: usize,
+    pub(crate) numbers: Vec<u32>,
+}
+
+impl ReadPlan {
+    /// Has each page of these databases once. Their index must have locations.
+    fn new(index: &Index, databases: &[&Database]) -> Result<Self> {
+        let mut wanted: BTreeMap<_, Vec<Group>> = BTreeMap::new();
+        for (position, database) in databases.iter().enumerate() {
+            for number in (1..).take(database.hashes.len()) {
+                let groups = wanted.entry(location(database, number)?.file).or_default();
+                match groups.last_mut() {
+                    Some(last) if last.database == position => last.numbers.push(number),
+                    _ => groups.push(Group {
+                        database: position,
+                        numbers: vec![number],
+                    }),
+                }
+            }
+        }
+        let files = index.files.iter();
+        let mut files: Vec<_> = files
+            .filter_map(|(name, file)| Some((name.clone(), wanted.remove(file)?)))
+            .collect();
+        // Recent files come first, because compaction deletes them soon.
+        files.sort_by_key(|(name, _)| !name.starts_with(RECENT));
+        let (files, groups) = files.into_iter().unzip();
+        Ok(Self { files, groups })
+    }
+}
+
 impl Archive {
-    /// Visits each page of these databases once, in any order, after a check of its hash. The
-    /// visitor gets the position of the database, the number of the page, and the page.
+    /// Visits each page of these databases once, with its number, after a check of its hash.
+    /// Returns the order of the visits.
     pub(crate) fn read_pages(
         &self,
+        index: &Index,
         databases: &[&Database],
-        mut visit: impl FnMut(usize, u32, &[u8; PAGE_BYTES]) -> Result<()>,
-    ) -> Result<()> {
-        let mut wanted: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-        for (position, database) in databases.iter().enumerate() {
-            for (number, entry) in (1_u32..).zip(&database.pages) {
-                let lost = || Error::Damaged(format!("no record has page {number}"));
-                let (file, slot) = entry.location.as_ref().ok_or_else(lost)?;
-                let page = (position, *slot, number, entry.hash);
-                wanted.entry(file).or_default().push(page);
-            }
-        }
-        // Recent files come first, because compaction deletes them soon.
-        let mut names: Vec<String> = wanted.keys().map(|&name| name.to_owned()).collect();
-        names.sort_by_key(|name| !name.starts_with(RECENT));
-        for (name, contents) in self.read_all(&names) {
+        mut visit: impl FnMut(u32, &[u8]) -> Result<()>,
+    ) -> Result<Vec<Group>> {
+        let plan = ReadPlan::new(index, databases)?;
+        for ((name, contents), groups) in self.read_all(&plan.files).zip(&plan.groups) {
             let contents = contents?;
-            for &(position, slot, number, hash) in &wanted[name.as_str()] {
-                let page = checked_page(name, &contents, slot, number, hash)?;
-                visit(position, number, page.try_into().expect("it is a page"))?;
+            for group in groups {
+                let database = databases[group.database];
+                for &number in &group.numbers {
+                    let slot = location(database, number)?.slot;
+                    let hash = database.hashes[number as usize - 1];
+                    visit(number, checked_page(name, &contents, slot, number, hash)?)?;
+                }
             }
         }
-        Ok(())
+        Ok(plan.groups.into_iter().flatten().collect())
     }
+}
+
+fn location(database: &Database, number: u32) -> Result<Location> {
+    let location = database.locations[number as usize - 1];
+    location.ok_or_else(|| Error::Damaged(format!("no record has page {number}")))
 }

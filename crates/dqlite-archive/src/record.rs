@@ -1,5 +1,6 @@
 //! Records, and the contents of a file. PURE.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use dqlite_proto::DecodeError;
@@ -86,10 +87,9 @@ impl Record {
 
     /// The file and the slot of each page.
     pub(crate) fn locations(&self) -> impl Iterator<Item = (&str, u32)> {
-        self.extents.iter().flat_map(|extent| {
-            let slots = extent.first..extent.first.saturating_add(extent.count);
-            slots.map(|slot| (extent.file.as_str(), slot))
-        })
+        self.extents
+            .iter()
+            .flat_map(|extent| extent.slots().map(|slot| (extent.file.as_str(), slot)))
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -146,23 +146,34 @@ impl Record {
     }
 }
 
+impl Extent {
+    pub(crate) const fn slots(&self) -> Range<u32> {
+        self.first..self.first.saturating_add(self.count)
+    }
+}
+
 impl Contents {
     pub(crate) fn page(&self, slot: u32) -> Option<&[u8]> {
         self.pages.chunks_exact(PAGE_BYTES).nth(slot as usize)
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         put_list(&mut out, &self.records, Record::put);
         out.extend_from_slice(&self.pages);
         out
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut input = Reader::new(bytes);
+    /// The pages stay in the memory of `bytes`.
+    pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<Self, DecodeError> {
+        let mut input = Reader::new(&bytes);
+        let records = take_list(&mut input, Record::take)?;
+        let start = bytes.len() - input.rest().len();
+        bytes.drain(..start);
+        bytes.shrink_to_fit();
         Ok(Self {
-            records: take_list(&mut input, Record::take)?,
-            pages: input.rest().to_vec(),
+            records,
+            pages: bytes,
         })
     }
 }

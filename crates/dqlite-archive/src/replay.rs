@@ -7,7 +7,7 @@ use crate::archive::Archive;
 use crate::clock::{Reading, Setback, Stretch};
 use crate::envelope::corrupt;
 use crate::error::{Error, Result};
-use crate::index::Index;
+use crate::index::{Detail, Index};
 use crate::layout::Summary;
 use crate::record::{Contents, Point, Record};
 use crate::time::Time;
@@ -43,6 +43,7 @@ pub(crate) struct Replay {
     pub(crate) setbacks: Vec<Setback>,
     /// The last point that had an index.
     intact_until: Option<Point>,
+    detail: Detail,
 }
 
 impl Until {
@@ -59,7 +60,7 @@ impl Until {
 }
 
 impl Replay {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(detail: Detail) -> Self {
         Self {
             point: None,
             index: Err(Error::Damaged("the first record is missing".to_owned())),
@@ -67,6 +68,7 @@ impl Replay {
             timeline: Timeline::default(),
             setbacks: Vec::new(),
             intact_until: None,
+            detail,
         }
     }
 
@@ -78,7 +80,7 @@ impl Replay {
         }
         let before = self.point.replace(record.point);
         if record.is_full {
-            self.index = Ok(Index::default());
+            self.index = Ok(Index::new(self.detail));
         }
         let Ok(index) = &mut self.index else {
             return;
@@ -165,8 +167,9 @@ impl Archive {
         &self,
         base: Option<Summary>,
         until: Until,
+        detail: Detail,
     ) -> Result<(Replay, Option<Point>)> {
-        let (mut replay, mut following) = (Replay::new(), None);
+        let (mut replay, mut following) = (Replay::new(detail), None);
         if let Some(snapshot) = base {
             replay.apply(&self.read_snapshot(snapshot)?);
         }
@@ -188,15 +191,15 @@ impl Archive {
     }
 
     /// Replays to the newest point, from the newest snapshot that can be read.
-    pub(crate) fn replay_all(&self) -> Result<Replay> {
+    pub(crate) fn replay_all(&self, detail: Detail) -> Result<Replay> {
         for base in self.listing()?.bases(|_| false) {
-            match self.replay(base, Until::Newest) {
+            match self.replay(base, Until::Newest, detail) {
                 Err(Error::Damaged(_)) => {}
                 replayed => return Ok(replayed?.0),
             }
         }
         // A full record may follow the lost snapshots.
-        Ok(self.replay(None, Until::Newest)?.0)
+        Ok(self.replay(None, Until::Newest, detail)?.0)
     }
 
     pub(crate) fn read_snapshot(&self, snapshot: Summary) -> Result<Record> {

@@ -11,7 +11,7 @@ use crate::archiver::HEARTBEAT;
 use crate::capture::PAGE_BYTES;
 use crate::clock::Stretch;
 use crate::error::{Error, Result};
-use crate::index::{Database, Index};
+use crate::index::{Database, Detail, Index};
 use crate::layout::{Summary, recent_name};
 use crate::record::{MAX_UNSEEN_TIME, Point, Record};
 use crate::replay::Until;
@@ -50,14 +50,15 @@ impl Archive {
             Target::Time(time) => self.locate(time)?,
         };
         self.with_index(until, |index, Point { time, .. }| {
-            write(self, find(index, database, time)?, file, on_progress).map(|()| time)
+            let database = find(index, database, time)?;
+            write(self, index, database, file, on_progress).map(|()| time)
         })
     }
 
     /// Finds the only part of the chain that covers a time.
     fn locate(&self, time: Time) -> Result<Until> {
         self.wait_for(time)?;
-        let setbacks = self.replay_all()?.setbacks;
+        let setbacks = self.replay_all(Detail::Hashes)?.setbacks;
         let stretches = Stretch::all(&setbacks).filter(|stretch| stretch.may_have(time));
         let candidates: Vec<_> = stretches.map(|it| Until::Time(time, it)).collect();
         if let [only] = candidates[..] {
@@ -116,7 +117,7 @@ impl Archive {
     }
 
     fn index_at(&self, base: Option<Summary>, until: Until) -> Result<(Index, Point)> {
-        let (replay, following) = self.replay(base, until)?;
+        let (replay, following) = self.replay(base, until, Detail::Locations)?;
         if let (None, Some(first)) = (replay.point, following)
             && first.number == 1
         {
@@ -186,10 +187,15 @@ fn begins_at(time: Time) -> Error {
 
 fn find<'a>(index: &'a Index, name: &str, time: Time) -> Result<&'a Database> {
     const MAX_NAMES: usize = 10;
-    index.0.get(name).ok_or_else(|| {
-        let mut names: Vec<_> = index.0.keys().take(MAX_NAMES).map(String::as_str).collect();
-        names.extend((index.0.len() > MAX_NAMES).then_some("..."));
-        names.extend(index.0.is_empty().then_some("none"));
+    index.databases.get(name).ok_or_else(|| {
+        let mut names: Vec<_> = index
+            .databases
+            .keys()
+            .take(MAX_NAMES)
+            .map(String::as_str)
+            .collect();
+        names.extend((index.databases.len() > MAX_NAMES).then_some("..."));
+        names.extend(index.databases.is_empty().then_some("none"));
         let names = names.join(", ");
         Error::NotCovered(format!(
             "the cluster had no database {name} at {time}; it had: {names}"
@@ -199,19 +205,21 @@ fn find<'a>(index: &'a Index, name: &str, time: Time) -> Result<&'a Database> {
 
 fn write(
     archive: &Archive,
+    index: &Index,
     database: &Database,
     file: &File,
     on_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<()> {
     let unwritten = |error| Error::Output(format!("cannot write the restored file: {error}"));
     let page_bytes = PAGE_BYTES as u64;
-    let (mut done, total) = (0, database.pages.len() as u64 * page_bytes);
+    let (mut done, total) = (0, database.hashes.len() as u64 * page_bytes);
     file.set_len(total).map_err(unwritten)?;
-    archive.read_pages(&[database], |_, number, page| {
+    archive.read_pages(index, &[database], |number, page| {
         let offset = u64::from(number - 1) * page_bytes;
         file.write_all_at(page, offset).map_err(unwritten)?;
         done += page_bytes;
         on_progress(done, total);
         Ok(())
-    })
+    })?;
+    Ok(())
 }

@@ -4,10 +4,13 @@ use std::collections::VecDeque;
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::capture::PAGE_BYTES;
 use crate::record::Record;
 
 /// With more, the recorder waits. The time of that wait becomes a gap.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
+/// The limit for a record that is too large for the queue, so that the recorder waits in any case.
+const MAX_STREAMED_BYTES: usize = 8 << 20;
 /// What a record takes without its pages, roughly.
 const RECORD_BYTES: usize = 512;
 
@@ -42,10 +45,16 @@ impl Item {
 }
 
 impl Queue {
-    /// Waits for room. Returns false if the queue is closed.
-    pub(super) fn push(&self, item: Item) -> bool {
+    /// Waits for room for an item of a record with so many pages. Returns false if the queue is
+    /// closed.
+    pub(super) fn push(&self, item: Item, record_pages: u64) -> bool {
+        let limit = if record_pages > (MAX_QUEUED_BYTES / PAGE_BYTES) as u64 {
+            MAX_STREAMED_BYTES
+        } else {
+            MAX_QUEUED_BYTES
+        };
         let mut state = self.state.lock();
-        let is_full = |state: &mut State| state.bytes >= MAX_QUEUED_BYTES && !state.is_closed;
+        let is_full = |state: &mut State| state.bytes >= limit && !state.is_closed;
         self.changed.wait_while(&mut state, is_full);
         if !state.is_closed {
             state.bytes += item.bytes();

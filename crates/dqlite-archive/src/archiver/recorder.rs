@@ -7,7 +7,7 @@ use super::{HEARTBEAT, RETRY_PAUSE, Session};
 use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
 use crate::clock::{Movement, Reading};
 use crate::error::{Error, Result};
-use crate::index::Index;
+use crate::index::{Detail, Index};
 use crate::notes::Notes;
 use crate::record::{Point, Record};
 use crate::timeline::{Admission, Timeline};
@@ -32,7 +32,7 @@ impl<'a> Recorder<'a> {
         let archiver = session.archiver;
         // If another archiver adds a record after this listing, the first upload is a conflict.
         let listed = archiver.archive.listing()?.highest_number();
-        let replay = archiver.archive.replay_all()?;
+        let replay = archiver.archive.replay_all(Detail::Hashes)?;
         let replayed = replay.point.map_or(0, |point| point.number);
         if let Err(damage) = &replay.index
             && listed > 0
@@ -187,16 +187,18 @@ impl<'a> Recorder<'a> {
     }
 
     fn queue(&mut self, source: &mut dyn Source, record: Record) -> Result<()> {
-        if let Err(error) = self.copy_pages(source, &record.changes) {
-            self.session.queue.push(Item::Cancel);
+        let record_pages = record.page_count();
+        if let Err(error) = self.copy_pages(source, &record) {
+            self.session.queue.push(Item::Cancel, record_pages);
             return Err(error);
         }
         self.index.get_or_insert_default().apply(&record)?;
-        self.push(Item::Record(Box::new(record)))
+        self.push(Item::Record(Box::new(record)), record_pages)
     }
 
-    fn copy_pages(&self, source: &mut dyn Source, changes: &[Change]) -> Result<()> {
-        for Change { name, pages, .. } in changes {
+    fn copy_pages(&self, source: &mut dyn Source, record: &Record) -> Result<()> {
+        let record_pages = record.page_count();
+        for Change { name, pages, .. } in &record.changes {
             for listed in pages.chunks(MAX_REQUESTED_PAGES) {
                 let numbers: Vec<u32> = listed.iter().map(|&(number, _)| number).collect();
                 let pages = source.pages(name, &numbers)?;
@@ -206,14 +208,14 @@ impl<'a> Recorder<'a> {
                     let text = format!("pages of {name} have arrived with wrong hashes");
                     return Err(Error::Cluster(text));
                 }
-                self.push(Item::Pages(self.next_number, pages))?;
+                self.push(Item::Pages(self.next_number, pages), record_pages)?;
             }
         }
         Ok(())
     }
 
-    fn push(&self, item: Item) -> Result<()> {
-        let is_queued = self.session.queue.push(item);
+    fn push(&self, item: Item, record_pages: u64) -> Result<()> {
+        let is_queued = self.session.queue.push(item, record_pages);
         let ended = || Error::Place("the upload has ended".to_owned());
         is_queued.then_some(()).ok_or_else(ended)
     }

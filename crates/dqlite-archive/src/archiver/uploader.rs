@@ -21,7 +21,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// Runs until the queue is closed and empty.
 pub(super) fn run(session: &Session<'_>) -> Result<()> {
     let (archiver, queue) = (session.archiver, &session.queue);
-    let mut writer = PageWriter::new(|name: &str, pages: &Contents| {
+    let mut writer = PageWriter::new(|name: &str, pages: Contents| {
         upload(archiver, name, &archiver.archive.seal(name, pages)?)
     });
     let (mut records, mut extents) = (Vec::new(), Vec::new());
@@ -67,7 +67,7 @@ fn append(
     for extent in extents.filter(|extent| extent.file == unstored) {
         extent.file.clone_from(&name);
     }
-    let file = archiver.archive.seal(&name, &Contents { records, pages })?;
+    let file = archiver.archive.seal(&name, Contents { records, pages })?;
     upload(archiver, &name, &file)?;
     if last_upload.is_none_or(|time| time.elapsed() > MAX_PAUSE) {
         let names = persist(archiver, || place.list(RECENT))?;

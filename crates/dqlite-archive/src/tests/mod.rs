@@ -292,6 +292,25 @@ fn a_new_archiver_continues_with_the_changed_pages() {
 }
 
 #[test]
+fn a_snapshot_keeps_databases_whose_pages_alternate_between_files() {
+    let (mut model, archive) = (Model::new(), Memory::with(BTreeMap::new()).archive());
+    model.is_idle = true;
+    for round in 1..=3 {
+        for name in ["app", "other"] {
+            let pages = model.databases.entry(name.to_owned()).or_default();
+            pages.extend(vec![[round; PAGE_BYTES]; 700]);
+        }
+        model.archive(&archive, 1).unwrap();
+    }
+    archive.compact(FOREVER).unwrap();
+    model.archive(&archive, 1).unwrap();
+    archive.compact(Duration::ZERO).unwrap();
+    assert!(archive.listing().unwrap().origin().is_some());
+    sound(&archive);
+    model.check(&archive, model.now);
+}
+
+#[test]
 fn uploads_whose_replies_are_lost_are_no_conflict() {
     let (mut model, memory) = (Model::new(), Memory::with(BTreeMap::new()));
     memory.lost_replies.store(1, Ordering::SeqCst);
@@ -466,14 +485,20 @@ fn encrypted_files_need_their_key_and_their_name() {
     let sealed = keys(&old).seal("a", b"a secret row").unwrap();
     assert!(!sealed.windows(6).any(|bytes| bytes == b"secret"));
     let both = keys(&format!("{new}\n{old}\n"));
-    assert_eq!(both.open("a", &sealed).unwrap(), b"a secret row");
-    assert!(matches!(both.open("b", &sealed), Err(Error::Damaged(_))));
+    assert_eq!(both.open("a", sealed.clone()).unwrap(), b"a secret row");
+    assert!(matches!(
+        both.open("b", sealed.clone()),
+        Err(Error::Damaged(_))
+    ));
     let plain = Keys::default().seal("a", b"row").unwrap();
     for (keys, file) in [
         (keys(&new), &sealed),
         (Keys::default(), &sealed),
         (both, &plain),
     ] {
-        assert!(matches!(keys.open("a", file), Err(Error::Settings(_))));
+        assert!(matches!(
+            keys.open("a", file.clone()),
+            Err(Error::Settings(_))
+        ));
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
-use dqlite_archive::{Capture, Change, Error, PAGE_BYTES, Result, Source, Time, Uptime};
+use dqlite_archive::{Capture, Change, Error, PAGE_BYTES, PageList, Result, Source, Time, Uptime};
 use dqlite_store::{State, in_database};
 use nix::sys::sysinfo::sysinfo;
 use parking_lot::Mutex;
@@ -151,15 +151,17 @@ fn boot_id() -> Option<u64> {
 }
 
 /// Describes a state by its difference from an older one with this checksum.
-fn describe(name: &str, state: &State, older: &State, checksum: u64) -> io::Result<Change> {
-    let (pages, removed) = (state.pages_not_in(older)?, older.pages_not_in(state)?);
-    let sum = |pages: &[(u32, u64)]| pages.iter().fold(0, |sum: u64, it| sum.wrapping_add(it.1));
+fn describe(name: &str, state: &State, older: &State, mut checksum: u64) -> io::Result<Change> {
+    older.visit_pages_not_in(state, |_, hash| checksum = checksum.wrapping_sub(hash))?;
+    let mut pages = PageList::default();
+    state.visit_pages_not_in(older, |number, hash| {
+        checksum = checksum.wrapping_add(hash);
+        pages.push(number, hash);
+    })?;
     Ok(Change {
         name: name.to_owned(),
         page_count: state.page_count(),
-        checksum: checksum
-            .wrapping_sub(sum(&removed))
-            .wrapping_add(sum(&pages)),
+        checksum,
         pages,
     })
 }
