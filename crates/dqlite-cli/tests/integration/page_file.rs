@@ -286,6 +286,26 @@ fn single_node_names_a_damaged_page_and_serves_the_others() {
 }
 
 #[test]
+fn backup_of_a_single_node_names_a_damaged_page() {
+    let cluster = start(1, 1000, |node| node);
+    cluster.stop_node(0).unwrap();
+    damage(cluster.node(0), has_row_777);
+    cluster.start_node(0).unwrap();
+    cluster.wait_for_leader().unwrap();
+
+    let folder = tempfile::tempdir().unwrap();
+    let backup = Command::new(EXECUTABLE)
+        .args(["backup", &format!("{}/app", cluster.address(0)), "-o"])
+        .arg(folder.path().join("app.db"))
+        .output()
+        .unwrap();
+    let said = String::from_utf8(backup.stderr).unwrap();
+    assert!(said.contains("the database \"app\": page 7"), "{said}");
+    assert!(!backup.status.success());
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+}
+
+#[test]
 fn member_that_has_lost_both_copies_of_a_table_joins_again() {
     let cluster = start(3, 1000, |node| node.restart(true));
     let follower = (cluster.wait_for_leader().unwrap() + 1) % 3;

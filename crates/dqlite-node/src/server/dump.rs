@@ -1,9 +1,13 @@
 //! Answers DUMP: sends one committed state of a database, without a copy of it in memory.
 
+use std::collections::BTreeMap;
+use std::io;
+
 use dqlite_proto::encoding::{WORD, put_text, put_u64};
 use dqlite_proto::{Code, Failure, Header, ResponseKind};
 use dqlite_raft::State;
 use dqlite_store::in_database;
+use parking_lot::Mutex;
 
 use crate::channel::{Channel, Closed};
 use crate::peer::cluster_id::INTERNAL_DATABASE;
@@ -12,9 +16,13 @@ use crate::session::failures::failure;
 use crate::session::wait_until_leading;
 use crate::status::counters::RefusalReason;
 
-const DUMP_TOO_LARGE: &str = "refused: the database is larger than a dump may be, which is \
-     built in memory as a whole (the node's option max_reply_bytes); copy it row by row, or copy \
-     the data directory of a stopped node";
+const DUMP_TOO_LARGE: &str = "refused: the database is larger than a dump may be (the node's \
+     option max_reply_bytes), because a client may hold a dump in memory; `dqlite backup` copies a \
+     database of any size";
+
+/// For each database, the page at which its last dump has ended early. A reply that has begun
+/// cannot name a reason, so the next dump reads this page first.
+static DAMAGED_PAGES: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
 
 pub(super) fn send(
     channel: &Channel,
@@ -34,6 +42,33 @@ pub(super) fn send(
         channel.refuse(RefusalReason::Dump, not_found());
         return Ok(());
     };
+    if let Some(reason) = known_damage(name, &state) {
+        let (reason, address) = (in_database(name.as_bytes(), &reason), &replica.own.address);
+        let text = format!(
+            "{reason}, on {address}; the node repairs it if another member has it, so try again, \
+             or copy another node"
+        );
+        channel.refuse(RefusalReason::Dump, failure(Code::CORRUPT, text));
+        return Ok(());
+    }
+    send_files(channel, name, &state, max_bytes)
+}
+
+fn known_damage(name: &str, state: &dqlite_store::State) -> Option<io::Error> {
+    let number = *DAMAGED_PAGES.lock().get(name)?;
+    let damage = state.page(number).err();
+    if damage.is_none() {
+        DAMAGED_PAGES.lock().remove(name);
+    }
+    damage
+}
+
+fn send_files(
+    channel: &Channel,
+    name: &str,
+    state: &dqlite_store::State,
+    max_bytes: usize,
+) -> Result<(), Closed> {
     // Two files: the database, and an empty WAL.
     let (mut before, mut after) = (vec![0; WORD], Vec::new());
     put_u64(&mut before, 2);
@@ -56,13 +91,14 @@ pub(super) fn send(
     };
     before[..WORD].copy_from_slice(&header.encode());
     channel.send(&before)?;
-    for page in state.pages() {
+    for (number, page) in (1..).zip(state.pages()) {
         // The reply has begun, so only the end of the connection can tell the client.
         let page = page.map_err(|reason| {
             tracing::error!(
                 "a dump ends early: {}",
                 in_database(name.as_bytes(), &reason)
             );
+            DAMAGED_PAGES.lock().insert(name.to_owned(), number);
             Closed
         })?;
         channel.send_part(page.as_slice())?;
