@@ -152,7 +152,7 @@ fn concurrent_callers_share_one_copy() {
 }
 
 #[test]
-fn database_that_is_too_large_for_a_dump_is_copied_from_the_leader() {
+fn database_that_is_too_large_for_a_dump_is_copied_from_the_leader_or_a_named_node() {
     let small_replies = |builder: NodeBuilder| {
         builder
             .option("max_frame_bytes", 1 << 20)
@@ -186,8 +186,14 @@ fn database_that_is_too_large_for_a_dump_is_copied_from_the_leader() {
 
     let follower = (cluster.wait_for_leader().unwrap() + 1) % 3;
     let follower = Address::parse(&cluster.address(follower)).unwrap();
-    let refused = copies.from_node(follower).refresh().unwrap_err();
-    assert!(refused.to_string().contains("max_reply_bytes"), "{refused}");
-    drop(copy);
+    let local = copies
+        .clone()
+        .from_node(follower.clone())
+        .refresh()
+        .unwrap();
+    assert_eq!(local.stamp().address, follower.as_str());
+    assert!(matches!(local.stamp().lag, Lag::Followed(_)));
+    assert!(std::fs::read(local.path()).unwrap() == std::fs::read(copy.path()).unwrap());
+    drop((copy, local, copies));
     assert_eq!(files(folder.path()), 0);
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use dqlite_proto::{NodeInfo, Outcome, Request, Retry, Role};
+use dqlite_proto::{Code, NodeInfo, Outcome, Request, Retry, Role};
 
 use super::acknowledged::Acknowledged;
 use super::{Lag, LocalCopy, Stamp, TemporaryFile};
@@ -18,6 +18,7 @@ use crate::admin::{self, Dump, NodeView, Piece, SingleRequest};
 use crate::clock;
 use crate::config::Config;
 use crate::connection::blocking::Connection;
+use crate::consistency::Consistency;
 use crate::error::{Error, ErrorKind, Result, reason};
 use crate::leader;
 use crate::local_copy::database_file::DatabaseFileWriter;
@@ -79,22 +80,28 @@ impl CopyRequest {
         }
         let ask = || Acknowledged::ask(&self.config, &mut *interrupt);
         let needed = self.is_current.then(ask).transpose()?;
-        let deadline = clock::later(Instant::now(), self.config.connect_timeout);
+        let mut deadline = clock::later(Instant::now(), self.config.connect_timeout);
         let mut order = Order::new(self, needed.as_ref().map(Acknowledged::leader))?;
         let mut misses = Vec::new();
         while let Some(address) = order.next() {
             let until = deadline.min(Instant::now() + GREETING_TIMEOUT);
             let copied = match self.greet(&address, until, &mut *interrupt) {
                 Ok((_, view)) if order.puts_off(&address, &view) => continue,
-                Ok((link, view)) => self.copy(link, view, needed.as_ref(), &mut *interrupt),
+                Ok((link, view)) => {
+                    let begun = Instant::now();
+                    let copied = self.copy(link, &view, needed.as_ref(), &mut *interrupt);
+                    if copied.as_ref().is_err_and(pages::is_needed) {
+                        return self.copy_large(&address, &view, interrupt);
+                    }
+                    // A copy that fails late must leave the other nodes their time.
+                    deadline = clock::later(deadline, begun.elapsed());
+                    copied
+                }
                 Err(error) => Err(error),
             };
             match copied {
                 // An error of the caller. Another node would not help.
                 Err(error) if error.kind() == ErrorKind::Usage => return Err(error),
-                Err(error) if pages::is_needed(&error) => {
-                    return self.copy_pages(error, &mut *interrupt);
-                }
                 Err(error) => misses.push(error),
                 Ok(copy) => {
                     *self.last_node() = Some(address);
@@ -127,7 +134,7 @@ impl CopyRequest {
     fn copy(
         &self,
         mut link: Link,
-        view: NodeView,
+        view: &NodeView,
         needed: Option<&Acknowledged>,
         interrupt: Interrupt<'_>,
     ) -> Result<LocalCopy> {
@@ -141,44 +148,58 @@ impl CopyRequest {
         if let Some(needed) = needed {
             needed.wait_for(&self.config, &address, &mut *interrupt)?;
         }
-        let (taken, asked) = (SystemTime::now(), clock::now());
-        let (file, bytes) = self.receive(&mut link, interrupt)?;
-        let lag = match view.leader {
-            Some(leader) if is_itself(&address, &leader.address) => Lag::Led,
-            Some(leader) => Lag::Followed(leader.address),
-            None => Lag::Unknown,
-        };
-        let stamp = Stamp {
-            database: self.config.database.clone(),
-            address: address.to_string(),
-            taken,
-            role,
-            lag,
-            bytes,
-        };
-        Ok(LocalCopy {
-            file: Arc::new(file),
-            stamp: Arc::new(stamp),
-            asked,
+        self.stamped(address.to_string(), role, lag(&address, view), || {
+            self.receive(&mut link, interrupt)
         })
     }
 
-    /// Copies a large database from the leader, unless the caller wants another node.
-    fn copy_pages(&self, refused: Error, interrupt: Interrupt<'_>) -> Result<LocalCopy> {
-        let (taken, asked) = (SystemTime::now(), clock::now());
-        let mut connection = Connection::open(&self.config)?;
-        let address = connection.address().to_owned();
-        let is_wanted = |node: &Address| is_itself(node, &address);
-        if !self.node.as_ref().is_none_or(is_wanted) {
-            return Err(refused);
+    /// Copies a database that `node` has refused to dump because of its size. The leader is
+    /// preferred, because a follower ends a query after ten minutes.
+    fn copy_large(
+        &self,
+        node: &Address,
+        view: &NodeView,
+        interrupt: Interrupt<'_>,
+    ) -> Result<LocalCopy> {
+        let lag = lag(node, view);
+        if self.node.is_none() || lag == Lag::Led {
+            let config = self.config.clone().with_consistency(Consistency::Leader);
+            let mut leader = Connection::open(&config)?;
+            let address = leader.address().to_owned();
+            let is_same = is_itself(node, &address);
+            if self.node.is_none() || is_same {
+                let copied = self.stamped(address, Some(Role::Voter), Lag::Led, || {
+                    pages::receive(self, &mut leader, &mut *interrupt)
+                });
+                match copied {
+                    Err(error) if error.code() == Some(Code::CORRUPT) && !is_same => {}
+                    copied => return copied,
+                }
+            }
         }
-        let (file, bytes) = pages::receive(self, &mut connection, interrupt)?;
+        let lag = if lag == Lag::Led { Lag::Unknown } else { lag };
+        let mut local = pages::connect_locally(&self.config, node)?;
+        self.stamped(node.to_string(), role(node, &view.members), lag, || {
+            pages::receive(self, &mut local, interrupt)
+        })
+    }
+
+    /// Adds the source and the time to the file that `receive` writes.
+    fn stamped(
+        &self,
+        address: String,
+        role: Option<Role>,
+        lag: Lag,
+        receive: impl FnOnce() -> Result<(TemporaryFile, u64)>,
+    ) -> Result<LocalCopy> {
+        let (taken, asked) = (SystemTime::now(), clock::now());
+        let (file, bytes) = receive()?;
         let stamp = Stamp {
             database: self.config.database.clone(),
             address,
             taken,
-            role: Some(Role::Voter),
-            lag: Lag::Led,
+            role,
+            lag,
             bytes,
         };
         Ok(LocalCopy {
@@ -336,6 +357,14 @@ fn holders(members: &[NodeInfo]) -> impl Iterator<Item = Address> {
 
 fn is_itself(address: &Address, named: &str) -> bool {
     Address::advertised(named).is_ok_and(|named| address.is_named(&named))
+}
+
+fn lag(address: &Address, view: &NodeView) -> Lag {
+    match &view.leader {
+        Some(leader) if is_itself(address, &leader.address) => Lag::Led,
+        Some(leader) => Lag::Followed(leader.address.clone()),
+        None => Lag::Unknown,
+    }
 }
 
 fn role(address: &Address, members: &[NodeInfo]) -> Option<Role> {

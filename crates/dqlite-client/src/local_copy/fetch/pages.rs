@@ -1,15 +1,20 @@
 //! Copies a database that is too large for a dump.
 //!
-//! One query returns the pages of one state of the database. Only the leader answers queries. Until
-//! the query ends, the leader also keeps what has changed since.
+//! One query returns the pages of one state of the database. Until the query ends, the node also
+//! keeps what has changed since.
 
 use std::io;
+use std::sync::Arc;
 
 use dqlite_proto::Code;
 
 use super::CopyRequest;
+use crate::address::Address;
 use crate::admin::Piece;
+use crate::config::Config;
 use crate::connection::blocking::Connection;
+use crate::consistency::{Consistency, ReadLevel};
+use crate::discovery::node_store::InMemoryNodeStore;
 use crate::error::{Error, ErrorKind, Result};
 use crate::local_copy::TemporaryFile;
 use crate::local_copy::database_file::DatabaseFileWriter;
@@ -23,6 +28,27 @@ const PAGES_PER_LOOK: usize = 1024;
 /// Returns true if the node refused a dump because of its size.
 pub(super) fn is_needed(error: &Error) -> bool {
     error.kind() == ErrorKind::Rejected && error.code() == Some(Code::TOOBIG)
+}
+
+/// Opens a session that reads what this node has, also without a leader.
+pub(super) fn connect_locally(config: &Config, node: &Address) -> Result<Connection> {
+    let only_node = Config {
+        hosts: vec![node.clone()],
+        store: Arc::new(InMemoryNodeStore::default()),
+        leader_cache: Arc::default(),
+        reads: ReadLevel::default(),
+        positions: Arc::default(),
+        ..config.clone()
+    };
+    let connection = Connection::open(&only_node.with_consistency(Consistency::Local))?;
+    // The search goes on to the other members if the node refuses the session.
+    if connection.address() != node.as_str() {
+        return Err(Error::connect(
+            node.as_str(),
+            "the node refuses local reads",
+        ));
+    }
+    Ok(connection)
 }
 
 /// Writes all pages to a file. Returns it with its size.
@@ -50,6 +76,12 @@ pub(super) fn receive(
                 return Err(Error::interrupted());
             }
         }
+    }
+    if connection.address() != address {
+        return Err(Error::connect(
+            &address,
+            "another node has answered the query",
+        ));
     }
     request.report(arrived, arrived);
     let finished = writer.finish().map_err(|error| match error.kind() {
