@@ -65,6 +65,19 @@ def test_backup_without_a_leader_needs_a_named_node(own_trio, tmp_path, until):
     assert rows_in(file) == 1
 
 
+def test_connection_copies_a_database_that_is_too_large_for_a_dump(tmp_path):
+    limits = {"max_frame_bytes": 1 << 20, "max_reply_bytes": 64 << 20}
+    with (
+        Cluster(tmp_path / "cluster", 1, **limits) as cluster,
+        dqlite.connect(cluster.url("app")) as conn,
+    ):
+        conn.execute("create table t(x)")
+        for _ in range(7):
+            conn.execute("insert into t values (zeroblob(10000000))")
+        conn.backup(tmp_path / "app.db")
+    assert rows_in(tmp_path / "app.db") == 7
+
+
 @pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
 def test_backup_is_on_the_disk_before_older_ones_are_deleted(url, database, tmp_path):
     with dqlite.connect(url) as conn:

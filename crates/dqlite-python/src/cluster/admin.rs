@@ -1,7 +1,7 @@
 //! Blocking cluster administration for `dqlite.Client`. Each call opens a connection.
 
 use std::error::Error as _;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +12,10 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::admin::IfExists;
 use dqlite_client::blocking::{Admin as ClientAdmin, probe};
+use dqlite_client::local_copy::blocking::copy_to;
 use dqlite_client::platform;
 use dqlite_client::{Address, Config as ClientConfig, Error, ErrorKind, Role};
+use dqlite_proto::Code;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
@@ -199,15 +201,24 @@ impl Admin {
     }
 
     /// Writes the files of a database, from the leader, to a directory: `copy.db` and its log
-    /// `copy.db-wal`.
+    /// `copy.db-wal`. A database that is too large for a dump arrives without a log.
     fn dump_to(&self, py: Python<'_>, database: String, directory: PathBuf) -> PyResult<()> {
-        self.ask(py, move |admin| {
+        let config = self.config.clone().with_database(database);
+        self.ask_cancellably(py, move |admin, cancelled| {
             let open = |name: &str, _| {
                 let is_log = name.ends_with("-wal");
                 let file = if is_log { "copy.db-wal" } else { "copy.db" };
                 File::create(directory.join(file))
             };
-            admin.dump_to(&database, open).map(drop)
+            match admin.dump_to(&config.database, open) {
+                Err(error) if error.code() == Some(Code::TOOBIG) => {
+                    // An earlier attempt may have left a log, which does not belong to this copy.
+                    let _ = fs::remove_file(directory.join("copy.db-wal"));
+                    let interrupt = &mut || cancelled.load(Ordering::Relaxed);
+                    copy_to(&config, &directory.join("copy.db"), interrupt)
+                }
+                dumped => dumped.map(drop),
+            }
         })
     }
 }
@@ -218,12 +229,24 @@ impl Admin {
         py: Python<'_>,
         question: impl FnOnce(&mut ClientAdmin) -> Result<T, Error> + Send + 'static,
     ) -> PyResult<T> {
+        self.ask_cancellably(py, |admin, _| question(admin))
+    }
+
+    /// The question also gets the flag that says that nobody waits for its answer any more.
+    fn ask_cancellably<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        question: impl FnOnce(&mut ClientAdmin, &AtomicBool) -> Result<T, Error> + Send + 'static,
+    ) -> PyResult<T> {
         self.affinity.check_process(py)?;
         let cancelled = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&cancelled);
         let interrupt = Box::new(move || flag.load(Ordering::Relaxed));
         let mut admin = ClientAdmin::new(&self.config).with_interrupt(interrupt);
-        let answer = interruptible(py, self.given_up.as_ref(), move || question(&mut admin));
+        let flag = Arc::clone(&cancelled);
+        let answer = interruptible(py, self.given_up.as_ref(), move || {
+            question(&mut admin, &flag)
+        });
         if answer.is_err() {
             cancelled.store(true, Ordering::Relaxed);
         }
