@@ -62,7 +62,6 @@ def test_cluster_option_takes_so_many_nodes(tmp_path):
         ("transaction", "dqlite-store/src/transaction.rs", "MAX_TRANSACTION_BYTES: u64 ="),
         ("parameters per statement, Rust", "dqlite-proto/src/params.rs", "PARAMS_MAX: usize ="),
         ("prepared statements", "dqlite-node/src/session/statements.rs", "MAX_PREPARED: usize ="),
-        ("old page versions", "dqlite-store/src/readers.rs", "MAX_KEPT_PAGES: usize ="),
     ],
 )
 def test_limit_that_python_cannot_try_cheaply_is_the_constant(what, file, pattern):

@@ -24,9 +24,9 @@ use crate::{upgrade, vfs};
 
 /// Instructions of SQLite's machine between two looks at the interrupt.
 const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 100;
-/// The page cache is small, because a miss mostly copies a page from the store's memory. Queries do not use it:
-/// any `mmap_size` lets them read all pages in place. Debian's default of `secure_delete` would
-/// rewrite and replicate each page of a dropped table.
+/// The page cache is small, because a miss mostly copies a page from the store's memory. Queries do
+/// not use it: any `mmap_size` lets them read all pages in place. Debian's default of
+/// `secure_delete` would rewrite and replicate each page of a dropped table.
 const SETTINGS: &str = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; \
     PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -512; PRAGMA main.mmap_size = 1; \
     PRAGMA secure_delete = FAST";

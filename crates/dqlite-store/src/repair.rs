@@ -30,7 +30,7 @@ impl Snapshot {
     /// next position unless the check is complete.
     pub fn check(
         &self,
-        from: CheckPosition,
+        from: &CheckPosition,
         mut pages: u32,
     ) -> (Vec<io::Error>, Option<CheckPosition>) {
         let mut damage = Vec::new();

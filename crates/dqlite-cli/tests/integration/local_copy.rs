@@ -193,7 +193,7 @@ fn database_that_is_too_large_for_a_dump_is_copied_from_the_leader_or_a_named_no
         .unwrap();
     assert_eq!(local.stamp().address, follower.as_str());
     assert!(matches!(local.stamp().lag, Lag::Followed(_)));
-    assert!(std::fs::read(local.path()).unwrap() == std::fs::read(copy.path()).unwrap());
+    assert!(fs::read(local.path()).unwrap() == fs::read(copy.path()).unwrap());
     drop((copy, local, copies));
     assert_eq!(files(folder.path()), 0);
 }

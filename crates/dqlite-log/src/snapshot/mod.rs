@@ -163,7 +163,8 @@ pub fn read<T>(
     })
 }
 
-/// Removes a snapshot durably. The data goes first, because data without its description counts as damage.
+/// Removes a snapshot durably. The data goes first, because data without its description counts as
+/// damage.
 pub fn remove(directory: &dyn Directory, name: SnapshotName) -> io::Result<()> {
     let remove = |file: &String| directory.remove(file).and_then(|()| directory.sync());
     name.files().iter().try_for_each(remove)

@@ -118,12 +118,11 @@ impl Maintenance {
             return;
         }
         let from = std::mem::take(&mut schedule.position);
-        match self.replica.store.snapshot().check(from, CHECKED_PAGES).1 {
-            Some(next) => schedule.position = next,
-            None => {
-                tracing::debug!("checked all pages");
-                schedule.check = Instant::now() + CHECK_PAUSE;
-            }
+        if let Some(next) = self.replica.store.snapshot().check(&from, CHECKED_PAGES).1 {
+            schedule.position = next;
+        } else {
+            tracing::debug!("checked all pages");
+            schedule.check = Instant::now() + CHECK_PAUSE;
         }
     }
 

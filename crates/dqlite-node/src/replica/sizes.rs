@@ -51,7 +51,7 @@ impl Sizes {
     pub(super) fn compaction(self, data_bytes: u64) -> Compaction {
         let keep_bytes = match self.strategy {
             TrailingStrategy::Dynamic => self.log.keep_bytes.min(data_bytes),
-            _ => self.log.keep_bytes,
+            TrailingStrategy::Static => self.log.keep_bytes,
         };
         Compaction {
             keep_bytes,

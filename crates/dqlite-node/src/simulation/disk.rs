@@ -55,7 +55,8 @@ impl Disk {
         }
     }
 
-    /// Flips a bit in a segment, a snapshot or the page file. Returns true if the loader refuses the result.
+    /// Flips a bit in a segment, a snapshot or the page file. Returns true if the loader refuses
+    /// the result.
     pub(super) fn flip_bit(&mut self, random: &mut Rng) -> bool {
         self.has_bad_old_roots = true;
         let files = self.directory.files();

@@ -180,7 +180,8 @@ impl World {
         }
     }
 
-    /// A node whose data the loader refuses, or whose page no peer has any more, moves the data aside, and joins again.
+    /// A node whose data the loader refuses, or whose page no peer has any more, moves the data
+    /// aside, and joins again.
     fn flip_bit(&mut self, server: usize, time: Duration) {
         if self.survives_loss_of(server) {
             self.turn_off(server, time);

@@ -59,7 +59,7 @@ impl World {
             .state
             .databases()
             .for_each(|(_, state)| assert_no_damage_is_served(state));
-        newest.state.check(CheckPosition::default(), u32::MAX);
+        newest.state.check(&CheckPosition::default(), u32::MAX);
         let ask_peers = |request: BlockRequest| {
             let peers = self.servers.iter().flat_map(|it| &it.process);
             peers.flat_map(move |it| it.machine.store.snapshot().read_blocks(&request))
@@ -108,7 +108,7 @@ pub(super) fn check_roots(disk: &Disk) {
 }
 
 pub(super) fn assert_intact(snapshot: &Snapshot, what: &str) {
-    let (damage, _) = snapshot.check(CheckPosition::default(), u32::MAX);
+    let (damage, _) = snapshot.check(&CheckPosition::default(), u32::MAX);
     assert!(damage.is_empty(), "{what} has lost a block: {}", damage[0]);
 }
 

@@ -188,7 +188,7 @@ impl Inspection {
         let (mut next, mut count) = (Some(CheckPosition::default()), 0);
         while let Some(position) = next {
             let damage;
-            (damage, next) = stored.check(position, CHECKED_PAGES);
+            (damage, next) = stored.check(&position, CHECKED_PAGES);
             for reason in damage.iter().take(MAX_LISTED_PAGES.saturating_sub(count)) {
                 self.find(Severity::Damage, names::PAGES, reason.to_string(), advice);
             }

@@ -99,11 +99,9 @@ impl Driver {
             .entries
             .iter()
             .map(|it| (it.term, it.data.len() as u64));
-        let count = entries_to_send(
-            least_term,
-            self.config.message_bytes.min(pause_bytes),
-            sizes,
-        );
+        // A follower that lags gets one part with each heartbeat, so a part must not be small.
+        let part_bytes = self.config.message_bytes.min(pause_bytes.max(LARGE_BYTES));
+        let count = entries_to_send(least_term, part_bytes, sizes);
         if count.is_none() {
             self.offer_snapshot(recipient.clone());
         }

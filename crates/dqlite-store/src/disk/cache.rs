@@ -44,8 +44,9 @@ impl Cache {
         blocks.sum::<usize>() > 0
     }
 
+    /// A multiplication chooses the set, because it costs less than a division.
+    #[expect(clippy::cast_possible_truncation, reason = "below the length")]
     fn set(&self, link: &Link) -> &Mutex<Vec<(Key, Page)>> {
-        // The product's upper half is below the length, and costs less than a division.
         &self.0[((u128::from(link.checksum) * self.0.len() as u128) >> 64) as usize]
     }
 }

@@ -58,7 +58,7 @@ fn restart(directory: &SimulatedDirectory) -> (Node, u64) {
 }
 
 fn damage(snapshot: &Snapshot) -> Vec<String> {
-    let (found, next) = snapshot.check(CheckPosition::default(), u32::MAX);
+    let (found, next) = snapshot.check(&CheckPosition::default(), u32::MAX);
     assert!(next.is_none());
     found.iter().map(ToString::to_string).collect()
 }
@@ -121,7 +121,7 @@ fn tree_follows_every_change_of_its_height() {
     let (mut node, mut index) = (with_pages(&directory, 0), 0);
     for pages in [1, 2, 128, 129, 128, 300, 1, 16_385, 16_384, 127] {
         let mut first = **node.store.state(NAME).unwrap().page(1).unwrap().unwrap();
-        first[28..32].copy_from_slice(&[0, 0, (pages / 256) as u8, (pages % 256) as u8]);
+        first[28..32].copy_from_slice(&u32::try_from(pages).unwrap().to_be_bytes());
         let last = [u8::try_from(index).unwrap() + 1; PAGE_BYTES];
         let changes = [(pages, &last), (1, &first)];
         let entry = crate::formats::entry(NAME.as_bytes(), &changes[usize::from(pages == 1)..]);
