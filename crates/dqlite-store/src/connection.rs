@@ -9,6 +9,7 @@ use rusqlite::limits::Limit;
 
 use crate::authorizer::{ClientAuthorizer, Rules};
 use crate::database::Watch;
+use crate::ending::Ending;
 use crate::error::Error;
 use crate::functions::{MAX_LENGTH_BYTES, add_functions};
 use crate::host::Interrupt;
@@ -19,7 +20,7 @@ use crate::sync::lock;
 use crate::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
 use crate::vfs::preupdate::{self, PreupdateHook};
-use crate::view::{Ending, View};
+use crate::view::View;
 use crate::{upgrade, vfs};
 
 /// Instructions of SQLite's machine between two looks at the interrupt.

@@ -26,6 +26,7 @@ mod commit_delay;
 mod connection;
 mod database;
 mod disk;
+mod ending;
 mod error;
 mod exclusive;
 mod format;
@@ -61,6 +62,7 @@ pub use crate::checkpoint::inspect_snapshot;
 pub use crate::connection::Connection;
 pub use crate::database::Watch;
 pub use crate::disk::PageFile;
+pub use crate::ending::Ending;
 pub use crate::error::{Error, in_database};
 pub use crate::exclusive::{IfExists, Target, Transfer};
 pub use crate::format::FormatError;
@@ -83,7 +85,6 @@ pub use crate::vfs::crash::report_crashes;
 pub use crate::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
 pub use crate::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
-pub use crate::view::Ending;
 
 /// The version of the linked SQLite, such as `3.53.4`.
 pub fn sqlite_version() -> &'static str {

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use crate::commit::Commit;
 use crate::database::{Database, Watch};
+use crate::ending::{Awaited, Ending};
 use crate::error::{Error, in_database};
 use crate::header;
 use crate::host::Interrupt;
@@ -84,33 +85,6 @@ pub(crate) struct View {
     /// The reason for a refusal during the present statement.
     failure: Option<Error>,
     pub(crate) schema_guard: SchemaGuard,
-}
-
-/// A statement that has ended, and whose result may depend on raft.
-#[must_use]
-pub struct Ending(Awaited);
-
-enum Awaited {
-    /// The statement waits for its own changes.
-    Published {
-        commit: Commit,
-        /// The write lock, if it is kept until they are committed.
-        _ticket: Option<Ticket>,
-    },
-    /// The uncommitted state that the statement has seen, and the statement's failure.
-    Seen(Option<Commit>, Option<Error>),
-}
-
-impl Ending {
-    /// Returns true if [`Connection::wait`](crate::Connection::wait) returns at once.
-    pub fn is_decided(&self) -> bool {
-        match &self.0 {
-            Awaited::Published { commit, .. } | Awaited::Seen(Some(commit), _) => {
-                commit.has_ended()
-            }
-            Awaited::Seen(None, _) => true,
-        }
-    }
 }
 
 /// The state that a read transaction has left for the tip.

@@ -1,0 +1,56 @@
+//! Files of the archive are damaged or missing.
+
+use super::*;
+
+#[test]
+fn damage_to_any_file_is_found_and_never_restored() {
+    let (model, original) = mixed();
+    let names = original.names();
+    for (name, is_deleted) in names.iter().flat_map(|it| [(it, false), (it, true)]) {
+        let memory = original.copy();
+        let (archive, mut file) = (
+            memory.archive(),
+            memory.files.lock().remove(name).unwrap().to_vec(),
+        );
+        if !is_deleted {
+            file[20] ^= 1;
+            memory.files.lock().insert(name.clone(), file.into());
+        }
+        let (inventory, mut lost) = (archive.inventory(Depth::Pages).unwrap(), Vec::new());
+        for (&time, databases) in &model.states {
+            match restore(&archive, "app", time) {
+                Ok(file) => assert!(file == databases["app"].as_flattened(), "{name}"),
+                Err(_) => lost.push(time),
+            }
+        }
+        // Without its first or last file, an archive is just shorter.
+        let is_listed = |time: &Time| {
+            inventory
+                .ranges
+                .iter()
+                .any(|it| (it.from..=it.to).contains(time))
+        };
+        let is_honest = is_deleted && !lost.iter().any(is_listed);
+        assert!(is_honest || !inventory.damage.is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn a_broken_chain_is_mended_by_a_full_record() {
+    let (mut model, memory) = mixed();
+    let newest = memory
+        .names()
+        .into_iter()
+        .rfind(|it| it.starts_with("recent"));
+    memory
+        .files
+        .lock()
+        .insert(newest.unwrap(), Bytes::from("torn"));
+    let (archive, before) = (memory.archive(), model.now);
+    let warnings = model.archive(&archive, 1).unwrap();
+    assert!(warnings[0].contains("uploaded again"), "{warnings:?}");
+    archive.compact(FOREVER).unwrap();
+    model.check(&archive, Time(before.0 + 1));
+    let inventory = archive.inventory(Depth::Pages).unwrap();
+    assert_eq!((inventory.damage.len(), inventory.gaps().count()), (1, 1));
+}
