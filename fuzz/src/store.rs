@@ -83,7 +83,7 @@ pub(crate) fn root(data: &[u8]) {
     let Ok(loaded) = store.load_snapshot(&mut { root }) else {
         return;
     };
-    loaded.check(CheckPosition::default(), 1000);
+    loaded.check(&CheckPosition::default(), 1000);
     if loaded.bytes() > 4 << 20 {
         return;
     }
