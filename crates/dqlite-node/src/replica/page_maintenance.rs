@@ -26,6 +26,8 @@ const CHECKED_PAGES: u32 = 256;
 const CHECK_PAUSE: Duration = Duration::from_hours(24);
 /// Sweeps that no writes have made due take at most this part of the time.
 const SWEEP_PARTS: u32 = 100;
+/// A sweep is also due when the deleted data exceeds this part of the remaining data.
+const SHRINK_PARTS: u64 = 8;
 const MIN_SWEEP_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after damage that could not be repaired.
 const REPAIR_PAUSE: Duration = Duration::from_secs(2);
@@ -42,6 +44,8 @@ pub(crate) struct Maintenance {
 struct Schedule {
     sweep: Instant,
     has_sweep_failed: bool,
+    /// The largest size of the data since a sweep has freed all deleted data.
+    peak_bytes: u64,
     check: Instant,
     position: CheckPosition,
     repair: Instant,
@@ -79,6 +83,7 @@ impl Maintenance {
         let mut schedule = Schedule {
             sweep: now,
             has_sweep_failed: false,
+            peak_bytes: 0,
             check: now,
             position: CheckPosition::default(),
             repair: now,
@@ -93,8 +98,11 @@ impl Maintenance {
 
     fn sweep(&self, schedule: &mut Schedule) {
         let (store, begun) = (&self.replica.store, Instant::now());
-        let is_urgent =
-            store.page_file().is_sweep_due() || self.replica.resources.lacks_disk_space();
+        let bytes = store.bytes();
+        schedule.peak_bytes = schedule.peak_bytes.max(bytes);
+        let is_urgent = store.page_file().is_sweep_due()
+            || schedule.peak_bytes - bytes > bytes / SHRINK_PARTS
+            || self.replica.resources.lacks_disk_space();
         let is_due = begun >= schedule.sweep || (is_urgent && !schedule.has_sweep_failed);
         if !is_due || !store.page_file().has_garbage().unwrap_or(false) {
             return;
@@ -107,6 +115,9 @@ impl Maintenance {
             if schedule.is_new(&text) {
                 tracing::warn!("{text}");
             }
+        }
+        if swept.is_ok() && !store.wants_checkpoint() {
+            schedule.peak_bytes = bytes;
         }
         schedule.has_sweep_failed = swept.is_err();
         schedule.sweep = Instant::now() + (begun.elapsed() * SWEEP_PARTS).max(MIN_SWEEP_PAUSE);
