@@ -121,7 +121,8 @@ fn tree_follows_every_change_of_its_height() {
     let (mut node, mut index) = (with_pages(&directory, 0), 0);
     for pages in [1, 2, 128, 129, 128, 300, 1, 16_385, 16_384, 127] {
         let mut first = **node.store.state(NAME).unwrap().page(1).unwrap().unwrap();
-        first[28..32].copy_from_slice(&u32::try_from(pages).unwrap().to_be_bytes());
+        let [low, high] = u16::try_from(pages).unwrap().to_le_bytes();
+        first[28..32].copy_from_slice(&[0, 0, high, low]);
         let last = [u8::try_from(index).unwrap() + 1; PAGE_BYTES];
         let changes = [(pages, &last), (1, &first)];
         let entry = crate::formats::entry(NAME.as_bytes(), &changes[usize::from(pages == 1)..]);
