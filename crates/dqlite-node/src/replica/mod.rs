@@ -20,6 +20,7 @@ pub(crate) mod snapshot_transfer;
 pub(crate) mod thread_activity;
 pub(crate) mod traffic;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
@@ -105,6 +106,9 @@ pub(crate) struct Replica {
     /// The last member that this node has removed, if that member was running.
     pub(crate) retired: Mutex<Option<u64>>,
     pub(crate) backups: last_backups::LastBackups,
+    /// For each database, the damaged page at which its last dump has ended. A reply that has begun
+    /// cannot name a reason, so the next dump reads this page first.
+    pub(crate) failed_dumps: Mutex<BTreeMap<String, u32>>,
     /// Until when an archiver has reported to have all commits, in milliseconds since 1970.
     pub(crate) archived_ms: AtomicU64,
     /// The option `voters`.
@@ -160,6 +164,7 @@ impl Replica {
             weight: AtomicU64::new(config.weight.into()),
             affiliation,
             first_stream: FirstStream::new(false),
+            failed_dumps: Mutex::default(),
             retired: Mutex::default(),
             backups: last_backups::LastBackups::read(&raft_config.directory),
             archived_ms: AtomicU64::new(0),

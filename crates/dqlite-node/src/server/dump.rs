@@ -1,13 +1,11 @@
 //! Answers DUMP: sends one committed state of a database, without a copy of it in memory.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use dqlite_proto::encoding::{WORD, put_text, put_u64};
 use dqlite_proto::{Code, Failure, Header, ResponseKind};
 use dqlite_raft::State;
 use dqlite_store::in_database;
-use parking_lot::Mutex;
 
 use crate::channel::{Channel, Closed};
 use crate::peer::cluster_id::INTERNAL_DATABASE;
@@ -19,10 +17,6 @@ use crate::status::counters::RefusalReason;
 const DUMP_TOO_LARGE: &str = "refused: the database is larger than a dump may be (the node's \
      option max_reply_bytes), because a client may hold a dump in memory; `dqlite backup` copies a \
      database of any size";
-
-/// For each database, the page at which its last dump has ended early. A reply that has begun
-/// cannot name a reason, so the next dump reads this page first.
-static DAMAGED_PAGES: Mutex<BTreeMap<String, u32>> = Mutex::new(BTreeMap::new());
 
 pub(super) fn send(
     channel: &Channel,
@@ -42,7 +36,7 @@ pub(super) fn send(
         channel.refuse(RefusalReason::Dump, not_found());
         return Ok(());
     };
-    if let Some(reason) = known_damage(name, &state) {
+    if let Some(reason) = known_damage(replica, name, &state) {
         let (reason, address) = (in_database(name.as_bytes(), &reason), &replica.own.address);
         let text = format!(
             "{reason}, on {address}; the node repairs it if another member has it, so try again, \
@@ -51,20 +45,21 @@ pub(super) fn send(
         channel.refuse(RefusalReason::Dump, failure(Code::CORRUPT, text));
         return Ok(());
     }
-    send_files(channel, name, &state, max_bytes)
+    send_files(channel, replica, name, &state, max_bytes)
 }
 
-fn known_damage(name: &str, state: &dqlite_store::State) -> Option<io::Error> {
-    let number = *DAMAGED_PAGES.lock().get(name)?;
+fn known_damage(replica: &Replica, name: &str, state: &dqlite_store::State) -> Option<io::Error> {
+    let number = *replica.failed_dumps.lock().get(name)?;
     let damage = state.page(number).err();
     if damage.is_none() {
-        DAMAGED_PAGES.lock().remove(name);
+        replica.failed_dumps.lock().remove(name);
     }
     damage
 }
 
 fn send_files(
     channel: &Channel,
+    replica: &Replica,
     name: &str,
     state: &dqlite_store::State,
     max_bytes: usize,
@@ -98,7 +93,7 @@ fn send_files(
                 "a dump ends early: {}",
                 in_database(name.as_bytes(), &reason)
             );
-            DAMAGED_PAGES.lock().insert(name.to_owned(), number);
+            replica.failed_dumps.lock().insert(name.to_owned(), number);
             Closed
         })?;
         channel.send_part(page.as_slice())?;
