@@ -17,9 +17,14 @@ use crate::sync::lock;
 
 /// More damaged blocks are noted when these are repaired.
 const MAX_DAMAGED_BLOCKS: usize = 4096;
+/// A run of pages may skip a few, because the pages of tables and indexes alternate.
+const RUN_GAP_PAGES: u32 = 4;
+const RUN_PAGES_PER_EVICTION: u32 = 16;
 
 thread_local! {
     static IS_FORBIDDEN: Cell<bool> = const { Cell::new(false) };
+    /// The last page that this thread has read from the file, and the length of its run.
+    static RUN: Cell<(u32, u32)> = const { Cell::new((0, 0)) };
 }
 
 /// The reading side of the page file.
@@ -43,6 +48,16 @@ pub(super) fn check_access() {
     invariant(!IS_FORBIDDEN.get(), "raft's thread never waits for a page");
 }
 
+/// Returns true for most pages of a scan or a copy. They replace no cached page, so they leave the
+/// cache to the other queries. The few that do bring a table that is scanned often into the cache.
+fn is_passing(index: u32) -> bool {
+    let (last, length) = RUN.get();
+    let is_next = (1..=RUN_GAP_PAGES).contains(&index.wrapping_sub(last));
+    let length = if is_next { length.wrapping_add(1) } else { 0 };
+    RUN.set((index, length));
+    !length.is_multiple_of(RUN_PAGES_PER_EVICTION)
+}
+
 pub(super) fn offset(slot: u32) -> u64 {
     u64::from(slot) * PAGE_BYTES as u64
 }
@@ -55,7 +70,8 @@ impl Blocks {
             return Ok(result);
         }
         let page = self.read(block)?;
-        self.cache.insert(&block.link, &page);
+        let is_passing = block.place.level == 0 && is_passing(block.place.index);
+        self.cache.insert(&block.link, &page, !is_passing);
         Ok(read(&page))
     }
 

@@ -29,9 +29,10 @@ impl Cache {
     }
 
     /// A new block begins in the middle of the order, so a scan leaves the other half alone.
-    pub(super) fn insert(&self, link: &Link, page: &Page) {
+    pub(super) fn insert(&self, link: &Link, page: &Page, may_evict: bool) {
         let (key, mut set) = (key(link), lock(self.set(link)));
-        if set.iter().all(|(other, _)| *other != key) {
+        let has_room = may_evict || set.len() < SET_BLOCKS;
+        if has_room && set.iter().all(|(other, _)| *other != key) {
             set.truncate(SET_BLOCKS - 1);
             let index = set.len().min(SET_BLOCKS / 2);
             set.insert(index, (key, Page::clone(page)));

@@ -96,7 +96,7 @@ impl Writer<'_> {
             checksum: place.checksum(&bytes),
             hash,
         };
-        self.blocks.cache.insert(&link, &bytes);
+        self.blocks.cache.insert(&link, &bytes, true);
         self.pending
             .extend(link.slots().map(|slot| (slot, Page::clone(&bytes))));
         if self.pending.len() >= SYNC_BLOCKS {
