@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dqlite_raft::Change;
 
+use super::pages::check_roots;
 use super::{Phase, World};
 
 const LEADER: usize = 0;
@@ -204,6 +205,27 @@ fn entries_of_a_former_leader_never_count_as_those_of_its_successor() {
         world.run_for(ms(1000));
         for server in &world.servers[..if lacks_majority { 3 } else { 1 }] {
             assert_eq!(server.status().committed, committed);
+        }
+    }
+}
+
+#[test]
+fn failed_call_of_a_checkpoint_harms_no_root() {
+    let worlds = (0..).step_by(2).map(|seed| World::new(seed, false));
+    let fits = |it: &World| it.scenario.members == 3 && it.scenario.config.snapshot_threshold == 3;
+    for mut world in worlds.filter(fits).take(3) {
+        world.scenario.thresholds = &[0];
+        world.form_cluster();
+        for skipped in 0..40 {
+            world.servers[1].disk.is_faulty = true;
+            world.servers[1].disk.directory.fail_changes(skipped, 1);
+            for _ in 0..10 {
+                world.run_for(ms(20));
+                check_roots(&world.servers[1].disk);
+            }
+            world.turn_off(1, Duration::ZERO);
+            world.servers[1].disk.directory.heal();
+            world.run_until("the cluster has not recovered", World::is_complete);
         }
     }
 }
