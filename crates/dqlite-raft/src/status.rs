@@ -60,6 +60,8 @@ pub struct Status {
     pub stored: u64,
     /// True once the node has applied the log that it had at its start.
     pub is_restored: bool,
+    /// True while a snapshot is being written, or the size of the log has made one due.
+    pub has_pending_snapshot: bool,
     /// No other leader is elected before this [`boot_time`](crate::boot_time).
     pub lease_end: Option<Duration>,
     /// From this time on, [`Raft::use_lease`](crate::Raft::use_lease) asks for a renewal.

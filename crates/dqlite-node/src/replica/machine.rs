@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dqlite_log::Directory;
 use dqlite_raft::{Compaction, Content, Raft, Snapshot, StateMachine, Ticket, memory_advice};
@@ -19,6 +19,8 @@ use crate::storage::format_mark;
 /// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
 /// the message, and it has as much memory as its leader.
 const COPIES: u64 = 3;
+/// A transaction that lacks memory waits at most so long for a snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Machine {
     pub(crate) store: Arc<Store>,
@@ -177,10 +179,14 @@ impl dqlite_store::Host for StoreHost {
     }
 
     fn has_room(&self, bytes: u64, grows: bool) -> bool {
-        self.memory.has_room(
-            bytes * COPIES,
-            if grows { Need::Growth } else { Need::Change },
-        )
+        let need = if grows { Need::Growth } else { Need::Change };
+        let has_room = || self.memory.has_room(bytes * COPIES, need);
+        // A snapshot frees the log in memory, so a writer waits for it before it is refused.
+        has_room() || {
+            let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
+            self.raft.wait_for(deadline, |it| !it.has_pending_snapshot);
+            has_room()
+        }
     }
 }
 

@@ -16,7 +16,7 @@ const DATA_PARTS: u64 = 4;
 /// A checkpoint is due after so much log, and as much stays behind it.
 const LOG_BYTES: u64 = 32 * MIB;
 /// Neither exceeds this part of the memory limit.
-const LOG_PARTS: u64 = 12;
+const LOG_PARTS: u64 = 16;
 const MAX_PAUSE_BYTES: u64 = 64 * MIB;
 /// The disk keeps so much for the log, in addition to the room for two checkpoints.
 const LOG_RESERVE_BYTES: u64 = 64 * MIB;
@@ -87,8 +87,8 @@ mod tests {
             ExtraConfig::read_checked(&options),
         );
         for (limit, expected) in [
-            (Some(96), [24, 24, 8, 4]),
-            (Some(768), [128, 192, 32, 32]),
+            (Some(96), [24, 24, 6, 3]),
+            (Some(768), [128, 192, 32, 24]),
             (Some(16_384), [128, 4096, 32, 64]),
             (None, [128, 1024, 32, 64]),
         ] {

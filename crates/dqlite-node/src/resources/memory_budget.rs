@@ -10,7 +10,7 @@ use dqlite_raft::memory_advice;
 use dqlite_store::PageFile;
 use parking_lot::Mutex;
 
-use crate::status::process::resident_bytes;
+use crate::status::process::anonymous_bytes;
 
 /// The share of the machine's or container's memory that the process never exceeds, in percent.
 const MAX_PERCENT: u64 = 95;
@@ -70,7 +70,7 @@ impl MemoryBudget {
     /// Returns true while a quarter of the limit is unused.
     pub(crate) fn has_spare(&self) -> bool {
         self.limit()
-            .is_none_or(|limit| resident_bytes().unwrap_or(0) + reserve(limit) < limit)
+            .is_none_or(|limit| anonymous_bytes().unwrap_or(0) + reserve(limit) < limit)
     }
 
     /// Returns memory to the system until `is_enough`: first free memory, and then the cache.
@@ -89,7 +89,7 @@ impl MemoryBudget {
         let Some(limits) = self.limits else {
             return true;
         };
-        self.reclaim(|| limits.allows(resident_bytes().unwrap_or(0).saturating_add(bytes), need))
+        self.reclaim(|| limits.allows(anonymous_bytes().unwrap_or(0).saturating_add(bytes), need))
     }
 
     /// Changes the grant of one session. Returns false if the session may not have that much.
@@ -106,7 +106,7 @@ impl MemoryBudget {
         FIRST_GRANT.call_once(dqlite_raft::release_large_blocks);
         self.reclaim(|| {
             let mut grants = self.grants.lock();
-            grants.measure(resident_bytes().unwrap_or(0));
+            grants.measure(anonymous_bytes().unwrap_or(0));
             grants.grow(old, new, limits.growth)
         })
     }
@@ -114,7 +114,7 @@ impl MemoryBudget {
     /// The resident memory without that of large statements, which must not stop other writers.
     pub(crate) fn lasting_bytes(&self) -> Option<u64> {
         let mut grants = self.grants.lock();
-        let resident = resident_bytes()?;
+        let resident = anonymous_bytes()?;
         grants.measure(resident);
         Some(resident.saturating_sub(grants.total))
     }

@@ -4,9 +4,18 @@ use std::fs;
 
 /// The resident memory of the process in bytes.
 pub(crate) fn resident_bytes() -> Option<u64> {
+    status_bytes("VmRSS:")
+}
+
+/// The resident memory without mapped files, such as the executable. Linux can drop their pages at
+/// any time, so they do not count for the memory limit.
+pub(crate) fn anonymous_bytes() -> Option<u64> {
+    status_bytes("RssAnon:").or_else(resident_bytes)
+}
+
+fn status_bytes(name: &str) -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
-    let mut lines = status.lines();
-    let line = lines.find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kilobytes << 10)
 }

@@ -253,6 +253,7 @@ impl Driver {
             applied,
             stored,
             is_restored: applied > 0 && applied >= restore_until,
+            has_pending_snapshot: self.has_pending_snapshot(),
             lease_end: self.lease_end(),
             lease_renewal: self.lease_renewal(),
         };

@@ -152,6 +152,11 @@ impl Driver {
             && self.may_take_snapshot()
     }
 
+    pub(super) fn has_pending_snapshot(&self) -> bool {
+        // The log is full while snapshots fail.
+        (self.snapshots.is_writing() && !self.is_log_full()) || self.waits_for_entry()
+    }
+
     fn may_take_snapshot(&self) -> bool {
         let has_failed = self
             .snapshots
