@@ -5,6 +5,7 @@ use std::time::Duration;
 use dqlite_raft::Change;
 
 use super::pages::check_roots;
+use super::scenario::Scenario;
 use super::{Phase, World};
 
 const LEADER: usize = 0;
@@ -212,8 +213,8 @@ fn entries_of_a_former_leader_never_count_as_those_of_its_successor() {
 #[test]
 fn failed_call_of_a_checkpoint_harms_no_root() {
     let worlds = (0..).step_by(2).map(|seed| World::new(seed, false));
-    let fits = |it: &World| it.scenario.members == 3 && it.scenario.config.snapshot_threshold == 3;
-    for mut world in worlds.filter(fits).take(3) {
+    let is_busy = |it: &Scenario| it.config.snapshot_threshold == 3 && !it.splits_messages;
+    for mut world in worlds.filter(|it| is_busy(&it.scenario)).take(5) {
         world.scenario.thresholds = &[0];
         world.form_cluster();
         for skipped in 0..40 {
