@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from dqlite._change_set import Change, ChangeSet
     from dqlite._connect_options import TLS
     from dqlite._core.transaction_retry import new_token
-    from dqlite._job_record import JobRecord
+    from dqlite._job_record import JobRecord, LeaseHolder
     from dqlite._native import Record, __version__
     from dqlite._node.diagnostics import diagnostics as diagnostics
     from dqlite._node.diagnostics import engine_info as engine_info
@@ -102,6 +102,7 @@ if TYPE_CHECKING:
     from dqlite.statement import PreparedStatement
     from dqlite.transaction import Transaction
     from dqlite.watch import Watch
+    from dqlite.worker import run_worker
 
     Row = Record
 
@@ -149,6 +150,7 @@ __all__ = [
     "LeaderAddress",
     "LeadershipLostError",
     "Lease",
+    "LeaseHolder",
     "LeaseLostError",
     "NoLeaderError",
     "Node",
@@ -196,6 +198,7 @@ __all__ = [
     "engine_info",
     "new_token",
     "paramstyle",
+    "run_worker",
     "sqlite_version",
     "sqlite_version_info",
     "threadsafety",
@@ -205,7 +208,7 @@ __all__ = [
 _NAMES = {
     "_connect_options": "TLS",
     "_node.diagnostics": "diagnostics engine_info",
-    "_job_record": "JobRecord",
+    "_job_record": "JobRecord LeaseHolder",
     "_native": "Record Row __version__",
     "_statement_batch": "StatementResult",
     "_core.transaction_retry": "new_token",
@@ -226,6 +229,7 @@ _NAMES = {
     "statement": "PreparedStatement",
     "transaction": "Transaction",
     "watch": "Watch",
+    "worker": "run_worker",
 }
 """The public names of each module, which are imported at their first use; the rest are errors."""
 

@@ -1,4 +1,4 @@
-"""`JobRecord`, and the stored form of payloads and results."""
+"""`JobRecord`, `LeaseHolder`, and the stored form of payloads and results."""
 
 from __future__ import annotations
 
@@ -36,9 +36,25 @@ class JobRecord(NamedTuple):
     """When it was completed, or became a dead letter."""
 
 
+class LeaseHolder(NamedTuple):
+    """The holder of a lease, as others see it."""
+
+    token: int
+    """A number that rises with each holder."""
+    process: str | None
+    """Its host name and process id; None for a holder of an older version."""
+    value: Any
+    """What it has published; None before that."""
+
+
+def holder_of(_cursor: object, row: tuple[Any, ...]) -> LeaseHolder:
+    """Convert a row of the query for the holder. This is a row factory."""
+    return LeaseHolder(row[0], row[1], decoded(row[2]))
+
+
 def record_of(row: tuple[Any, ...]) -> JobRecord:
     """Convert a row of the table."""
-    fields = [*row[:7], *(_time(millis) for millis in row[7:])]
+    fields = [*row[:7], *(None if millis is None else time_of(millis) for millis in row[7:])]
     record = JobRecord._make(fields)
     return record._replace(payload=decoded(record.payload), result=decoded(record.result))
 
@@ -66,5 +82,6 @@ def decoded(stored: Any) -> Any:
         return stored
 
 
-def _time(millis: int | None) -> datetime | None:
-    return None if millis is None else datetime.fromtimestamp(millis / 1000, timezone.utc)
+def time_of(millis: int) -> datetime:
+    """Convert a time of the tables."""
+    return datetime.fromtimestamp(millis / 1000, timezone.utc)

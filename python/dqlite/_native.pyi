@@ -9,10 +9,16 @@ from typing import Any, ClassVar, Literal, SupportsIndex, TypeAlias, final, over
 from dqlite.aio import _event_loop as _loop
 
 __all__ = [
+    "DUPLICATE_COLUMN",
     "FENCE_CREATE",
     "FENCE_WRITE",
     "HANDSHAKE",
+    "JOB_CHANGES",
+    "JOB_SCHEMA",
     "JOB_SQL",
+    "LEASE_HOLDER",
+    "LEASE_SCHEMA",
+    "MAX_CLAIMING_CALLS",
     "MAX_REPEAT_PAUSE",
     "REPEAT_TIMEOUT",
     "TOKEN_CREATE",
@@ -52,16 +58,19 @@ __all__ = [
     "check_payload",
     "code_name",
     "code_names",
+    "cron_columns",
     "dial",
     "is_complete",
     "millis",
     "needs_fence",
     "parameters",
     "parse_cluster_yaml",
-    "period_millis",
+    "period_columns",
     "pragma_substitute",
     "proves_open",
+    "put_statement",
     "quote_identifier",
+    "schema_trouble",
     "split",
     "split_lines",
     "statement_kind",
@@ -261,6 +270,12 @@ TOKEN_INSERT: str
 TOKEN_FORGET: str
 
 JOB_SQL: dict[str, str]
+JOB_CHANGES: dict[str, list[str]]
+JOB_SCHEMA: list[str]
+LEASE_SCHEMA: list[str]
+LEASE_HOLDER: str
+DUPLICATE_COLUMN: str
+MAX_CLAIMING_CALLS: int
 REPEAT_TIMEOUT: float
 MAX_REPEAT_PAUSE: float
 
@@ -272,25 +287,30 @@ class Holder:
     def of_lease(name: str, ttl: float) -> Holder: ...
     @staticmethod
     def of_job(
-        name: str, ttl: float, attempts: int, backoff: float, history: int, max_dead: int
-    ) -> Holder: ...
-    def acquired(self) -> tuple[int, int]:
-        """The token of the lease, or the id of the job; and the attempt."""
+        name: str, times: tuple[float, float, float | None], counts: tuple[int, int, int]
+    ) -> Holder:
+        """`times` are ttl, backoff and timeout; `counts` are attempts, history and max_dead."""
+    def acquired(self) -> tuple[int, int, int]:
+        """The token of the lease, or the id of the job; the attempt; and the due time in ms."""
     def loss(self) -> str: ...
     def may_hold(self) -> bool: ...
-    def guard(self, result: str | bytes | None) -> tuple[str, tuple[Any, ...], None]: ...
-    def acquire(self, id: int, timeout: float | None) -> Holder: ...
+    def guard(self) -> tuple[str, tuple[Any, ...], None]: ...
+    def renewing_guard(self) -> tuple[str, tuple[Any, ...], None]: ...
+    def store(self, stored: str | bytes | None) -> tuple[str, tuple[Any, ...], None]: ...
+    def successor(self, id: int) -> Holder: ...
+    def begin_acquire(self, timeout: float | None) -> None:
+        """Begin the call in this holder itself, which may have a claim without a reply."""
     def check(self) -> Holder: ...
-    def release(self) -> Holder: ...
+    def release(self, delay: float) -> Holder: ...
     def abandon(self) -> Holder: ...
     def end(
         self,
-        ending: Literal["completion", "failure", "rejection"],
+        ending: Literal["completion", "failure", "rejection", "interruption"],
         detail: str | bytes | None,
         is_in_doubt: bool | None = None,
     ) -> Holder:
         """End the attempt. `is_in_doubt` describes an earlier completion that had an error."""
-    def action(self) -> tuple[Literal["run", "wait", "pause", "finish"], Any]: ...
+    def action(self) -> tuple[Literal["run", "migrate", "wait", "pause", "finish"], Any]: ...
     def resume(self, changed_rows: int, row: tuple[Any, ...]) -> None: ...
     def recover(self, trouble: str) -> bool:
         """Take the kind of an error; False if the call ends with the error."""
@@ -305,11 +325,16 @@ class Renewer:
 @final
 class Hold:
     def is_held(self) -> bool: ...
+    def is_lost(self) -> bool: ...
+    def has_timed_out(self) -> bool: ...
 
 def check_name(what: str, name: str) -> None: ...
 def check_payload(size: int) -> None: ...
 def millis(seconds: float) -> int: ...
-def period_millis(seconds: float) -> int: ...
+def put_statement(key: str | None, rerun: bool) -> str: ...
+def period_columns(every: float, offset: float) -> tuple[Any, ...]: ...
+def cron_columns(cron: str, zone: str) -> tuple[Any, ...]: ...
+def schema_trouble(message: str) -> Literal["no_jobs", "old_schema"] | None: ...
 def token_finding(code: int | None, message: str) -> Literal["applied", "no_table", "other"]:
     """Why a statement on the table of idempotency tokens has failed."""
 

@@ -500,15 +500,17 @@ class Connection(SharedConnection[BlockingExecutor]):
         backoff: float = 1.0,
         history: int = 1000,
         max_dead: int = 10_000,
+        timeout: float | None = None,
     ) -> Queue:
         """Return the job queue with this name; nothing is sent.
 
         The options apply to the jobs that `Queue.get` returns. A job goes to another worker after
         `ttl` seconds without a renewal. After a failed attempt it waits for `backoff` seconds,
         which double each time; after `attempts` attempts it is a dead letter. The queue keeps
-        `history` completed jobs and `max_dead` dead letters.
+        `history` completed jobs and `max_dead` dead letters. An attempt fails after `timeout`
+        seconds.
         """
-        holder = _native.Holder.of_job(name, ttl, attempts, backoff, history, max_dead)
+        holder = _native.Holder.of_job(name, (ttl, backoff, timeout), (attempts, history, max_dead))
         return Queue(self, QueueCore(self._companions(), name, holder))
 
     def iterdump(self, *, filter: str | None = None) -> Iterator[str]:

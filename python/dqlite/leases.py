@@ -8,12 +8,14 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.executor import Executor
 from dqlite._core.lease import LeaseCore
+from dqlite._job_record import LeaseHolder, holder_of
+from dqlite.watch import Watch
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
@@ -77,6 +79,30 @@ class Lease:
             except exceptions.OperationalError as error:
                 finish(self._core.explain(error, connection._core))
                 raise
+
+    def wait_until_lost(self, timeout: float | None = None) -> bool:
+        """Return True as soon as `is_held` is false, and False after `timeout` seconds."""
+        return finish(self._core.wait_until_lost(timeout))
+
+    def publish(self, value: Any) -> None:
+        """Store a value that others see while this holder has the lease, such as its address.
+
+        `value` is bytes, or a value that JSON can hold. Raises LeaseLostError if the lease has
+        another holder.
+        """
+        with self._owner._any_connection() as connection:
+            finish(self._core.publish(connection._core, value))
+
+    def holder(self) -> LeaseHolder | None:
+        """Return the holder, or None while the lease is free. This works outside the block."""
+        with self._owner._any_connection() as connection:
+            return finish(self._core.read_holder(connection._core))
+
+    def watch(self) -> Watch:
+        """Return a live query. Each result is a list that is empty, or has the `holder`."""
+        with self._owner._any_connection() as connection:
+            finish(self._core.read_holder(connection._core))  # creates the tables
+            return Watch(connection._core, _native.LEASE_HOLDER, (self.name,), holder_of)
 
     def __enter__(self) -> Lease:
         """Wait until this is the only holder."""

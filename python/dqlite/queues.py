@@ -7,13 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import contextmanager
+from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.job import JobCore
-from dqlite._core.queue import Caller, QueueCore
-from dqlite._job_record import JobRecord
+from dqlite._core.queue import QueueCore, schedule_times
+from dqlite._core.tables import Caller
+from dqlite._job_record import JobRecord, time_of
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
@@ -39,15 +42,26 @@ class Queue:
         return self._core.name
 
     def put(
-        self, payload: Any, *, delay: float = 0.0, priority: int = 0, key: str | None = None
+        self,
+        payload: Any,
+        *,
+        delay: float = 0.0,
+        priority: int = 0,
+        key: str | None = None,
+        rerun: bool = False,
     ) -> int | None:
         """Add a job and return its id. `payload` is bytes, or a value that JSON can hold.
 
         The job may start after `delay` seconds; those with a higher `priority` start first. While
         another job with the same `key` is waiting or running, nothing is added and None returned.
+        With `rerun`, one job is still added beside a running one, and starts after that one.
         """
         with self._caller() as caller:
-            return finish(self._core.put(caller, payload, delay=delay, priority=priority, key=key))
+            return finish(
+                self._core.put(
+                    caller, payload, delay=delay, priority=priority, key=key, rerun=rerun
+                )
+            )
 
     def get(self, timeout: float | None = None) -> Job | None:
         """Wait for the next job and claim it; return None after `timeout` seconds.
@@ -58,14 +72,23 @@ class Queue:
         return None if core is None else Job(self._owner, core)
 
     def schedule(
-        self, name: str, payload: Any = None, *, every: float, offset: float = 0.0
+        self,
+        name: str,
+        payload: Any = None,
+        *,
+        every: float | None = None,
+        offset: float = 0.0,
+        cron: str | None = None,
+        zone: str | None = None,
     ) -> None:
         """Add or change a schedule, which gives one job each time, whoever else makes this call.
 
-        It fires when the seconds since 1970 in UTC are `offset` after a multiple of `every`.
+        It fires when the seconds since 1970 in UTC are `offset` after a multiple of `every`. Or it
+        follows the expression `cron`, such as ``"0 9 * * MON-FRI"``, in `zone`, by default UTC.
         """
+        times = schedule_times(every, offset, cron, zone)
         with self._caller() as caller:
-            finish(self._core.schedule(caller, name, payload, every=every, offset=offset))
+            finish(self._core.schedule(caller, name, payload, times))
 
     def unschedule(self, name: str) -> bool:
         """Remove a schedule; return False if there is none with this name."""
@@ -91,6 +114,21 @@ class Queue:
         """Remove a job, which its worker then cannot complete; return False if there is none."""
         with self._caller() as caller:
             return finish(self._core.change(caller, "DELETE", job_id))
+
+    def cancel(self, job_id: int) -> bool:
+        """Make a waiting or running job a dead letter; return False if there is no such job."""
+        with self._caller() as caller:
+            return finish(self._core.change(caller, "CANCEL", job_id))
+
+    def pause(self) -> bool:
+        """Keep all workers from claiming jobs of this queue; return False if it was paused."""
+        with self._caller() as caller:
+            return finish(self._core.change(caller, "PAUSE"))
+
+    def resume(self) -> bool:
+        """End a pause; return False if there was none."""
+        with self._caller() as caller:
+            return finish(self._core.change(caller, "RESUME"))
 
     def __repr__(self) -> str:
         """Return the name."""
@@ -131,6 +169,19 @@ class Job:
         """The data that was put."""
         return self._core.payload
 
+    @property
+    def due_at(self) -> datetime:
+        """When the job first became due. For a schedule, this is the time of the run."""
+        return time_of(self._core.due_at_ms)
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the job was cancelled or deleted, has timed out, or has gone to another worker.
+
+        Stop working on it then. The next renewal of the claim finds this out.
+        """
+        return self._core.is_cancelled
+
     @contextmanager
     def transaction(self) -> Generator[Connection]:
         """Return a transaction block that also completes the job: its writes happen exactly once.
@@ -162,8 +213,11 @@ class Job:
         if connection is not None:
             finish(self._core.complete(connection._core, result, connection._implicit()))
             return
-        with self._owner._any_connection() as own:
-            finish(self._core.complete(own._core, result))
+        try:
+            with self._owner._any_connection() as own:
+                finish(self._core.complete(own._core, result))
+        except exceptions.PoolTimeoutError:
+            finish(self._core.complete_alone(result))
 
     def fail(self, error: BaseException | str) -> None:
         """Fail this attempt: the job runs again after a pause, or becomes a dead letter."""
@@ -173,9 +227,9 @@ class Job:
         """Make the job a dead letter at once, because further attempts are useless."""
         finish(self._core.fail(self._owner._own_executor(), error, is_final=True))
 
-    def release(self) -> None:
-        """Put the job back at once, without counting this attempt."""
-        finish(self._core.release(self._owner._own_executor()))
+    def release(self, delay: float = 0.0) -> None:
+        """Put the job back without counting this attempt. It may start after `delay` seconds."""
+        finish(self._core.release(self._owner._own_executor(), delay))
 
     def __enter__(self) -> Job:
         """Return the job itself."""

@@ -237,3 +237,39 @@ tests:
             exp_annotations:
               summary: "The own certificate of a expires soon."
               description: "Less than 14 days are left. The node loads new files while it runs."
+
+  - name: old jobs on the leader, and on a follower that lags
+    interval: 1m
+    input_series:
+      - series: 'dqlite_is_leader{job="db", instance="a"}'
+        values: 1x20
+      - series: 'dqlite_is_leader{job="db", instance="b"}'
+        values: 0x20
+      - series: 'dqlite_queue_oldest_due_seconds{job="db", instance="a", database="app", queue="mail"}'
+        values: 0+60x20
+      - series: 'dqlite_queue_oldest_due_seconds{job="db", instance="b", database="app", queue="other"}'
+        values: 9999x20
+    alert_rule_test:
+      - { eval_time: 15m, alertname: DqliteJobsWaiting }
+      - eval_time: 17m
+        alertname: DqliteJobsWaiting
+        exp_alerts:
+          - exp_labels: { job: db, database: app, queue: mail, severity: warning }
+            exp_annotations:
+              summary: "Jobs of the queue mail in app wait too long."
+              description: "The queue is paused, or has too few workers. See `dqlite jobs`."
+
+  - name: a dead letter at the start
+    interval: 1m
+    input_series:
+      - series: 'dqlite_queue_last_dead_timestamp_seconds{job="db", instance="a", database="app", queue="mail"}'
+        values: 0x20
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DqliteJobsFailing
+        exp_alerts:
+          - exp_labels: { job: db, database: app, queue: mail, severity: warning }
+            exp_annotations:
+              summary: "A job of the queue mail in app has failed for good."
+              description: "`dqlite jobs list --state dead` shows its error."
+      - { eval_time: 16m, alertname: DqliteJobsFailing }

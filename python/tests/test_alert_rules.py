@@ -51,7 +51,8 @@ def test_node_has_valid_metrics_for_all_rules(tmp_path: Path) -> None:
         names = ["x" * 500 + end for end in "ab"]
         for name in names:
             with dqlite.connect(address, database=name, secret=secret) as connection:
-                connection.execute("CREATE TABLE t (a)")
+                connection.queue('"\\\n').put("x")
+                connection.queue('"\\\n').get().reject("useless")
         wanted = used | {f'dqlite_database_size_bytes{{database="{name}"}}' for name in names}
         deadline = time.monotonic() + 30
         while True:

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -86,7 +86,7 @@ def test_tokens_rise_and_release_wakes_the_waiter(conn, url):
 @pytest.mark.parametrize("pause", ["before", "inside"])
 def test_frozen_holder_cannot_commit(tmp_path, pause):
     (address,) = free_addresses(1)
-    with dqlite.Node(address, tmp_path, idle_in_transaction_timeout=2) as node:
+    with dqlite.Node(address, tmp_path, idle_in_transaction_timeout=0) as node:
         node.wait_ready(30)
         url = f"dqlite://{address}/app"
         with dqlite.connect(url) as conn:
@@ -165,7 +165,7 @@ def test_transaction_longer_than_the_ttl_keeps_the_lease(conn, relay, database, 
 def test_take_whose_reply_is_lost_gives_one_token(conn, relay, database):
     with conn.lease("a"):
         pass
-    relay.swallows_after = b"INSERT INTO _dqlite_leases"
+    relay.swallows_after = b"REPLACE INTO _dqlite_lease_holders"
     with dqlite.connect(relay, database=database) as other, other.lease("a", ttl=HOUR) as lease:
         assert (lease.token, relay.swallows_after) == (2, None)
 
@@ -215,3 +215,45 @@ def test_wrong_use_is_refused(conn):
             conn.lease(name, ttl=ttl)
     with conn.transaction(), pytest.raises(dqlite.ProgrammingError, match="inside a transaction"):
         conn.lease("a").__enter__()
+
+
+def test_short_calls_take_over_from_a_dead_holder(conn, url, until):
+    def take() -> int | None:
+        with suppress(dqlite.StatementTimeoutError), conn.lease("a", timeout=0) as lease:
+            return lease.token
+        return None
+
+    with dqlite.connect(url) as holder:
+        holder.lease("a", ttl=2).__enter__()
+        assert take() is None
+    assert until(take) == 2
+
+
+def test_timeout_also_ends_the_wait_for_the_write_lock(conn, url):
+    with conn.lease("a"):
+        pass
+    with dqlite.connect(url, busy_timeout=HOUR, timeout=HOUR) as other, conn.transaction():
+        with pytest.raises(dqlite.StatementTimeoutError, match="write lock"):
+            other.lease("a", ttl=HOUR, timeout=0.1).__enter__()
+        assert other.lease("a").holder() is None
+
+
+def test_others_read_and_watch_the_value_of_the_holder(conn, url):
+    with dqlite.connect(url) as other, other.lease("leader").watch() as watch:
+        assert watch.next() == []
+        with conn.lease("leader", ttl=HOUR) as lease:
+            lease.publish({"address": "h1"})
+            (holder,) = watch.next()
+            assert holder == other.lease("leader").holder()
+            assert (holder.token, holder.value) == (1, {"address": "h1"})
+        assert watch.next() == []
+        with conn.lease("leader", ttl=HOUR):
+            assert watch.next()[0].value is None
+            with pytest.raises(dqlite.LeaseLostError):
+                lease.publish("a former holder")
+
+
+def test_holder_is_told_of_its_loss(conn):
+    with conn.lease("a", ttl=HOUR) as kept, conn.lease("b", ttl=TTL) as lost:
+        conn.execute("UPDATE _dqlite_leases SET holder = 1 WHERE name = 'b'")
+        assert (lost.wait_until_lost(), kept.wait_until_lost(0.01)) == (True, False)

@@ -5,6 +5,7 @@ mod certificates;
 mod cli;
 mod cluster;
 mod commands;
+mod coordination;
 mod export;
 mod file;
 mod format;

@@ -54,6 +54,7 @@
 //! |---|---|---|
 //! | `tls` | yes | [`tls`](mod@tls), `dqlites://`, [`Config::with_tls`] |
 //! | `tokio` | yes | [`connect`], [`Connection`], [`Pool`], [`admin::tokio`], [`LocalCopies`] |
+//! | `cron` | yes | schedules with cron expressions and time zones |
 //! | `yaml` | yes | [`node_store::YamlFile`] |
 //! | `derive` | no | `#[derive(FromRow, FromValue, ToParam)]` |
 //! | `stream` | no | `Rows::into_stream`, rows as a `futures` stream |

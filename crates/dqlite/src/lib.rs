@@ -71,6 +71,7 @@
 //! |---|---|---|
 //! | `tokio` | yes | the asynchronous API |
 //! | `tls` | yes | encrypted connections |
+//! | `cron` | yes | schedules with cron expressions and time zones |
 //! | `yaml` | yes | files with the addresses of a cluster, as go-dqlite writes them |
 //! | `derive` | no | `#[derive(FromRow, FromValue, ToParam)]` |
 //! | `stream` | no | results as streams of the futures crates |

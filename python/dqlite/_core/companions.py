@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Generator
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from itertools import cycle
 from time import monotonic
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options
+from dqlite._connect_options import Options, deadline_after, seconds_left
 from dqlite._core import after_fork
 from dqlite._core.consistency import ReadLevel
 from dqlite._core.executor import Executor
+from dqlite._core.tables import RESULT, migrate
 from dqlite._core.transaction import is_in_own_transaction
 from dqlite._core.watch import wait_for_commit
 
-RESULT: Final = _native.Projection("result", "tuple", "raw")
+_MAX_TIMEOUT_S: Final = 365 * 24 * 3600.0
 
 TRANSIENT: Final = (
     exceptions.BusyError,
@@ -35,11 +38,6 @@ def new_id() -> int:
     return int.from_bytes(os.urandom(8), "little") >> 1
 
 
-def lacks_table(error: exceptions.Error) -> bool:
-    """Return whether a statement has failed because its table does not exist yet."""
-    return error.raw_message.startswith("no such table")
-
-
 async def refuse_transaction(caller: Executor | None, refusal: str) -> None:
     """Raise if the caller has a transaction open, whose write lock a companion would wait for."""
     if caller is not None and await is_in_own_transaction(caller):
@@ -47,13 +45,13 @@ async def refuse_transaction(caller: Executor | None, refusal: str) -> None:
         raise exceptions.ProgrammingError(text, outcome="not_sent")
 
 
-async def passes_guard(core: Executor, holder: _native.Holder) -> bool:
+async def passes_guard(core: Executor, guard: tuple[str, tuple[Any, ...], None]) -> bool:
     """Run the write that only the holder of a row can make; return whether the row has changed.
 
     As the first statement of a deferred transaction the guard takes the write lock, one round trip
     later than an immediate one. It is repeated after BUSY, which would cost a job an attempt.
     """
-    sql, args, _ = holder.guard(None)
+    sql, args, _ = guard
     deadline = monotonic() + max(core.options.busy_timeout, _native.REPEAT_TIMEOUT)
     while True:
         try:
@@ -84,6 +82,9 @@ class Companions:
         self._lock = threading.RLock()
         self._open: set[Executor] = set()
         self._idle: list[Executor] = []
+        self._turns: WeakValueDictionary[object, Executor] = WeakValueDictionary()
+        """Executors that never connect. Their locks work in threads, asyncio and trio."""
+        self._claims = cycle(range(_native.MAX_CLAIMING_CALLS))
         self._renewer: _native.Renewer | None = _native.Renewer(self._options.config)
 
     async def drive(self, holder: _native.Holder) -> tuple[str, tuple[Any, ...]]:
@@ -96,11 +97,16 @@ class Companions:
                 if not holder.recover(_trouble(error)):
                     raise
 
-    async def acquire(self, holder: _native.Holder) -> tuple[_native.Hold, tuple[Any, ...]] | None:
-        """Wait for a lease or a job, and start its renewals; return None after the timeout."""
+    async def acquire(
+        self, holder: _native.Holder, subject: tuple[str, str], timeout: float | None
+    ) -> tuple[_native.Hold, tuple[Any, ...]] | None:
+        """Wait for a lease or a job, and start its renewals; return None after the timeout.
+
+        `subject` is "lease" or "queue", and the name.
+        """
         try:
-            finish, row = await self.drive(holder)
-            if finish == "done":
+            row = await self._wait(holder, subject, timeout)
+            if row is not None:
                 return self._open_renewer().hold(holder), row
         except BaseException:
             await self.abandon(holder)
@@ -120,12 +126,59 @@ class Companions:
             return (await self.drive(holder))[0]
         return "unknown"
 
+    async def sleep(self, seconds: float) -> None:
+        """Sleep in the way of the owner: as a thread, or as a task."""
+        await self._executor(self._options).sleep(seconds)
+
     def close(self) -> None:
         """End all waits and renewals; idempotent."""
         with self._lock:
             self._closed, self._renewer = True, None
             while self._open:
                 self._open.pop().close()
+
+    async def _wait(
+        self, holder: _native.Holder, subject: tuple[str, str], timeout: float | None
+    ) -> tuple[Any, ...] | None:
+        """One call for each subject waits on the node, and the others wait for that call.
+
+        So waiting calls need no socket each. A worker first tries a claim beside a few others.
+        """
+        # NaN is no time at all.
+        deadline = deadline_after(timeout and max(0.0, min(timeout, _MAX_TIMEOUT_S)))
+        if subject[0] == "queue":
+            try:
+                async with self._turn(next(self._claims), _native.REPEAT_TIMEOUT):
+                    row = await self._try(holder, 0.0)
+            except TRANSIENT:
+                if _is_over(deadline):
+                    raise
+            else:
+                if row is not None or _is_over(deadline):
+                    return row
+        async with self._turn(subject, seconds_left(deadline)) as has_turn:
+            return await self._try(holder, seconds_left(deadline)) if has_turn else None
+
+    async def _try(self, holder: _native.Holder, timeout: float | None) -> tuple[Any, ...] | None:
+        holder.begin_acquire(timeout)
+        finish, row = await self.drive(holder)
+        return row if finish == "done" else None
+
+    @asynccontextmanager
+    async def _turn(self, key: object, timeout: float | None) -> AsyncGenerator[bool]:
+        """Wait for the calls with the same key; provide False after the timeout."""
+        with self._lock:
+            lock = self._turns.get(key)
+            if lock is None:
+                lock = self._turns[key] = self._executor(self._options)
+        turn = None
+        with suppress(exceptions.StatementTimeoutError):
+            turn = [await lock.take_turn(timeout)]
+        try:
+            yield turn is not None
+        finally:
+            if turn is not None:
+                lock.give_turn(*turn)
 
     def _open_renewer(self) -> _native.Renewer:
         if self._closed or (renewer := self._renewer) is None:
@@ -158,11 +211,15 @@ async def _perform_actions(core: Executor, holder: _native.Holder) -> tuple[str,
                 try:
                     result = await core.perform(RESULT, sql, args, timeout or ...)
                 except exceptions.OperationalError as error:
-                    if not (lacks_table(error) and holder.recover("no_table")):
+                    trouble = _native.schema_trouble(error.raw_message)
+                    if trouble is None or not holder.recover(trouble):
                         raise
                 else:
                     row = result.rows[0] if result.rows else ()
                     holder.resume(result.rowcount, row)
+            case "migrate", schema:
+                await migrate(core, schema)
+                holder.resume(0, ())
             case "finish", finish:
                 return finish, row
             case kind, seconds:
@@ -170,9 +227,15 @@ async def _perform_actions(core: Executor, holder: _native.Holder) -> tuple[str,
                 holder.resume(0, ())
 
 
+def _is_over(deadline: float | None) -> bool:
+    return deadline is not None and monotonic() >= deadline
+
+
 def _trouble(error: exceptions.Error) -> str:
     if error.outcome is exceptions.Outcome.UNKNOWN:
         return "outcome_unknown"
-    if isinstance(error, exceptions.BusyError):
+    if isinstance(error, exceptions.BusyError) or (
+        isinstance(error, exceptions.StatementTimeoutError) and error.outcome == "refused"
+    ):
         return "busy"
     return "no_leader" if isinstance(error, exceptions.NoLeaderError) else "transient"

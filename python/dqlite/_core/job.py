@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from dqlite import _native, exceptions
-from dqlite._core.companions import RESULT, TRANSIENT, Companions, passes_guard, refuse_transaction
+from dqlite._core.companions import TRANSIENT, Companions, passes_guard, refuse_transaction
 from dqlite._core.executor import Executor
+from dqlite._core.tables import RESULT
 from dqlite._core.transaction import is_in_own_transaction
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._job_record import decoded, encoded
 
-State = Literal["held", "in_block", "in_transaction", "ended"]
-"""``in_block``: inside ``job.transaction()``. ``in_transaction``: completed in a transaction of the
-caller, whose end is not known here.
+State = Literal["held", "borrowing", "in_block", "in_transaction", "ended"]
+"""``borrowing``: ``job.transaction()`` waits for a connection. ``in_block``: inside that block.
+``in_transaction``: completed in a transaction of the caller, whose end is not known here.
 """
+
+_POOL_PAUSE_S: Final = 1.0
+"""A job that has got no connection of its pool waits for this time, and loses no attempt."""
 
 
 class JobCore:
@@ -25,18 +29,29 @@ class JobCore:
         self, companions: Companions, holder: _native.Holder, hold: _native.Hold, payload: Any
     ) -> None:
         """Take a job that `holder` has claimed."""
-        self.id, self.attempt = holder.acquired()
+        self.id, self.attempt, self.due_at_ms = holder.acquired()
         self.payload = decoded(payload)
         self.state: State = "held"
         self._companions = companions
         self._holder = holder
         self._hold: _native.Hold | None = hold
+        self._is_lost = self._is_completing = False
         self._process = os.getpid()
 
     @property
     def is_inherited(self) -> bool:
         """Whether this is a forked child, whose clean-up must leave the job to its parent."""
         return self._process != os.getpid()
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether something other than this worker has ended the attempt."""
+        hold = self._hold
+        if hold is None or self.is_inherited:
+            return self._is_lost
+        # A renewal that follows this worker's own completion finds no running job either.
+        is_ending = self.state == "in_block" or self._is_completing
+        return hold.has_timed_out() if is_ending else hold.is_lost()
 
     def adopt(self) -> None:
         """Let this process end the attempt: a worker may fork a child to run the job's block."""
@@ -47,11 +62,17 @@ class JobCore:
         self._check("job.transaction()")
         await refuse_transaction(caller, "job.transaction() cannot run")
         self.adopt()
-        self.state = "in_block"
+        self.state = "borrowing"
 
     async def guard(self, core: Executor) -> None:
         """Complete the job in the open transaction, or raise LeaseLostError."""
-        if not await passes_guard(core, self._holder):
+        self.state = "in_block"
+        if not await passes_guard(core, self._holder.guard()):
+            raise self._lost()
+
+    async def guard_and_renew(self, core: Executor) -> None:
+        """Like `guard`, but the job stays running. For transactions that end with `complete`."""
+        if not await passes_guard(core, self._holder.renewing_guard()):
             raise self._lost()
 
     async def leave_block(self, error: BaseException | None) -> bool:
@@ -62,13 +83,13 @@ class JobCore:
             self._end()
             return error is None
         try:
-            if isinstance(error, exceptions.OperationalError):
+            if self.state == "borrowing" and isinstance(error, exceptions.PoolTimeoutError):
+                ending = self._holder.release(_POOL_PAUSE_S)
+            elif isinstance(error, exceptions.OperationalError):
                 return await self._settle_block(error)
-            if isinstance(error, Exception):
-                failing = self._holder.end("failure", _text(error))
-                await self._companions.try_drive(failing, is_shielded=True)
-            else:  # the worker is stopped; the job is not at fault
-                await self._companions.abandon(self._holder)
+            else:
+                ending = self._holder.end(_ending_of(error), _text(error))
+            await self._companions.try_drive(ending, is_shielded=True)
             return False
         finally:
             self._end()
@@ -79,9 +100,10 @@ class JobCore:
         """Complete the job in the open transaction, in one that `control` begins, or alone."""
         self._check("job.complete()")
         stored = encoded(result)
-        sql, args, _ = self._holder.guard(stored)
+        sql, args, _ = self._holder.store(stored)
         begin = control and control.implicit_begin(sql, in_transaction=False)
         is_inside = begin is not None or await is_in_own_transaction(core)
+        self._is_completing = True
         try:
             if (await core.perform(RESULT, sql, args, ..., control)).rowcount == 0:
                 raise self._lost()
@@ -89,7 +111,17 @@ class JobCore:
             if is_inside:
                 raise
             await self._settle(error, "completion", stored)
+        finally:
+            self._is_completing = False
         self._end("in_transaction" if is_inside else "ended")
+
+    async def complete_alone(self, result: Any) -> None:
+        """Complete the job on a companion, because the pool has no free connection."""
+        ending = self._holder.end("completion", encoded(result), is_in_doubt=False)
+        finish, _ = await self._companions.drive(ending)
+        if finish == "lost":
+            raise self._lost()
+        self._end()
 
     async def fail(
         self, caller: Executor | None, error: BaseException | str, *, is_final: bool
@@ -98,10 +130,10 @@ class JobCore:
         ending = self._holder.end("rejection" if is_final else "failure", _text(error))
         await self._finish(caller, "job.fail()", ending)
 
-    async def release(self, caller: Executor | None) -> None:
+    async def release(self, caller: Executor | None, delay: float) -> None:
         """Put the job back without counting the attempt, unless the attempt has ended."""
         if not self.is_inherited:
-            await self._finish(caller, "job.release()", self._holder.release())
+            await self._finish(caller, "job.release()", self._holder.release(delay))
 
     async def _finish(self, caller: Executor | None, call: str, ending: _native.Holder) -> None:
         if self.state != "ended":
@@ -137,7 +169,7 @@ class JobCore:
         return finish == "completed_before"
 
     def _check(self, call: str) -> None:
-        if self.state == "in_block":
+        if self.state in {"borrowing", "in_block"}:
             text = f"{call} inside job.transaction(), which completes the job unless it raises"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
 
@@ -145,8 +177,19 @@ class JobCore:
         self.state, self._hold = state, None
 
     def _lost(self) -> exceptions.LeaseLostError:
+        self._is_lost = True
         self._end()
         return exceptions.LeaseLostError(f"{self._holder.loss()}; nothing was committed")
+
+
+def _ending_of(error: BaseException) -> Literal["failure", "interruption"]:
+    """Ctrl-C, a cancellation and an exit with status 0 may only mean that the worker stops."""
+    is_fault = (
+        error.code not in (0, None)
+        if isinstance(error, SystemExit)
+        else isinstance(error, Exception)
+    )
+    return "failure" if is_fault else "interruption"
 
 
 def _text(error: BaseException | str) -> str:

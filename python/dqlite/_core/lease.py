@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from dqlite import _native, exceptions
+from dqlite._connect_options import deadline_after, seconds_left
+from dqlite._core import tables
 from dqlite._core.companions import TRANSIENT, Companions, new_id, passes_guard, refuse_transaction
 from dqlite._core.executor import Executor
 from dqlite._core.transaction import is_in_own_transaction
+from dqlite._job_record import LeaseHolder, encoded, holder_of
 
 
 class LeaseCore:
@@ -35,10 +39,13 @@ class LeaseCore:
             text = f"the lease {self.name!r} is held already by this object"
             raise exceptions.InterfaceError(text)
         await refuse_transaction(caller, "a lease cannot be taken")
-        holder = self._holder.acquire(new_id(), timeout)
-        acquired = await self._companions.acquire(holder)
+        holder = self._holder.successor(new_id())
+        acquired = await self._companions.acquire(holder, ("lease", self.name), timeout)
         if acquired is None:
-            text = f"the lease {self.name!r} still has another holder after {timeout} s"
+            text = (
+                f"after {timeout} s, the lease {self.name!r} still has another holder, or a "
+                "transaction has the write lock"
+            )
             raise exceptions.StatementTimeoutError(text, outcome="refused", retry="here")
         self._holder, self._hold, self._process = holder, acquired[0], os.getpid()
         self.token = holder.acquired()[0]
@@ -51,8 +58,28 @@ class LeaseCore:
 
     async def guard(self, core: Executor) -> None:
         """Renew the lease in the open transaction, or raise LeaseLostError."""
-        if self._process is None or not await passes_guard(core, self._holder):
+        if self._process is None or not await passes_guard(core, self._holder.guard()):
             raise self._lost()
+
+    async def publish(self, core: Executor, value: Any) -> None:
+        """Store a value for others, or raise LeaseLostError."""
+        if self._process is None or not await passes_guard(
+            core, self._holder.store(encoded(value))
+        ):
+            raise self._lost()
+
+    async def read_holder(self, core: Executor) -> LeaseHolder | None:
+        """Return the present holder."""
+        sql, schema = _native.LEASE_HOLDER, _native.LEASE_SCHEMA
+        rows = (await tables.run((core, None), schema, sql, (self.name,))).rows
+        return holder_of(None, rows[0]) if rows else None
+
+    async def wait_until_lost(self, timeout: float | None) -> bool:
+        """Return True as soon as `is_held` is false, and False after the timeout."""
+        deadline = deadline_after(timeout)
+        while self.is_held and seconds_left(deadline) != 0:
+            await self._companions.sleep(_native.MAX_REPEAT_PAUSE)
+        return not self.is_held
 
     async def explain(self, error: exceptions.Error, core: Executor) -> None:
         """Raise LeaseLostError if a transaction has lost its session, and the lease with it."""

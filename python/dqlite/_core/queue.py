@@ -5,21 +5,15 @@ The Rust client provides the statements and describes the states of a job.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from dqlite import _native, exceptions
-from dqlite._core.companions import RESULT, Companions, lacks_table, new_id, refuse_transaction
+from dqlite._core import tables
+from dqlite._core.companions import Companions, new_id, refuse_transaction
 from dqlite._core.executor import Executor
 from dqlite._core.job import JobCore
-from dqlite._core.script import run_script
-from dqlite._core.transaction import Block
-from dqlite._core.transaction_control import TransactionControl
+from dqlite._core.tables import Caller
 from dqlite._job_record import JobRecord, encoded, record_of
-
-SQL: Final = _native.JOB_SQL
-
-Caller = tuple[Executor, TransactionControl | None]
-"""The connection of the caller, and its rules for implicit transactions."""
 
 
 class QueueCore:
@@ -33,42 +27,51 @@ class QueueCore:
         """The holder of the last `get`, which knows whether more jobs were due."""
 
     async def put(
-        self, caller: Caller, payload: Any, *, delay: float, priority: int, key: str | None
+        self,
+        caller: Caller,
+        payload: Any,
+        *,
+        delay: float,
+        priority: int,
+        key: str | None,
+        rerun: bool,
     ) -> int | None:
         """Add a job and return its id; None if its key is in use."""
-        if key is not None:
-            _native.check_name("the key of a job", key)
+        sql = _native.put_statement(key, bool(rerun))
         given: Any = priority
         if not isinstance(given, int):
             text = f"the priority of a job is an integer, not {priority!r}"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
         args = (self.name, encoded(payload), priority, _native.millis(delay), key)
-        rows = (await _add(caller, SQL["PUT"], args)).rows
+        rows = (await tables.run(caller, _native.JOB_SCHEMA, sql, args)).rows
         return rows[0][0] if rows else None
 
     async def schedule(
-        self, caller: Caller, name: str, payload: Any, *, every: float, offset: float
+        self, caller: Caller, name: str, payload: Any, times: tuple[Any, ...]
     ) -> None:
-        """Add or change a schedule."""
+        """Add or change a schedule. `times` is the result of `schedule_times`."""
         _native.check_name("the name of a schedule", name)
-        times = (_native.period_millis(every), _native.millis(offset))
-        await _add(caller, SQL["SCHEDULE"], (self.name, name, encoded(payload), *times))
+        args = (self.name, name, encoded(payload), *times)
+        await tables.run(caller, _native.JOB_SCHEMA, _native.JOB_SQL["SCHEDULE"], args)
 
-    async def change(self, caller: Caller, statement: str, which: int | str) -> bool:
-        """Run the statement with this name on one job; return whether there was one."""
-        result = await _run_if_table(caller, SQL[statement], (self.name, which))
+    async def change(self, caller: Caller, statements: str, *which: int | str) -> bool:
+        """Run the statements with this name; return whether the last one has changed a row."""
+        result = None
+        for sql in _native.JOB_CHANGES[statements]:
+            result = await tables.run_if_jobs(caller, sql, (self.name, *which))
         return result is not None and result.rowcount > 0
 
     async def records(self, caller: Caller, query: str, number: int) -> list[JobRecord]:
         """Return the jobs that the query with this name finds."""
-        result = await _run_if_table((caller[0], None), SQL[query], (self.name, number))
+        args = (self.name, number)
+        result = await tables.run_if_jobs((caller[0], None), _native.JOB_SQL[query], args)
         return [] if result is None else [record_of(row) for row in result.rows]
 
     async def get(self, caller: Executor | None, timeout: float | None) -> JobCore | None:
         """Wait for the next job and claim it; return None after `timeout` seconds."""
         await refuse_transaction(caller, "queue.get() cannot run")
-        holder = self._latest.acquire(new_id(), timeout)
-        acquired = await self._companions.acquire(holder)
+        holder = self._latest.successor(new_id())
+        acquired = await self._companions.acquire(holder, ("queue", self.name), timeout)
         self._latest = holder
         if acquired is None:
             return None
@@ -76,24 +79,13 @@ class QueueCore:
         return JobCore(self._companions, holder, hold, payload)
 
 
-async def _run_if_table(caller: Caller, sql: str, args: tuple[Any, ...]) -> _native.Result | None:
-    core, control = caller
-    try:
-        result: _native.Result = await core.perform(RESULT, sql, args, ..., control)
-    except exceptions.OperationalError as error:
-        if lacks_table(error):
-            return None
-        raise
-    return result
-
-
-async def _add(caller: Caller, sql: str, args: tuple[Any, ...]) -> _native.Result:
-    """Run a statement that adds a row, and create the table if it is missing."""
-    result = await _run_if_table(caller, sql, args)
-    if result is not None:
-        return result
-    core, control = caller
-    async with Block(core, "immediate", force_rollback=False, timeout=...):
-        await run_script(core, SQL["SCHEMA"], ..., None, lambda _: None)
-    added: _native.Result = await core.perform(RESULT, sql, args, ..., control)
-    return added
+def schedule_times(
+    every: float | None, offset: float, cron: str | None, zone: str | None
+) -> tuple[Any, ...]:
+    """Check the times of a schedule, and return them as they are stored."""
+    if every is not None and cron is None and zone is None:
+        return _native.period_columns(every, offset)
+    if cron is not None and every is None and not offset:
+        return _native.cron_columns(cron, "UTC" if zone is None else str(zone))
+    text = "a schedule takes either `every` and perhaps `offset`, or `cron` and perhaps `zone`"
+    raise exceptions.ProgrammingError(text, outcome="not_sent")

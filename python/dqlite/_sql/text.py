@@ -14,6 +14,9 @@ HAS_BUILT_IN_FUNCTIONS: Final = (
 )
 """A query for whether a server has the functions that this project adds to SQLite's."""
 
+OWN_PREFIX: Final = "_dqlite_"
+"""The start of the names of the tables and views that this project makes in a database."""
+
 _SHOWN_CHARS: Final = 60
 
 

@@ -14,6 +14,7 @@ from dqlite.aio.statement import PreparedStatement
 from dqlite.aio.stores import MemoryNodeStore, NodeStore, YamlNodeStore
 from dqlite.aio.transaction import Transaction
 from dqlite.aio.watch import Watch
+from dqlite.aio.worker import run_worker
 
 ClusterClient = Client
 
@@ -36,4 +37,5 @@ __all__ = [
     "YamlNodeStore",
     "connect",
     "create_pool",
+    "run_worker",
 ]

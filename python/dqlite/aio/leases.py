@@ -7,11 +7,13 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
 from dqlite._core.executor import Executor
 from dqlite._core.lease import LeaseCore
+from dqlite._job_record import LeaseHolder, holder_of
+from dqlite.aio.watch import Watch
 
 if TYPE_CHECKING:
     from dqlite.aio.connection import Connection
@@ -75,6 +77,30 @@ class Lease:
             except exceptions.OperationalError as error:
                 await self._core.explain(error, connection._core)
                 raise
+
+    async def wait_until_lost(self, timeout: float | None = None) -> bool:
+        """Return True as soon as `is_held` is false, and False after `timeout` seconds."""
+        return await self._core.wait_until_lost(timeout)
+
+    async def publish(self, value: Any) -> None:
+        """Store a value that others see while this holder has the lease, such as its address.
+
+        `value` is bytes, or a value that JSON can hold. Raises LeaseLostError if the lease has
+        another holder.
+        """
+        async with self._owner._any_connection() as connection:
+            await self._core.publish(connection._core, value)
+
+    async def holder(self) -> LeaseHolder | None:
+        """Return the holder, or None while the lease is free. This works outside the block."""
+        async with self._owner._any_connection() as connection:
+            return await self._core.read_holder(connection._core)
+
+    async def watch(self) -> Watch:
+        """Return a live query. Each result is a list that is empty, or has the `holder`."""
+        async with self._owner._any_connection() as connection:
+            await self._core.read_holder(connection._core)  # creates the tables
+            return Watch(connection._core, _native.LEASE_HOLDER, (self.name,), holder_of)
 
     async def __aenter__(self) -> Lease:
         """Wait until this is the only holder."""

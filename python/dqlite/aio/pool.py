@@ -259,9 +259,10 @@ class Pool(SharedPool[ExecutorPool]):
         backoff: float = 1.0,
         history: int = 1000,
         max_dead: int = 10_000,
+        timeout: float | None = None,
     ) -> Queue:
         """Return a job queue that borrows connections of the pool; see `Connection.queue`."""
-        holder = _native.Holder.of_job(name, ttl, attempts, backoff, history, max_dead)
+        holder = _native.Holder.of_job(name, (ttl, backoff, timeout), (attempts, history, max_dead))
         return Queue(self, QueueCore(self._companions(), name, holder))
 
     async def expire_connections(self) -> None:

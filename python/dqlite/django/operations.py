@@ -105,6 +105,15 @@ class DatabaseOperations(sqlite.DatabaseOperations):
             tables = self._with_referring_tables(tables)
         return super().sql_flush(style, tables, reset_sequences=reset_sequences)
 
+    def execute_sql_flush(self, sql_list: Any) -> None:
+        """Empty the tables, and the queues of Django's tasks."""
+        super().execute_sql_flush(sql_list)
+        driver = self.connection.connection
+        own = "SELECT name FROM sqlite_master WHERE name IN ('_dqlite_schedules', '_dqlite_jobs')"
+        with self.connection.wrap_database_errors:
+            for (table,) in driver.execute(own).fetchall():
+                driver.execute(f"DELETE FROM {table} WHERE queue GLOB 'django:*'")
+
     def _with_referring_tables(self, tables: Iterable[str]) -> list[str]:
         """Return the tables and all that refer to them, directly or indirectly."""
         with self.connection.cursor() as cursor:

@@ -9,12 +9,12 @@
 
 from __future__ import annotations
 
+import logging
 import os
-import sys
 import time
 from contextlib import nullcontext
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from traceback import format_exception
 from typing import Any, Final
 
@@ -30,12 +30,16 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 from dqlite import exceptions
+from dqlite._blocking.executor import finish
+from dqlite._core.queue import schedule_times
+from dqlite._core.worker import exit_child
 from dqlite._job_record import JobRecord
 from dqlite.django.base import DatabaseWrapper
 from dqlite.queues import Job, Queue
 
-_QUEUE_OPTIONS: Final = frozenset({"ttl", "attempts", "backoff", "history", "max_dead"})
-_KNOWN_OPTIONS: Final = _QUEUE_OPTIONS | {"database", "atomic", "retry_on_error"}
+_QUEUE_OPTIONS: Final = frozenset({"ttl", "attempts", "backoff", "history", "max_dead", "timeout"})
+_KNOWN_OPTIONS: Final = _QUEUE_OPTIONS | {"database", "atomic", "retry_on_error", "schedules"}
+_SCHEDULE_KEYS: Final = frozenset({"task", "args", "kwargs", "cron", "zone", "every", "offset"})
 
 _STATUSES: Final = {
     "waiting": TaskResultStatus.READY,
@@ -44,6 +48,11 @@ _STATUSES: Final = {
     "dead": TaskResultStatus.FAILED,
 }
 _MAX_TRACEBACK_CHARS: Final = 8000
+_UNKNOWN_PAUSE_S: Final = 5.0
+_UNKNOWN_TIMEOUT: Final = timedelta(days=1)
+"""A task that no worker can import waits so long for a deployment, and then fails."""
+
+_log: Final = logging.getLogger("django.tasks")
 
 
 class TaskBackend(BaseTaskBackend):
@@ -69,8 +78,7 @@ class TaskBackend(BaseTaskBackend):
         """Add a task to its queue."""
         self.validate_task(task)
         run_after = None if task.run_after is None else task.run_after.timestamp()
-        payload = {"task": task.module_path, "run_after": run_after}
-        payload |= {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
+        payload = _payload(task, args, kwargs, run_after)
         delay = 0.0 if run_after is None else run_after - time.time()
         database = connections[self.database]
         database.validate_no_broken_transaction()
@@ -110,6 +118,32 @@ class TaskBackend(BaseTaskBackend):
         options = {key: value for key, value in self.options.items() if key in _QUEUE_OPTIONS}
         return self._driver(database).queue(f"django:{self.alias}:{name}", **options)
 
+    def schedules(self) -> dict[str, dict[str, dict[str, Any]]]:
+        """Return the arguments of `Queue.schedule` by queue and name, or ImproperlyConfigured."""
+        schedules: dict[str, dict[str, dict[str, Any]]] = {}
+        for name, given in self.options.get("schedules", {}).items():
+            try:
+                queue_name, arguments = _schedule_of(given)
+            except (ImportError, TypeError, ValueError, exceptions.Error) as error:
+                text = f"the schedule {name!r} in settings.TASKS[{self.alias!r}]: {error}"
+                raise ImproperlyConfigured(text) from error
+            schedules.setdefault(queue_name, {})[name] = arguments
+        return schedules
+
+    def store_schedules(self, queue_name: str, database: Any) -> None:
+        """Make the schedules of a queue those of the settings, if these have any. For workers."""
+        if "schedules" not in self.options:
+            return
+        queue, driver = self.queue(queue_name, database), self._driver(database)
+        wanted = self.schedules().get(queue_name, {})
+        with driver.transaction():
+            for name, arguments in wanted.items():
+                queue.schedule(name, **arguments)
+            if driver.fetchval("SELECT 1 FROM sqlite_master WHERE name = '_dqlite_schedules'"):
+                stored = "SELECT name FROM _dqlite_schedules WHERE queue = ?"
+                for name in {row[0] for row in driver.fetch(stored, [queue.name])} - set(wanted):
+                    queue.unschedule(name)
+
     def run(self, job: Job, queue_name: str) -> None:
         """Run the task of a job, and end the attempt. For workers."""
         result, worker = None, os.getpid()
@@ -119,7 +153,14 @@ class TaskBackend(BaseTaskBackend):
             value = self._call(job, result)
         except (Exception, SystemExit) as error:
             if os.getpid() != worker:  # a child that the task has forked is exiting
-                _exit_child(error)
+                exit_child(error)
+            is_unknown = result is None and isinstance(error, (ImportError, _NoTaskError))
+            if is_unknown and datetime.now().astimezone() - job.due_at < _UNKNOWN_TIMEOUT:
+                _log.warning(
+                    "The task id=%s:%s waits for another worker: %s", job.id, queue_name, error
+                )
+                job.release(_UNKNOWN_PAUSE_S)
+                return
             failure = _error_text(error)
             retries = self.options.get("retry_on_error", False) or _is_of_cluster(error)
             (job.fail if retries else job.reject)(failure)
@@ -135,6 +176,9 @@ class TaskBackend(BaseTaskBackend):
         context = [TaskContext(task_result=result)] if task.takes_context else []
         block: Any = transaction.atomic(self.database) if is_atomic else nullcontext()
         with block:
+            if is_atomic:  # the node ends the transaction if this worker freezes
+                core = self._driver(connections[self.database])._core  # noqa: SLF001 - our own
+                finish(job._core.guard_and_renew(core))  # noqa: SLF001 - as above
             value = normalize_json(task.call(*context, *result.args, **result.kwargs))
             driver = self._driver(connections[self.database])
             is_alone = not is_atomic and not driver.in_transaction
@@ -157,10 +201,7 @@ class TaskBackend(BaseTaskBackend):
 
     def _result_of(self, record: JobRecord, queue_name: str) -> TaskResult:
         payload = record.payload
-        task = import_string(payload["task"])
-        if not isinstance(task, Task):
-            text = f"{payload['task']} is not a task"
-            raise TypeError(text)
+        task = _task_at(payload["task"])
         run_after = (
             payload["run_after"] and datetime.fromtimestamp(payload["run_after"]).astimezone()
         )
@@ -187,6 +228,36 @@ class TaskBackend(BaseTaskBackend):
         return result
 
 
+class _NoTaskError(TypeError):
+    """The object at the path of a task is something else."""
+
+
+def _task_at(path: str) -> Task:
+    task = import_string(path)
+    if not isinstance(task, Task):
+        text = f"{path} is not a task"
+        raise _NoTaskError(text)
+    return task
+
+
+def _payload(task: Task, args: Any, kwargs: Any, run_after: float | None) -> dict[str, Any]:
+    arguments = {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
+    return {"task": task.module_path, "run_after": run_after, **arguments}
+
+
+def _schedule_of(given: dict[str, Any]) -> tuple[str, dict[str, Any]]:
+    """Return the queue of a schedule in the settings, and the arguments of `Queue.schedule`."""
+    if "task" not in given or given.keys() - _SCHEDULE_KEYS:
+        text = f"it needs the key task, and can have {', '.join(sorted(_SCHEDULE_KEYS - {'task'}))}"
+        raise ValueError(text)
+    task, cron = _task_at(given["task"]), given.get("cron")
+    times = {"every": given.get("every"), "offset": given.get("offset", 0.0), "cron": cron}
+    times["zone"] = given.get("zone", cron and settings.TIME_ZONE)
+    schedule_times(**times)
+    payload = _payload(task, given.get("args", []), given.get("kwargs", {}), None)
+    return task.queue_name, {"payload": payload, **times}
+
+
 def _local(moment: datetime | None) -> datetime | None:
     return moment if moment is None or settings.USE_TZ else timezone.make_naive(moment)
 
@@ -210,13 +281,3 @@ def _error_of(text: str) -> TaskError:
     if not has_class:  # the claim has expired
         path, traceback = "dqlite.exceptions.LeaseLostError", text
     return TaskError(exception_class_path=path, traceback=traceback)
-
-
-def _exit_child(error: BaseException) -> None:
-    """End a forked child. The worker's thread pool would swallow the error, and never exit."""
-    code = (error.code or 0) if isinstance(error, SystemExit) else repr(error)
-    try:
-        sys.stderr.write("" if isinstance(code, int) else f"{code}\n")
-        sys.stdout.flush()
-    finally:
-        os._exit(code if isinstance(code, int) else 1)

@@ -21,6 +21,7 @@ from contextlib import suppress
 
 from sqlalchemy.dialects.sqlite import Insert, insert
 
+from dqlite.sqlalchemy._connection import async_driver_connection, driver_connection
 from dqlite.sqlalchemy._url import register_node, url
 from dqlite.sqlalchemy.aio import DqliteDialect_aio
 from dqlite.sqlalchemy.base import DqliteDialect
@@ -40,8 +41,10 @@ __all__ = [
     "DqliteDialect_aio",
     "Insert",
     "SQLiteDialect_dqlite",
+    "async_driver_connection",
     "dialect",
     "dialect_aio",
+    "driver_connection",
     "insert",
     "register_node",
     "run_async_transaction",

@@ -1,9 +1,30 @@
-"""The synchronous connection of an engine."""
+"""The synchronous connection of an engine, and the way to our connections from a session."""
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.dbapi._restoring import RestoringConnection
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncSession
+    from sqlalchemy.orm import Session
+
+    from dqlite import dbapi
+    from dqlite.aio import dbapi as async_dbapi
+
+
+def driver_connection(session: Session) -> dbapi.Connection:
+    """Return the connection of the session's transaction, for queues, leases and watches."""
+    connection: Any = session.connection().connection.driver_connection
+    return connection  # type: ignore[no-any-return]
+
+
+async def async_driver_connection(session: AsyncSession) -> async_dbapi.Connection:
+    """Like `driver_connection`, for an ``AsyncSession``."""
+    connection: Any = await session.run_sync(driver_connection)
+    return connection  # type: ignore[no-any-return]
 
 
 class EngineConnection(RestoringConnection):

@@ -18,7 +18,7 @@ from dqlite._core.consistency import ReadLevel
 from dqlite._core.transaction_control import SessionMode
 from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
 from dqlite._discovery.leader_request import DialFunc
-from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS
+from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
 from dqlite.sqlalchemy import _errors, _foreign_keys, _pool_events, _transactions
 from dqlite.sqlalchemy._connection import EngineConnection
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
@@ -139,6 +139,16 @@ class BaseDialect(SQLiteDialect_pysqlite):
         """Return None. The functions that SQLite's dialect registers are built into nodes."""
         return None
 
+    def get_table_names(self, connection: Any, *args: Any, **kw: Any) -> Any:
+        """Leave out the tables of jobs, leases, tokens and the feed, which no model describes."""
+        base: Any = super()
+        return _without_own(base.get_table_names(connection, *args, **kw))
+
+    def get_view_names(self, connection: Any, *args: Any, **kw: Any) -> Any:
+        """Leave out the views of the change feed."""
+        base: Any = super()
+        return _without_own(base.get_view_names(connection, *args, **kw))
+
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
         """Execute a statement with parameters."""
         with nullcontext() if context is None else context.at_level():
@@ -229,6 +239,10 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def _get_server_version_info(self, connection: Any) -> Any:
         version: str = connection.exec_driver_sql("SELECT sqlite_version()").scalar_one()
         return tuple(int(number) for number in version.split("."))
+
+
+def _without_own(names: list[str]) -> list[str]:
+    return [name for name in names if not name.startswith(OWN_PREFIX)]
 
 
 class DqliteDialect(BaseDialect):

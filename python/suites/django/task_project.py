@@ -21,6 +21,14 @@ settings.configure(
     TASKS={
         "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]},
         "atomic": {"BACKEND": BACKEND, "OPTIONS": {"atomic": True, "ttl": 2, "backoff": 0}},
+        "timed": {
+            "BACKEND": BACKEND,
+            "OPTIONS": {
+                "schedules": {
+                    "sum": {"task": "task_project.add", "args": [1, 2], "cron": "* * * * * *"}
+                }
+            },
+        },
     },
 )
 django.setup()
@@ -51,5 +59,7 @@ def write(context, fate):
     connection.cursor().execute("INSERT INTO log VALUES (%s, %s)", [fate, context.attempt])
     if fate == "raises":
         raise KeyError(fate)
+    if fate == "frozen":
+        os.kill(os.getpid(), signal.SIGSTOP)
     if fate == "killed" and context.attempt == 1:
         os.kill(os.getpid(), signal.SIGKILL)

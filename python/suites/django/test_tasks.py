@@ -1,6 +1,8 @@
 # ruff: noqa: D101, D102, PT009, PT027 - this environment has no pytest
 """The backend for Django's tasks framework, and its worker. `run.py` runs this with Django 6."""
 
+import io
+import os
 import signal
 import subprocess
 import sys
@@ -11,7 +13,9 @@ from datetime import timedelta
 from task_project import add, fork, greet, write
 
 # isort: split
-from django.db import connection, transaction
+from django.core.management import call_command
+from django.db import connection, connections, transaction
+from django.tasks import task_backends
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.utils import timezone
 
@@ -21,6 +25,51 @@ WAIT_TIMEOUT_S = 60
 
 
 class Tasks(unittest.TestCase):
+    def setUp(self):
+        call_command("flush", interactive=False, verbosity=0)
+        connection.cursor().execute("CREATE TABLE IF NOT EXISTS log (fate, attempt)")
+
+    def test_flush_and_inspectdb_know_our_tables(self):
+        result, own = add.enqueue(1, 2), connection.connection.queue("own")
+        kept, models = own.put("x"), io.StringIO()
+        call_command("flush", interactive=False, verbosity=0)
+        self.assertRaises(TaskResultDoesNotExist, result.refresh)
+        self.assertIsNotNone(own.find(kept))
+        call_command("inspectdb", stdout=models)
+        self.assertNotIn("_dqlite", models.getvalue())
+
+    def test_unknown_task_waits_for_another_worker_for_a_day(self):
+        queue = task_backends["default"].queue("default", connections["default"])
+        fresh, stale = (queue.put({"task": "task_project.unknown"}) for _ in range(2))
+        connection.cursor().execute("UPDATE _dqlite_jobs SET due_at = 1 WHERE id = %s", [stale])
+        subprocess.run([*WORKER, "--burst"], check=True, capture_output=True)
+        self.assertEqual((queue.find(fresh).state, queue.find(fresh).attempt), ("waiting", 0))
+        self.assertEqual(queue.find(stale).state, "dead")
+
+    def test_worker_stores_the_schedules_of_the_settings(self):
+        queue, driver = (
+            task_backends["timed"].queue("default", connections["default"]),
+            connection.connection,
+        )
+        queue.schedule("removed", every=3600)
+        results = "SELECT result FROM _dqlite_jobs WHERE queue = ? AND state = 'done'"
+        with subprocess.Popen([*WORKER, "--backend=timed"]) as worker:
+            deadline = time.monotonic() + WAIT_TIMEOUT_S
+            while not driver.fetch(results, [queue.name]) and time.monotonic() < deadline:
+                time.sleep(0.05)
+            worker.terminate()
+        self.assertEqual(driver.fetchval(results, [queue.name]), "3")
+        self.assertEqual([queue.unschedule(it) for it in ("removed", "sum")], [False, True])
+
+    def test_frozen_atomic_task_does_not_keep_the_write_lock(self):
+        write.enqueue("frozen")
+        with subprocess.Popen([*WORKER, "--backend=atomic"]) as worker:
+            try:
+                os.waitpid(worker.pid, os.WUNTRACED)
+                connection.connection.run_transaction(lambda it: it.execute("DELETE FROM log"))
+            finally:
+                worker.kill()
+
     def test_results_errors_and_delays(self):
         with transaction.atomic():
             rolled_back = add.enqueue(0, 0)
@@ -45,7 +94,6 @@ class Tasks(unittest.TestCase):
         self.assertEqual(result.status, "SUCCESSFUL")
 
     def test_atomic_task_writes_once(self):
-        connection.cursor().execute("CREATE TABLE log (fate, attempt)")
         results = [write.enqueue("raises"), write.enqueue("killed")]
         command = [*WORKER, "--backend=atomic"]
         killed = subprocess.run(command, check=False, capture_output=True, timeout=WAIT_TIMEOUT_S)

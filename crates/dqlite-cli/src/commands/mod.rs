@@ -10,6 +10,7 @@ mod documentation;
 mod export;
 mod healthcheck;
 mod import;
+mod jobs;
 #[cfg_attr(not(target_os = "linux"), path = "no_node.rs")]
 mod node;
 mod restore;
@@ -31,6 +32,7 @@ use self::documentation::{Completions, Man};
 use self::export::{DumpFile, ExportCommand};
 use self::healthcheck::Healthcheck;
 use self::import::Import;
+use self::jobs::{Jobs, Leases};
 use self::node::NodeCommand;
 use self::restore::Restore;
 use self::secret::Secret;
@@ -65,6 +67,8 @@ pub(crate) enum Command {
     Copy(CopyDatabase),
     Drop(DropDatabase),
     Changes(Changes),
+    Jobs(Jobs),
+    Leases(Leases),
     /// Copy a file into a running cluster: an SQLite database, SQL text, CSV or JSON lines.
     Import(Import),
     /// Write a table, a query or the whole database to a file: CSV, JSON lines or SQLite.
@@ -103,6 +107,8 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
         Command::Copy(copy) => copy.run(),
         Command::Drop(drop) => drop.run(),
         Command::Changes(changes) => changes.run(),
+        Command::Jobs(jobs) => jobs.run(),
+        Command::Leases(leases) => leases.run(),
         Command::Import(import) => import.run(),
         Command::Backup(backup) => backup.run(),
         Command::Export(export) => export.run(),

@@ -11,7 +11,7 @@ mod json;
 pub(crate) mod keywords;
 mod line;
 mod sql;
-mod value;
+pub(crate) mod value;
 
 use std::io::{self, Write};
 

@@ -129,6 +129,14 @@ fn one_node_answers_all_paths() {
     assert!(!healthcheck(&admin, &["--live"]).status.success());
 }
 
+fn add_dead_letter(node: &dqlite::Node) {
+    let mut connection = node.connect_blocking("app").unwrap();
+    let mut queue = connection.queue("mail");
+    queue.put(&mut connection, 1).unwrap();
+    let job = queue.get(Duration::from_mins(1)).unwrap();
+    job.unwrap().reject("useless").unwrap();
+}
+
 #[test]
 fn members_and_leader_are_watched() {
     let admins = RefCell::new(Vec::new());
@@ -143,8 +151,7 @@ fn members_and_leader_are_watched() {
     let leader = cluster.wait_for_leader().unwrap();
     let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
     assert_eq!(get(&admins[leader], "/leader").0, 200);
-    let mut connection = cluster.node(leader).connect_blocking("app").unwrap();
-    connection.execute("CREATE TABLE t (a)", ()).unwrap();
+    add_dead_letter(cluster.node(leader));
     let (backups, app) = (
         tempfile::tempdir().unwrap(),
         format!("{}/app", cluster.address(other)),
@@ -158,6 +165,8 @@ fn members_and_leader_are_watched() {
         is_complete.then_some(()).ok_or(missing)
     };
     await_that("a sample of each metric", sampled).unwrap();
+    let dead = "dqlite_queue_dead_jobs{database=\"app\",queue=\"mail\"} 1\n";
+    assert!(get(&admins[leader], "/metrics").1.contains(dead));
     let refused = healthcheck(&admins[other], &["--leader"]);
     let text = String::from_utf8(refused.stderr).unwrap();
     assert!(

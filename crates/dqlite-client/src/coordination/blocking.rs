@@ -5,7 +5,7 @@ mod api;
 
 use std::future::ready as awaitable;
 
-use crate::connection::blocking::{Connection, GenericClient, Transaction};
+use crate::connection::blocking::{Connection, GenericClient, Transaction, Watch};
 use crate::mode::blocking as mode;
 use crate::pool::blocking::Pool;
 

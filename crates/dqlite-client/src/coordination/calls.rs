@@ -1,8 +1,12 @@
 //! PURE: what the state machine of a holder and its driver say to each other.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use dqlite_proto::Value;
+
+/// The start of SQLite's error for a column that exists already.
+pub const DUPLICATE_COLUMN: &str = "duplicate column name";
 
 /// What a holder is asked to do.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,6 +41,11 @@ pub enum Ending {
     Failure(String),
     /// The job is a dead letter at once.
     Rejection(String),
+    /// The job waits again for this time, and the attempt does not count.
+    Release(Duration),
+    /// The worker was cancelled or stopped. This is a release at first, and later a failure with
+    /// this error, because the worker's own timeout looks the same.
+    Interruption(String),
 }
 
 /// What the driver does next, in a session with the leader that has no open transaction.
@@ -44,6 +53,9 @@ pub enum Ending {
 pub enum Action {
     /// Run a statement.
     Run(Statement),
+    /// Run these statements in one transaction. Each can be repeated, but a repeated `ADD COLUMN`
+    /// fails with [`DUPLICATE_COLUMN`], which the driver ignores.
+    Migrate(&'static [&'static str]),
     /// Wait for a commit that may change the result of the last statement, at most for this time.
     Wait(Duration),
     /// Sleep for at most this time.
@@ -70,9 +82,11 @@ pub enum Finish {
 /// The kind of the error of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The table does not exist yet.
-    NoTable,
-    /// Another transaction has the write lock.
+    /// The table of jobs does not exist yet.
+    NoJobs,
+    /// Another table is missing, or a table is that of an older version.
+    OldSchema,
+    /// The wait for the write lock has timed out.
     Busy,
     /// The search for the leader has timed out.
     NoLeader,
@@ -84,15 +98,41 @@ pub enum Trouble {
     Permanent,
 }
 
+impl Trouble {
+    /// Recognizes SQLite's errors for a missing part of the schema.
+    pub fn of_schema(message: &str) -> Option<Self> {
+        let starts = [
+            "no such table",
+            "no such column",
+            "no such index",
+            "table _dqlite_jobs has no",
+        ];
+        match message {
+            "no such table: _dqlite_jobs" => Some(Self::NoJobs),
+            _ => (starts.iter().any(|it| message.starts_with(it))).then_some(Self::OldSchema),
+        }
+    }
+
+    /// Returns true for the results of [`Self::of_schema`].
+    pub const fn is_of_schema(self) -> bool {
+        matches!(self, Self::NoJobs | Self::OldSchema)
+    }
+
+    /// Returns true if neither a pause nor a new session helps.
+    pub const fn is_lasting(self) -> bool {
+        self.is_of_schema() || matches!(self, Self::Permanent)
+    }
+}
+
 /// A statement with its parameters.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Statement {
     /// The text.
-    pub sql: &'static str,
+    pub sql: Cow<'static, str>,
     /// The parameters.
     pub params: Vec<Value>,
-    /// The number of leading columns that the holder reads, each as an integer or NULL.
-    pub numbers: usize,
+    /// The number of leading columns that the holder reads.
+    pub columns: usize,
     /// Replaces the timeout of the connection.
     pub timeout: Option<Duration>,
 }
@@ -100,15 +140,15 @@ pub struct Statement {
 impl Statement {
     pub(super) fn new(sql: &'static str, params: impl IntoIterator<Item = Value>) -> Self {
         Self {
-            sql,
+            sql: sql.into(),
             params: params.into_iter().collect(),
-            numbers: 0,
+            columns: 0,
             timeout: None,
         }
     }
 
-    pub(super) fn reading(self, numbers: usize) -> Action {
-        Action::Run(Self { numbers, ..self })
+    pub(super) fn reading(self, columns: usize) -> Action {
+        Action::Run(Self { columns, ..self })
     }
 
     pub(super) fn within(self, timeout: Option<Duration>) -> Action {

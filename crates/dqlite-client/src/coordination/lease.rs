@@ -1,30 +1,100 @@
 //! PURE: the statements of leases, and the decision when a waiter takes one over.
 //!
-//! No time is stored. A holder counts its renewals, and a waiter measures on its own clock for how
-//! long the count stays the same. The statements begin with the parameters name and holder.
+//! A holder counts its renewals, and a waiter measures on its own clock for how long the count
+//! stays the same. A waiter whose timeout is too short for that uses stored times of the leader's
+//! clock instead. The statements begin with the parameters name and holder.
 
 use std::time::{Duration, Instant};
 
 use super::{MAX_TTL, MIN_TTL, renewal_interval};
 
-/// Creates the table. A released lease keeps its row, so that its token goes on rising.
-pub const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS _dqlite_leases (name TEXT PRIMARY KEY, \
-    token INTEGER NOT NULL, holder INTEGER, ttl_ms INTEGER NOT NULL, renewals INTEGER NOT NULL) \
-    WITHOUT ROWID";
-/// Reads a [`Seen`].
-pub const READ: &str = "SELECT token, holder, ttl_ms, renewals FROM _dqlite_leases WHERE name = ?1";
-/// Takes the lease if its row has not changed. More parameters: ttl, token and renewals as seen.
-pub const TAKE: &str = "INSERT INTO _dqlite_leases VALUES (?1, ?4 + 1, ?2, ?3, 0) \
-    ON CONFLICT (name) DO UPDATE SET token = ?4 + 1, holder = ?2, ttl_ms = ?3, renewals = 0 \
-    WHERE token = ?4 AND renewals = ?5";
-/// Renews the lease; changes no row if it is lost. It also guards the holder's transactions: the
-/// write lock keeps others from taking the lease until the commit, which then renews it.
-pub const RENEW: &str =
-    "UPDATE _dqlite_leases SET renewals = renewals + 1 WHERE name = ?1 AND holder = ?2";
+/// Stores the time of a renewal of the row `new`, whichever version its holder has.
+#[rustfmt::skip]
+macro_rules! stamp {
+    () => {
+        concat!(
+            "BEGIN DELETE FROM _dqlite_lease_holders WHERE name = new.name AND token <> new.token; \
+             INSERT INTO _dqlite_lease_holders (name, token, renewed_at) \
+             VALUES (new.name, new.token, ", now!(), ") \
+             ON CONFLICT (name) DO UPDATE SET renewed_at = excluded.renewed_at, warned_at = NULL; \
+             END"
+        )
+    };
+}
+
+/// Creates or migrates the tables. A released lease keeps its row, so that its token goes on
+/// rising. Older versions cannot insert into a wider `_dqlite_leases`, so a second table has the
+/// other columns.
+#[rustfmt::skip]
+pub const SCHEMA: &[&str] = &[
+    "CREATE TABLE IF NOT EXISTS _dqlite_leases (name TEXT PRIMARY KEY, token INTEGER NOT NULL, \
+     holder INTEGER, ttl_ms INTEGER NOT NULL, renewals INTEGER NOT NULL) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS _dqlite_lease_holders (name TEXT PRIMARY KEY, \
+     token INTEGER NOT NULL, renewed_at INTEGER NOT NULL, warned_at INTEGER, taker INTEGER, \
+     taker_ttl_ms INTEGER, process TEXT, value)",
+    concat!(
+        "INSERT OR IGNORE INTO _dqlite_lease_holders (name, token, renewed_at) \
+         SELECT name, token, ", now!(), " FROM _dqlite_leases WHERE holder IS NOT NULL"
+    ),
+    "CREATE TRIGGER IF NOT EXISTS _dqlite_leases_take AFTER INSERT ON _dqlite_lease_holders \
+     WHEN new.taker IS NOT NULL BEGIN REPLACE INTO _dqlite_leases \
+     VALUES (new.name, new.token, new.taker, new.taker_ttl_ms, 0); END",
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_leases_add AFTER INSERT ON _dqlite_leases ", stamp!()
+    ),
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_leases_renew AFTER UPDATE OF renewals \
+         ON _dqlite_leases ", stamp!()
+    ),
+];
+/// Reads a [`Seen`] and a [`Silence`]. It takes only the name.
+#[rustfmt::skip]
+pub const READ: &str = concat!(
+    "SELECT token, holder, ttl_ms, renewals, ", now!(), " - renewed_at, ", now!(), " - warned_at \
+     FROM _dqlite_leases LEFT JOIN _dqlite_lease_holders USING (name, token) WHERE name = ?1"
+);
+/// Returns token, process and value of the holder, or no row. It takes only the name.
+pub const HOLDER: &str = "SELECT token, process, value FROM _dqlite_leases \
+    LEFT JOIN _dqlite_lease_holders USING (name, token) WHERE name = ?1 AND holder IS NOT NULL";
+/// Returns all held leases, for operators. It has no parameters.
+#[rustfmt::skip]
+pub const HOLDERS: &str = concat!(
+    "SELECT name, token, process, ttl_ms / 1000.0 AS ttl_s, (", now!(), " - renewed_at) / 1000.0 \
+     AS silent_s, value FROM _dqlite_leases LEFT JOIN _dqlite_lease_holders USING (name, token) \
+     WHERE holder IS NOT NULL ORDER BY name"
+);
+/// Takes the lease if its row has not changed. More parameters: ttl, token and renewals as seen,
+/// and the process.
+#[rustfmt::skip]
+pub const TAKE: &str = concat!(
+    "INSERT OR REPLACE INTO _dqlite_lease_holders (name, taker, taker_ttl_ms, token, process, \
+     renewed_at) SELECT ?1, ?2, ?3, ?4 + 1, ?6, ", now!(), " WHERE NOT EXISTS \
+     (SELECT 1 FROM _dqlite_leases WHERE name = ?1 AND (token, renewals) <> (?4, ?5))"
+);
+/// The text of a renewal before and behind its rows of name and holder. Returns those holders.
+pub const RENEW: [&str; 2] = [
+    "UPDATE /* dqlite renewal */ _dqlite_leases SET renewals = renewals + 1 \
+     WHERE (name, holder) IN (SELECT * FROM (VALUES ",
+    ")) RETURNING holder",
+];
+/// Guards a transaction of the holder: the write lock keeps others from taking the lease until the
+/// commit, which then renews it. Changes no row if the lease is lost. Takes the keepalive timeout.
+pub const GUARD: &str = "UPDATE /* dqlite guard */ _dqlite_leases SET renewals = renewals + 1 \
+    WHERE name = ?1 AND holder = ?2 AND ?3";
+/// Stores a value, unless the lease is lost.
+pub const PUBLISH: &str = "UPDATE _dqlite_lease_holders SET value = ?3 WHERE name = ?1 \
+    AND EXISTS (SELECT 1 FROM _dqlite_leases WHERE name = ?1 AND holder = ?2)";
 /// Releases the lease, unless it is lost.
 pub const RELEASE: &str = "UPDATE _dqlite_leases SET holder = NULL WHERE name = ?1 AND holder = ?2";
 /// Waits for the write lock, and changes nothing. It has no parameters.
 pub const PASS_LOCK: &str = "UPDATE _dqlite_leases SET token = token WHERE 0";
+/// Stores when a waiter has passed the write lock. Takes name, and token and renewals as seen.
+#[rustfmt::skip]
+pub const WARN: &str = concat!(
+    "UPDATE _dqlite_lease_holders SET warned_at = ", now!(), " WHERE name = ?1 \
+     AND warned_at IS NULL AND EXISTS (SELECT 1 FROM _dqlite_leases \
+     WHERE name = ?1 AND token = ?2 AND renewals = ?3)"
+);
 
 /// The row of a lease. The default stands for a lease that nobody has ever held.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,7 +113,7 @@ impl Seen {
     /// Converts the row of [`READ`], which is empty if nobody has ever held the lease.
     pub fn of(row: &[Option<i64>]) -> Self {
         match *row {
-            [Some(token), holder, Some(ttl_ms), Some(renewals)] => Self {
+            [Some(token), holder, Some(ttl_ms), Some(renewals), ..] => Self {
                 token,
                 holder,
                 ttl_ms,
@@ -54,15 +124,55 @@ impl Seen {
     }
 }
 
+/// For how long the holder has been silent, by the stored times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Silence {
+    /// No time is stored.
+    Unknown,
+    /// The time since the last renewal.
+    SinceRenewal(Duration),
+    /// The time since a [`WARN`] that no renewal has followed.
+    SinceWarning(Duration),
+}
+
+impl Silence {
+    /// Converts the row of [`READ`].
+    pub fn of(row: &[Option<i64>]) -> Self {
+        let time = |millis: i64| Duration::from_millis(millis.try_into().unwrap_or(0));
+        match *row {
+            [_, _, _, _, _, Some(millis)] => Self::SinceWarning(time(millis)),
+            [_, _, _, _, Some(millis), _] => Self::SinceRenewal(time(millis)),
+            _ => Self::Unknown,
+        }
+    }
+
+    /// The two steps of an [`Observation`], with the stored times instead of the waiter's clock.
+    fn step(self, ttl: Duration, longest_wait: Duration) -> Step {
+        let interval = renewal_interval(ttl);
+        let (left, then) = match self {
+            Self::Unknown => return Step::Wait(longest_wait),
+            Self::SinceRenewal(time) => (ttl.saturating_sub(interval + time), Step::Warn),
+            Self::SinceWarning(time) => (interval.saturating_sub(time), Step::Take),
+        };
+        if left.is_zero() {
+            then
+        } else {
+            Step::Wait(left.min(longest_wait))
+        }
+    }
+}
+
 /// What a waiter does before it reads the row again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It runs [`RENEW`]: its [`TAKE`] has succeeded, although the reply was lost.
+    /// It runs [`GUARD`]: its [`TAKE`] has succeeded, although the reply was lost.
     Renew,
     /// It runs [`TAKE`].
     Take,
     /// It runs [`PASS_LOCK`].
     PassLock,
+    /// It runs [`WARN`].
+    Warn,
     /// It waits for a commit, at most for this time.
     Wait(Duration),
 }
@@ -81,6 +191,9 @@ pub struct Observation {
     /// The last read, if the time since then counts.
     read_at: Option<Instant>,
     has_passed_lock: bool,
+    /// The timeout of the waiter. After an error, the stored times may include an outage, so a new
+    /// observation has none.
+    timeout: Duration,
 }
 
 impl Observation {
@@ -92,11 +205,17 @@ impl Observation {
             unchanged: Duration::ZERO,
             read_at: None,
             has_passed_lock: false,
+            timeout: Duration::MAX,
         }
     }
 
+    /// Takes the timeout of the waiter. Below twice the holder's ttl, the stored times count, too.
+    pub const fn limit_to(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
     /// Returns the next step after a read of the row that has ended at `now`.
-    pub fn step(&mut self, seen: Seen, now: Instant) -> Step {
+    pub fn step(&mut self, seen: Seen, silence: Silence, now: Instant) -> Step {
         match seen.holder {
             None => return Step::Take,
             Some(holder) if holder == self.me => return Step::Renew,
@@ -104,6 +223,7 @@ impl Observation {
             Some(_) => {
                 *self = Self {
                     seen,
+                    timeout: self.timeout,
                     ..Self::new(self.me)
                 };
             }
@@ -125,6 +245,7 @@ impl Observation {
                 (self.unchanged, self.read_at, self.has_passed_lock) = (goal, None, true);
                 Step::PassLock
             }
+            left if self.timeout < 2 * ttl => silence.step(ttl, left.min(interval)),
             left => Step::Wait(left.min(interval)),
         }
     }
@@ -145,7 +266,9 @@ mod tests {
     /// The steps of waiter 2 after reads at these seconds.
     fn steps(reads: &[(u64, Seen)]) -> Vec<Step> {
         let (start, mut observation) = (Instant::now(), Observation::new(2));
-        let step = |&(at, seen)| observation.step(seen, start + Duration::from_secs(at));
+        // A waiter without a timeout ignores the stored times.
+        let silence = Silence::SinceWarning(MAX_TTL);
+        let step = |&(at, seen)| observation.step(seen, silence, start + Duration::from_secs(at));
         reads.iter().map(step).collect()
     }
 
@@ -172,6 +295,24 @@ mod tests {
         assert_eq!(
             steps(&[0, 100, 102, 200].map(|at| (at, HELD))),
             [WAIT, WAIT, Step::PassLock, WAIT]
+        );
+    }
+
+    #[test]
+    fn waiter_with_a_short_timeout_takes_two_stored_steps() {
+        let step = |silence| {
+            let mut observation = Observation::new(2);
+            observation.limit_to(Duration::ZERO);
+            observation.step(HELD, silence, Instant::now())
+        };
+        let [one, two, five, six] = [1, 2, 5, 6].map(Duration::from_secs);
+        assert_eq!(
+            [five, six].map(Silence::SinceRenewal).map(step),
+            [Step::Wait(one), Step::Warn]
+        );
+        assert_eq!(
+            [one, two].map(Silence::SinceWarning).map(step),
+            [Step::Wait(one), Step::Take]
         );
     }
 

@@ -1,12 +1,19 @@
 //! Leases and job queues: tables in the user's database, and ordinary transactions.
 //!
-//! [`lease`] and [`queue`] have the statements, and [`holder`] is the state machine that chooses
-//! among them; these modules are PURE. The machine has three drivers: `api` for both modes of this
-//! crate, the Python package, and the simulated cluster.
+//! [`lease`], [`queue`] and [`schedule`] have the statements, and [`holder`] is the state machine
+//! that chooses among them. The machine has three drivers: `api` for both modes of this crate, the
+//! Python package, and the simulated cluster.
 //!
 //! A lease and a running job are both *held*: a row stores a random id of the holder, who renews it
 //! in the background. Each write of a holder names this id. So it changes nothing once the row has
 //! another holder, and it can be repeated if its reply is lost.
+
+/// The leader's time since 1970 in milliseconds. Older upstream servers lack `unixepoch`.
+macro_rules! now {
+    () => {
+        "CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER)"
+    };
+}
 
 pub mod blocking;
 pub mod calls;
@@ -14,10 +21,11 @@ pub mod holder;
 pub mod lease;
 pub mod queue;
 pub(crate) mod record;
+pub mod schedule;
 #[cfg(feature = "tokio")]
 pub mod tokio;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::error::{Error, Result};
 
@@ -31,6 +39,10 @@ pub const MAX_NAME_BYTES: usize = 1024;
 pub const REPEAT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest pause before a statement is repeated.
 pub const MAX_REPEAT_PAUSE: Duration = Duration::from_millis(50);
+/// So many calls of one queue or pool try to claim a job at once, each on a connection.
+pub const MAX_CLAIMING_CALLS: usize = 16;
+/// A write gets at least this time, however short the ttl or the timeout of its call is.
+const MIN_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the time between two renewals.
 pub fn renewal_interval(ttl: Duration) -> Duration {
@@ -39,7 +51,23 @@ pub fn renewal_interval(ttl: Duration) -> Duration {
 
 /// Returns the time after which a renewal is tried on a new connection.
 pub fn renewal_timeout(ttl: Duration) -> Duration {
-    (ttl / 2).max(Duration::from_secs(1))
+    (ttl / 2).max(MIN_WRITE_TIMEOUT)
+}
+
+/// Returns the time without a renewal after which the node ends the transaction of a holder. The
+/// renewals wait for the write lock of that transaction, so one arrives after each timeout.
+pub fn keepalive_timeout(ttl: Duration) -> Duration {
+    2 * renewal_timeout(ttl)
+}
+
+/// Returns the host name and the id of this process.
+pub fn process_name() -> String {
+    format!("{}:{}", crate::platform::host_name(), std::process::id())
+}
+
+/// Returns the time of this machine in the unit of the tables.
+pub fn now_millis() -> i64 {
+    millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
 /// Returns an error of kind Usage for a time to live outside the limits.

@@ -6,7 +6,7 @@ mod api;
 
 use std::convert::identity as awaitable;
 
-use crate::connection::tokio::{Connection, GenericClient, Transaction};
+use crate::connection::tokio::{Connection, GenericClient, Transaction, Watch};
 use crate::mode::tokio as mode;
 use crate::pool::Pool;
 

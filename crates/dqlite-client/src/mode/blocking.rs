@@ -2,6 +2,7 @@
 
 use std::future::Ready;
 use std::pin::pin;
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::thread::{self, JoinHandle, park_timeout};
 use std::time::Duration;
@@ -47,6 +48,34 @@ impl Background {
 impl Drop for Background {
     fn drop(&mut self) {
         self.0.thread().unpark();
+    }
+}
+
+/// Lets a number of threads go on at once.
+#[derive(Debug)]
+pub(crate) struct Semaphore(Mutex<usize>, Condvar);
+
+pub(crate) struct Permit<'s>(&'s Semaphore);
+
+impl Semaphore {
+    pub(crate) const fn new(permits: usize) -> Self {
+        Self(Mutex::new(permits), Condvar::new())
+    }
+
+    #[expect(clippy::unused_async, reason = "the `api` modules await it")]
+    pub(crate) async fn acquire(&self, timeout: Duration) -> Option<Permit<'_>> {
+        let free = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.1.wait_timeout_while(free, timeout, |free| *free == 0);
+        let (mut free, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        *free = free.checked_sub(1)?;
+        Some(Permit(self))
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        self.0.1.notify_one();
     }
 }
 

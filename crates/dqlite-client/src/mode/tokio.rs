@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
+use tokio::sync::SemaphorePermit;
 use tokio::task::JoinHandle;
 
 use crate::error::{Error, Result};
@@ -47,6 +48,23 @@ impl Background {
 impl Drop for Background {
     fn drop(&mut self) {
         self.0.abort();
+    }
+}
+
+/// Lets a number of tasks go on at once.
+#[derive(Debug)]
+pub(crate) struct Semaphore(tokio::sync::Semaphore);
+
+impl Semaphore {
+    pub(crate) const fn new(permits: usize) -> Self {
+        Self(tokio::sync::Semaphore::const_new(permits))
+    }
+
+    pub(crate) async fn acquire(&self, timeout: Duration) -> Option<SemaphorePermit<'_>> {
+        tokio::time::timeout(timeout, self.0.acquire())
+            .await
+            .ok()?
+            .ok()
     }
 }
 

@@ -53,3 +53,11 @@ pub fn why_not_executable(path: &Path, file: &Metadata) -> Option<String> {
     };
     Some(format!("{}; {advice}", super::describe(&error.into())))
 }
+
+/// The name of this machine.
+pub(crate) fn host_name() -> String {
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
+}

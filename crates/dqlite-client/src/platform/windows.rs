@@ -65,3 +65,8 @@ pub fn file_id(file: &Metadata) -> u64 {
 pub const fn why_not_executable(_: &Path, _: &Metadata) -> Option<String> {
     None
 }
+
+/// The name of this machine.
+pub(crate) fn host_name() -> String {
+    std::env::var("COMPUTERNAME").unwrap_or_default()
+}

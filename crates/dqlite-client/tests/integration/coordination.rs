@@ -1,13 +1,14 @@
 //! Leases and job queues in both modes. They run on an upstream node, so their waits poll.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use dqlite_client::blocking::{Connection, Pool};
+use dqlite_client::blocking::{self, Connection, Pool};
 use dqlite_client::coordination::calls::{Action, Call, Ending, Finish, Trouble};
 use dqlite_client::coordination::holder::Holder;
-use dqlite_client::coordination::queue::{CLAIM, UNCLAIM};
-use dqlite_client::{Config, ErrorKind, JobState, PutOptions, QueueOptions, connect, pool};
+use dqlite_client::coordination::queue::attempts::{CLAIM, UNCLAIM};
+use dqlite_client::{Config, ErrorKind, Job, JobState, PutOptions, QueueOptions, connect, pool};
+use dqlite_proto::Value::{Integer, Null};
 use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -138,11 +139,88 @@ fn all_jobs_of_a_worker_are_renewed_after_its_queue_is_dropped() {
     third.complete(&mut connection).unwrap();
 }
 
+#[tokio::test]
+async fn worker_learns_of_a_cancellation_and_of_its_timeout() {
+    let (_node, config) = node();
+    let db = &mut connect(&config).await.unwrap();
+    let options = QueueOptions::default().with_attempts(1);
+    let mut timed = db.queue("a").with_options(options.with_timeout(TTL));
+    let mut cancelled = db.queue("b").with_options(options.with_ttl(TTL));
+    let ids = [
+        timed.put(db, 1).await.unwrap(),
+        cancelled.put(db, 2).await.unwrap(),
+    ];
+    assert!(timed.pause(db).await.unwrap() && timed.get(TTL).await.unwrap().is_none());
+    assert!(timed.resume(db).await.unwrap());
+    let job = cancelled.get(HOUR).await.unwrap().unwrap();
+    assert!(cancelled.cancel(db, ids[1]).await.unwrap());
+    let jobs = [job, timed.get(HOUR).await.unwrap().unwrap()];
+    let deadline = Instant::now() + Duration::from_mins(1);
+    while !jobs.iter().all(Job::is_cancelled) || timed.dead_letters(db, 1).await.unwrap().is_empty()
+    {
+        assert!(Instant::now() < deadline, "an attempt has not ended");
+        tokio::time::sleep(TTL / 4).await;
+    }
+    let error = timed.find(db, ids[0]).await.unwrap().unwrap().error;
+    assert!(error.unwrap().contains("timeout"));
+}
+
+#[test]
+fn clones_of_a_queue_wait_together_and_run_a_cron_schedule() {
+    let (_node, config) = node();
+    let db = &mut Connection::open(&config).unwrap();
+    let queue = db.queue("q");
+    let error = queue.schedule_cron(db, "s", 1, "0 9 * * *", "Berlin");
+    assert_eq!(error.unwrap_err().kind(), ErrorKind::Usage);
+    queue
+        .schedule_cron(db, "s", 1, "* * * * * *", "Europe/Berlin")
+        .unwrap();
+    let [first, second] = thread::scope(|scope| {
+        let get = || queue.clone().get(HOUR).unwrap().unwrap();
+        [scope.spawn(get), scope.spawn(get)].map(|worker| worker.join().unwrap())
+    });
+    let seconds = |job: &blocking::Job| job.due_at().duration_since(UNIX_EPOCH).unwrap();
+    assert_eq!(seconds(&first).subsec_nanos(), 0);
+    assert_ne!(first.id(), second.id());
+}
+
+#[test]
+fn holder_publishes_a_value_and_is_told_of_its_loss() {
+    let (_node, config) = node();
+    let db = &mut Connection::open(&config).unwrap();
+    let mut watch = db.watch_lease("a").unwrap();
+    assert_eq!(watch.recv().unwrap(), []);
+    let lease = db.lease("a", 10 * TTL).unwrap();
+    lease.publish(db, "h1").unwrap();
+    assert_eq!(
+        watch.recv().unwrap()[0].get::<String>("value").unwrap(),
+        "h1"
+    );
+    db.execute("UPDATE _dqlite_leases SET holder = 1", ())
+        .unwrap();
+    assert!(lease.wait_until_lost(HOUR));
+    assert_eq!(
+        lease.publish(db, "h2").unwrap_err().kind(),
+        ErrorKind::LeaseLost
+    );
+}
+
 /// A worker without patience whose next action is a claim.
 fn claiming(now: Instant) -> Holder {
     let mut holder = Holder::of_job("q", QueueOptions::default(), 7, now);
     holder.begin(Call::Acquire(Some(Duration::ZERO)), now);
-    holder.resume(false, &[Some(0), None, None, None, None], now);
+    let ready = [
+        Integer(0),
+        Null,
+        Integer(0),
+        Null,
+        Integer(1),
+        Null,
+        Null,
+        Null,
+        Null,
+    ];
+    holder.resume(false, &ready, now);
     holder
 }
 
@@ -178,13 +256,13 @@ fn locked_database_ends_a_wait_unless_a_claim_is_in_doubt() {
 fn failed_completion_is_judged_by_the_row_of_its_job() {
     let now = Instant::now();
     for (row, is_in_doubt, finish) in [
-        (&[Some(1)][..], true, Finish::CompletedBefore),
-        (&[Some(0)], true, Finish::Lost),
+        (&[Integer(1)][..], true, Finish::CompletedBefore),
+        (&[Integer(0)], true, Finish::Lost),
         (&[], true, Finish::Unknown),
         (&[], false, Finish::Lost),
     ] {
         let (mut holder, ending) = (claiming(now), Ending::Failure(String::new()));
-        holder.resume(true, &[Some(1), Some(1), Some(0)], now);
+        holder.resume(true, &[1, 1, 0, 0].map(Integer), now);
         holder.begin(
             Call::Settle {
                 ending,

@@ -52,6 +52,16 @@ dqlite_member_disk_free_bytes | /disk/free_bytes | Free space on its disk.
 dqlite_member_memory_bytes | /memory/rss | Its resident memory.
 dqlite_member_memory_limit_bytes | /memory/limit | Memory that it may use.";
 
+/// Gauges of each job queue: name, field of the queue, description.
+const OF_QUEUES: &str = "\
+dqlite_queue_due_jobs | due | Waiting jobs whose time has come.
+dqlite_queue_delayed_jobs | delayed | Waiting jobs whose time has not come.
+dqlite_queue_running_jobs | running | Jobs that a worker has claimed.
+dqlite_queue_retrying_jobs | retrying | Waiting jobs that have had a failed attempt.
+dqlite_queue_dead_jobs | dead | Dead letters that are kept.
+dqlite_queue_oldest_due_seconds | oldest_due_s | For how long the oldest due job has been due.
+dqlite_queue_last_dead_timestamp_seconds | last_dead_s | When a job last failed for good.";
+
 /// Counters with one label: name, place of an object or its fields, label, description.
 const COUNTED: [(&str, &str, &[&str], &str, &str); 3] = [
     (
@@ -114,6 +124,7 @@ pub(super) fn render(document: &Value) -> String {
         text.add(name, "counter", help, samples);
     }
     add_databases(&mut text, document);
+    add_queues(&mut text, document);
     add_statements(&mut text, &document["statements"]);
     text.0
 }
@@ -238,6 +249,17 @@ fn add_databases(text: &mut Text, document: &Value) {
         help,
         backups,
     );
+}
+
+fn add_queues(text: &mut Text, document: &Value) {
+    for line in OF_QUEUES.lines() {
+        let [name, field, help] = columns(line);
+        let samples = list(&document["queues"]).iter().filter_map(|queue| {
+            let names = ["database", "queue"].map(|label| (label, word(&queue[label])));
+            Some((labels(&names), number(&queue[field])?))
+        });
+        text.add(name, "gauge", help, samples);
+    }
 }
 
 fn add_statements(text: &mut Text, statements: &Value) {

@@ -14,6 +14,7 @@ mod console;
 mod metrics;
 mod observations;
 mod pages;
+mod queues;
 mod server;
 mod token;
 
@@ -81,7 +82,9 @@ impl AdminListener {
 
     /// Watches the members and the databases until the node stops.
     pub(crate) fn observe(&self, node: Arc<NodeContext>) {
-        tokio::spawn(observations::run(node, Arc::clone(&self.observations)));
+        let observations = || Arc::clone(&self.observations);
+        tokio::spawn(observations::count_jobs(Arc::clone(&node), observations()));
+        tokio::spawn(observations::run(node, observations()));
     }
 }
 

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
+use super::queues;
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::replica::Replica;
@@ -21,6 +22,8 @@ use dqlite_health::{
 
 /// The pause between two surveys. It ends early if this node sees a change.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Counting the jobs takes at most this part of the time.
+const COUNT_PARTS: u32 = 50;
 const CHANGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// An older diagnosis is not shown. A survey takes less, even if all its requests time out.
@@ -159,7 +162,7 @@ pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>)
             node.state.members(),
         )
     };
-    while node.state.current() != State::Draining && node.state.id() == node.id {
+    while is_current(&node) {
         observations.set_databases(&node.replica);
         let seen = own_view();
         surveyor.remember(&seen.2);
@@ -175,6 +178,25 @@ pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>)
             }
         }
     }
+}
+
+/// Refreshes the figures of the job queues for as long as [`run`] runs.
+pub(super) async fn count_jobs(node: Arc<NodeContext>, observations: Arc<Observations>) {
+    while is_current(&node) {
+        let (begun, replica) = (Instant::now(), &node.replica);
+        let names = status_document::listed_names(replica);
+        let queues = queues::count(Arc::clone(&replica.store), names).await;
+        observations
+            .0
+            .lock()
+            .parts
+            .insert("queues".to_owned(), queues.into());
+        sleep(INTERVAL.max(begun.elapsed() * COUNT_PARTS)).await;
+    }
+}
+
+fn is_current(node: &NodeContext) -> bool {
+    node.state.current() != State::Draining && node.state.id() == node.id
 }
 
 async fn ask(

@@ -7,6 +7,7 @@ mod busy_poll;
 mod call;
 mod cancellation;
 mod input;
+mod keepalive;
 mod sleep;
 mod socket;
 
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 
 use self::busy_poll::{BusyPoll, LastActive};
 use self::input::Input;
+use self::keepalive::{Guard, Holders};
 use crate::config::NodeConfig;
 use crate::status::counters::{Counters, RefusalReason, add};
 
@@ -47,6 +49,7 @@ pub(crate) struct ChannelSettings {
     /// The node stops, and has ended the input of all sockets.
     is_draining: AtomicBool,
     last_active: LastActive,
+    holders: Holders,
 }
 
 impl ChannelSettings {
@@ -59,6 +62,7 @@ impl ChannelSettings {
             progress: timeout(config.progress_timeout),
             is_draining: AtomicBool::new(false),
             last_active: LastActive::default(),
+            holders: Holders::default(),
         }
     }
 
@@ -130,6 +134,7 @@ struct State {
     has_sized_text: bool,
     /// What the client had open when the current request arrived.
     client: ClientState,
+    guard: Option<Guard>,
 }
 
 impl Channel {
@@ -156,6 +161,7 @@ impl Channel {
             calls: 0,
             has_sized_text: false,
             client: ClientState::New,
+            guard: None,
         });
         Ok(Self {
             state,
@@ -180,6 +186,7 @@ impl Channel {
     /// Sends the waiting replies if it is time to, and waits for the next request.
     pub(crate) fn receive(&self, request: &mut Request, client: ClientState) -> Result<(), Closed> {
         let mut state = self.state.lock();
+        state.guard.take_if(|_| client != ClientState::Writer);
         if state.settings.is_draining() && state.input.missing() > 0 {
             return Err(state.stop(client));
         }
@@ -282,16 +289,37 @@ impl State {
         } else {
             usize::MAX
         };
-        let wait = limit.map_or(Wait::Forever, |(timeout, ..)| Wait::Until(begun + timeout));
-        let read = if is_between {
-            self.read_soon(most, wait, begun, client == ClientState::Writer)
-        } else {
-            self.read(most, wait)
+        let idle_end = limit.map(|(timeout, ..)| begun + timeout);
+        let guard_end = |state: &Self| state.guard.as_ref().map(|it| it.deadline(begun));
+        let (read, end) = loop {
+            let end = idle_end.into_iter().chain(guard_end(self)).min();
+            let wait = end.map_or(Wait::Forever, Wait::Until);
+            let read = if is_between {
+                self.read_soon(most, wait, begun, client == ClientState::Writer)
+            } else {
+                self.read(most, wait)
+            };
+            // A renewal may have moved the deadline of the guard meanwhile.
+            if !would_block(&read) || end == idle_end || end == guard_end(self) {
+                break (read, end);
+            }
         };
-        match (would_block(&read), read, limit) {
-            (_, Ok(1..), _) => Ok(()),
-            (_, Ok(0), _) if self.settings.is_draining() => Err(self.stop(client)),
-            (true, _, Some((timeout, reason, [state, option]))) => {
+        match (would_block(&read), read, limit, &self.guard) {
+            (_, Ok(1..), ..) => Ok(()),
+            (_, Ok(0), ..) if self.settings.is_draining() => Err(self.stop(client)),
+            (true, _, _, Some(guard)) if end != idle_end => {
+                let reason = format!(
+                    "the holder of a lease or a job has sent no renewal for {:?}, so its \
+                     transaction is rolled back",
+                    guard.timeout
+                );
+                tracing::warn!("{reason}");
+                self.settings
+                    .counters
+                    .refuse(RefusalReason::IdleInTransaction);
+                Err(self.close_for(&reason))
+            }
+            (true, _, Some((timeout, reason, [state, option])), _) => {
                 self.settings.counters.refuse(reason);
                 Err(self.close_for(&format!(
                     "{state} for {} s ({option})",

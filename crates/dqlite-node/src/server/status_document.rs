@@ -143,6 +143,11 @@ pub(crate) fn databases(replica: &Replica) -> Value {
     sizes(replica).take(MAX_NAMES).map(describe).collect()
 }
 
+/// The names of the databases that the document lists.
+pub(crate) fn listed_names(replica: &Replica) -> Vec<String> {
+    sizes(replica).take(MAX_NAMES).map(|it| it.0).collect()
+}
+
 pub(crate) fn database_count(replica: &Replica) -> usize {
     sizes(replica).count()
 }

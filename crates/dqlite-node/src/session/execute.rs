@@ -138,7 +138,9 @@ impl<'a> Executor<'a> {
         if self.transaction.end_aborted(sql)? && matches!(output, Output::None) {
             return Ok(());
         }
+        self.channel.note_renewal(sql, params);
         self.run_admitted((statement, sql), params, output)
+            .inspect(|()| self.channel.note_guard(sql, params))
             .inspect(|()| self.transaction.succeeded(self.in_transaction()))
             .inspect_err(|_| self.transaction.failed(sql, self.in_transaction()))
     }

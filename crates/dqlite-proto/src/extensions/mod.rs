@@ -4,6 +4,7 @@ pub mod batch;
 pub mod capability;
 pub mod databases_reply;
 pub mod function;
+pub mod keepalive;
 pub(crate) mod log_position;
 pub mod status_reply;
 pub mod transaction_status;

@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+)
+from contextlib import asynccontextmanager
 from copy import copy
-from functools import cached_property
+from functools import cached_property, partial
 from types import EllipsisType, TracebackType
 from typing import Any, TypeVar
 
@@ -26,6 +35,9 @@ from dqlite.aio._executor import Executor
 from dqlite.aio._pending import PendingResult, PendingValue
 from dqlite.aio.connection import Connection as Native
 from dqlite.aio.dbapi.cursor import Cursor
+from dqlite.aio.leases import Lease
+from dqlite.aio.queues import Queue
+from dqlite.aio.watch import Watch
 from dqlite.dbapi._adapters import adapted
 from dqlite.dbapi._pep249 import ErrorAttributes, sqlite3_options
 from dqlite.rows import RowFactory
@@ -233,6 +245,26 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         """Raise NotSupportedError: cancel the task to end a statement."""
         self._native.interrupt()
 
+    def queue(self, name: str, **options: Any) -> Queue:
+        """Return a job queue; see `dqlite.Connection.queue`. A put is a write like any other."""
+        return self._owner.queue(name, **options)
+
+    def lease(self, name: str, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
+        """Return a lease; see `dqlite.Connection.lease`."""
+        return self._owner.lease(name, ttl, timeout=timeout)
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Return a live query; see `dqlite.Connection.watch`."""
+        return self._native.watch(sql, *args)
+
+    async def position(self) -> str:
+        """Return a position that includes all that this connection has written or read."""
+        return await self._in_turn(self._native.position)
+
+    async def wait_for_position(self, position: str) -> None:
+        """Wait until the node has reached the `position` of another connection."""
+        await self._in_turn(self._native.wait_for_position, position)
+
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one."""
         await self._in_turn(self._end, "COMMIT")
@@ -261,6 +293,8 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         """Close the session without an event loop."""
         while self._others:
             self._others.popitem()[1].terminate()
+        if "_owner" in vars(self):
+            self._owner.terminate()
         self._native.terminate()
 
     def stop(self) -> None:
@@ -346,6 +380,10 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
                 self._core.leave_block(block)
 
     @cached_property
+    def _owner(self) -> Native:
+        return _Owner(self._core, self._control, partial(self._in_turn, _nothing))
+
+    @cached_property
     def _opening(self) -> Coroutine[Any, Any, Connection]:
         return self._open()
 
@@ -381,6 +419,28 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         if self._core.closed:
             text = "connection is closed"
             raise exceptions.NotConnectedError(text)
+
+
+class _Owner(Native):
+    """The owner of queues and leases. Their writes begin the implicit transaction."""
+
+    def __init__(
+        self, core: Executor, control: TransactionControl, catch_up: Callable[[], Awaitable[None]]
+    ) -> None:
+        super().__init__(core)
+        self._control, self._catch_up = control, catch_up
+
+    def _implicit(self) -> TransactionControl:
+        return self._control
+
+    @asynccontextmanager
+    async def _any_connection(self) -> AsyncGenerator[Native]:
+        await self._catch_up()  # waits for earlier calls, and sends a COMMIT that is owed
+        yield self
+
+
+async def _nothing() -> None:
+    pass
 
 
 def connect(

@@ -112,6 +112,26 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory."
           description: At the limit, databases cannot grow. Raise it, or delete data.
 
+      - alert: DqliteJobsWaiting
+        expr: |
+          max by (job, database, queue)
+          (dqlite_queue_oldest_due_seconds and on (job, instance) dqlite_is_leader == 1) > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Jobs of the queue {{ $labels.queue }} in {{ $labels.database }} wait too long.
+          description: The queue is paused, or has too few workers. See `dqlite jobs`.
+
+      - alert: DqliteJobsFailing
+        expr: |
+          time() - max by (job, database, queue) (dqlite_queue_last_dead_timestamp_seconds) < 900
+        labels:
+          severity: warning
+        annotations:
+          summary: A job of the queue {{ $labels.queue }} in {{ $labels.database }} has failed for good.
+          description: "`dqlite jobs list --state dead` shows its error."
+
       - alert: DqliteCertificateExpiring
         expr: dqlite_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
-use dqlite_proto::{FailureKind, Outcome, Retry};
-
+use super::Transaction;
+use super::errors::{is_transient, trouble};
 use super::mode::Link;
+use super::tables::migrate;
 use crate::clock;
 use crate::config::Config;
-use crate::connection::shared::ConnectionCore;
 use crate::connection::shared::driver::Driver as _;
+use crate::connection::shared::{ConnectionCore, ConnectionHandle};
 use crate::consistency::Consistency;
-use crate::coordination::calls::{Action, Call, Finish, Trouble};
+use crate::coordination::calls::{Action, Call, Finish, Statement};
 use crate::coordination::holder::Holder;
-use crate::error::{Error, ErrorKind, Result};
+use crate::coordination::process_name;
+use crate::error::Result;
+use crate::statement::execution::StatementResult;
+use crate::transaction_state::Behavior;
 use crate::types::row::Row;
 
 /// A connection to the leader that is opened at its first use, and again after an error.
@@ -35,6 +39,9 @@ impl Companion {
 
     /// Runs a call to its end.
     pub(super) async fn drive(&mut self, holder: &mut Holder, call: Call) -> Result<Finish> {
+        if matches!(call, Call::Acquire(_)) {
+            holder.process = process_name();
+        }
         holder.begin(call, clock::now());
         loop {
             let error = match self.perform_actions(holder).await {
@@ -54,28 +61,47 @@ impl Companion {
         self.core = None;
     }
 
+    /// Runs a statement once, and returns its rows.
+    pub(super) async fn query(&mut self, statement: &Statement) -> Result<Vec<Row>> {
+        let result = self.run(statement).await.map(|result| result.rows);
+        if result.as_ref().is_err_and(is_transient) {
+            self.close();
+        }
+        result
+    }
+
     async fn perform_actions(&mut self, holder: &mut Holder) -> Result<Finish> {
         loop {
-            let (mut has_changed, mut numbers) = (false, Vec::new());
+            let (mut has_changed, mut values) = (false, Vec::new());
             match holder.action() {
                 Action::Finish(finish) => return Ok(*finish),
                 Action::Pause(time) => pause(*time).await,
                 Action::Wait(time) => drop(self.open().await?.wait_for_commit(*time).await?),
+                Action::Migrate(schema) => {
+                    let core = ConnectionHandle::Borrowed(self.open().await?);
+                    let mut transaction = Transaction::new(core, 0);
+                    transaction.core().begin(Behavior::Immediate).await?;
+                    Box::pin(migrate(transaction, schema)).await?;
+                }
                 Action::Run(statement) => {
-                    let core = self.open().await?;
-                    let plan = core.plan(statement.sql, &statement.params)?;
-                    core.within(statement.timeout.unwrap_or(core.config.timeout));
-                    let result = core.run(plan).await?;
+                    let result = self.run(statement).await?;
                     has_changed = result.done.rows_affected > 0;
                     self.row = result.first_row();
                     if let Some(row) = &self.row {
-                        let columns = (0..statement.numbers).map(|column| row.get(column));
-                        numbers = columns.collect::<Result<_>>()?;
+                        let columns = (0..statement.columns).map(|column| row.get(column));
+                        values = columns.collect::<Result<_>>()?;
                     }
                 }
             }
-            holder.resume(has_changed, &numbers, clock::now());
+            holder.resume(has_changed, &values, clock::now());
         }
+    }
+
+    async fn run(&mut self, statement: &Statement) -> Result<StatementResult> {
+        let core = self.open().await?;
+        let plan = core.plan(&statement.sql, &statement.params)?;
+        core.within(statement.timeout.unwrap_or(core.config.timeout));
+        core.run(plan).await
     }
 
     async fn open(&mut self) -> Result<&mut ConnectionCore<Link>> {
@@ -86,24 +112,6 @@ impl Companion {
         };
         Ok(self.core.insert(core))
     }
-}
-
-fn trouble(error: &Error) -> Trouble {
-    use ErrorKind::{Connect, Lost, NoLeader, Poison, Timeout};
-    match error.kind() {
-        _ if error.is_no_table() => Trouble::NoTable,
-        _ if error.outcome() == Outcome::Unknown => Trouble::OutcomeUnknown,
-        _ if error.failure_kind() == Some(FailureKind::Busy) => Trouble::Busy,
-        NoLeader => Trouble::NoLeader,
-        Connect | Lost | Poison | Timeout => Trouble::Transient,
-        _ if error.retry() == Retry::No => Trouble::Permanent,
-        _ => Trouble::Transient,
-    }
-}
-
-/// Returns true if a statement may succeed later, or on another node.
-pub(super) fn is_transient(error: &Error) -> bool {
-    !matches!(trouble(error), Trouble::NoTable | Trouble::Permanent)
 }
 
 /// Sleeps for a random part of `longest`.

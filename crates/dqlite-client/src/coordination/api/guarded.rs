@@ -1,8 +1,7 @@
 //! Transactions that begin with a write which only the holder of a row can make.
 
-use dqlite_proto::Value;
-
-use super::companion::{is_transient, pause};
+use super::companion::pause;
+use super::errors::is_transient;
 use super::mode::Link;
 use super::{Connection, Transaction};
 use crate::clock;
@@ -38,7 +37,7 @@ async fn try_begin(core: &mut ConnectionCore<Link>, holder: &Holder) -> Result<b
     }
     // Deferred, so that others wait for one round trip less.
     core.begin(Behavior::Deferred).await?;
-    let guard = holder.guard(Value::Null);
-    let plan = core.plan(guard.sql, guard.params)?;
+    let guard = holder.guard();
+    let plan = core.plan(&guard.sql, guard.params)?;
     Ok(core.run(plan).await?.done.rows_affected > 0)
 }

@@ -3,10 +3,11 @@
 use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use dqlite_proto::{Outcome, Retry, Value};
 
-use super::companion::is_transient;
+use super::errors::is_transient;
 use super::mode::calls;
 use super::owner::Owner;
 use super::renewer::{Hold, Renewer};
@@ -21,7 +22,7 @@ use crate::types::value::FromValue;
 /// without completing it, as `?` does, fails this attempt.
 #[derive(Debug)]
 pub struct Job {
-    _hold: Hold,
+    hold: Hold,
     owner: Owner,
     /// The reply to the claim.
     row: Row,
@@ -40,7 +41,7 @@ impl Job {
     pub(super) fn new(holder: Holder, renewer: Arc<Renewer>, row: Row) -> Result<Self> {
         let dropped = "the worker dropped the job without completing it".to_owned();
         Ok(Self {
-            _hold: renewer.hold(&holder)?,
+            hold: renewer.hold(&holder)?,
             owner: Owner {
                 holder,
                 renewer,
@@ -60,9 +61,20 @@ impl Job {
         self.owner.holder.attempt
     }
 
+    /// When the job first became due, on the leader's clock. For a schedule, the time of this run.
+    pub fn due_at(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.owner.holder.due_at_ms.unsigned_abs())
+    }
+
+    /// Returns true once the attempt is over: the job was cancelled or deleted, has timed out, or
+    /// has gone to another worker. Stop working on it then. The next renewal finds this out.
+    pub fn is_cancelled(&self) -> bool {
+        self.hold.is_lost()
+    }
+
     /// Returns the data that was put.
     pub fn payload<T: FromValue>(&self) -> Result<T> {
-        self.row.get(3)
+        self.row.get(4)
     }
 
     calls!(
@@ -86,8 +98,8 @@ impl Job {
         /// Completes a job that has no writes, with one statement. Returns an error of kind
         /// `LeaseLost` if the claim has expired.
         pub async fn complete(mut self, connection: &mut Connection) -> Result<()> {
-            let guard = self.owner.holder.guard(Value::Null);
-            let result = match awaitable(connection.execute(guard.sql, guard.params)).await {
+            let guard = self.owner.holder.store(Value::Null);
+            let result = match awaitable(connection.execute(&guard.sql, guard.params)).await {
                 Ok(done) if done.rows_affected > 0 => Ok(()),
                 Ok(_) => Err(self.owner.lost()),
                 Err(error) if is_transient(&error) => {

@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use super::companion::Companion;
+use super::companion::{Companion, pause};
 use super::mode::{calls, complete, example, output};
 use super::owner::{Owner, new_id};
-use super::renewer::Hold;
-use super::{Connection, Pool, Transaction, guarded};
-use crate::clock;
+use super::queue::sized;
+use super::renewer::{Hold, Renewer};
+use super::{Connection, GenericClient, Pool, Transaction, Watch, awaitable, guarded, tables};
 use crate::config::Config;
 use crate::coordination::calls::{Call, Finish};
 use crate::coordination::holder::Holder;
+use crate::coordination::{MAX_REPEAT_PAUSE, lease};
 use crate::error::Result;
+use crate::types::value::ToParam;
+use crate::{clock, params};
 
 /// A lease, which has one holder at a time in the whole cluster. It is renewed in the background on
 /// a connection of its own, and released when it is dropped.
@@ -50,8 +53,8 @@ macro_rules! lease_methods {
             })
         }
 
-        /// Like [`lease`](Self::lease), but returns `None` after `timeout`. Taking over from a
-        /// holder that has died needs a timeout above that holder's ttl.
+        /// Like [`lease`](Self::lease), but returns `None` after `timeout`. A dead holder's lease
+        /// ends in two steps, a quarter of its ttl apart, which separate calls can take.
         pub fn try_lease(
             &self,
             name: &str,
@@ -66,6 +69,15 @@ macro_rules! lease_methods {
 
 impl Connection {
     lease_methods!(connection => &connection.core.config);
+
+    calls!(
+        /// Returns a live query for the holder of a lease. Each result has no row while the lease
+        /// is free, and else one with `token`, `process` and the published `value`.
+        pub async fn watch_lease(&mut self, name: &str) -> Result<Watch> {
+            tables::query(self, lease::SCHEMA, lease::HOLDER, params![name]).await?;
+            awaitable(self.watch(lease::HOLDER, (name,))).await
+        }
+    );
 }
 
 impl Pool {
@@ -96,7 +108,33 @@ impl Lease {
         })
     }
 
+    /// Stores a value that [others can watch](Connection::watch_lease) while this holder has the
+    /// lease. Returns an error of kind `LeaseLost` if the lease has another holder.
+    pub fn publish(&self, db: &mut impl GenericClient, value: impl ToParam + Send) -> output!(()) {
+        complete(async move {
+            let holder = &self.owner.holder;
+            let id = holder.id();
+            let params = params![holder.name, id, sized(&value)?];
+            match awaitable(db.execute(lease::PUBLISH, params))
+                .await?
+                .rows_affected
+            {
+                0 => Err(self.owner.lost()),
+                _ => Ok(()),
+            }
+        })
+    }
+
     calls!(
+        /// Returns true as soon as [`is_held`](Self::is_held) is false, and false after `timeout`.
+        pub async fn wait_until_lost(&self, timeout: Duration) -> bool {
+            let deadline = clock::after(timeout);
+            while self.is_held() && clock::now() < deadline {
+                pause(MAX_REPEAT_PAUSE).await;
+            }
+            !self.is_held()
+        }
+
         /// Releases the lease, which wakes the next waiter. After an error the lease expires.
         ///
         /// Dropping a lease does the same, but with tokio it does so in a task, which the end of
@@ -108,7 +146,10 @@ impl Lease {
 }
 
 fn waiter(config: &Config, name: &str, ttl: Duration) -> Owner {
-    Owner::new(Holder::of_lease(name, ttl, new_id(), clock::now()), config)
+    Owner::new(
+        Holder::of_lease(name, ttl, new_id(), clock::now()),
+        Renewer::new(config).into(),
+    )
 }
 
 async fn acquire(mut owner: Owner, timeout: Option<Duration>) -> Result<Option<Lease>> {

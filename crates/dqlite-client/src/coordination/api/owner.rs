@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::companion::Companion;
 use super::mode::clean_up;
 use super::renewer::Renewer;
-use crate::config::Config;
 use crate::coordination::calls::{Call, Finish};
 use crate::coordination::holder::Holder;
 use crate::error::{Error, Result};
@@ -20,10 +19,10 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    pub(super) fn new(holder: Holder, config: &Config) -> Self {
+    pub(super) fn new(holder: Holder, renewer: Arc<Renewer>) -> Self {
         Self {
             holder,
-            renewer: Renewer::new(config).into(),
+            renewer,
             on_drop: Some(Call::Abandon),
         }
     }

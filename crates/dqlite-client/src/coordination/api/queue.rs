@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use dqlite_proto::ValueRef;
 
-use super::companion::Companion;
 use super::job::Job;
 use super::mode::{calls, complete, example, output};
 use super::owner::{Owner, new_id};
-use super::renewer::Renewer;
-use super::{Connection, GenericClient, Pool, awaitable};
-use crate::config::Config;
-use crate::coordination::calls::{Call, Finish};
+use super::workers::Workers;
+use super::{Connection, GenericClient, Pool, awaitable, tables};
 use crate::coordination::holder::Holder;
-use crate::coordination::queue::{self as sql, PutOptions, QueueOptions};
+use crate::coordination::queue::{
+    PutOptions, QueueOptions, SCHEMA, check_payload, statements as sql,
+};
 use crate::coordination::record::JobRecord;
-use crate::coordination::{check_name, millis};
+use crate::coordination::schedule::Times;
+use crate::coordination::{check_name, millis, now_millis};
 use crate::error::{Error, Result};
 use crate::types::from_row::FromRow as _;
 use crate::types::row::Row;
@@ -26,8 +26,8 @@ use crate::{clock, params};
 
 /// A job queue in a database. Each worker needs a value of its own, for example a clone.
 ///
-/// [`get`](Self::get) waits on a connection that belongs to this value. The other methods use the
-/// connection or transaction that they are given, and so take part in that transaction.
+/// [`get`](Self::get) uses connections that the clones of this value share. The other methods use
+/// the connection or transaction that they are given, and so take part in that transaction.
 ///
 #[doc = example! {
     tokio:
@@ -51,7 +51,7 @@ use crate::{clock, params};
 }]
 #[derive(Debug)]
 pub struct Queue {
-    companion: Companion,
+    workers: Arc<Workers>,
     /// The holder of the next job. It outlives a dropped `get`, so the next `get` finds a job that
     /// the dropped one has claimed.
     next: Owner,
@@ -60,14 +60,14 @@ pub struct Queue {
 impl Connection {
     /// Returns the job queue with this name; nothing is sent.
     pub fn queue(&self, name: &str) -> Queue {
-        Queue::new(&self.core.config, name)
+        Queue::new(Workers::new(&self.core.config), name)
     }
 }
 
 impl Pool {
     /// Returns the job queue with this name; nothing is sent.
     pub fn queue(&self, name: &str) -> Queue {
-        Queue::new(self.config(), name)
+        Queue::new(Workers::new(self.config()), name)
     }
 }
 
@@ -109,16 +109,24 @@ impl Queue {
         offset: Duration,
     ) -> output!(()) {
         complete(async move {
-            check_name("the name of a schedule", name)?;
-            sql::check_period(every)?;
-            let params = params![
-                self.name(),
-                name,
-                sized(&payload)?,
-                millis(every),
-                millis(offset)
-            ];
-            self.add(db, sql::SCHEDULE, params).await.map(drop)
+            self.define(db, name, &payload, Times::Every(every, offset))
+                .await
+        })
+    }
+
+    /// Like [`schedule`](Self::schedule), with a cron expression such as `0 9 * * MON-FRI` in a
+    /// time zone such as `Europe/Berlin`.
+    pub fn schedule_cron(
+        &self,
+        db: &mut impl GenericClient,
+        name: &str,
+        payload: impl ToParam + Send,
+        cron: &str,
+        zone: &str,
+    ) -> output!(()) {
+        complete(async move {
+            self.define(db, name, &payload, Times::Cron(cron, zone))
+                .await
         })
     }
 
@@ -126,17 +134,16 @@ impl Queue {
         /// Waits for the next job and claims it; returns `None` after `timeout`. The wait continues
         /// during failovers.
         pub async fn get(&mut self, timeout: Duration) -> Result<Option<Job>> {
-            let (holder, call) = (&mut self.next.holder, Call::Acquire(Some(timeout)));
+            if self.workers.renewer.is_inherited() {
+                *self = self.with_workers(Workers::new(&self.workers.renewer.config));
+            }
+            let holder = &mut self.next.holder;
             holder.check()?;
-            let finish = self.companion.drive(holder, call).await?;
-            let (Finish::Done, Some(row)) = (finish, self.companion.row.take()) else {
+            let Some(row) = self.workers.claim(holder, timeout).await? else {
                 return Ok(None);
             };
-            if self.next.renewer.is_inherited() {
-                self.next.renewer = Renewer::new(&self.next.renewer.config).into();
-            }
             let holder = mem::replace(holder, holder.successor(new_id()));
-            Job::new(holder, Arc::clone(&self.next.renewer), row).map(Some)
+            Job::new(holder, Arc::clone(&self.workers.renewer), row).map(Some)
         }
 
         /// Removes a schedule. Returns false if there is none with this name.
@@ -171,14 +178,35 @@ impl Queue {
         pub async fn delete(&self, db: &mut impl GenericClient, id: i64) -> Result<bool> {
             self.change(db, sql::DELETE, &id).await
         }
+
+        /// Makes a waiting or running job a dead letter; see [`Job::is_cancelled`]. Returns false
+        /// if there is no such job.
+        pub async fn cancel(&self, db: &mut impl GenericClient, id: i64) -> Result<bool> {
+            self.change(db, sql::CANCEL, &id).await
+        }
+
+        /// Keeps all workers from claiming jobs of this queue. Returns false if it was paused.
+        pub async fn pause(&self, db: &mut impl GenericClient) -> Result<bool> {
+            self.next.holder.check()?;
+            tables::change(db, sql::PAUSE, params![self.name()]).await
+        }
+
+        /// Ends a pause. Returns false if there was none.
+        pub async fn resume(&self, db: &mut impl GenericClient) -> Result<bool> {
+            tables::change(db, sql::RESUME, params![self.name()]).await
+        }
     );
 
-    fn new(config: &Config, name: &str) -> Self {
+    fn new(workers: Arc<Workers>, name: &str) -> Self {
         let holder = Holder::of_job(name, QueueOptions::default(), new_id(), clock::now());
         Self {
-            companion: Companion::new(config),
-            next: Owner::new(holder, config),
+            next: Owner::new(holder, Arc::clone(&workers.renewer)),
+            workers,
         }
+    }
+
+    fn with_workers(&self, workers: Arc<Workers>) -> Self {
+        Self::new(workers, self.name()).with_options(self.next.holder.options)
     }
 
     fn name(&self) -> &str {
@@ -191,43 +219,50 @@ impl Queue {
         payload: &dyn ToParam,
         options: PutOptions<'_>,
     ) -> Result<Option<i64>> {
-        if let Some(key) = options.key {
-            check_name("the key of a job", key)?;
-        }
         let (payload, delay) = (sized(payload)?, millis(options.delay));
         let params = params![self.name(), payload, options.priority, delay, options.key];
-        let row = self.add(db, sql::PUT, params).await?;
-        row.map(|row| row.get(0)).transpose()
+        let rows = self.add(db, options.statement()?, params).await?;
+        rows.first().map(|row| row.get(0)).transpose()
     }
 
-    /// Runs a statement that adds a row, and creates the table if it is missing.
+    async fn define(
+        &self,
+        db: &mut impl GenericClient,
+        name: &str,
+        payload: &dyn ToParam,
+        times: Times<'_>,
+    ) -> Result<()> {
+        check_name("the name of a schedule", name)?;
+        let [every, offset, cron, zone] = times.columns(now_millis())?;
+        let params = params![
+            self.name(),
+            name,
+            sized(payload)?,
+            every,
+            offset,
+            cron,
+            zone
+        ];
+        self.add(db, sql::SCHEDULE, params).await.map(drop)
+    }
+
     async fn add(
         &self,
         db: &mut impl GenericClient,
         statement: &str,
         params: &[&dyn ToParam],
-    ) -> Result<Option<Row>> {
+    ) -> Result<Vec<Row>> {
         check_name("the name of a queue", self.name())?;
-        match awaitable(db.query_opt(statement, params)).await {
-            Err(error) if error.is_no_table() => {}
-            result => return result,
-        }
-        let mut transaction = awaitable(db.transaction()).await?;
-        awaitable(transaction.execute_batch(sql::SCHEMA)).await?;
-        awaitable(transaction.commit()).await?;
-        awaitable(db.query_opt(statement, params)).await
+        tables::query(db, SCHEMA, statement, params).await
     }
 
     async fn change(
         &self,
         db: &mut impl GenericClient,
-        statement: &str,
+        statements: &[&str],
         which: &dyn ToParam,
     ) -> Result<bool> {
-        match awaitable(db.execute(statement, (self.name(), which))).await {
-            Err(error) if error.is_no_table() => Ok(false),
-            result => Ok(result?.rows_affected > 0),
-        }
+        tables::change(db, statements, params![self.name(), which]).await
     }
 
     async fn records(
@@ -246,14 +281,14 @@ impl Queue {
 impl Clone for Queue {
     /// Returns the same queue, for another worker.
     fn clone(&self) -> Self {
-        Self::new(&self.next.renewer.config, self.name()).with_options(self.next.holder.options)
+        self.with_workers(Arc::clone(&self.workers))
     }
 }
 
 /// Returns a payload if it is within the limit.
-fn sized(payload: &dyn ToParam) -> Result<&dyn ToParam> {
+pub(super) fn sized(payload: &dyn ToParam) -> Result<&dyn ToParam> {
     if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = payload.to_param()?.as_ref() {
-        sql::check_payload(bytes.len())?;
+        check_payload(bytes.len())?;
     }
     Ok(payload)
 }

@@ -11,15 +11,19 @@
 //! the result, until the action is `Finish`. Every call may be repeated from its first statement,
 //! so that is how a call goes on after a wait or an error.
 
+mod search;
+mod steps;
+
+use std::mem;
 use std::time::{Duration, Instant};
 
-use dqlite_proto::Value::{self, Integer, Null, Text};
+use dqlite_proto::Value::{self, Integer};
 
-use super::calls::{Action, Call, Ending, Finish, Statement, Trouble};
+use self::search::Search;
+use super::calls::{Action, Call, Ending, Finish, Trouble};
 use super::lease::{self, Observation, Seen};
-use super::queue::{self, Failure, QueueOptions};
-use super::{MAX_REPEAT_PAUSE, REPEAT_TIMEOUT, check_name, millis};
-use super::{renewal_interval, renewal_timeout};
+use super::queue::{self, QueueOptions, attempts};
+use super::{MAX_REPEAT_PAUSE, REPEAT_TIMEOUT, check_name, renewal_interval};
 use crate::clock::later;
 use crate::error::Result;
 
@@ -34,6 +38,12 @@ pub struct Holder {
     pub number: i64,
     /// The number of the attempt at the job.
     pub attempt: u32,
+    /// When the job first became due, in milliseconds since 1970.
+    pub due_at_ms: i64,
+    /// The name of the process that the row shows to operators.
+    pub process: String,
+    /// When the attempt at the job exceeds its timeout.
+    timeout_at: Option<Instant>,
     /// The random id that the row stores while it is held.
     own_id: i64,
     subject: Subject,
@@ -45,15 +55,14 @@ pub struct Holder {
     now: Instant,
     deadline: Instant,
     first_error_at: Option<Instant>,
+    /// True if the present call has migrated the tables, and has not waited since.
+    has_migrated: bool,
 }
 
 #[derive(Clone, Debug)]
 enum Subject {
     Lease(Observation),
-    /// With `expects_job`, the worker claims without first running the read-only `LOOK` query.
-    Job {
-        expects_job: bool,
-    },
+    Job(Search),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,14 +81,19 @@ enum State {
 enum Awaited {
     /// The result does not matter, and the call continues with its first statement.
     Nothing,
-    Table,
+    Schema,
     LeaseRow,
     Take {
         token: i64,
     },
     Look,
+    Listen,
+    Schedule,
     Claim,
     Renewal,
+    Timeout,
+    Interruption,
+    Lost,
     Check,
     End,
     HasCompleted {
@@ -105,8 +119,11 @@ impl Holder {
             options,
             number: 0,
             attempt: 0,
+            due_at_ms: 0,
+            process: String::new(),
+            timeout_at: None,
             own_id: id,
-            subject: Subject::Job { expects_job: false },
+            subject: Subject::Job(Search::START),
             state: State::Free,
             call: Call::Abandon,
             action: Action::Finish(Finish::Done),
@@ -114,18 +131,20 @@ impl Holder {
             now,
             deadline: now,
             first_error_at: None,
+            has_migrated: false,
         }
     }
 
     /// Returns the holder that wants the same lease, or the next job.
     #[must_use]
     pub fn successor(&self, id: i64) -> Self {
-        match self.subject {
-            Subject::Lease(_) => Self::of_lease(&self.name, self.options.ttl, id, self.now),
-            Subject::Job { expects_job } => Self {
-                subject: Subject::Job { expects_job },
-                ..Self::of_job(&self.name, self.options, id, self.now)
+        Self {
+            subject: match self.subject {
+                Subject::Lease(_) => Subject::Lease(Observation::new(id)),
+                Subject::Job(search) => Subject::Job(search),
             },
+            process: self.process.clone(),
+            ..Self::of_job(&self.name, self.options, id, self.now)
         }
     }
 
@@ -157,16 +176,27 @@ impl Holder {
         }
     }
 
-    /// The write for the caller's own transaction: it renews the lease, or completes the job with
-    /// `result`. If the write changes no row, the row has another holder.
-    pub fn guard(&self, result: Value) -> Statement {
-        match self.subject {
-            Subject::Lease(_) => self.statement(lease::RENEW, self.own_id, []),
-            Subject::Job { .. } => {
-                let history = Integer(self.options.history.into());
-                self.statement(queue::COMPLETE, self.own_id, [history, result])
-            }
-        }
+    /// Takes note that a guard has found another holder. A running call has no more effect.
+    pub fn lose(&mut self) {
+        (self.awaited, self.action) = (Awaited::Lost, Action::Finish(Finish::Lost));
+        self.state = State::Free;
+    }
+
+    /// The random id that the row stores while it is held.
+    pub const fn id(&self) -> i64 {
+        self.own_id
+    }
+
+    /// Returns true once the attempt at the job has exceeded its timeout. The next [`Call::Renew`]
+    /// then fails the attempt.
+    pub fn has_timed_out(&self, now: Instant) -> bool {
+        self.timeout_at.is_some_and(|at| now >= at)
+    }
+
+    /// Returns true if both are renewed by one statement, and at the same intervals.
+    pub fn renews_with(&self, other: &Self) -> bool {
+        let kind = |it: &Self| (it.either(0, 1), it.options.ttl, it.options.timeout);
+        kind(self) == kind(other)
     }
 
     /// The text of the error after a guard has changed no row, or after [`Finish::Lost`].
@@ -176,9 +206,9 @@ impl Holder {
             Subject::Lease(_) => {
                 format!("the lease {name:?} with token {number} has another holder")
             }
-            Subject::Job { .. } => format!(
-                "attempt {attempt} at job {number} of the queue {name:?} has expired or ended, or \
-                 the job was deleted"
+            Subject::Job(_) => format!(
+                "attempt {attempt} at job {number} of the queue {name:?} has expired, timed out or \
+                 ended, or the job was cancelled or deleted"
             ),
         }
     }
@@ -197,65 +227,78 @@ impl Holder {
             Call::Abandon => self.either(self.options.ttl.min(REPEAT_TIMEOUT), Duration::ZERO),
             _ => REPEAT_TIMEOUT,
         };
+        match (&call, &mut self.subject) {
+            (Call::Acquire(_), Subject::Lease(observation)) => observation.limit_to(timeout),
+            (Call::Acquire(_), Subject::Job(search)) => *search = search.restarted(),
+            _ => {}
+        }
         (self.call, self.now) = (call, now);
         (self.deadline, self.first_error_at) = (later(now, timeout), None);
+        self.has_migrated = false;
         (self.awaited, self.action) = self.first_step();
     }
 
     /// Takes the result of the action: whether a row has changed, and the
-    /// [numbers](Statement::numbers) of the first row. A wait or a pause has neither.
-    pub fn resume(&mut self, has_changed: bool, row: &[Option<i64>], now: Instant) {
-        let held = State::Held {
-            // The ttl runs from the time at which the statement was sent.
-            until: self.now + self.options.ttl,
-            renew_at: now + renewal_interval(self.options.ttl),
-        };
-        self.now = now;
-        (self.awaited, self.action) = match (self.awaited, row) {
-            (Awaited::LeaseRow, _) => self.after_read(Seen::of(row)),
-            (Awaited::Take { token }, _) if has_changed => {
+    /// [columns](super::calls::Statement::columns) of the first row. Other actions have neither.
+    pub fn resume(&mut self, has_changed: bool, values: &[Value], now: Instant) {
+        let sent_at = mem::replace(&mut self.now, now);
+        self.has_migrated = matches!(self.awaited, Awaited::Schema)
+            || (self.has_migrated && !matches!(self.action, Action::Wait(_)));
+        let row = numbers(values);
+        (self.awaited, self.action) = match (self.awaited, &self.subject, &row[..]) {
+            (Awaited::LeaseRow, ..) => self.after_read(&row),
+            (Awaited::Take { token }, ..) if has_changed => {
                 self.number = token;
-                self.finish(held, Finish::Done)
+                self.hold(sent_at)
             }
-            (Awaited::Look, _) => self.after_look(row),
-            (Awaited::Claim, &[Some(job), Some(attempt), has_more]) => {
+            (Awaited::Look, Subject::Job(it), _) => self.continue_search(it.after_look(&row)),
+            (Awaited::Listen, Subject::Job(it), _) => self.continue_search(it.after_listen(&row)),
+            (Awaited::Schedule, ..) => self.after_schedule(values),
+            (Awaited::Claim, _, &[Some(job), Some(attempt), has_more, due_at]) => {
                 (self.number, self.attempt) = (job, attempt.try_into().unwrap_or(u32::MAX));
-                self.expect_job(has_more == Some(1));
-                self.finish(held, Finish::Done)
+                self.due_at_ms = due_at.unwrap_or_default();
+                self.timeout_at = self.options.timeout.map(|it| later(now, it));
+                if has_more != Some(1) {
+                    self.subject = Subject::Job(Search::START);
+                }
+                self.hold(sent_at)
             }
-            (Awaited::Claim, _) => {
-                self.state = State::Free;
-                self.expect_job(false);
+            (Awaited::Claim, Subject::Job(search), _) => {
+                (self.state, self.subject) = (State::Free, Subject::Job(search.after_refusal()));
                 self.first_step()
             }
-            (Awaited::Nothing | Awaited::Table | Awaited::Take { .. }, _) => self.first_step(),
-            (Awaited::Renewal, _) if has_changed => self.finish(held, Finish::Done),
-            (Awaited::Check, _) if Seen::of(row).holder == Some(self.own_id) => {
+            (Awaited::Nothing | Awaited::Schema | Awaited::Take { .. }, ..) => self.first_step(),
+            (Awaited::Renewal, _, [_]) => self.hold(sent_at),
+            (Awaited::Check, ..) if Seen::of(&row).holder == Some(self.own_id) => {
                 self.finish(self.state, Finish::Done)
             }
-            (Awaited::End, _) if has_changed => self.finish(State::Free, Finish::Done),
-            (Awaited::End, _) if let Call::Settle { is_in_doubt, .. } = self.call => {
-                let query =
-                    self.statement(queue::HAS_COMPLETED, self.own_id, [Integer(self.number)]);
-                (Awaited::HasCompleted { is_in_doubt }, query.reading(1))
-            }
-            (Awaited::HasCompleted { .. }, [Some(1)]) => {
-                self.finish(State::Free, Finish::CompletedBefore)
-            }
-            // The job may have left the history already.
-            (Awaited::HasCompleted { is_in_doubt: true }, []) => {
-                self.finish(State::Free, Finish::Unknown)
-            }
-            _ => self.finish(State::Free, Finish::Lost),
+            _ => self.after_end(has_changed, &row),
         };
     }
 
+    fn after_end(&mut self, has_changed: bool, row: &[Option<i64>]) -> Step {
+        let finish = match (self.awaited, &self.call, row) {
+            (Awaited::End | Awaited::Interruption, ..) if has_changed => Finish::Done,
+            (Awaited::Interruption, Call::End(Ending::Interruption(error)), _) => {
+                return self.end_step(&Ending::Failure(error.clone()));
+            }
+            (Awaited::End, &Call::Settle { is_in_doubt, .. }, _) => {
+                let query = self.statement(attempts::HAS_COMPLETED, [Integer(self.number)]);
+                return (Awaited::HasCompleted { is_in_doubt }, query.reading(1));
+            }
+            (Awaited::HasCompleted { .. }, _, [Some(1)]) => Finish::CompletedBefore,
+            // The job may have left the history already.
+            (Awaited::HasCompleted { is_in_doubt: true }, _, []) => Finish::Unknown,
+            _ => Finish::Lost,
+        };
+        self.finish(State::Free, finish)
+    }
+
     /// Takes the error of the action. Returns false if the call ends with this error. Otherwise the
-    /// driver continues, in a new session unless the trouble is `NoTable`.
+    /// driver continues, in a new session unless the trouble is one of the schema.
     pub fn recover(&mut self, trouble: Trouble, now: Instant) -> bool {
         let is_acquiring = matches!(self.call, Call::Acquire(_));
-        let wants_job = is_acquiring && matches!(self.subject, Subject::Job { .. });
-        if wants_job && trouble == Trouble::NoTable {
+        if is_acquiring && trouble == Trouble::NoJobs {
             // The queue is empty. The creation of the table ends the wait.
             self.resume(false, &[], now);
             return true;
@@ -264,12 +307,14 @@ impl Holder {
         if trouble == Trouble::OutcomeUnknown {
             self.doubt();
         }
-        if let Subject::Lease(observation) = &mut self.subject {
-            *observation = Observation::new(self.own_id);
+        match &mut self.subject {
+            Subject::Lease(_) if trouble.is_of_schema() => {}
+            Subject::Lease(observation) => *observation = Observation::new(self.own_id),
+            Subject::Job(search) => *search = search.restarted(),
         }
         if let State::Held { renew_at, .. } = &mut self.state {
             let interval = renewal_interval(self.options.ttl);
-            let is_lasting = matches!(trouble, Trouble::NoTable | Trouble::Permanent);
+            let is_lasting = trouble.is_lasting();
             *renew_at = now
                 + if is_lasting {
                     interval
@@ -278,11 +323,12 @@ impl Holder {
                 };
         }
         (self.awaited, self.action) = match trouble {
-            Trouble::NoTable if is_acquiring => (
-                Awaited::Table,
-                Action::Run(Statement::new(lease::SCHEMA, [])),
-            ),
-            Trouble::Busy if wants_job && self.state == State::Free && self.is_late() => {
+            // A migration that has not helped is not repeated.
+            Trouble::OldSchema if is_acquiring && !self.has_migrated => {
+                let schema = self.either(lease::SCHEMA, queue::SCHEMA);
+                (Awaited::Schema, Action::Migrate(schema))
+            }
+            Trouble::Busy if is_acquiring && self.state == State::Free && self.is_late() => {
                 self.finish(State::Free, Finish::TimedOut)
             }
             _ if self.repeats_after(trouble) => (Awaited::Nothing, Action::Pause(MAX_REPEAT_PAUSE)),
@@ -295,104 +341,27 @@ impl Holder {
         let is_first = self.first_error_at.is_none();
         let since = *self.first_error_at.get_or_insert(self.now);
         match (trouble, &self.call) {
+            _ if trouble.is_lasting() => false,
             // A renewal is scheduled again instead, so that other renewals do not wait for it.
-            (Trouble::NoTable | Trouble::Permanent, _) | (_, Call::Renew) => false,
+            (_, Call::Renew) => false,
             // An idle session may have been lost long ago, which says nothing about the cluster.
             (Trouble::Transient | Trouble::OutcomeUnknown, _) if is_first => true,
             // A worker with a short timeout still waits for the end of a failover.
-            (_, Call::Acquire(_)) if self.either(self.awaited == Awaited::Table, true) => {
+            (_, Call::Acquire(_)) if self.either(self.awaited == Awaited::Schema, true) => {
                 !self.is_late() || self.now < since + REPEAT_TIMEOUT
             }
             _ => !self.is_late(),
         }
     }
 
-    fn first_step(&self) -> Step {
-        let by_name = |sql| Statement::new(sql, [Text(self.name.clone())]);
-        let timeout = Some(renewal_timeout(self.options.ttl));
-        let end = |ending: &Ending| match ending {
-            Ending::Completion(result) => self.guard(result.clone()),
-            Ending::Failure(error) => self.failure(self.own_id, self.attempt, error, Null),
-            Ending::Rejection(error) => self.failure(self.own_id, u32::MAX, error, Null),
+    /// The ttl runs from the time at which the statement was sent.
+    fn hold(&mut self, sent_at: Instant) -> Step {
+        let renew_at = self.now + renewal_interval(self.options.ttl);
+        let held = State::Held {
+            until: sent_at + self.options.ttl,
+            renew_at: renew_at.min(self.timeout_at.unwrap_or(renew_at)),
         };
-        match (&self.call, &self.subject) {
-            (Call::Acquire(_), Subject::Lease(_)) => {
-                (Awaited::LeaseRow, by_name(lease::READ).reading(4))
-            }
-            (Call::Acquire(_), Subject::Job { expects_job: false }) => {
-                (Awaited::Look, by_name(queue::LOOK).reading(5))
-            }
-            // A claim without a reply is repeated here, and returns the same job.
-            (Call::Acquire(_), Subject::Job { expects_job: true }) => {
-                let claim = self.statement(queue::CLAIM, self.own_id, [self.ttl()]);
-                (Awaited::Claim, claim.reading(3))
-            }
-            (Call::Renew, _) => {
-                let renew =
-                    self.statement(self.either(lease::RENEW, queue::RENEW), self.own_id, []);
-                (Awaited::Renewal, renew.within(timeout))
-            }
-            (Call::Check, _) => (Awaited::Check, by_name(lease::READ).reading(4)),
-            (Call::Release | Call::Abandon, _) if self.state == State::Free => {
-                (Awaited::Nothing, Action::Finish(Finish::Done))
-            }
-            (Call::Release | Call::Abandon, _) => {
-                let (sql, timeout) = self.either((lease::RELEASE, timeout), (queue::UNCLAIM, None));
-                (
-                    Awaited::End,
-                    self.statement(sql, self.own_id, []).within(timeout),
-                )
-            }
-            (Call::End(ending) | Call::Settle { ending, .. }, _) => {
-                (Awaited::End, Action::Run(end(ending)))
-            }
-        }
-    }
-
-    fn after_read(&mut self, seen: Seen) -> Step {
-        let Subject::Lease(observation) = &mut self.subject else {
-            unreachable!("only the waiter for a lease reads its row");
-        };
-        let (token, statement) = match observation.step(seen, self.now) {
-            lease::Step::Renew => (seen.token, self.guard(Null)),
-            lease::Step::Take => {
-                let more = [self.ttl(), Integer(seen.token), Integer(seen.renewals)];
-                let take = self.statement(lease::TAKE, self.own_id, more);
-                (seen.token.saturating_add(1), take)
-            }
-            lease::Step::Wait(time) => return self.wait(time),
-            lease::Step::PassLock if self.is_late() => return self.wait(Duration::ZERO),
-            lease::Step::PassLock => {
-                let pass = Statement::new(lease::PASS_LOCK, []);
-                return (Awaited::Nothing, Action::Run(pass));
-            }
-        };
-        (Awaited::Take { token }, Action::Run(statement))
-    }
-
-    /// Handles the expired claim of another worker first.
-    fn after_look(&mut self, row: &[Option<i64>]) -> Step {
-        if let &[_, Some(claim), Some(attempt), Some(due_at), warned] = row {
-            let statement = if warned == Some(1) {
-                let attempt = attempt.try_into().unwrap_or(u32::MAX);
-                self.failure(claim, attempt, queue::EXPIRED, Integer(due_at))
-            } else {
-                self.statement(queue::WARN, claim, [Integer(due_at)])
-            };
-            return (Awaited::Nothing, Action::Run(statement));
-        }
-        let wait = queue::wait_after(row.first().copied().flatten());
-        self.expect_job(wait.is_none());
-        wait.map_or_else(|| self.first_step(), |time| self.wait(time))
-    }
-
-    fn wait(&self, time: Duration) -> Step {
-        let action = match self.call {
-            Call::Acquire(None) => Action::Wait(time),
-            _ if self.is_late() => Action::Finish(Finish::TimedOut),
-            _ => Action::Wait(time.min(self.deadline - self.now)),
-        };
-        (Awaited::Nothing, action)
+        self.finish(held, Finish::Done)
     }
 
     fn finish(&mut self, state: State, finish: Finish) -> Step {
@@ -407,10 +376,6 @@ impl Holder {
         }
     }
 
-    fn expect_job(&mut self, expects_job: bool) {
-        self.subject = Subject::Job { expects_job };
-    }
-
     fn is_late(&self) -> bool {
         self.call != Call::Acquire(None) && self.now >= self.deadline
     }
@@ -418,22 +383,16 @@ impl Holder {
     fn either<T>(&self, of_lease: T, of_job: T) -> T {
         match self.subject {
             Subject::Lease(_) => of_lease,
-            Subject::Job { .. } => of_job,
+            Subject::Job(_) => of_job,
         }
     }
+}
 
-    fn ttl(&self) -> Value {
-        Integer(millis(self.options.ttl))
-    }
-
-    fn failure(&self, claim: i64, attempt: u32, error: &str, due_at: Value) -> Statement {
-        let Failure { sql, number } = Failure::of(attempt, &self.options);
-        let error = Text(queue::stored_error(error));
-        self.statement(sql, claim, [Integer(number), error, due_at])
-    }
-
-    fn statement<const N: usize>(&self, sql: &'static str, id: i64, more: [Value; N]) -> Statement {
-        let row = [Text(self.name.clone()), Integer(id)];
-        Statement::new(sql, row.into_iter().chain(more))
-    }
+/// The integers of a row; `None` for each other value.
+fn numbers(row: &[Value]) -> Vec<Option<i64>> {
+    let number = |value: &Value| match value {
+        Integer(number) => Some(*number),
+        _ => None,
+    };
+    row.iter().map(number).collect()
 }

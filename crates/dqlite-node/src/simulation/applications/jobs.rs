@@ -8,7 +8,7 @@ use dqlite_client::changes;
 use dqlite_client::coordination::calls::{Call, Ending, Finish};
 use dqlite_client::coordination::holder::Holder;
 use dqlite_client::coordination::millis;
-use dqlite_client::coordination::queue::{self as sql, QueueOptions};
+use dqlite_client::coordination::queue::{QueueOptions, SCHEMA, attempts, statements};
 use dqlite_store::Access;
 use dqlite_store::rusqlite::params;
 use dqlite_store::rusqlite::types::Null;
@@ -53,13 +53,10 @@ enum State {
 }
 
 pub(super) async fn create_tables(environment: &Environment, ledger: &RefCell<Ledger>) {
-    let schema = dqlite_proto::sql::statements(sql::SCHEMA);
-    let mut script: Vec<_> = schema
-        .map(|it| sql::SCHEMA[it.start..it.end()].to_owned())
-        .collect();
-    script.push(CREATE.to_owned());
+    let mut script = vec![CREATE.to_owned()];
     script.extend(changes::sql::track("effects", Some("effects")).expect("a table"));
     let create = async |session: &Session<'_>| {
+        session.migrate(SCHEMA).await?;
         for statement in &script {
             session.query(statement, &[]).await?;
         }
@@ -88,7 +85,9 @@ impl Worker<'_> {
         loop {
             let mut is_empty = false;
             let observe = |statement: &str, row: &[Option<i64>]| {
-                is_empty = statement == sql::LOOK && row[0].is_none();
+                if statement == attempts::LOOK {
+                    is_empty = row[4..6] == [None, None];
+                }
             };
             match (self.state, session.drive(&mut self.holder, observe).await?) {
                 (State::Acquiring, Finish::Done) => self.state = State::Working,
@@ -123,7 +122,7 @@ impl Worker<'_> {
     async fn put(&self, session: &Session<'_>) -> Result<(), Lost> {
         let delay = millis(self.environment.draw_time(MAX_DELAY));
         let params = params![QUEUE, Null, self.environment.one_in(3), delay, Null];
-        let rows = session.query(sql::PUT, params).await?;
+        let rows = session.query(statements::PUT, params).await?;
         self.ledger.borrow_mut().put.insert(rows[0].get(0));
         Ok(())
     }

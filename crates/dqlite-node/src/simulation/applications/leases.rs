@@ -46,7 +46,7 @@ enum State {
 }
 
 pub(super) async fn create_table(environment: &Environment, _: &RefCell<Ledger>) {
-    let create = async |session: &Session<'_>| session.query(sql::SCHEMA, &[]).await.map(drop);
+    let create = async |session: &Session<'_>| session.migrate(sql::SCHEMA).await;
     environment
         .in_sessions(DATABASE, Access::ReadWrite, create)
         .await;

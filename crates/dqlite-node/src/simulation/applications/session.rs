@@ -123,6 +123,21 @@ impl Session<'_> {
         }
     }
 
+    /// Creates the tables of a schema, unless a session whose reply was lost has done so.
+    pub(super) async fn migrate(&self, schema: &[&str]) -> Result<(), Lost> {
+        self.query("BEGIN IMMEDIATE", &[]).await?;
+        if self
+            .query("SELECT 1 FROM sqlite_master", &[])
+            .await?
+            .is_empty()
+        {
+            for statement in schema {
+                self.query(statement, &[]).await?;
+            }
+        }
+        self.query("COMMIT", &[]).await.map(drop)
+    }
+
     /// Waits until the leader's lease covers a statement that arrives now. A local read needs none.
     async fn confirm_lease(&self) -> Result<(), Lost> {
         let arrived = self.environment.node(self.server).ok_or(Lost)?.clock;
@@ -145,14 +160,19 @@ impl Session<'_> {
                 // The pause has passed between the sessions.
                 Action::Pause(_) => Ok(Vec::new()),
                 Action::Wait(time) => self.wait_for_commit(*time).await.map(|()| Vec::new()),
+                Action::Migrate(_) => unreachable!("the tables exist"),
                 Action::Run(statement) => {
-                    (self.run(statement).await).inspect(|row| observe(statement.sql, row))
+                    (self.run(statement).await).inspect(|row| observe(&statement.sql, row))
                 }
             };
             let Ok(row) = result else {
                 holder.recover(Trouble::OutcomeUnknown, environment.instant());
                 return Err(Lost);
             };
+            let value = |it: Option<i64>| {
+                it.map_or(dqlite_proto::Value::Null, dqlite_proto::Value::Integer)
+            };
+            let row: Vec<_> = row.into_iter().map(value).collect();
             holder.resume(self.feed.counts().last > 0, &row, environment.instant());
         }
     }
@@ -166,9 +186,9 @@ impl Session<'_> {
             }
         });
         let rows = self
-            .query(statement.sql, &params.collect::<Vec<_>>())
+            .query(&statement.sql, &params.collect::<Vec<_>>())
             .await?;
-        let numbers = |row: &Row| (0..statement.numbers).map(|at| row.get(at)).collect();
+        let numbers = |row: &Row| (0..statement.columns).map(|at| row.get(at)).collect();
         Ok(rows.first().map(numbers).unwrap_or_default())
     }
 
@@ -176,7 +196,7 @@ impl Session<'_> {
     /// without a transaction, if the write changes no row.
     pub(super) async fn begin(&self, holder: &Holder) -> Result<bool, Lost> {
         self.query("BEGIN IMMEDIATE", &[]).await?;
-        self.run(&holder.guard(dqlite_proto::Value::Null)).await?;
+        self.run(&holder.guard()).await?;
         let is_held = self.feed.counts().last > 0;
         if !is_held {
             self.query("ROLLBACK", &[]).await?;

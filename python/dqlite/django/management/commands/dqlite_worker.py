@@ -4,24 +4,16 @@
 from __future__ import annotations
 
 import logging
-import signal
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from functools import partial
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
-from django.db import close_old_connections, connections
+from django.db import OperationalError, close_old_connections, connections
 
 from dqlite import exceptions
-
-_CHECK_INTERVAL_S: Final = 1.0
-"""How soon an idle worker notices a signal, and how long it pauses after an error."""
-
-_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
-
-_log: Final = logging.getLogger("django.tasks")
+from dqlite._blocking.worker import Source, run_threads
+from dqlite.queues import Job
 
 
 class Command(BaseCommand):
@@ -48,24 +40,11 @@ class Command(BaseCommand):
         if options["threads"] < 1:
             text = "--threads must be at least 1"
             raise CommandError(text)
+        backend.schedules()  # refuses wrong ones
         if options["verbosity"] > 0:
             self.stdout.write(f"Running the tasks of {', '.join(names)}.")
-        names, stopped = names * options["threads"], threading.Event()
-
-        def stop(*_: object) -> None:
-            stopped.set()
-            for number in _STOP_SIGNALS:
-                signal.signal(number, signal.SIG_DFL)
-
-        is_main = threading.current_thread() is threading.main_thread()
-        before = {number: signal.signal(number, stop) for number in _STOP_SIGNALS if is_main}
-        try:
-            with ThreadPoolExecutor(len(names), "dqlite-worker") as threads:
-                burst = options["burst"]
-                list(threads.map(lambda name: _work(backend, name, stopped, burst=burst), names))
-        finally:
-            for number, handler in before.items():
-                signal.signal(number, handler)
+        sources = [partial(_Tasks, backend, name) for name in names] * options["threads"]
+        run_threads(sources, logging.getLogger("django.tasks"), burst=options["burst"])
 
 
 def _backend(alias: str) -> Any:
@@ -82,37 +61,32 @@ def _backend(alias: str) -> Any:
     return task_backends[alias]
 
 
-def _work(backend: Any, name: str, stopped: threading.Event, *, burst: bool) -> None:
-    """Run the tasks of one queue. If this fails, the other threads stop too."""
-    try:
+class _Tasks(Source):
+    """The tasks of one queue, for one thread. It connects when the cluster is there."""
+
+    def __init__(self, backend: Any, name: str) -> None:
+        self.name = name
+        self._backend = backend
         # Tasks may close Django's connection, which would end the renewal of their claims.
-        with closing(connections.create_connection(backend.database)) as own:
-            queue = backend.queue(name, own)
-            while not stopped.is_set():
-                try:
-                    job = queue.get(timeout=0 if burst else _CHECK_INTERVAL_S)
-                except exceptions.OperationalError:
-                    if burst:
-                        raise
-                    _log.exception("Cannot get a task of the queue %s; trying again", name)
-                    stopped.wait(_CHECK_INTERVAL_S)
-                    continue
-                if job is not None:
-                    _run(backend, job, name)
-                elif burst:
-                    return
-    except BaseException:
-        stopped.set()
-        raise
-    finally:
-        connections.close_all()
+        self._own = connections.create_connection(backend.database)
+        self._queue: Any = None
 
+    def get(self, timeout: float) -> Job | None:
+        if self._queue is None:
+            try:
+                self._backend.store_schedules(self.name, self._own)
+                self._queue = self._backend.queue(self.name, self._own)
+            except OperationalError as error:
+                raise exceptions.OperationalError(str(error)) from error
+        return self._queue.get(timeout)
 
-def _run(backend: Any, job: Any, name: str) -> None:
-    close_old_connections()
-    try:
-        backend.run(job, name)
-    except Exception:  # noqa: BLE001 - the other tasks go on
-        _log.exception("Cannot run the task id=%s:%s", job.id, name)
-    finally:
+    def run(self, job: Job) -> None:
         close_old_connections()
+        try:
+            self._backend.run(job, self.name)
+        finally:
+            close_old_connections()
+
+    def close(self) -> None:
+        self._own.close()
+        connections.close_all()

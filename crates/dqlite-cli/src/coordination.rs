@@ -1,0 +1,170 @@
+//! Reads and changes the jobs and leases of a database, for operators. Reading migrates no table.
+
+use anyhow::{Result, bail};
+use dqlite_client::blocking::{Admin, Connection};
+use dqlite_client::coordination::calls::Trouble;
+use dqlite_client::coordination::lease;
+use dqlite_client::coordination::queue::statements::STATISTICS;
+use dqlite_client::{Config, Row, ToParam, params};
+
+use crate::cli::databases::no_such_database;
+
+/// Selects jobs.
+pub(crate) struct Filter<'a> {
+    pub(crate) queue: Option<&'a str>,
+    pub(crate) state: Option<&'a str>,
+    pub(crate) limit: u32,
+}
+
+/// Refuses a database that does not exist, because its lists would look like those of an idle one.
+pub(crate) fn open(config: &Config) -> Result<Connection> {
+    let connection = Connection::open(config)?;
+    // Upstream servers list no databases.
+    match Admin::new(config).databases() {
+        Ok(all) if all.iter().all(|it| it.name != config.database) => {
+            Err(no_such_database(&config.database))
+        }
+        _ => Ok(connection),
+    }
+}
+
+pub(crate) fn queues(db: &mut Connection) -> Result<Vec<Row>> {
+    let select = |paused: &str| {
+        format!(
+            "WITH jobs AS ({STATISTICS}), paused AS ({paused}) SELECT queue, \
+             iif(queue IN paused, 'paused', 'active') AS state, coalesce(due, 0) AS due, \
+             coalesce(delayed, 0) AS delayed, coalesce(running, 0) AS running, \
+             coalesce(retrying, 0) AS retrying, coalesce(dead, 0) AS dead, \
+             coalesce(oldest_due_s, 0) AS oldest_due_s \
+             FROM (SELECT queue FROM jobs UNION SELECT queue FROM paused) \
+             LEFT JOIN jobs USING (queue) ORDER BY queue"
+        )
+    };
+    let versions = [
+        "SELECT queue FROM _dqlite_paused_queues",
+        "SELECT '' AS queue WHERE 0",
+    ];
+    query(db, &versions.map(select), &[])
+}
+
+pub(crate) fn jobs(db: &mut Connection, filter: &Filter<'_>) -> Result<Vec<Row>> {
+    let select = format!(
+        "SELECT id, queue, state, attempt, {} AS created, {} AS due, \
+         substr(error, 1, min(60, instr(error || char(10), char(10)) - 1)) AS error \
+         FROM _dqlite_jobs WHERE queue = coalesce(?1, queue) AND state = coalesce(?2, state) \
+         ORDER BY id DESC LIMIT ?3",
+        time("created_at"),
+        time(DUE_AT),
+    );
+    query(
+        db,
+        &[select],
+        params![filter.queue, filter.state, filter.limit],
+    )
+}
+
+pub(crate) fn job(db: &mut Connection, id: i64) -> Result<Row> {
+    let [created, due, started, ended] = ["created_at", DUE_AT, "started_at", "ended_at"].map(time);
+    let select = |[key, process]: [&str; 2]| {
+        format!(
+            "SELECT id, queue, state, attempt, priority, {key} AS key, schedule, \
+             {process} AS process, {created} AS created, {due} AS due, {started} AS started, \
+             {ended} AS ended, payload, result, error FROM _dqlite_jobs WHERE id = ?1"
+        )
+    };
+    let versions = [["coalesce(key, next_key)", "process"], ["key", "NULL"]];
+    match query(db, &versions.map(select), params![id])?.pop() {
+        Some(job) => Ok(job),
+        None => bail!("there is no job {id}; it may have been deleted, or have left the history"),
+    }
+}
+
+pub(crate) fn schedules(db: &mut Connection) -> Result<Vec<Row>> {
+    let select = |schedules: &str| {
+        format!(
+            "WITH schedules (queue, name, cron, zone, period_ms, error) AS ({schedules}), \
+             jobs AS (SELECT queue, schedule AS name, period_ms, due_at FROM _dqlite_jobs \
+             WHERE schedule IS NOT NULL) SELECT queue, name, cron, zone, \
+             coalesce(jobs.period_ms, schedules.period_ms) / 1000.0 AS every_s, {} AS next_run, \
+             error FROM (SELECT queue, name FROM schedules UNION SELECT queue, name FROM jobs) \
+             LEFT JOIN schedules USING (queue, name) LEFT JOIN jobs USING (queue, name) \
+             ORDER BY queue, name",
+            time("due_at")
+        )
+    };
+    let versions = [
+        "SELECT queue, name, cron, zone, period_ms, error FROM _dqlite_schedules",
+        "SELECT 0, 0, 0, 0, 0, 0 WHERE 0",
+    ];
+    query(db, &versions.map(select), &[])
+}
+
+pub(crate) fn leases(db: &mut Connection) -> Result<Vec<Row>> {
+    let older = "SELECT name, token, NULL AS process, ttl_ms / 1000.0 AS ttl_s, NULL AS silent_s, \
+                 NULL AS value FROM _dqlite_leases WHERE holder IS NOT NULL ORDER BY name";
+    query(db, &[lease::HOLDERS, older], &[])
+}
+
+pub(crate) fn retry(db: &mut Connection, id: i64) -> Result<String> {
+    let (queue, state) = queue_and_state(db, id)?;
+    match (db.queue(&queue).retry(db, id)?, state.as_str()) {
+        (true, _) => Ok(format!("job {id} is waiting again")),
+        (false, "dead") => bail!("job {id} is not retried: another job has its key"),
+        (false, _) => bail!("job {id} is {state}; only a dead letter can be retried"),
+    }
+}
+
+pub(crate) fn cancel(db: &mut Connection, id: i64) -> Result<String> {
+    let (queue, _) = queue_and_state(db, id)?;
+    if !db.queue(&queue).cancel(db, id)? {
+        bail!("job {id} has ended already");
+    }
+    Ok(format!("job {id} is cancelled"))
+}
+
+/// Refuses an unknown name, because a typing error would leave the real queue running.
+pub(crate) fn pause(db: &mut Connection, queue: &str) -> Result<String> {
+    let has_jobs = "SELECT 1 FROM _dqlite_jobs WHERE queue = ?1 LIMIT 1";
+    if query(db, &[has_jobs], params![queue])?.is_empty() {
+        bail!("the queue {queue:?} has no jobs, not even in its history; see `dqlite jobs`");
+    }
+    db.queue(queue).pause(db)?;
+    Ok(format!("the queue {queue} is paused"))
+}
+
+pub(crate) fn resume(db: &mut Connection, queue: &str) -> Result<String> {
+    if !db.queue(queue).resume(db)? {
+        bail!("the queue {queue:?} is not paused");
+    }
+    Ok(format!("the queue {queue} is resumed"))
+}
+
+/// Only a waiting job has its due time in this column.
+const DUE_AT: &str = "iif(state = 'waiting', due_at, NULL)";
+
+fn time(column: &str) -> String {
+    format!("strftime('%Y-%m-%dT%H:%M:%SZ', {column} / 1000, 'unixepoch')")
+}
+
+fn queue_and_state(db: &mut Connection, id: i64) -> Result<(String, String)> {
+    let job = job(db, id)?;
+    Ok((job.get("queue")?, job.get("state")?))
+}
+
+/// Runs the first version of a query that fits the tables. Without tables there are no rows.
+fn query(
+    db: &mut Connection,
+    versions: &[impl AsRef<str>],
+    params: &[&dyn ToParam],
+) -> Result<Vec<Row>> {
+    for sql in versions {
+        match db.query(sql.as_ref(), params) {
+            Err(error)
+                if error
+                    .failure()
+                    .is_some_and(|it| Trouble::of_schema(&it.message).is_some()) => {}
+            rows => return Ok(rows?),
+        }
+    }
+    Ok(Vec::new())
+}

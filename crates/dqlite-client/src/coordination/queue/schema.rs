@@ -1,0 +1,149 @@
+//! PURE: the tables, indexes and triggers of job queues.
+//!
+//! Workers of older versions use the same `_dqlite_jobs`. So its first columns and its indexes
+//! stay, and triggers keep the other tables in step with any writer.
+
+/// Changes the signal of the queue of the row `new`.
+macro_rules! signal {
+    () => {
+        "UPDATE _dqlite_queue_signals SET changes = changes + 1 WHERE queue = new.queue; \
+         INSERT INTO _dqlite_queue_signals (queue) SELECT new.queue \
+         WHERE NOT EXISTS (SELECT 1 FROM _dqlite_queue_signals WHERE queue = new.queue);"
+    };
+}
+
+/// Passes the key of the row `old` to the job that waits for that key.
+macro_rules! pass_key {
+    () => {
+        "UPDATE _dqlite_jobs SET key = next_key, next_key = NULL WHERE queue = old.queue \
+         AND next_key = old.key AND ended_at IS NULL AND started_at IS NULL;"
+    };
+}
+
+/// Asks a worker to put the job that follows the row `old` in its schedule.
+macro_rules! request_plan {
+    () => {
+        concat!(
+            concat!(
+                "UPDATE _dqlite_schedules SET plan_at = max(old.due_at, ",
+                now!(),
+                ") "
+            ),
+            "WHERE queue = old.queue AND name = old.schedule"
+        )
+    };
+}
+
+/// Selects the next job of the schedule `new`, if that job has other times than the schedule.
+macro_rules! has_other_times {
+    () => {
+        "queue = new.queue AND schedule = new.name AND (period_ms IS NOT new.period_ms \
+         OR (due_at - new.offset_ms) % period_ms OR EXISTS (SELECT 1 FROM _dqlite_schedules \
+         WHERE queue = new.queue AND name = new.name AND (cron, zone) IS NOT (new.cron, new.zone)))"
+    };
+}
+
+/// Creates or migrates the tables; see [`Action::Migrate`](crate::coordination::calls::Action).
+#[rustfmt::skip]
+pub const SCHEMA: &[&str] = &[
+    "CREATE TABLE IF NOT EXISTS _dqlite_jobs (id INTEGER PRIMARY KEY AUTOINCREMENT, \
+     queue TEXT NOT NULL, state TEXT NOT NULL DEFAULT 'waiting', priority INTEGER NOT NULL, \
+     due_at INTEGER NOT NULL, key TEXT, schedule TEXT, period_ms INTEGER, \
+     attempt INTEGER NOT NULL DEFAULT 0, claim INTEGER, grace_ms INTEGER, warned INTEGER, \
+     created_at INTEGER NOT NULL, started_at INTEGER, ended_at INTEGER, position INTEGER, \
+     history INTEGER, error TEXT, result, payload)",
+    "ALTER TABLE _dqlite_jobs ADD COLUMN ready_at INTEGER",
+    "ALTER TABLE _dqlite_jobs ADD COLUMN first_due_at INTEGER",
+    "ALTER TABLE _dqlite_jobs ADD COLUMN next_key TEXT",
+    "ALTER TABLE _dqlite_jobs ADD COLUMN process TEXT",
+    "ALTER TABLE _dqlite_jobs ADD COLUMN interruptions INTEGER",
+    "ALTER TABLE _dqlite_jobs ADD COLUMN is_suspect INTEGER",
+    // Only older workers use this index.
+    "CREATE INDEX IF NOT EXISTS _dqlite_jobs_due ON _dqlite_jobs (queue, priority, due_at) \
+     WHERE ended_at IS NULL",
+    concat!(
+        "CREATE INDEX IF NOT EXISTS _dqlite_jobs_next ON _dqlite_jobs (queue, ", ready_priority!(),
+        " DESC, due_at) WHERE ", is_pending!()
+    ),
+    "CREATE INDEX IF NOT EXISTS _dqlite_jobs_running ON _dqlite_jobs (queue, claim) \
+     WHERE state = 'running'",
+    "CREATE INDEX IF NOT EXISTS _dqlite_jobs_ended ON _dqlite_jobs (queue, state, position) \
+     WHERE position IS NOT NULL",
+    "CREATE UNIQUE INDEX IF NOT EXISTS _dqlite_jobs_keys ON _dqlite_jobs (queue, key) \
+     WHERE key IS NOT NULL AND ended_at IS NULL",
+    "CREATE INDEX IF NOT EXISTS _dqlite_jobs_next_keys ON _dqlite_jobs (queue, next_key) \
+     WHERE next_key IS NOT NULL AND ended_at IS NULL",
+    "CREATE UNIQUE INDEX IF NOT EXISTS _dqlite_jobs_schedules ON _dqlite_jobs (queue, schedule) \
+     WHERE schedule IS NOT NULL",
+    "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_forget AFTER UPDATE OF history ON _dqlite_jobs \
+     BEGIN DELETE FROM _dqlite_jobs \
+     WHERE queue = new.queue AND state = new.state AND position <= new.position - new.history; END",
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_end AFTER UPDATE OF ended_at ON _dqlite_jobs \
+         WHEN old.key IS NOT NULL AND old.ended_at IS NULL AND new.ended_at IS NOT NULL BEGIN ",
+        pass_key!(), " END"
+    ),
+    "CREATE TABLE IF NOT EXISTS _dqlite_paused_queues (queue TEXT PRIMARY KEY) WITHOUT ROWID",
+
+    // A node wakes a waiting client by page. The padding gives each signal a page of its own, so a
+    // job wakes only the workers of its queue. A missing signal is a valid one.
+    "CREATE TABLE IF NOT EXISTS _dqlite_queue_signals (id INTEGER PRIMARY KEY, \
+     queue TEXT NOT NULL UNIQUE, changes INTEGER NOT NULL DEFAULT 2, \
+     padding BLOB DEFAULT (zeroblob(2100)))",
+    "CREATE TRIGGER IF NOT EXISTS _dqlite_queue_signals_forget AFTER INSERT \
+     ON _dqlite_queue_signals \
+     BEGIN DELETE FROM _dqlite_queue_signals WHERE id <= new.id - 1000; END",
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_put AFTER INSERT ON _dqlite_jobs BEGIN ",
+        signal!(), " END"
+    ),
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_change AFTER UPDATE OF due_at, ended_at, key \
+         ON _dqlite_jobs WHEN new.state = 'waiting' OR (old.is_suspect AND new.state <> 'running') \
+         BEGIN ", signal!(), " END"
+    ),
+
+    // Each schedule has its next job in `_dqlite_jobs`, or else a time in `plan_at`.
+    "CREATE TABLE IF NOT EXISTS _dqlite_schedules (id INTEGER PRIMARY KEY, queue TEXT NOT NULL, \
+     name TEXT NOT NULL, period_ms INTEGER, offset_ms INTEGER, cron TEXT, zone TEXT, \
+     plan_at INTEGER, planned_for INTEGER, error TEXT, payload, UNIQUE (queue, name))",
+    "CREATE INDEX IF NOT EXISTS _dqlite_schedules_plans ON _dqlite_schedules (queue, plan_at) \
+     WHERE plan_at IS NOT NULL",
+    // An overdue run survives a change of the times.
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_define BEFORE INSERT ON _dqlite_schedules \
+         BEGIN UPDATE _dqlite_jobs SET schedule = NULL WHERE due_at <= ", now!(), " AND ",
+        has_other_times!(), "; DELETE FROM _dqlite_jobs WHERE ", has_other_times!(), "; \
+         UPDATE _dqlite_jobs SET payload = new.payload \
+         WHERE queue = new.queue AND schedule = new.name; \
+         INSERT INTO _dqlite_jobs (queue, schedule, period_ms, priority, payload, created_at, \
+         due_at) SELECT new.queue, new.name, new.period_ms, 0, new.payload, now, \
+         now - (now + new.period_ms - new.offset_ms % new.period_ms) % new.period_ms \
+         + new.period_ms FROM (SELECT ", now!(), " AS now) WHERE new.period_ms IS NOT NULL \
+         AND NOT EXISTS (SELECT 1 FROM _dqlite_jobs \
+         WHERE queue = new.queue AND schedule = new.name); END"
+    ),
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_plan AFTER UPDATE OF planned_for \
+         ON _dqlite_schedules BEGIN INSERT INTO _dqlite_jobs (queue, schedule, period_ms, \
+         priority, payload, created_at, due_at) VALUES (new.queue, new.name, new.period_ms, 0, \
+         new.payload, ", now!(), ", new.planned_for) ON CONFLICT DO NOTHING; END"
+    ),
+    "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_delete AFTER DELETE ON _dqlite_schedules \
+     BEGIN DELETE FROM _dqlite_jobs WHERE queue = old.queue AND schedule = old.name; END",
+    // The claim of a job with a period puts the next job, so older workers continue its schedule.
+    "DROP TRIGGER IF EXISTS _dqlite_jobs_fire",
+    concat!(
+        "CREATE TRIGGER _dqlite_jobs_fire AFTER UPDATE OF schedule ON _dqlite_jobs \
+         WHEN old.schedule IS NOT NULL AND new.schedule IS NULL BEGIN INSERT INTO _dqlite_jobs \
+         (queue, schedule, period_ms, priority, payload, created_at, due_at) \
+         SELECT old.queue, old.schedule, old.period_ms, old.priority, old.payload, new.started_at, \
+         new.started_at - (new.started_at - old.due_at) % old.period_ms + old.period_ms \
+         WHERE new.state = 'running' AND old.period_ms IS NOT NULL; ",
+        request_plan!(), " AND (new.state <> 'running' OR old.period_ms IS NULL); END"
+    ),
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_delete AFTER DELETE ON _dqlite_jobs \
+         WHEN old.ended_at IS NULL BEGIN ", pass_key!(), " ", request_plan!(), "; END"
+    ),
+];

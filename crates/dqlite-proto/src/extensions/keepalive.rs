@@ -1,0 +1,38 @@
+//! Hints with which the holder of a lease or a job bounds its own transaction.
+//!
+//! A holder that freezes inside its transaction would keep the write lock. So the transaction
+//! begins with a *guard*, and the holder sends *renewals* on another connection. The node ends the
+//! transaction when no renewal arrives for some time. A hint is an SQL comment behind `UPDATE`, so
+//! other servers run the same statements, and ignore it.
+
+use std::time::Duration;
+
+use crate::{ParamsRef, ValueRef};
+
+const GUARD: &str = "UPDATE /* dqlite guard */";
+const RENEWAL: &str = "UPDATE /* dqlite renewal */";
+
+/// Returns the id of the holder and the timeout if the statement is a guard. They are its second
+/// and its last parameter; the timeout is in milliseconds.
+pub fn guard(sql: &str, params: ParamsRef<'_>) -> Option<(i64, Duration)> {
+    let mut values = sql.starts_with(GUARD).then(|| params.values())?;
+    let holder = integer(values.nth(1)?)?;
+    let millis = u32::try_from(integer(values.last()?)?).ok()?;
+    Some((holder, Duration::from_millis(millis.into())))
+}
+
+/// Returns the ids of the holders if the statement is a renewal. They are its integer parameters.
+pub fn renewal<'a>(
+    sql: &str,
+    params: ParamsRef<'a>,
+) -> Option<impl Iterator<Item = i64> + use<'a>> {
+    sql.starts_with(RENEWAL)
+        .then(|| params.values().filter_map(integer))
+}
+
+const fn integer(value: ValueRef<'_>) -> Option<i64> {
+    match value {
+        ValueRef::Integer(number) => Some(number),
+        _ => None,
+    }
+}

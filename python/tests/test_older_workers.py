@@ -1,0 +1,106 @@
+"""Workers and holders of 8937a087 run beside ours, with the statements of that commit."""
+
+from __future__ import annotations
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+import dqlite
+
+OLD = json.loads((Path(__file__).parent / "stored_data/8937a087-statements.json").read_text())
+HOUR_MS = 3_600_000
+
+
+@pytest.fixture
+def old(conn):
+    """Run a statement of the older version on its tables, and return the first row."""
+    conn.executescript(f"{OLD['SCHEMA']}; {OLD['LEASE_SCHEMA']}")
+    return lambda name, *args: conn.fetchrow(OLD[name], ["q", *args])
+
+
+def test_both_versions_share_a_queue(conn, old):
+    for number in range(3):
+        old("PUT", str(number), number, 0, f"key {number}")
+    assert old("CLAIM", 7, HOUR_MS)[2] == "2"
+    queue = conn.queue("q")
+    assert queue.find(1).state == "waiting"
+    job = queue.get(timeout=0)  # migrates
+    assert job.payload == 1
+    assert old("PUT", "duplicate", 0, 0, "key 1") is None
+    new = queue.put("new", priority=9)
+    assert old("CLAIM", 8, HOUR_MS)[2] == '"new"'
+    old("POSTPONE", 8, HOUR_MS, "later", None)
+    old("RENEW", 7)
+    old("COMPLETE", 7, 1000, None)
+    job.complete()
+    assert (queue.get(timeout=0).payload, queue.get(timeout=0)) == (0, None)
+    assert old("LOOK")[0] > 0
+    assert [queue.find(it).state for it in (1, 2, 3, new)] == ["running", "done", "done", "waiting"]
+
+
+def test_older_producer_wakes_a_worker(conn, old, relay, database, until):
+    with dqlite.connect(relay, database=database) as worker, ThreadPoolExecutor() as threads:
+        waiter = threads.submit(worker.queue("q").get)
+        until(lambda: conn.fetch("SELECT 1 FROM sqlite_master WHERE name = '_dqlite_schedules'"))
+        old("PUT", "1", 0, 0, None)
+        assert waiter.result().payload == 1
+
+
+def test_several_processes_migrate_at_once(conn, old, url):
+    def put(number) -> None:
+        with dqlite.connect(url) as other:
+            other.queue("q").put(number)
+
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(put, range(4)))
+    assert old("CLAIM", 7, HOUR_MS) is not None
+    assert conn.fetchval("SELECT count(*) FROM _dqlite_jobs") == 4
+
+
+def test_schedule_fires_once_whichever_version_defines_and_claims_it(conn, old, until):
+    queue, planned = conn.queue("q"), "SELECT schedule FROM _dqlite_jobs WHERE schedule NOT NULL"
+    old("SCHEDULE", "tick", None, 100, 0)
+    queue.schedule("tick", every=0.1)
+    old("SCHEDULE", "tick", None, 100, 0)
+    until(lambda: old("CLAIM", 7, HOUR_MS))
+    queue.get().complete()
+    assert [row[0] for row in conn.fetch(planned)] == ["tick"]
+    assert queue.unschedule("tick")
+
+    queue.schedule("cron", cron="* * * * * *")
+    until(lambda: queue.get(timeout=0) is None and conn.fetch(planned))
+    claimed = until(lambda: old("CLAIM", 8, HOUR_MS))[0]
+    assert queue.get().id == claimed + 1
+
+
+def test_older_schedule_ends_with_unschedule_but_not_with_delete(conn, old):
+    queue = conn.queue("q")
+    for name in "kept", "ended":
+        old("SCHEDULE", name, name, 300, 0)
+    assert queue.delete(1)
+    old("UNSCHEDULE", "ended")
+    assert [queue.get().payload for _ in range(2)] == ["kept"] * 2
+
+
+def test_both_versions_share_a_lease(conn, old, until):
+    def take() -> int | None:
+        with suppress(dqlite.StatementTimeoutError), conn.lease("q", timeout=0) as lease:
+            lease.publish("ours")
+            old("LEASE_TAKE", 8, 200, 1, 1)
+            assert (old("LEASE_READ")[0], lease.holder().value) == (2, "ours")
+            return lease.token
+        return None
+
+    old("LEASE_TAKE", 7, 200, 0, 0)
+    assert conn.lease("q").holder() == (1, None, None)  # migrates
+    old("LEASE_RENEW", 7)
+    assert until(take) == 2
+    token, _, _, renewals = old("LEASE_READ")
+    old("LEASE_TAKE", 9, 200, token, renewals)
+    assert conn.lease("q").holder() == (3, None, None)
+    old("LEASE_RELEASE", 9)
+    assert conn.lease("q").holder() is None
