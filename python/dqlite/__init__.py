@@ -35,7 +35,15 @@ if TYPE_CHECKING:
     from dqlite.aio import Pool as Pool
     from dqlite.aio import create_pool as create_pool
     from dqlite.changes import ChangeFeed
-    from dqlite.client import Client, DatabaseInfo, LeaderAddress, NodeInfo, NodeMetadata, Role
+    from dqlite.client import (
+        Client,
+        DatabaseInfo,
+        LeaderAddress,
+        NodeInfo,
+        NodeMetadata,
+        Role,
+        SessionInfo,
+    )
     from dqlite.connection import Connection, connect
     from dqlite.cursor import Cursor
     from dqlite.dbapi import (
@@ -179,6 +187,7 @@ __all__ = [
     "Record",
     "Role",
     "Row",
+    "SessionInfo",
     "StatementResult",
     "StatementTimeoutError",
     "Time",
@@ -215,7 +224,7 @@ _NAMES = {
     "aio": "Pool create_pool",
     "_change_set": "Change ChangeSet",
     "changes": "ChangeFeed",
-    "client": "Client DatabaseInfo LeaderAddress NodeInfo NodeMetadata Role",
+    "client": "Client DatabaseInfo LeaderAddress NodeInfo NodeMetadata Role SessionInfo",
     "connection": "Connection connect",
     "cursor": "Cursor",
     "dbapi": (

@@ -190,6 +190,7 @@ def options(
         consistency=None if consistency is ... else consistency,
         max_staleness=max_staleness,
         leader_fallback=leader_fallback,
+        name=name,
     )
     return Options(
         config,

@@ -89,6 +89,32 @@ class DatabaseInfo(NamedTuple):
     """The size of its file."""
 
 
+class SessionInfo(NamedTuple):
+    """A client that has opened a database. Ages are in seconds."""
+
+    id: int
+    """The id for ``dqlite cancel`` and ``dqlite kill``."""
+    node: str
+    peer: str
+    """The address of the client, or its process id behind a Unix socket."""
+    credential: str | None
+    """The subject of the client's certificate."""
+    application: str | None
+    """The `name` of the connection or pool."""
+    database: str
+    state: str
+    """``"active"``, ``"idle"`` or ``"idle in transaction"``."""
+    statement: str | None
+    """The running statement, or else the last one, without its values."""
+    age: float
+    state_age: float
+    transaction_age: float | None
+    holds_lock: bool
+    """Whether the session holds the write lock of its database."""
+    waits_for: int | None
+    """The session that holds the write lock for which this one waits; 0 if no session holds it."""
+
+
 class LeaderAddress(str):
     """The address of the leader, a `str` with the attributes `address` and `id`."""
 
@@ -227,6 +253,10 @@ class Client:
         With `address`, that node answers instead of the leader. It may lag.
         """
         return [DatabaseInfo(*database) for database in self._open().databases(address)]
+
+    def sessions(self, *, address: str | None = None) -> list[SessionInfo]:
+        """Return the sessions of all members that answer, or those of the node at `address`."""
+        return [SessionInfo(**session) for session in self._open().sessions(address)]
 
     def drop_database(self, name: str) -> bool:
         """Delete a database on all nodes; return False if there was none.

@@ -35,7 +35,8 @@ Requests and their fields (those with a value may be left out)::
     RESTORE        name, replace=0, bytes, checksum=0, pages=[]
     CAPTURE     archived_ms=0                   PAGES       name, numbers
     DEFINE      changes                         RETURN      call, code=0, value=[]
-    WAIT        index=0, timeout_ms=0
+    WAIT        index=0, timeout_ms=0           END_SESSION id, kill=0
+    SESSIONS    -                               STATEMENTS  -
 
 Replies and their fields::
 

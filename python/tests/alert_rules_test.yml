@@ -273,3 +273,18 @@ tests:
               summary: "A job of the queue mail in app has failed for good."
               description: "`dqlite jobs list --state dead` shows its error."
       - { eval_time: 16m, alertname: DqliteJobsFailing }
+
+  - name: a holder of the write lock
+    interval: 15s
+    input_series:
+      - series: 'dqlite_writers_blocked_seconds{job="db", instance="a", database="app", session="7"}'
+        values: 5+15x20
+    alert_rule_test:
+      - { eval_time: 15s, alertname: DqliteWritersBlocked }
+      - eval_time: 2m
+        alertname: DqliteWritersBlocked
+        exp_alerts:
+          - exp_labels: { job: db, instance: a, database: app, session: "7", severity: critical }
+            exp_annotations:
+              summary: "Session 7 blocks the writers of app."
+              description: "`dqlite sessions` shows it, and `dqlite kill` ends it."

@@ -53,6 +53,10 @@ def test_node_has_valid_metrics_for_all_rules(tmp_path: Path) -> None:
             with dqlite.connect(address, database=name, secret=secret) as connection:
                 connection.queue('"\\\n').put("x")
                 connection.queue('"\\\n').get().reject("useless")
+        holder = node.connect("locked", name='"\\\n')
+        holder.execute("BEGIN IMMEDIATE")
+        with node.connect("locked", busy_timeout=3.1) as writer, pytest.raises(dqlite.BusyError):
+            writer.execute("BEGIN IMMEDIATE")
         wanted = used | {f'dqlite_database_size_bytes{{database="{name}"}}' for name in names}
         deadline = time.monotonic() + 30
         while True:
@@ -65,5 +69,6 @@ def test_node_has_valid_metrics_for_all_rules(tmp_path: Path) -> None:
                 break
             assert time.monotonic() < deadline, missing
             time.sleep(0.2)
+        holder.close()
     assert len(set(series)) == len(series)
     promtool("check", "metrics", stdin=metrics)

@@ -10,6 +10,7 @@
 mod diagnosis;
 mod member;
 mod report;
+mod sessions;
 mod survey;
 mod surveyor;
 #[cfg(test)]
@@ -18,5 +19,6 @@ mod tests;
 pub use diagnosis::{Diagnosis, Verdict, diagnose};
 pub use member::{MemberHealth, Problem};
 pub use report::Report;
+pub use sessions::{describe_session, describe_statement};
 pub use survey::{Answer, Silence, SilenceKind, Survey};
 pub use surveyor::Surveyor;

@@ -114,6 +114,12 @@ impl<'s> MemberHealth<'s> {
             .or_else(|| state_problem(report))
             .or_else(|| self.lag_problem())
             .or_else(|| memory_problem(report))
+            .or_else(|| {
+                Some(Problem::new(
+                    "has blocked writers",
+                    &report.blocked.first()?.text,
+                ))
+            })
     }
 
     /// Returns true if the node at its address is not this member, as after the loss of a disk.

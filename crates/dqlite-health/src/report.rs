@@ -17,6 +17,13 @@ pub struct Report {
     pub(super) process: Memory,
     /// `None` unless it leads and was asked to commit.
     pub(super) commit: Option<Attempt>,
+    /// The sessions that keep writers waiting.
+    pub(super) blocked: Vec<Blocked>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Blocked {
+    pub(super) text: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

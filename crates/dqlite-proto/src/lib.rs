@@ -123,7 +123,8 @@ pub use compat::*;
 pub use error::{DecodeError, Failure, ProtocolError, Violation};
 pub use extensions::log_position::LogPosition;
 pub use extensions::{
-    batch, capability, databases_reply, function, keepalive, status_reply, transaction_status, wait,
+    activity, batch, capability, databases_reply, function, keepalive, status_reply,
+    transaction_status, wait,
 };
 pub use framing::{Header, Limits};
 pub use membership::{File, Metadata, NodeInfo, Role};

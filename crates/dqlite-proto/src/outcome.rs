@@ -220,6 +220,8 @@ pub const TAIL: &str = "nonempty statement tail";
 pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
 /// How the failure of a statement begins that has exceeded the timeout of its node.
 pub const STATEMENT_TIMEOUT: &str = "interrupted: over statement_timeout";
+/// The failure of a statement that an administrator has ended.
+pub const CANCELLED: &str = "the statement was cancelled by an administrator";
 const EXEC_FAILED: &str = "leader exec failed";
 const CHECKPOINT: &str = "checkpoint in progress";
 const ROWS_IN_EXEC: &str = "rows yielded when none expected for EXEC request";
@@ -292,10 +294,11 @@ pub fn of_failure(failure: &Failure, call: RequestContext) -> FailureVerdict {
     } else {
         failure.kind()
     };
+    let is_final = [STATEMENT_TIMEOUT, CANCELLED]
+        .iter()
+        .any(|it| failure.message.starts_with(it));
     let (outcome, retry) = match kind {
-        FailureKind::Interrupted if failure.message.starts_with(STATEMENT_TIMEOUT) => {
-            (Outcome::Refused, Retry::No)
-        }
+        FailureKind::Interrupted if is_final => (Outcome::Refused, Retry::No),
         FailureKind::NotLeader | FailureKind::Interrupted | FailureKind::Stale => {
             (Outcome::Refused, whole(Retry::Elsewhere, call))
         }

@@ -21,6 +21,7 @@ use crate::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
 use crate::vfs::preupdate::{self, PreupdateHook};
 use crate::view::View;
+use crate::write_lock::LockProbe;
 use crate::{upgrade, vfs};
 
 /// Instructions of SQLite's machine between two looks at the interrupt.
@@ -160,6 +161,12 @@ impl Connection {
         }));
         self.authorize()?;
         vacuumed.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// Shows the connection's place in the queue of the write lock; `None` if it only reads. Call
+    /// this on the thread that runs its statements.
+    pub fn lock_probe(&self) -> Option<LockProbe> {
+        self.client.write_lock.clone().map(LockProbe::new)
     }
 
     /// The size of the database.

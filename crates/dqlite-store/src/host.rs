@@ -1,5 +1,7 @@
 //! What the store asks of the program around it.
 
+use std::time::Duration;
+
 /// The node that runs the store. No method is called while the store holds a shared lock.
 pub trait Host: Send + Sync + 'static {
     /// [`Store::next_entry`](crate::Store::next_entry) has something.
@@ -30,6 +32,9 @@ pub trait Interrupt: Send + Sync + 'static {
     fn allows_rollback(&self) -> bool {
         false
     }
+
+    /// The statement has waited for the write lock for this time.
+    fn waited_for_lock(&self, _time: Duration) {}
 
     /// The running statement has crashed, and the process ends after this call. Another thread
     /// makes the call, so it must not wait for a lock.

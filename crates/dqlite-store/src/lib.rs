@@ -55,6 +55,7 @@ mod watchers;
 mod write_lock;
 
 pub use rusqlite;
+pub use write_lock::LockProbe;
 
 pub use crate::authorizer::{Action, ClientAuthorizer};
 pub use crate::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_BLOCKS};

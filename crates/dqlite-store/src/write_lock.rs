@@ -1,9 +1,11 @@
 //! The write lock of a database during one leadership: a fair queue with a timeout.
 
 use std::collections::VecDeque;
+use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::{self, Thread};
+use std::thread::{self, Thread, ThreadId};
 use std::time::{Duration, Instant};
 
 use crate::host::Interrupt;
@@ -14,6 +16,8 @@ use crate::sync::lock;
 const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
 const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(150);
+/// Writers that have given up count as blocked for this time, because they will come again.
+const RETRY_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct WriteLock {
@@ -26,6 +30,14 @@ struct Queue {
     /// The first one holds the lock. So nobody can overtake a waiter that is about to wake.
     tickets: VecDeque<(u64, Thread)>,
     last_ticket: u64,
+    /// From the first to the last time at which a writer has waited for the present holder.
+    waits: Option<Range<Instant>>,
+}
+
+/// Tells other threads about the place of one connection in the queue.
+pub struct LockProbe {
+    write_lock: Arc<WriteLock>,
+    thread: ThreadId,
 }
 
 /// A place in the queue. Dropping the first one hands the lock to the next.
@@ -42,7 +54,22 @@ impl WriteLock {
         interrupt: &dyn Interrupt,
     ) -> Option<Ticket> {
         let ticket = self.enqueue();
+        if !self.is_closed() && ticket.is_first() {
+            return Some(ticket);
+        }
         let start = Instant::now();
+        let ticket = self.wait(ticket, start, timeout, interrupt);
+        interrupt.waited_for_lock(start.elapsed());
+        ticket
+    }
+
+    fn wait(
+        &self,
+        ticket: Ticket,
+        start: Instant,
+        timeout: Duration,
+        interrupt: &dyn Interrupt,
+    ) -> Option<Ticket> {
         while !self.is_closed() {
             if ticket.is_first() {
                 return Some(ticket);
@@ -82,10 +109,57 @@ impl WriteLock {
         queue.last_ticket += 1;
         let number = queue.last_ticket;
         queue.tickets.push_back((number, thread::current()));
+        if queue.tickets.len() > 1 {
+            queue.note_wait();
+        }
         Ticket {
             write_lock: Arc::clone(self),
             number,
         }
+    }
+}
+
+impl Queue {
+    fn note_wait(&mut self) {
+        let now = Instant::now();
+        self.waits.get_or_insert(now..now).end = now;
+    }
+}
+
+impl LockProbe {
+    /// The probe of the connection that runs on this thread.
+    pub(crate) fn new(write_lock: Arc<WriteLock>) -> Self {
+        let thread = thread::current().id();
+        Self { write_lock, thread }
+    }
+
+    /// 0 while the connection holds the lock, and more while it waits.
+    pub fn position(&self) -> Option<usize> {
+        let queue = lock(&self.write_lock.queue);
+        queue.tickets.iter().position(|it| it.1.id() == self.thread)
+    }
+
+    /// For how long writers have waited for this connection, if it holds the lock.
+    pub fn blocked_for(&self) -> Option<Duration> {
+        let queue = lock(&self.write_lock.queue);
+        let is_holder = queue.tickets.front()?.1.id() == self.thread;
+        let waits = queue
+            .waits
+            .as_ref()
+            .filter(|_| is_holder && !self.write_lock.is_closed())?;
+        if queue.tickets.len() > 1 {
+            return Some(waits.start.elapsed());
+        }
+        (waits.end.elapsed() < RETRY_TIME).then(|| waits.end - waits.start)
+    }
+}
+
+impl fmt::Debug for LockProbe {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_tuple("LockProbe")
+            .field(&self.thread)
+            .finish()
     }
 }
 
@@ -106,6 +180,12 @@ impl Drop for Ticket {
             .tickets
             .partition_point(|(number, _)| *number < self.number);
         queue.tickets.remove(position);
+        if position == 0 {
+            queue.waits = None;
+        }
+        if position > 0 || queue.tickets.len() > 1 {
+            queue.note_wait();
+        }
         let next = queue.tickets.front().filter(|_| position == 0).cloned();
         drop(queue);
         if let Some((_, thread)) = next {

@@ -13,7 +13,7 @@ from dqlite._connect_options import TLS, Host, Secret, Security, Target
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio.connection import Connecting, connect
 from dqlite.aio.stores import NodeStore
-from dqlite.client import DatabaseInfo, LeaderAddress, NodeInfo, NodeMetadata, Role
+from dqlite.client import DatabaseInfo, LeaderAddress, NodeInfo, NodeMetadata, Role, SessionInfo
 
 if TYPE_CHECKING:
     from dqlite.aio.pool import Pool
@@ -114,6 +114,10 @@ class Client:
     async def databases(self, *, address: str | None = None) -> list[DatabaseInfo]:
         """Return the databases with their sizes; see `dqlite.Client.databases`."""
         return await in_thread(lambda: self._sync.databases(address=address))
+
+    async def sessions(self, *, address: str | None = None) -> list[SessionInfo]:
+        """Return the sessions of all members that answer, or those of the node at `address`."""
+        return await in_thread(lambda: self._sync.sessions(address=address))
 
     async def drop_database(self, name: str) -> bool:
         """Delete a database on all nodes; return False if there was none."""

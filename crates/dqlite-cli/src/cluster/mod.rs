@@ -3,4 +3,5 @@
 pub(crate) mod admin_listener;
 pub(crate) mod health;
 pub(crate) mod members;
+pub(crate) mod sessions;
 pub(crate) mod survey;

@@ -15,6 +15,7 @@ mod jobs;
 mod node;
 mod restore;
 mod secret;
+mod sessions;
 mod tls;
 mod transfer;
 mod wire;
@@ -36,6 +37,7 @@ use self::jobs::{Jobs, Leases};
 use self::node::NodeCommand;
 use self::restore::Restore;
 use self::secret::Secret;
+use self::sessions::{OneSession, Sessions, Statements};
 use self::tls::Tls;
 use self::wire::Wire;
 use crate::cli::exit_status::ExitStatus;
@@ -63,6 +65,12 @@ pub(crate) enum Command {
     Healthcheck(Healthcheck),
     #[command(flatten)]
     Node(NodeCommand),
+    Sessions(Sessions),
+    Statements(Statements),
+    /// End the running statement of a session.
+    Cancel(OneSession),
+    /// End a session, and roll its transaction back.
+    Kill(OneSession),
     Databases(Databases),
     Copy(CopyDatabase),
     Drop(DropDatabase),
@@ -103,6 +111,10 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
         Command::Shell(args) => shell::run(args, own),
         Command::Cluster(command) => cluster::run(command),
         Command::Healthcheck(healthcheck) => healthcheck::run(healthcheck),
+        Command::Sessions(sessions) => sessions.run(),
+        Command::Statements(statements) => statements.run(),
+        Command::Cancel(session) => session.cancel(),
+        Command::Kill(session) => session.kill(),
         Command::Databases(databases) => databases.run(),
         Command::Copy(copy) => copy.run(),
         Command::Drop(drop) => drop.run(),

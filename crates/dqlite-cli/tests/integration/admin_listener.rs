@@ -129,13 +129,19 @@ fn one_node_answers_all_paths() {
     assert!(!healthcheck(&admin, &["--live"]).status.success());
 }
 
-fn add_dead_letter(node: &dqlite::Node) {
+fn add_dead_letter(node: &Node) {
     let mut connection = node.connect_blocking("app").unwrap();
     let mut queue = connection.queue("mail");
     queue.put(&mut connection, 1).unwrap();
     let job = queue.get(Duration::from_mins(1)).unwrap();
     job.unwrap().reject("useless").unwrap();
 }
+
+/// These metrics need certificates and a blocked writer; `test_alert_rules.py` has both.
+const WITHOUT_SAMPLES: [&str; 2] = [
+    "dqlite_tls_certificate_expiry_timestamp_seconds",
+    "dqlite_writers_blocked_seconds",
+];
 
 #[test]
 fn members_and_leader_are_watched() {
@@ -160,9 +166,7 @@ fn members_and_leader_are_watched() {
     backup.run().unwrap();
     let sampled = || {
         let missing = metrics_without_samples(&admins[leader]);
-        // This cluster has no certificates; `test_alert_rules.py` checks their metric.
-        let is_complete = missing == ["dqlite_tls_certificate_expiry_timestamp_seconds"];
-        is_complete.then_some(()).ok_or(missing)
+        (missing == WITHOUT_SAMPLES).then_some(()).ok_or(missing)
     };
     await_that("a sample of each metric", sampled).unwrap();
     let dead = "dqlite_queue_dead_jobs{database=\"app\",queue=\"mail\"} 1\n";

@@ -20,6 +20,7 @@ use crate::error::{Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
 
 pub use databases::{DatabaseInfo, IfExists};
+pub use dqlite_proto::activity::{SessionInfo, StatementInfo};
 pub use dump::{Dump, Piece};
 
 /// A node and its address.

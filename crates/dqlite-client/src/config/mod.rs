@@ -49,6 +49,8 @@ pub struct Config {
     pub connect_timeout: Duration,
     /// Limits for the size of server replies.
     pub limits: Limits,
+    /// The name that `dqlite sessions` shows for the connections, cut to 64 bytes.
+    pub application_name: Option<String>,
     pub(crate) security: Security,
     pub(crate) redirect_policy: Option<RedirectPolicy>,
     #[cfg(feature = "tokio")]
@@ -79,6 +81,7 @@ impl Config {
             reads: ReadLevel::default(),
             positions: Arc::default(),
             limits: Limits::default(),
+            application_name: None,
             #[cfg(feature = "tokio")]
             dialer: None,
             security: Security::default(),

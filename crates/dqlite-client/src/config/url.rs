@@ -45,6 +45,7 @@ impl Config {
                 "timeout" => config.timeout = duration(&value).map_err(wrong)?,
                 "connect_timeout" => config.connect_timeout = duration(&value).map_err(wrong)?,
                 "database" => config.database = value,
+                "application_name" => config.application_name = Some(value),
                 "consistency" => consistency = value.parse().map_err(wrong)?,
                 "max_staleness" => {
                     config = config.with_max_staleness(duration(&value).map_err(wrong)?);

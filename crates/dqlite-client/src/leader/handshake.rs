@@ -10,9 +10,11 @@
 
 use std::fmt::Display;
 
+use dqlite_proto::activity;
 use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::{
-    Code, Event, Failure, NodeInfo, ParamsRef, Request, Response, ServerClass, Session, Ticket,
+    Code, Event, Failure, LOCAL_SESSION, NodeInfo, ParamsRef, Request, Response, ServerClass,
+    Session, Ticket,
 };
 
 use super::probe_error::{ProbeError, ProbeResult};
@@ -147,10 +149,15 @@ impl Handshake {
             self.members = Some(session.queue(&Request::cluster())?);
         }
         if let Some(name) = &self.goal.database {
-            self.open = Some(session.queue(&if self.is_local {
-                Request::open_locally(name)
-            } else {
-                Request::open(name)
+            let vfs = self
+                .config
+                .application_name
+                .as_deref()
+                .map(activity::vfs_of);
+            self.open = Some(session.queue(&Request::Open {
+                name,
+                flags: if self.is_local { LOCAL_SESSION } else { 0 },
+                vfs: vfs.as_deref().unwrap_or_default(),
             })?);
         }
         if self.goal.read_only {

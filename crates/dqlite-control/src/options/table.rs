@@ -210,12 +210,12 @@ options! {
         idle_timeout: f64 = 0.0, Seconds(0.0, WEEK);
         /// A connection without a request for this long is closed if a transaction is open; 0
         /// disables it.
-        idle_in_transaction_timeout: f64 = 300.0, Seconds(0.0, WEEK);
+        idle_in_transaction_timeout: f64 = 300.0, Seconds(0.0, WEEK), at_runtime;
         /// A connection is closed if the client stops in the middle of a request, or does not read
         /// its reply, for this long; 0 disables it.
         progress_timeout: f64 = 30.0, Seconds(0.0, HOUR);
         /// A statement that runs longer is interrupted; 0 disables it.
-        statement_timeout: f64 = 0.0, Seconds(0.0, WEEK);
+        statement_timeout: f64 = 0.0, Seconds(0.0, WEEK), at_runtime;
         /// Has no effect: every query reads the node's own memory.
         local_reads: bool = true, Bool;
         /// TCP keep-alive of client connections: idle seconds, seconds between probes, and the

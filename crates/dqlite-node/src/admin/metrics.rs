@@ -125,6 +125,7 @@ pub(super) fn render(document: &Value) -> String {
     }
     add_databases(&mut text, document);
     add_queues(&mut text, document);
+    add_blocked(&mut text, document);
     add_statements(&mut text, &document["statements"]);
     text.0
 }
@@ -249,6 +250,17 @@ fn add_databases(text: &mut Text, document: &Value) {
         help,
         backups,
     );
+}
+
+fn add_blocked(text: &mut Text, document: &Value) {
+    let samples = list(&document["blocked"]).iter().filter_map(|blocked| {
+        let (holder, session) = (&blocked["holder"], blocked["holder"]["id"].to_string());
+        let [database, application] = ["database", "application"].map(|it| (it, word(&holder[it])));
+        let names = [database, ("session", &session), application];
+        Some((labels(&names), number(&blocked["waited_s"])?))
+    });
+    let help = "For how long writers have waited for this holder of the write lock.";
+    text.add("dqlite_writers_blocked_seconds", "gauge", help, samples);
 }
 
 fn add_queues(text: &mut Text, document: &Value) {

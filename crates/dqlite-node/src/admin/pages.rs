@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_control::State;
+use dqlite_health::describe_session;
 use dqlite_proto::{NodeInfo, Role};
 use http_body_util::Full;
 use hyper::body::Bytes;
@@ -18,6 +19,9 @@ use crate::membership::roles;
 use crate::server::status_document;
 use crate::status::node_state::NodeState;
 use crate::tls::Security;
+
+/// The status document lists so many sessions, the busy ones first.
+const MAX_SESSIONS: usize = 50;
 
 /// The loop of the node sends a sign of life every second. After this time it hangs.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
@@ -164,6 +168,10 @@ impl Pages {
     fn document(&self) -> Value {
         let replica = self.observations.replica();
         let mut all = status_document::document(&self.state, &self.security, replica.as_deref());
+        let sessions = self.state.sessions.list();
+        let listed = sessions.iter().take(MAX_SESSIONS).map(describe_session);
+        all.insert("sessions".to_owned(), listed.collect());
+        all.insert("session_count".to_owned(), sessions.len().into());
         self.observations.complete(&mut all);
         if let Some(times) = self.live.statement_times() {
             all.insert("statements".to_owned(), times.to_json());

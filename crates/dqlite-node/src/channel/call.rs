@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 use super::{Cancellation, Channel, MAX_READ_AHEAD_BYTES, State, Wait, would_block};
 use crate::status::counters::RefusalReason;
 
+/// A statement that waits for a function notices a timeout or an administrator within this time.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Why a call has no result.
 #[derive(Debug)]
 pub(crate) enum NoResult {
@@ -43,25 +46,21 @@ impl Channel {
 }
 
 impl State {
-    /// Reads once, unless the timeout of the call or of the statement passes first.
+    /// Reads once, or waits for the next check of the timeouts.
     fn wait_for_return(&mut self, begun: Instant) -> Result<(), NoResult> {
         let progress = self.settings.progress;
         if let Some(timeout) = progress.filter(|timeout| begun.elapsed() >= *timeout) {
             self.settings.counters.refuse(RefusalReason::Stalled);
             return Err(NoResult::Timeout(timeout));
         }
-        let ends = [
-            progress.map(|timeout| begun + timeout),
-            self.statement_timeout.map(|it| self.request_begun + it),
-        ];
-        let wait = ends.into_iter().flatten().min();
-        let wait = wait.map_or(Wait::Forever, Wait::Until);
+        let wait = Wait::Until(Instant::now() + CHECK_INTERVAL);
         // The requests before the RETURN stay in the buffer.
         let room = self.settings.max_request_bytes + MAX_READ_AHEAD_BYTES as u64;
         let has_room = self.input.unread().len() as u64 <= room;
         match self.read_soon(usize::MAX, wait, Instant::now(), false) {
             Ok(1..) if has_room => {}
             Ok(0) if self.settings.is_draining() => return Err(NoResult::Stopping),
+            Ok(0) if self.is_ordered_to_end() => {}
             read if would_block(&read) => {}
             _ => self.cancellation = Some(self.give_up()),
         }

@@ -1,4 +1,5 @@
-//! Notices that the running statement must end: by an INTERRUPT, a timeout, or a lost client.
+//! Notices that the running statement must end: by an INTERRUPT, a timeout, an administrator, or a
+//! lost client.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 use dqlite_proto::Failure;
 use nix::time::ClockId;
 
-use super::{Channel, Closed, MAX_READ_AHEAD_BYTES, State, Wait, would_block};
+use super::{Channel, Closed, MAX_READ_AHEAD_BYTES, State, Timing, Wait, timeout, would_block};
 use crate::status::counters::add;
 
 /// A running statement looks at the socket at most this often.
@@ -18,6 +19,7 @@ pub(crate) enum Cancellation {
     Interrupt,
     Timeout(Duration),
     ClientGone,
+    Administrator,
 }
 
 impl Channel {
@@ -60,6 +62,11 @@ impl dqlite_store::Interrupt for Channel {
                 .is_some_and(|why| why != Cancellation::Interrupt)
     }
 
+    fn waited_for_lock(&self, time: Duration) {
+        let nanos = time.as_nanos().try_into().unwrap_or(u64::MAX);
+        self.lock_wait_ns.fetch_add(nanos, Ordering::Relaxed);
+    }
+
     fn crashed(&self) {
         let why = "this statement has crashed the node, so do not repeat it; see the node's log";
         let Failure { code, message } = Failure::ending_session(why);
@@ -72,7 +79,8 @@ impl dqlite_store::Interrupt for Channel {
 impl State {
     /// Sends earlier replies and reads ahead, while a statement runs.
     fn look(&mut self, now: Instant) -> Option<Cancellation> {
-        if self.flush().is_err() || self.read_ahead().is_err() {
+        // A kill has ended the input, but the client is still there.
+        if !self.is_ordered_to_end() && (self.flush().is_err() || self.read_ahead().is_err()) {
             return Some(self.give_up());
         }
         self.due(now)
@@ -92,13 +100,32 @@ impl State {
             add(&counters.interrupts, 1);
             return Some(Cancellation::Interrupt);
         }
+        if self.is_ordered_to_end() {
+            add(&counters.interrupts, 1);
+            self.input.cancel_all();
+            return Some(Cancellation::Administrator);
+        }
         let timeout = self
-            .statement_timeout
+            .statement_timeout()
             .filter(|it| now - self.request_begun >= *it)?;
         add(&counters.timeouts, 1);
         // The waiting requests may belong to a transaction that the timeout rolls back.
         self.input.cancel_all();
         Some(Cancellation::Timeout(timeout))
+    }
+
+    /// The option can change while a statement runs.
+    fn statement_timeout(&self) -> Option<Duration> {
+        let Timing::Limited { default } = self.timing else {
+            return None;
+        };
+        timeout(self.settings.live.get(|config, _| config.statement_timeout)).or(default)
+    }
+
+    pub(super) fn is_ordered_to_end(&self) -> bool {
+        [&self.orders.cancel, &self.orders.kill]
+            .iter()
+            .any(|it| it.load(Ordering::Relaxed))
     }
 
     fn read_ahead(&mut self) -> Result<(), Closed> {

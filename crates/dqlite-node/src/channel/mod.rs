@@ -6,6 +6,7 @@
 mod busy_poll;
 mod call;
 mod cancellation;
+mod idle;
 mod input;
 mod keepalive;
 mod sleep;
@@ -13,7 +14,7 @@ mod socket;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus};
@@ -23,7 +24,9 @@ use self::busy_poll::{BusyPoll, LastActive};
 use self::input::Input;
 use self::keepalive::{Guard, Holders};
 use crate::config::NodeConfig;
+use crate::config::runtime::RuntimeOptions;
 use crate::status::counters::{Counters, RefusalReason, add};
+use crate::status::sessions::Orders;
 
 pub(crate) use self::call::NoResult;
 pub(crate) use self::cancellation::Cancellation;
@@ -44,7 +47,7 @@ pub(crate) struct ChannelSettings {
     pub(crate) counters: Counters,
     max_request_bytes: u64,
     idle: Option<Duration>,
-    idle_in_transaction: Option<Duration>,
+    live: Arc<RuntimeOptions>,
     progress: Option<Duration>,
     /// The node stops, and has ended the input of all sockets.
     is_draining: AtomicBool,
@@ -53,12 +56,12 @@ pub(crate) struct ChannelSettings {
 }
 
 impl ChannelSettings {
-    pub(crate) fn new(config: &NodeConfig) -> Self {
+    pub(crate) fn new(config: &NodeConfig, live: Arc<RuntimeOptions>) -> Self {
         Self {
             counters: Counters::default(),
             max_request_bytes: config.max_frame_bytes.into(),
             idle: timeout(config.idle_timeout),
-            idle_in_transaction: timeout(config.idle_in_transaction_timeout),
+            live,
             progress: timeout(config.progress_timeout),
             is_draining: AtomicBool::new(false),
             last_active: LastActive::default(),
@@ -113,6 +116,8 @@ pub(crate) struct Channel {
     state: Mutex<State>,
     /// The tick of the coarse clock in which the running statement was last found not cancelled.
     polled_tick: AtomicI64,
+    /// The waits for the write lock that no call has counted yet.
+    lock_wait_ns: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -127,7 +132,8 @@ struct State {
     is_broken: bool,
     busy_poll: BusyPoll,
     looked: Instant,
-    statement_timeout: Option<Duration>,
+    timing: Timing,
+    orders: Arc<Orders>,
     cancellation: Option<Cancellation>,
     /// The number of the last call of the client's functions.
     calls: u64,
@@ -135,6 +141,15 @@ struct State {
     /// What the client had open when the current request arrived.
     client: ClientState,
     guard: Option<Guard>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Timing {
+    /// The client has opened no database.
+    Unlimited,
+    Limited {
+        default: Option<Duration>,
+    },
 }
 
 impl Channel {
@@ -156,7 +171,8 @@ impl Channel {
             is_broken: false,
             busy_poll: BusyPoll::new(number),
             looked: now,
-            statement_timeout: None,
+            timing: Timing::Unlimited,
+            orders: Arc::default(),
             cancellation: None,
             calls: 0,
             has_sized_text: false,
@@ -166,12 +182,24 @@ impl Channel {
         Ok(Self {
             state,
             polled_tick: AtomicI64::default(),
+            lock_wait_ns: AtomicU64::default(),
         })
     }
 
-    /// Limits the time of each later request.
-    pub(crate) fn set_statement_timeout(&self, timeout: Option<Duration>) {
-        self.state.lock().statement_timeout = timeout;
+    /// Limits the time of each later request by `statement_timeout`, or else by `default`.
+    pub(crate) fn limit_statements(&self, default: Option<Duration>) {
+        self.state.lock().timing = Timing::Limited { default };
+    }
+
+    /// What another thread needs to end the running statement or the connection.
+    pub(crate) fn controls(&self) -> (Arc<Orders>, Arc<socket2::Socket>) {
+        let state = self.state.lock();
+        (Arc::clone(&state.orders), state.socket.handle())
+    }
+
+    /// Returns the time of the waits for the write lock since the last call.
+    pub(crate) fn take_lock_wait(&self) -> Duration {
+        Duration::from_nanos(self.lock_wait_ns.swap(0, Ordering::Relaxed))
     }
 
     /// Records that the client understands text with a length.
@@ -201,6 +229,7 @@ impl Channel {
             }
             state.check_size()?;
         }
+        state.check_killed()?;
         let now = Instant::now();
         if state.output.is_empty() {
             state.unsent_since = now;
@@ -281,112 +310,11 @@ impl State {
         Err(self.close(code, message.to_owned()))
     }
 
-    fn wait_for_input(&mut self, client: ClientState) -> Result<(), Closed> {
-        let (begun, is_between) = (Instant::now(), self.input.unread().is_empty());
-        let limit = self.limit(client, is_between);
-        let most = if client == ClientState::New {
-            self.input.missing()
-        } else {
-            usize::MAX
-        };
-        let idle_end = limit.map(|(timeout, ..)| begun + timeout);
-        let guard_end = |state: &Self| state.guard.as_ref().map(|it| it.deadline(begun));
-        let (read, end) = loop {
-            let end = idle_end.into_iter().chain(guard_end(self)).min();
-            let wait = end.map_or(Wait::Forever, Wait::Until);
-            let read = if is_between {
-                self.read_soon(most, wait, begun, client == ClientState::Writer)
-            } else {
-                self.read(most, wait)
-            };
-            // A renewal may have moved the deadline of the guard meanwhile.
-            if !would_block(&read) || end == idle_end || end == guard_end(self) {
-                break (read, end);
-            }
-        };
-        match (would_block(&read), read, limit, &self.guard) {
-            (_, Ok(1..), ..) => Ok(()),
-            (_, Ok(0), ..) if self.settings.is_draining() => Err(self.stop(client)),
-            (true, _, _, Some(guard)) if end != idle_end => {
-                let reason = format!(
-                    "the holder of a lease or a job has sent no renewal for {:?}, so its \
-                     transaction is rolled back",
-                    guard.timeout
-                );
-                tracing::warn!("{reason}");
-                self.settings
-                    .counters
-                    .refuse(RefusalReason::IdleInTransaction);
-                Err(self.close_for(&reason))
-            }
-            (true, _, Some((timeout, reason, [state, option])), _) => {
-                self.settings.counters.refuse(reason);
-                Err(self.close_for(&format!(
-                    "{state} for {} s ({option})",
-                    timeout.as_secs_f64()
-                )))
-            }
-            _ => Err(Closed),
+    fn check_killed(&mut self) -> Result<(), Closed> {
+        if self.orders.kill.load(Ordering::Relaxed) {
+            return Err(self.close_for("an administrator has ended the session"));
         }
-    }
-
-    /// Reads once. It first polls for a client that has been quick.
-    fn read_soon(
-        &mut self,
-        most: usize,
-        wait: Wait,
-        now: Instant,
-        is_writer: bool,
-    ) -> io::Result<usize> {
-        let mut read = Err(io::ErrorKind::WouldBlock.into());
-        if self
-            .busy_poll
-            .should_poll(&self.settings.last_active, is_writer, now)
-        {
-            while would_block(&read) && self.busy_poll.pause(now) {
-                read = self.read(most, Wait::No);
-            }
-        }
-        if would_block(&read) {
-            read = self.read(most, wait);
-        }
-        self.busy_poll.record_wait(is_writer, now.elapsed());
-        read
-    }
-
-    /// The timeout of a wait for the client, with the words for its end.
-    fn limit(
-        &self,
-        client: ClientState,
-        is_between: bool,
-    ) -> Option<(Duration, RefusalReason, [&'static str; 2])> {
-        let ChannelSettings {
-            idle,
-            idle_in_transaction,
-            progress,
-            ..
-        } = *self.settings;
-        let limits = [
-            (
-                progress.filter(|_| !is_between),
-                RefusalReason::Stalled,
-                ["incomplete request", "progress_timeout"],
-            ),
-            (
-                idle.filter(|_| is_between),
-                RefusalReason::Idle,
-                ["no request", "idle_timeout"],
-            ),
-            (
-                idle_in_transaction.filter(|_| is_between && client.has_transaction()),
-                RefusalReason::IdleInTransaction,
-                ["idle in a transaction", "idle_in_transaction_timeout"],
-            ),
-        ];
-        let limits = limits
-            .into_iter()
-            .filter_map(|(time, reason, words)| Some((time?, reason, words)));
-        limits.min_by_key(|(timeout, ..)| *timeout)
+        Ok(())
     }
 
     fn read(&mut self, most: usize, wait: Wait) -> io::Result<usize> {

@@ -49,11 +49,6 @@ impl RuntimeOptions {
         read(config, extra)
     }
 
-    /// Returns true if the duration of statements is needed.
-    pub(crate) fn times_statements(&self) -> bool {
-        self.statement_times.is_some() || self.logs_statements()
-    }
-
     pub(crate) fn statement_times(&self) -> Option<&StatementTimes> {
         self.statement_times.as_ref()
     }
@@ -113,13 +108,13 @@ mod tests {
         let config = NodeConfig::from_options(options).unwrap();
         let current = RuntimeOptions::new(&config, &ExtraConfig::read_checked(options));
         let change = |options: Value| current.change(options.as_object().unwrap());
-        assert!(current.times_statements());
+        assert!(current.logs_statements());
         assert_eq!(current.trace_level(), None);
         change(json!({"trace_sql": "debug", "slow_statement_ms": null}));
         assert_eq!(current.trace_level(), Some(Level::DEBUG));
         assert_eq!(current.slow_statement(), Some(Duration::from_millis(7)));
         assert_eq!(current.to_json()["trace_sql"], "debug");
         change(json!({"trace_sql": "off", "slow_statement_ms": 0}));
-        assert!(!current.times_statements());
+        assert!(!current.logs_statements());
     }
 }

@@ -27,6 +27,7 @@ use crate::replica::page_maintenance::Maintenance;
 use crate::resources::memory_limit;
 use crate::server::status_document;
 use crate::server::{Backend, Server};
+use crate::status::blocked_writers;
 
 /// The interval of the signs of life for the application.
 pub(super) const BEAT: Duration = Duration::from_secs(1);
@@ -71,6 +72,7 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(disk.watch(node.dir.path().to_owned(), state));
         tasks.spawn(disk_handover::run(Arc::clone(&node)));
         let state = Arc::clone(&node.state);
+        tasks.spawn(blocked_writers::warn(Arc::clone(&state)));
         tasks.spawn(status_document::watch_disk_usage(
             node.dir.path().into(),
             state,

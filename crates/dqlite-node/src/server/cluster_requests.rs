@@ -9,6 +9,7 @@ use dqlite_proto::framing::HANDSHAKE_LEGACY;
 use dqlite_proto::message::{RequestEffect, RequestError};
 use dqlite_proto::{
     AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
+    activity,
 };
 
 use super::{Backend, Shared, capture, databases, dump, membership_changes, status_request};
@@ -34,6 +35,8 @@ pub(super) struct Client<'a> {
     pub(super) shared: &'a Shared,
     pub(super) channel: Arc<Channel>,
     pub(super) permission: Permission,
+    /// The subject of its certificate.
+    pub(super) credential: Option<String>,
     /// The version of the protocol.
     pub(super) version: u64,
     /// Only an archiver has one.
@@ -59,6 +62,7 @@ impl Client<'_> {
                 };
             }
         };
+        let sessions = &self.shared.state.sessions;
         let response = match (decoded, self.shared.replica()) {
             (AnyRequest::Client { id }, _) => return self.welcome(id),
             (AnyRequest::Interrupt, _) => Response::Empty,
@@ -69,6 +73,9 @@ impl Client<'_> {
                 let commit_timeout = Duration::from_millis(commit_timeout_ms);
                 status_request::answer(self.shared, replica.as_deref(), commit_timeout, is_public)
             }
+            (AnyRequest::Sessions, _) => activity::encode(&sessions.list()),
+            (AnyRequest::Statements, _) => activity::encode(&sessions.statements.list()),
+            (AnyRequest::EndSession { id, kill }, _) => self.end_session(id, kill != 0),
             (_, None) => Response::Failure(no_cluster()),
             (AnyRequest::Dump { name }, Some(replica)) => {
                 return dump::send(
@@ -102,7 +109,12 @@ impl Client<'_> {
         let invalid = |what: &str| (RefusalReason::Malformed, failure(Code::DQLITE_PARSE, what));
         let needs_permission = matches!(
             kind,
-            RequestKind::DUMP | RequestKind::DATABASES | RequestKind::CAPTURE | RequestKind::PAGES
+            RequestKind::DUMP
+                | RequestKind::DATABASES
+                | RequestKind::CAPTURE
+                | RequestKind::PAGES
+                | RequestKind::SESSIONS
+                | RequestKind::STATEMENTS
         ) || matches!(
             kind.effect(),
             Some(RequestEffect::Membership | RequestEffect::Setting)
@@ -130,6 +142,19 @@ impl Client<'_> {
             }
             Err(RequestError::Frame(_)) => Err(invalid("unrecognized request type")),
         }
+    }
+
+    fn end_session(&self, id: u64, kills: bool) -> Response {
+        let sessions = &self.shared.state.sessions;
+        let (done, verb) = if kills {
+            (sessions.kill(id), "killed")
+        } else {
+            (sessions.cancel(id), "cancelled")
+        };
+        if done.is_some_and(|it| it || kills) {
+            tracing::warn!("an administrator has {verb} session {id}");
+        }
+        activity::encode(done.as_slice())
     }
 
     fn page_source(&self, replica: Arc<Replica>) -> RefMut<'_, PageSource> {

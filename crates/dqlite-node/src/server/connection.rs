@@ -9,21 +9,26 @@ use std::thread;
 
 use dqlite_client::tls::stream::is_handshake;
 use dqlite_client::tls::{Peer, TlsError};
+use dqlite_proto::activity::{SessionInfo, application_in};
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{
     Code, Failure, LOCAL_SESSION, RequestKind, Response, SIZED_TEXT_CLIENT, TransactionStatus,
     outcome,
 };
-use dqlite_store::Access;
+use dqlite_store::{Access, Connection};
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 
 use super::cluster_requests::{Client, Permission, no_cluster};
 use super::registry::{Origin, Place};
 use super::{Shared, databases, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
+use crate::replica::Replica;
 use crate::session::failures::{failure, malformed, not_leader};
 use crate::session::{Session, check_schema, position};
 use crate::status::counters::RefusalReason;
+use crate::status::sessions::{Handles, Listed};
 
 /// A fatal TLS alert that the user's client reports: `no_application_protocol`.
 const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
@@ -65,6 +70,7 @@ fn serve(
         channel: Arc::new(channel),
         permission,
         version,
+        credential: certificate.map(|it| it.facts().subject.clone()),
         page_source: RefCell::default(),
     };
     let introduced = client.serve(&place);
@@ -140,7 +146,7 @@ impl Client<'_> {
 
     /// Opens a database, and answers all requests until its session is over.
     fn open(&self, request: &mut Request) -> Result<(), Closed> {
-        let (name, access) = match database_of(&request.body) {
+        let (name, access, application) = match database_of(&request.body) {
             Ok(database) => database,
             Err(why) => {
                 self.channel.refuse(RefusalReason::DatabaseName, why);
@@ -161,7 +167,7 @@ impl Client<'_> {
             &replica,
             &self.channel,
             &connection,
-            &name,
+            self.list(&replica, &connection, name, application),
             access,
         );
         loop {
@@ -180,6 +186,29 @@ impl Client<'_> {
                 _ => return Ok(()),
             }
         }
+    }
+
+    /// Adds the session to the list for operators.
+    fn list(
+        &self,
+        replica: &Replica,
+        connection: &Connection,
+        database: String,
+        application: Option<String>,
+    ) -> Listed<'_> {
+        let ((orders, socket), mut info) = (self.channel.controls(), SessionInfo::default());
+        (info.node, info.peer) = (replica.own.address.clone(), peer_of(&socket));
+        (info.database, info.application) = (database, application);
+        info.credential.clone_from(&self.credential);
+        let lock = connection.lock_probe();
+        self.shared.state.sessions.add(
+            info,
+            Handles {
+                orders,
+                socket,
+                lock,
+            },
+        )
     }
 
     fn answer_without_database(&self, request: &Request) {
@@ -207,8 +236,16 @@ fn too_many_connections(shared: &Shared) -> String {
     )
 }
 
-/// The name and the access that an OPEN asks for.
-fn database_of(body: &[u8]) -> Result<(String, Access), Failure> {
+fn peer_of(socket: &socket2::Socket) -> String {
+    if let Some(address) = socket.peer_addr().ok().and_then(|it| it.as_socket()) {
+        return address.to_string();
+    }
+    let process = getsockopt(socket, PeerCredentials);
+    process.map_or_else(|_| "unknown".to_owned(), |it| format!("pid {}", it.pid()))
+}
+
+/// The database and the access that an OPEN asks for, and the name of the application.
+fn database_of(body: &[u8]) -> Result<(String, Access, Option<String>), Failure> {
     let mut body = Reader::new(body);
     let (name, flags) = body
         .text()
@@ -220,5 +257,6 @@ fn database_of(body: &[u8]) -> Result<(String, Access), Failure> {
     } else {
         Access::ReadWrite
     };
-    Ok((name.to_owned(), access))
+    let application = body.text().ok().and_then(application_in);
+    Ok((name.to_owned(), access, application))
 }

@@ -108,9 +108,10 @@ impl Server {
     ) -> Result<Self, HostError> {
         let listeners = Some(Listeners::bind(config).await?);
         let backend = watch::Sender::new(Backend::Bootstrap { claim: None });
+        let own_channels = ChannelSettings::new(config, Arc::clone(&sessions.live));
         let shared = Arc::new(Shared {
             sessions,
-            own_channels: Arc::new(ChannelSettings::new(config).without_idle_timeout()),
+            own_channels: Arc::new(own_channels.without_idle_timeout()),
             backend: backend.subscribe(),
             authorizer: PeerAuthorizer::new(security.clone()),
             security,

@@ -24,6 +24,7 @@ use crate::peer::affiliation::Standing;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 use crate::resources::disk_health::assessment::Problem;
+use crate::status::blocked_writers;
 use crate::status::counters::Counters;
 use crate::status::node_state::NodeState;
 use crate::status::process::{open_fds, resident_bytes};
@@ -76,6 +77,7 @@ pub(crate) fn document(
     all.insert("exposed".to_owned(), security.is_exposed().into());
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
+    all.insert("blocked".to_owned(), blocked_writers::describe(state));
     all.insert("disk".to_owned(), disk(state, replica));
     all.insert(
         "archived_s".to_owned(),

@@ -1,6 +1,6 @@
 //! Runs one statement, from its parameters to the end of its commit.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -19,6 +19,7 @@ use super::upgrade::upgrade;
 use super::vacuum;
 use crate::channel::{Cancellation, Channel};
 use crate::replica::Replica;
+use crate::status::statement_totals::Call;
 
 /// A larger buffer for rows is freed after its statement.
 const KEPT_BYTES: usize = 8 << 10;
@@ -44,6 +45,10 @@ pub(super) struct Executor<'a> {
     buffer: RefCell<Vec<u8>>,
     /// Present while a transaction is open that has not written.
     replay: RefCell<Option<Replay>>,
+    /// The rows that statements have returned since the last figures.
+    returned_rows: Cell<u64>,
+    /// The total of changes at the last figures.
+    counted_changes: Cell<u64>,
 }
 
 impl<'a> Executor<'a> {
@@ -69,6 +74,8 @@ impl<'a> Executor<'a> {
             },
             buffer: RefCell::default(),
             replay: RefCell::default(),
+            returned_rows: Cell::new(0),
+            counted_changes: Cell::new(0),
         }
     }
 
@@ -86,6 +93,22 @@ impl<'a> Executor<'a> {
 
     pub(super) fn rows_affected(&self) -> u64 {
         self.feed.counts().last
+    }
+
+    /// The figures of the statements since the last call.
+    pub(super) fn take_figures(&self, has_failed: bool) -> Call {
+        let changes = self.feed.counts().total;
+        let changed_rows = changes.saturating_sub(self.counted_changes.replace(changes));
+        let returned_rows = self.returned_rows.take();
+        Call {
+            has_failed,
+            rows: if returned_rows > 0 {
+                returned_rows
+            } else {
+                changed_rows
+            },
+            lock_wait: self.channel.take_lock_wait(),
+        }
     }
 
     /// Prepares a text of one statement; `None` if it has none.
@@ -275,7 +298,8 @@ impl<'a> Executor<'a> {
                     max_bytes: *max_bytes,
                     ..self.format
                 };
-                encode_rows(statement, message, format, |_| Ok(()))?;
+                let rows = encode_rows(statement, message, format, |_| Ok(()))?;
+                self.returned_rows.update(|it| it + rows);
             }
             Output::Client => return self.step_for_client(statement, buffer),
         }
@@ -305,7 +329,7 @@ impl<'a> Executor<'a> {
     ) -> Result<Observed, Failure> {
         let mut digest = self.replay.borrow().as_ref().map(Replay::new_digest);
         let instructions = statement.get_status(StatementStatus::VmStep);
-        encode_rows(statement, buffer, self.format, |writer| {
+        let rows = encode_rows(statement, buffer, self.format, |writer| {
             writer.end_part();
             if self.will_commit() {
                 return Ok(());
@@ -318,6 +342,7 @@ impl<'a> Executor<'a> {
             });
             sent.map_err(|_| failures::cancelled(Cancellation::ClientGone))
         })?;
+        self.returned_rows.update(|it| it + rows);
         let Some(mut digest) = digest.filter(|_| statement.column_count() > 0) else {
             return Ok(Observed::without_digest(statement.column_count()));
         };

@@ -118,6 +118,7 @@ pub(super) fn read_only() -> Failure {
 pub(super) fn cancelled(why: Cancellation) -> Failure {
     let message = match why {
         Cancellation::Interrupt | Cancellation::ClientGone => "interrupted".to_owned(),
+        Cancellation::Administrator => outcome::CANCELLED.to_owned(),
         Cancellation::Timeout(timeout) => {
             format!(
                 "{}, which is {} s here",

@@ -34,12 +34,13 @@ use self::execute::{Executor, Output};
 use self::failures::{failure, malformed, not_leader, refused};
 use self::statement_log::StatementLog;
 use self::statements::{Statements, first_statement, is_blank};
-use crate::channel::{Channel, ChannelSettings, ClientState, Request, timeout};
+use crate::channel::{Channel, ChannelSettings, ClientState, Request};
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
 use crate::replica::Replica;
 use crate::status::counters::{RefusalReason, add};
 use crate::status::in_flight::InFlight;
+use crate::status::sessions::Listed;
 
 pub(crate) use self::consistency::{position, wait_until_leading};
 
@@ -53,10 +54,9 @@ pub(crate) struct SessionSettings {
     pub(crate) channels: Arc<ChannelSettings>,
     pub(crate) runtime: Handle,
     pub(crate) max_reply_bytes: usize,
-    live: Arc<RuntimeOptions>,
+    pub(crate) live: Arc<RuntimeOptions>,
     in_flight: Option<Arc<InFlight>>,
     busy_timeout: Duration,
-    statement_timeout: Option<Duration>,
 }
 
 impl SessionSettings {
@@ -68,13 +68,12 @@ impl SessionSettings {
         rows::expected_panic::hide();
         let max_reply_bytes = config.max_reply_bytes.max(config.max_frame_bytes);
         Self {
-            channels: Arc::new(ChannelSettings::new(config)),
+            channels: Arc::new(ChannelSettings::new(config, Arc::clone(&live))),
             runtime: Handle::current(),
             max_reply_bytes: max_reply_bytes.next_power_of_two() as usize,
             live,
             in_flight,
             busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
-            statement_timeout: timeout(config.statement_timeout),
         }
     }
 
@@ -90,7 +89,7 @@ impl SessionSettings {
         if local_timeout.is_none() {
             wait_until_leading(replica).map_err(|it| failures::blame_disk(it, replica))?;
         }
-        channel.set_statement_timeout(self.statement_timeout.or(local_timeout));
+        channel.limit_statements(local_timeout);
         let interrupt = Arc::clone(channel);
         Connection::open(&replica.store, name, access, self.busy_timeout, interrupt)
             .and_then(|connection| Ok(feed::prepare(&connection).map(|()| connection)?))
@@ -121,7 +120,7 @@ impl<'a> Session<'a> {
         replica: &'a Replica,
         channel: &'a Arc<Channel>,
         connection: &'a Connection,
-        name: &str,
+        listed: Listed<'a>,
         access: Access,
     ) -> Self {
         Self {
@@ -135,7 +134,7 @@ impl<'a> Session<'a> {
             ),
             consistency: Consistency::of(access),
             statements: Statements::default(),
-            log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), name),
+            log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), listed),
         }
     }
 
@@ -171,7 +170,11 @@ impl<'a> Session<'a> {
     /// Answers a request. Returns false if the session is over.
     pub(crate) fn answer(&mut self, request: &Request) -> bool {
         let result = self.dispatch(request);
-        self.log.end();
+        let call = self.executor.take_figures(result.is_err());
+        self.log.end(
+            call,
+            self.executor.transaction.status() != TransactionStatus::Idle,
+        );
         let Err(failure) = result else { return true };
         let is_over = failures::ends_session(&failure);
         let failure = failures::blame_disk(failure, self.executor.replica);

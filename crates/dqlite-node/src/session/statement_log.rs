@@ -1,4 +1,4 @@
-//! Records the running request of a session: for the log, the metrics and a crash report.
+//! Records the running request of a session: for its list, the log, the metrics and a crash report.
 //!
 //! They get the text of a statement, never its parameters.
 
@@ -10,6 +10,8 @@ use tracing::Level;
 
 use crate::config::runtime::RuntimeOptions;
 use crate::status::in_flight::{InFlight, Recorded};
+use crate::status::sessions::Listed;
+use crate::status::statement_totals::Call;
 
 /// Longer texts are cut.
 const SHOWN_BYTES: usize = 500;
@@ -17,15 +19,15 @@ const SHOWN_BYTES: usize = 500;
 pub(super) struct StatementLog<'a> {
     live: &'a RuntimeOptions,
     in_flight: Option<&'a InFlight>,
-    database: String,
+    listed: Listed<'a>,
     recorded: Option<Recorded<'a>>,
-    timed: Option<Timed>,
+    running: Option<Running>,
 }
 
-struct Timed {
-    /// Empty if no statements are logged.
-    text: String,
-    is_query: bool,
+struct Running {
+    /// `None` if no statements are logged.
+    text: Option<String>,
+    kind: RequestKind,
     since: Instant,
 }
 
@@ -33,14 +35,14 @@ impl<'a> StatementLog<'a> {
     pub(super) fn new(
         live: &'a RuntimeOptions,
         in_flight: Option<&'a InFlight>,
-        database: &str,
+        listed: Listed<'a>,
     ) -> Self {
         Self {
             live,
             in_flight,
-            database: database.to_owned(),
+            listed,
             recorded: None,
-            timed: None,
+            running: None,
         }
     }
 
@@ -48,37 +50,36 @@ impl<'a> StatementLog<'a> {
         self.recorded = self
             .in_flight
             .map(|all| all.record(&Note::new(kind, sql.as_bytes())));
-        self.timed =
-            (kind != RequestKind::PREPARE && self.live.times_statements()).then(|| Timed {
-                text: if self.live.logs_statements() {
-                    shown(sql)
-                } else {
-                    String::new()
-                },
-                is_query: matches!(kind, RequestKind::QUERY | RequestKind::QUERY_SQL),
-                since: Instant::now(),
-            });
+        let since = Instant::now();
+        self.listed.begin_statement(sql, since);
+        let text = self.live.logs_statements().then(|| shown(sql));
+        self.running = Some(Running { text, kind, since });
     }
 
-    pub(super) fn end(&mut self) {
+    pub(super) fn end(&mut self, call: Call, in_transaction: bool) {
         self.recorded = None;
-        let Some(Timed {
-            text,
-            is_query,
-            since,
-        }) = self.timed.take()
-        else {
+        let Some(Running { text, kind, since }) = self.running.take() else {
             return;
         };
-        let took = since.elapsed();
-        if let Some(times) = self.live.statement_times() {
-            times.record(is_query, took);
+        let (now, has_run) = (Instant::now(), kind != RequestKind::PREPARE);
+        self.listed
+            .end_statement(has_run.then_some(call), in_transaction, now);
+        if let Some(times) = self.live.statement_times().filter(|_| has_run) {
+            times.record(
+                matches!(kind, RequestKind::QUERY | RequestKind::QUERY_SQL),
+                now - since,
+            );
         }
-        self.log(&text, took);
+        if let Some(text) = text.filter(|_| has_run) {
+            self.log(&text, now - since);
+        }
     }
 
     fn log(&self, text: &str, took: Duration) {
-        let (ms, database) = (took.as_secs_f64() * 1000.0, self.database.escape_debug());
+        let (ms, database) = (
+            took.as_secs_f64() * 1000.0,
+            self.listed.database().escape_debug(),
+        );
         if let Some(limit) = self.live.slow_statement().filter(|limit| took >= *limit) {
             let limit = limit.as_millis();
             tracing::warn!("statement_slow: {ms:.3} ms (limit {limit}) in {database}: {text}");

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use super::process::{open_fds, resident_bytes};
 use super::recent_events::RecentEvents;
+use super::sessions::Sessions;
 use crate::command::milliseconds;
 use crate::time::unix_ms;
 
@@ -42,6 +43,7 @@ pub(crate) struct NodeState {
     tls_failure_logged: Mutex<Option<Instant>>,
     /// The last measurement of the data directory; null before the first.
     disk_usage: Mutex<Value>,
+    pub(crate) sessions: Sessions,
 }
 
 #[derive(Debug)]
@@ -113,6 +115,7 @@ impl NodeState {
             history: Mutex::default(),
             tls_failure_logged: Mutex::default(),
             disk_usage: Mutex::default(),
+            sessions: Sessions::default(),
         }
     }
 

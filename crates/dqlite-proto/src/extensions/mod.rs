@@ -1,5 +1,6 @@
 //! What our nodes add to the standard protocol. `message` has the table of their requests.
 
+pub mod activity;
 pub mod batch;
 pub mod capability;
 pub mod databases_reply;

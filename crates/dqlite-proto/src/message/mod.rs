@@ -57,7 +57,7 @@ requests! {
             name: &'a str,
             /// 0, or [`LOCAL_SESSION`](crate::LOCAL_SESSION). Upstream servers ignore it.
             flags: u64 = 0,
-            /// Ignored by servers.
+            /// Upstream servers ignore it. Ours read [the application](crate::activity) from it.
             vfs: &'a str = "",
         }
         /// Prepares a statement.
@@ -237,6 +237,18 @@ requests! {
             index: u64 = 0,
             /// How long to wait.
             timeout_ms: u64 = 0,
+        }
+        /// Requests the sessions of the node; see [`activity`](crate::activity).
+        34 SESSIONS Sessions [Unused] -> FILES, Read
+        /// Requests the totals of the node's statements; see [`activity`](crate::activity).
+        35 STATEMENTS Statements [Unused] -> FILES, Read
+        /// Ends a session or its statement. If the node has the session, the reply has one item of
+        /// [`activity`](crate::activity): whether a statement or the session has ended.
+        36 END_SESSION EndSession -> FILES, Setting {
+            /// The id of the session.
+            id: u64,
+            /// 0: only its statement ends. 1: the session ends.
+            kill: u64 = 0,
         }
     }
     also {

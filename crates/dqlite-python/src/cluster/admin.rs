@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_client::admin::IfExists;
+use dqlite_client::admin::{IfExists, SessionInfo};
 use dqlite_client::blocking::{Admin as ClientAdmin, probe};
 use dqlite_client::local_copy::blocking::copy_to;
 use dqlite_client::platform;
@@ -30,6 +30,44 @@ use crate::session::config::Config;
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time in which a node must answer before it becomes a voter.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The arguments of `dqlite.SessionInfo`, as a dictionary.
+#[derive(IntoPyObject)]
+struct SessionFields {
+    id: u64,
+    node: String,
+    peer: String,
+    credential: Option<String>,
+    application: Option<String>,
+    database: String,
+    state: String,
+    statement: Option<String>,
+    age: f64,
+    state_age: f64,
+    transaction_age: Option<f64>,
+    holds_lock: bool,
+    waits_for: Option<u64>,
+}
+
+impl From<SessionInfo> for SessionFields {
+    fn from(it: SessionInfo) -> Self {
+        Self {
+            id: it.id,
+            node: it.node,
+            peer: it.peer,
+            credential: it.credential,
+            application: it.application,
+            database: it.database,
+            state: it.state,
+            statement: it.statement,
+            age: it.age.as_secs_f64(),
+            state_age: it.state_age.as_secs_f64(),
+            transaction_age: it.transaction_age.map(|age| age.as_secs_f64()),
+            holds_lock: it.holds_lock,
+            waits_for: it.waits_for,
+        }
+    }
+}
 
 /// Cluster administration; the stub has the documentation.
 #[pyclass(frozen, module = "dqlite._native")]
@@ -157,6 +195,15 @@ impl Admin {
             .into_iter()
             .map(|one| (one.name, one.bytes))
             .collect())
+    }
+
+    /// Returns the sessions of all members that answer, or of the node at `address`.
+    fn sessions(&self, py: Python<'_>, address: Option<String>) -> PyResult<Vec<SessionFields>> {
+        let sessions = self.ask(py, move |admin| match address {
+            Some(address) => admin.sessions_from(&address),
+            None => admin.sessions(),
+        })?;
+        Ok(sessions.into_iter().map(SessionFields::from).collect())
     }
 
     /// Returns false if there was no such database.

@@ -43,7 +43,8 @@ impl Config {
     #[pyo3(signature = (
         target, *, database = None, connect_timeout = None, tls = None,
         statements = 0, max_rows = None, max_frame_bytes = None, max_buffered_bytes = None,
-        redirect_policy = None, consistency = None, max_staleness = None, leader_fallback = false
+        redirect_policy = None, consistency = None, max_staleness = None, leader_fallback = false,
+        name = None
     ))]
     #[expect(
         clippy::too_many_arguments,
@@ -62,6 +63,7 @@ impl Config {
         consistency: Option<&str>,
         max_staleness: Option<f64>,
         leader_fallback: bool,
+        name: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Self> {
         let py = target.py();
         let parsed = if target.is_none() {
@@ -79,6 +81,9 @@ impl Config {
         }
         if let Some(database) = database {
             client = client.with_database(database);
+        }
+        if let Some(name) = name {
+            client.application_name = Some(name.str()?.to_string_lossy().into_owned());
         }
         if let Some(seconds) = connect_timeout.map(Duration::try_from_secs_f64) {
             let timeout = seconds.map_err(|error| {

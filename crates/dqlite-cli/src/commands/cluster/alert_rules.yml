@@ -112,6 +112,14 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory."
           description: At the limit, databases cannot grow. Raise it, or delete data.
 
+      - alert: DqliteWritersBlocked
+        expr: dqlite_writers_blocked_seconds > 30
+        labels:
+          severity: critical
+        annotations:
+          summary: Session {{ $labels.session }} blocks the writers of {{ $labels.database }}.
+          description: "`dqlite sessions` shows it, and `dqlite kill` ends it."
+
       - alert: DqliteJobsWaiting
         expr: |
           max by (job, database, queue)

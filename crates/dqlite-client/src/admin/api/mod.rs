@@ -1,6 +1,7 @@
 //! Cluster administration, in both [modes](crate::mode).
 
 mod node_connection;
+mod sessions;
 
 use std::fmt;
 use std::io::Read;

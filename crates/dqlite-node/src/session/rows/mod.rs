@@ -42,24 +42,25 @@ pub(super) struct RowsWriter<'a> {
     format: RowFormat,
 }
 
-/// Runs a statement and encodes its rows into `out`, which is empty.
+/// Runs a statement, encodes its rows into `out`, which is empty, and returns their number.
 /// `when_full` is called before each row that a message of the usual size would not take.
 pub(super) fn encode_rows(
     statement: &mut Statement<'_>,
     out: &mut Vec<u8>,
     format: RowFormat,
     mut when_full: impl FnMut(&mut RowsWriter<'_>) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let mut writer = RowsWriter::new(out, format);
+) -> Result<u64, Failure> {
+    let (mut writer, mut count) = (RowsWriter::new(out, format), 0);
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next().map_err(of_sqlite)? {
         if writer.is_message_full() {
             when_full(&mut writer)?;
         }
         writer.push(row)?;
+        count += 1;
     }
     drop(rows);
-    writer.end(statement)
+    writer.end(statement).map(|()| count)
 }
 
 impl<'a> RowsWriter<'a> {

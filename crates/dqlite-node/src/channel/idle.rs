@@ -1,0 +1,138 @@
+//! Waits for the client, and closes a connection that is silent for too long.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use super::{ClientState, Closed, State, Wait, timeout, would_block};
+use crate::status::counters::RefusalReason;
+
+/// An idle transaction notices a new `idle_in_transaction_timeout` within this time.
+const OPTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The end of a wait for the client.
+struct Limit {
+    deadline: Instant,
+    timeout: Duration,
+    reason: RefusalReason,
+    /// What the client has done for that time, and what has set the timeout.
+    words: [&'static str; 2],
+}
+
+impl State {
+    pub(super) fn wait_for_input(&mut self, client: ClientState) -> Result<(), Closed> {
+        let (begun, is_between) = (Instant::now(), self.input.unread().is_empty());
+        let most = if client == ClientState::New {
+            self.input.missing()
+        } else {
+            usize::MAX
+        };
+        let mut now = begun;
+        loop {
+            let limit = self.limit(client, is_between, begun);
+            if let Some(limit) = limit.as_ref().filter(|it| it.deadline <= now) {
+                return Err(self.time_out(limit));
+            }
+            let look_again = client.has_transaction().then(|| now + OPTION_INTERVAL);
+            let end = limit
+                .map(|it| it.deadline)
+                .into_iter()
+                .chain(look_again)
+                .min();
+            let wait = end.map_or(Wait::Forever, Wait::Until);
+            let read = if is_between && now == begun {
+                self.read_soon(most, wait, begun, client == ClientState::Writer)
+            } else {
+                self.read(most, wait)
+            };
+            match read {
+                Ok(1..) => return Ok(()),
+                Ok(0) if self.settings.is_draining() => return Err(self.stop(client)),
+                _ if would_block(&read) => now = Instant::now(),
+                _ => return self.check_killed().and(Err(Closed)),
+            }
+        }
+    }
+
+    /// Reads once. It first polls for a client that has been quick.
+    pub(super) fn read_soon(
+        &mut self,
+        most: usize,
+        wait: Wait,
+        now: Instant,
+        is_writer: bool,
+    ) -> io::Result<usize> {
+        let mut read = Err(io::ErrorKind::WouldBlock.into());
+        if self
+            .busy_poll
+            .should_poll(&self.settings.last_active, is_writer, now)
+        {
+            while would_block(&read) && self.busy_poll.pause(now) {
+                read = self.read(most, Wait::No);
+            }
+        }
+        if would_block(&read) {
+            read = self.read(most, wait);
+        }
+        self.busy_poll.record_wait(is_writer, now.elapsed());
+        read
+    }
+
+    fn limit(&self, client: ClientState, is_between: bool, since: Instant) -> Option<Limit> {
+        use RefusalReason::{Idle, IdleInTransaction, Stalled};
+        let settings = &self.settings;
+        let in_transaction = (is_between && client.has_transaction()).then(|| {
+            timeout(
+                settings
+                    .live
+                    .get(|config, _| config.idle_in_transaction_timeout),
+            )
+        });
+        let limit = |timeout: Option<Duration>, reason, words| {
+            timeout.map(|timeout| Limit {
+                deadline: since + timeout,
+                timeout,
+                reason,
+                words,
+            })
+        };
+        let guard = self.guard.as_ref().map(|guard| Limit {
+            deadline: guard.deadline(since),
+            timeout: guard.timeout,
+            reason: IdleInTransaction,
+            words: [
+                "no renewal during a transaction",
+                "the ttl of its lease or job",
+            ],
+        });
+        let progress = settings.progress.filter(|_| !is_between);
+        let limits = [
+            limit(
+                progress,
+                Stalled,
+                ["incomplete request", "progress_timeout"],
+            ),
+            limit(
+                settings.idle.filter(|_| is_between),
+                Idle,
+                ["no request", "idle_timeout"],
+            ),
+            limit(
+                in_transaction.flatten(),
+                IdleInTransaction,
+                ["idle in a transaction", "idle_in_transaction_timeout"],
+            ),
+            guard,
+        ];
+        limits.into_iter().flatten().min_by_key(|it| it.deadline)
+    }
+
+    fn time_out(&mut self, limit: &Limit) -> Closed {
+        let [state, option] = limit.words;
+        let reason = format!("{state} for {} s ({option})", limit.timeout.as_secs_f64());
+        if limit.reason == RefusalReason::IdleInTransaction {
+            tracing::warn!("a transaction is rolled back: {reason}");
+        }
+        self.settings.counters.refuse(limit.reason);
+        self.close_for(&reason)
+    }
+}

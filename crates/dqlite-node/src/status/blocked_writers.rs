@@ -1,0 +1,55 @@
+//! Reports the sessions that keep writers waiting, in the status document and in the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlite_health::describe_session;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::node_state::NodeState;
+use super::sessions::Blocker;
+use crate::time::until_next;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) fn describe(state: &NodeState) -> Value {
+    let describe = |it: &Blocker| {
+        let (waited, holder) = (it.waited.as_secs_f64(), describe_session(&it.holder));
+        json!({ "waited_s": waited, "holder": holder, "text": text(it) })
+    };
+    state.sessions.blockers().iter().map(describe).collect()
+}
+
+/// Warns once of each session that has begun to block writers, for as long as the node runs.
+pub(crate) async fn warn(state: Arc<NodeState>) {
+    let mut known = Vec::new();
+    loop {
+        sleep(until_next(INTERVAL)).await;
+        let blockers = state.sessions.blockers();
+        for blocker in blockers.iter().filter(|it| !known.contains(&it.holder.id)) {
+            state.warn("writers_blocked", text(blocker));
+        }
+        known = blockers.iter().map(|it| it.holder.id).collect();
+    }
+}
+
+fn text(Blocker { holder, waited }: &Blocker) -> String {
+    let (id, node, peer, state) = (holder.id, &holder.node, &holder.peer, &holder.state);
+    let name = holder
+        .application
+        .as_ref()
+        .map(|it| format!("{it:?} at "))
+        .unwrap_or_default();
+    format!(
+        "writers of the database {:?} have waited {} s for session {id} ({name}{peer}, {state}, \
+         last statement {:?}); `dqlite kill {node} {id}` ends that session",
+        holder.database,
+        waited.as_secs(),
+        holder
+            .statement
+            .iter()
+            .flat_map(|it| it.chars().take(100))
+            .collect::<String>(),
+    )
+}

@@ -1,0 +1,225 @@
+//! Lists the sessions of a node, finds those that block writers, and ends them for an operator.
+
+use std::collections::BTreeMap;
+use std::net::Shutdown;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use dqlite_proto::activity::SessionInfo;
+use dqlite_store::LockProbe;
+use parking_lot::{Condvar, Mutex};
+
+use super::statement_totals::{Call, Known, StatementTotals, Totals};
+
+/// Ids are random, so that they differ between nodes and restarts, and fit a number of JSON.
+const IDS: Range<u64> = 100_000_000_000..1_000_000_000_000;
+/// A holder blocks writers once they have waited for this time. By default they give up after 5 s.
+const LONG_WAIT: Duration = Duration::from_secs(3);
+/// A killed session has this time to tell its client why.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    all: Mutex<BTreeMap<u64, Arc<Session>>>,
+    ended: Condvar,
+    pub(crate) statements: StatementTotals,
+}
+
+/// What an operator has asked of a session. The thread of the session looks at it.
+#[derive(Debug, Default)]
+pub(crate) struct Orders {
+    pub(crate) cancel: AtomicBool,
+    pub(crate) kill: AtomicBool,
+}
+
+/// The parts of a session that other threads may use.
+#[derive(Debug)]
+pub(crate) struct Handles {
+    pub(crate) orders: Arc<Orders>,
+    pub(crate) socket: Arc<socket2::Socket>,
+    /// `None` if the session only reads.
+    pub(crate) lock: Option<LockProbe>,
+}
+
+/// A session that keeps writers waiting.
+#[derive(Debug)]
+pub(crate) struct Blocker {
+    pub(crate) holder: SessionInfo,
+    pub(crate) waited: Duration,
+}
+
+/// Keeps a session in the list until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Listed<'a> {
+    sessions: &'a Sessions,
+    session: Arc<Session>,
+    database: Arc<str>,
+    known: Known,
+}
+
+#[derive(Debug)]
+struct Session {
+    /// The fields that never change.
+    identity: SessionInfo,
+    begun: Instant,
+    handles: Handles,
+    work: Mutex<Work>,
+}
+
+#[derive(Clone, Debug)]
+struct Work {
+    statement: Option<Arc<Totals>>,
+    is_active: bool,
+    since: Instant,
+    transaction_since: Option<Instant>,
+}
+
+impl Sessions {
+    pub(crate) fn add(&self, mut identity: SessionInfo, handles: Handles) -> Listed<'_> {
+        let (mut all, now) = (self.all.lock(), Instant::now());
+        while identity.id == 0 || all.contains_key(&identity.id) {
+            identity.id = fastrand::u64(IDS);
+        }
+        let work = Work {
+            statement: None,
+            is_active: false,
+            since: now,
+            transaction_since: None,
+        };
+        let session = Arc::new(Session {
+            identity,
+            begun: now,
+            handles,
+            work: work.into(),
+        });
+        all.insert(session.identity.id, Arc::clone(&session));
+        Listed {
+            sessions: self,
+            database: session.identity.database.as_str().into(),
+            session,
+            known: Known::default(),
+        }
+    }
+
+    /// The holders of write locks come first, and then the sessions that have been busy longest.
+    pub(crate) fn list(&self) -> Vec<SessionInfo> {
+        let mut list: Vec<_> = self.snapshot().iter().map(|it| it.describe()).collect();
+        let holders = list.iter().filter(|it| it.holds_lock);
+        let holders: BTreeMap<_, _> = holders.map(|it| (it.database.clone(), it.id)).collect();
+        for info in &mut list {
+            info.waits_for = info
+                .waits_for
+                .map(|none| *holders.get(&info.database).unwrap_or(&none));
+        }
+        list.sort_by_key(|it| std::cmp::Reverse((it.holds_lock, it.state != "idle", it.state_age)));
+        list
+    }
+
+    pub(crate) fn blockers(&self) -> Vec<Blocker> {
+        let blocker = |session: &Arc<Session>| {
+            let waited = session
+                .handles
+                .lock
+                .as_ref()?
+                .blocked_for()
+                .filter(|it| *it >= LONG_WAIT)?;
+            Some(Blocker {
+                holder: session.describe(),
+                waited,
+            })
+        };
+        self.snapshot().iter().filter_map(blocker).collect()
+    }
+
+    /// Ends the running statement of a session. Returns false if the session runs none, and `None`
+    /// if there is no such session.
+    pub(crate) fn cancel(&self, id: u64) -> Option<bool> {
+        let session = Arc::clone(self.all.lock().get(&id)?);
+        // The lock keeps the order from reaching a later statement.
+        let work = session.work.lock();
+        session
+            .handles
+            .orders
+            .cancel
+            .store(work.is_active, Ordering::Relaxed);
+        Some(work.is_active)
+    }
+
+    /// Ends a session, and waits a moment for that. Returns false if the session still runs then.
+    pub(crate) fn kill(&self, id: u64) -> Option<bool> {
+        let mut all = self.all.lock();
+        let session = Arc::clone(all.get(&id)?);
+        session.handles.orders.kill.store(true, Ordering::Relaxed);
+        // The end of the input wakes an idle session. One that sends needs the other end, too.
+        Some([Shutdown::Read, Shutdown::Both].into_iter().any(|how| {
+            // It fails if the client is gone.
+            let _ = session.handles.socket.shutdown(how);
+            self.ended
+                .wait_while_for(&mut all, |all| all.contains_key(&id), KILL_TIMEOUT);
+            !all.contains_key(&id)
+        }))
+    }
+
+    fn snapshot(&self) -> Vec<Arc<Session>> {
+        self.all.lock().values().cloned().collect()
+    }
+}
+
+impl Session {
+    fn describe(&self) -> SessionInfo {
+        let (work, mut info) = (self.work.lock().clone(), self.identity.clone());
+        let state = match (work.is_active, work.transaction_since) {
+            (true, _) => "active",
+            (false, Some(_)) => "idle in transaction",
+            (false, None) => "idle",
+        };
+        state.clone_into(&mut info.state);
+        info.statement = work.statement.map(|it| it.text.to_string());
+        (info.age, info.state_age) = (self.begun.elapsed(), work.since.elapsed());
+        info.transaction_age = work.transaction_since.map(|it| it.elapsed());
+        let position = self.handles.lock.as_ref().and_then(LockProbe::position);
+        info.holds_lock = position == Some(0);
+        info.waits_for = (position > Some(0)).then_some(0);
+        info
+    }
+}
+
+impl Listed<'_> {
+    pub(crate) fn database(&self) -> &str {
+        &self.database
+    }
+
+    pub(crate) fn begin_statement(&mut self, sql: &str, now: Instant) {
+        let totals = self
+            .sessions
+            .statements
+            .find(&mut self.known, &self.database, sql);
+        let mut work = self.session.work.lock();
+        (work.statement, work.is_active, work.since) = (Some(totals), true, now);
+    }
+
+    /// Without `call`, the request has only prepared its statement.
+    pub(crate) fn end_statement(&self, call: Option<Call>, in_transaction: bool, now: Instant) {
+        let mut work = self.session.work.lock();
+        if let Some((totals, call)) = work.statement.as_ref().zip(call) {
+            totals.count(call, now - work.since);
+        }
+        work.transaction_since =
+            in_transaction.then(|| work.transaction_since.unwrap_or(work.since));
+        (work.is_active, work.since) = (false, now);
+        self.session
+            .handles
+            .orders
+            .cancel
+            .store(false, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        self.sessions.all.lock().remove(&self.session.identity.id);
+        self.sessions.ended.notify_all();
+    }
+}
