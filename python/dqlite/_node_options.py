@@ -173,7 +173,8 @@ class NodeOptions(TypedDict, total=False):
         A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
         all nodes the same one.
     archive_keep: seconds, 60 to 1000000000; default 604800
-        How far back a restore from `archive` must be able to go.
+        How far back a restore from `archive` must be able to go. The default value does not
+        shorten a longer time that the archive has stored.
     archive_key_file: path
         A file from `dqlite secret new`, with which `archive` is encrypted.
     extensions: list of paths

@@ -288,3 +288,30 @@ tests:
             exp_annotations:
               summary: "Session 7 blocks the writers of app."
               description: "`dqlite sessions` shows it, and `dqlite kill` ends it."
+
+  - name: an archiver that fails after a minute, and a cluster without one
+    interval: 1m
+    input_series:
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a"}'
+        values: 0 60x2 0x20
+      - series: 'dqlite_archive_timestamp_seconds{job="other", instance="b"}'
+        values: 0x20
+      - series: 'dqlite_archive_failing{job="db", instance="a"}'
+        values: 0 0 1x20
+    alert_rule_test:
+      - { eval_time: 1m, alertname: DqliteArchiveFailing }
+      - { eval_time: 5m, alertname: DqliteArchiveBehind }
+      - eval_time: 4m
+        alertname: DqliteArchiveFailing
+        exp_alerts:
+          - exp_labels: { job: db, severity: critical }
+            exp_annotations:
+              summary: "The archiver of db fails."
+              description: "`dqlite cluster status` shows the error."
+      - eval_time: 8m
+        alertname: DqliteArchiveBehind
+        exp_alerts:
+          - exp_labels: { job: db, severity: critical }
+            exp_annotations:
+              summary: "The archive of db lacks the last 5 minutes."
+              description: "See the log of the archiver."

@@ -150,6 +150,55 @@ def test_nodes_archive_with_a_key_until_they_stop(tmp_path, until):
     run("archive", "verify", "archive", *key)
 
 
+def test_keys_rotate_without_a_restart(tmp_path, until):
+    old, new = (run("secret", "new").stdout for _ in range(2))
+    Path("key").write_text(old)
+    with Cluster(tmp_path / "cluster", archive="archive", archive_key_file="key") as cluster:
+        write(cluster, TABLE, "REPLACE INTO t VALUES (1)")
+        time_of(until, [1], "--key-file", "key")
+        Path("key").write_text(new + old)
+        cluster.flip_leader()
+        write(cluster, "REPLACE INTO t VALUES (2)")
+        time_of(until, [1, 2], "--key-file", "key")
+    Path("old").write_text(old)
+    assert "another key" in run("archive", "list", "archive", "--key-file=old", status=64).stderr
+
+
+def test_leader_stores_its_commits_before_its_handover(tmp_path, until):
+    with Cluster(tmp_path / "cluster") as cluster:
+        leader = cluster.wait_for_leader()
+        leader.stop()
+        # No successor archives, as when all nodes stop.
+        with dqlite.Node(leader.address, leader.data_dir, archive="archive") as node:
+            node.wait_ready()
+            client = dqlite.Client(cluster.addresses)
+            until(lambda: node.is_leader or client.transfer(node.id))
+            write(cluster, TABLE)
+            time_of(until, [])
+            write(cluster, "REPLACE INTO t VALUES (1)")
+    assert restored()[1] == [1]
+
+
+def test_all_databases_come_back_from_one_point(addresses, until):
+    (address,) = addresses(1)
+    with dqlite.Node(address, "old", archive="archive") as node:
+        with node.connect("billing") as conn:
+            conn.execute("CREATE TABLE t AS SELECT 7 AS v")
+        insert(node, 1)
+        before = time_of(until, [1])
+        insert(node, 2)
+    with dqlite.Node(address, "new", archive="archive") as node:
+        at = before.replace("T", " ").replace("Z", " UTC")
+        assert "2 databases" in run("restore", "archive", address, "--all", "--at", at).stdout
+        for name, values in [("app", "1"), ("billing", "7")]:
+            with node.connect(name) as conn:
+                assert conn.fetchval("SELECT group_concat(v) FROM t") == values
+        run("restore", "archive", address, "--all", status=5)
+        # The old archive refuses the new cluster.
+        until(lambda: node.status()["archive_error"])
+        assert "choose another place" in run("cluster", "status", address, status=1).stdout
+
+
 def test_a_stop_stores_the_last_commit_and_damage_is_reported(tmp_path):
     with Cluster(tmp_path / "one", size=1) as one, Cluster(tmp_path / "other", size=1) as other:
         with archiver(one):

@@ -1,7 +1,7 @@
 //! The files of an archive: lists, reads and creates them.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, iter, panic, thread};
 
@@ -24,7 +24,8 @@ const MAX_READ_AHEAD_BYTES: u64 = 12 << 20;
 #[derive(Clone)]
 pub struct Archive {
     pub(crate) place: Arc<dyn Place>,
-    pub(crate) keys: Arc<Keys>,
+    pub(crate) keys: Arc<Mutex<Arc<Keys>>>,
+    pub(crate) key_file: Option<PathBuf>,
     /// The steady times of snapshots by name, so that compaction reads each snapshot only once.
     pub(crate) steady_times: Arc<Mutex<BTreeMap<String, Time>>>,
 }
@@ -32,11 +33,26 @@ pub struct Archive {
 impl Archive {
     /// Takes a path or `s3://BUCKET/PREFIX`. It reads only the key file.
     pub fn open(place: &str, key_file: Option<&Path>) -> Result<Self> {
-        Ok(Self {
+        let archive = Self {
             place: place::open(place)?,
-            keys: Arc::new(key_file.map(Keys::read).transpose()?.unwrap_or_default()),
+            keys: Arc::default(),
+            key_file: key_file.map(Path::to_owned),
             steady_times: Arc::default(),
-        })
+        };
+        archive.read_keys().map(|()| archive)
+    }
+
+    /// Reads the key file again. After an error, the former keys stay in use.
+    pub(crate) fn read_keys(&self) -> Result<()> {
+        if let Some(path) = &self.key_file {
+            let keys = Keys::read(path)?;
+            *self.keys.lock() = Arc::new(keys);
+        }
+        Ok(())
+    }
+
+    fn keys(&self) -> Arc<Keys> {
+        Arc::clone(&self.keys.lock())
     }
 
     /// Returns true for a URL, and for a folder to which an archiver has written.
@@ -63,7 +79,7 @@ impl Archive {
     pub(crate) fn read(&self, name: &str) -> Result<Contents> {
         let file = self.place.get(name)?;
         let file = file.ok_or_else(|| Error::Damaged(format!("{name} is missing")))?;
-        Contents::decode(self.keys.open(name, file.into())?).map_err(|error| corrupt(name, error))
+        Contents::decode(self.keys().open(name, file.into())?).map_err(|error| corrupt(name, error))
     }
 
     /// Reads a few files ahead.
@@ -78,7 +94,7 @@ impl Archive {
     }
 
     pub(crate) fn seal(&self, name: &str, contents: Contents) -> Result<Bytes> {
-        self.keys.seal(name, &contents.encode()).map(Bytes::from)
+        self.keys().seal(name, &contents.encode()).map(Bytes::from)
     }
 
     /// Creates a file of compaction. If it exists, another process has done the same work.

@@ -33,18 +33,26 @@ impl Archive {
     /// Packs the recent files. Takes a snapshot if one is due, and deletes what is not needed to
     /// restore the last `keep`.
     pub fn compact(&self, keep: Duration) -> Result<()> {
-        self.pack_recent(&self.existing_listing()?)?;
+        self.compact_listed(&self.existing_listing()?, keep)
+    }
+
+    pub(crate) fn compact_listed(&self, listing: &Listing, keep: Duration) -> Result<()> {
+        self.pack_recent(listing)?;
         self.merge_packs(&self.listing()?)?;
-        let Some(newest) = self.newest_record()?.map(|record| record.reading()) else {
+        let mut listing = self.listing()?;
+        let Some(newest) = self
+            .newest_record_in(&listing)?
+            .map(|record| record.reading())
+        else {
             return Ok(());
         };
-        let listing = self.listing()?;
         if is_snapshot_due(&listing, newest.time, keep) {
             // Another process may have packed the recent pages meanwhile.
             self.take_snapshot(&listing)
                 .or_else(|_| self.take_snapshot(&listing))?;
+            listing = self.listing()?;
         }
-        self.expire(&self.listing()?, newest, keep)
+        self.expire(&listing, newest, keep)
     }
 
     /// A damaged file stays, between two packs.
@@ -127,6 +135,7 @@ impl Archive {
                 steady: Some(replay.reading.steady),
                 uptime: replay.reading.uptime,
                 timeline: Some(replay.timeline),
+                keep: replay.keep,
                 setbacks: replay.setbacks,
             },
         };

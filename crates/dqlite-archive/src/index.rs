@@ -22,7 +22,8 @@ pub(crate) enum Detail {
 pub(crate) struct Index {
     detail: Detail,
     pub(crate) databases: BTreeMap<String, Database>,
-    /// The numbers by which locations refer to files.
+    /// The files with the pages of all applied records, and the numbers by which locations refer
+    /// to them.
     pub(crate) files: BTreeMap<String, NonZeroU32>,
 }
 
@@ -51,10 +52,13 @@ impl Index {
 
     /// Moves on to the point of this record. After an error the index is useless.
     pub(crate) fn apply(&mut self, record: &Record) -> Result<()> {
+        for extent in &record.extents {
+            let count = self.files.len().try_into().unwrap_or(u32::MAX);
+            let next = NonZeroU32::MIN.saturating_add(count);
+            self.files.entry(extent.file.clone()).or_insert(next);
+        }
         let mut locations = record.extents.iter().flat_map(|extent| {
-            let next =
-                NonZeroU32::MIN.saturating_add(self.files.len().try_into().unwrap_or(u32::MAX));
-            let file = *self.files.entry(extent.file.clone()).or_insert(next);
+            let file = self.files[&extent.file];
             extent.slots().map(move |slot| Location { file, slot })
         });
         let wrong = |change: &Change| {

@@ -112,6 +112,15 @@ impl Listing {
         numbers.max().unwrap_or(0)
     }
 
+    /// The lowest number in a name.
+    pub(crate) fn lowest_number(&self) -> Option<u64> {
+        let summaries = self.packs.first().into_iter().chain(self.snapshots.first());
+        summaries
+            .map(|it| it.first)
+            .chain(self.recent.first().copied())
+            .min()
+    }
+
     /// The snapshot with which the archive begins; `None` if it begins with the first record.
     pub(crate) fn origin(&self) -> Option<Summary> {
         let has_first = self.recent.first() == Some(&1) || self.is_packed(1);

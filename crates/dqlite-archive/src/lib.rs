@@ -42,7 +42,7 @@ mod time;
 mod timeline;
 
 pub use crate::archive::Archive;
-pub use crate::archiver::{Archiver, Event};
+pub use crate::archiver::{Archiver, DEFAULT_KEEP, Event};
 pub use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
 pub use crate::clock::Uptime;
 pub use crate::error::{Error, Result};

@@ -1,7 +1,9 @@
-//! What a record says about clocks and timelines. PURE.
+//! What a record says about clocks, timelines and retention. PURE.
 //!
 //! A note is a name and some numbers. A file has it as the name of an extent without pages. Older
 //! versions pass over such extents, so all nodes can use the archive during a rolling upgrade.
+
+use std::time::Duration;
 
 use crate::clock::{Setback, Uptime};
 use crate::time::Time;
@@ -13,6 +15,8 @@ pub(crate) struct Notes {
     pub(crate) steady: Option<Time>,
     pub(crate) uptime: Option<Uptime>,
     pub(crate) timeline: Option<Timeline>,
+    /// The retention time of the archiver.
+    pub(crate) keep: Option<Duration>,
     /// In a snapshot, the setbacks up to its point.
     pub(crate) setbacks: Vec<Setback>,
 }
@@ -25,6 +29,7 @@ impl Notes {
             self.uptime
                 .map(|it| format!("uptime {} {}", it.boot, it.ms)),
         );
+        notes.extend(self.keep.map(|time| format!("keep {}", time.as_secs())));
         if let Some(timeline) = &self.timeline {
             notes.push(format!("timeline {}", timeline.number));
             notes.extend(
@@ -55,6 +60,7 @@ impl Notes {
             match (name, numbers.as_slice()) {
                 ("steady", &[ms]) => notes.steady = Some(Time(ms)),
                 ("uptime", &[boot, ms]) => notes.uptime = Some(Uptime { boot, ms }),
+                ("keep", &[seconds]) => notes.keep = Some(Duration::from_secs(seconds)),
                 ("timeline", &[number]) => timeline.get_or_insert_default().number = number,
                 ("mark", &[leadership, position]) => {
                     timeline.get_or_insert_default().mark = Some(Mark {

@@ -1,14 +1,16 @@
 //! Follows the chain of records, also while it is written and compacted.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use crate::archive::Archive;
 use crate::clock::{Reading, Setback, Stretch};
 use crate::envelope::corrupt;
 use crate::error::{Error, Result};
 use crate::index::{Detail, Index};
-use crate::layout::Summary;
+use crate::layout::{PAGES, Summary};
 use crate::record::{Contents, Point, Record};
 use crate::time::Time;
 use crate::timeline::Timeline;
@@ -40,6 +42,8 @@ pub(crate) struct Replay {
     pub(crate) reading: Reading,
     /// The last timeline that a record has named.
     pub(crate) timeline: Timeline,
+    /// The last retention time that a record has named.
+    pub(crate) keep: Option<Duration>,
     pub(crate) setbacks: Vec<Setback>,
     /// The last point that had an index.
     intact_until: Option<Point>,
@@ -66,6 +70,7 @@ impl Replay {
             index: Err(Error::Damaged("the first record is missing".to_owned())),
             reading: Reading::default(),
             timeline: Timeline::default(),
+            keep: None,
             setbacks: Vec::new(),
             intact_until: None,
             detail,
@@ -75,6 +80,7 @@ impl Replay {
     pub(crate) fn apply(&mut self, record: &Record) {
         self.note_setbacks(record);
         self.reading = record.reading();
+        self.keep = record.notes.keep.or(self.keep);
         if let Some(timeline) = &record.notes.timeline {
             self.timeline.clone_from(timeline);
         }
@@ -200,6 +206,23 @@ impl Archive {
         }
         // A full record may follow the lost snapshots.
         Ok(self.replay(None, Until::Newest, detail)?.0)
+    }
+
+    /// Replays to the newest point. Its index is also damaged if a file of pages is missing.
+    pub(crate) fn replay_checked(&self) -> Result<Replay> {
+        let mut replay = self.replay_all(Detail::Hashes)?;
+        let Ok(index) = &replay.index else {
+            return Ok(replay);
+        };
+        let present: BTreeSet<_> = self.place.list(PAGES)?.into_iter().collect();
+        let mut needed = index
+            .files
+            .keys()
+            .filter_map(|name| name.strip_prefix(PAGES)?.strip_prefix('/'));
+        if let Some(name) = needed.find(|name| !present.contains(*name)) {
+            replay.index = Err(Error::Damaged(format!("{PAGES}/{name} is missing")));
+        }
+        Ok(replay)
     }
 
     pub(crate) fn read_snapshot(&self, snapshot: Summary) -> Result<Record> {

@@ -12,7 +12,7 @@ use crate::capture::PAGE_BYTES;
 use crate::clock::Stretch;
 use crate::error::{Error, Result};
 use crate::index::{Database, Detail, Index};
-use crate::layout::{Summary, recent_name};
+use crate::layout::{Listing, Summary, recent_name};
 use crate::record::{MAX_UNSEEN_TIME, Point, Record};
 use crate::replay::Until;
 use crate::time::Time;
@@ -44,15 +44,26 @@ impl Archive {
         file: &File,
         on_progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Time> {
-        let until = match target {
-            Target::Newest => Until::Newest,
-            Target::Point(number) => Until::Number(number),
-            Target::Time(time) => self.locate(time)?,
-        };
-        self.with_index(until, |index, Point { time, .. }| {
+        self.with_index(self.until(target)?, |index, Point { time, .. }| {
             let database = find(index, database, time)?;
             write(self, index, database, file, on_progress).map(|()| time)
         })
+    }
+
+    /// Returns the point that a target names now, its time, and the names of its databases.
+    pub fn databases_at(&self, target: Target) -> Result<(Target, Time, Vec<String>)> {
+        self.with_index(self.until(target)?, |index, point| {
+            let names = index.databases.keys().cloned().collect();
+            Ok((Target::Point(point.number), point.time, names))
+        })
+    }
+
+    fn until(&self, target: Target) -> Result<Until> {
+        match target {
+            Target::Newest => Ok(Until::Newest),
+            Target::Point(number) => Ok(Until::Number(number)),
+            Target::Time(time) => self.locate(time),
+        }
     }
 
     /// Finds the only part of the chain that covers a time.
@@ -94,7 +105,11 @@ impl Archive {
 
     /// The newest record, if its file can be read.
     pub(crate) fn newest_record(&self) -> Result<Option<Record>> {
-        let Some(&first) = self.listing()?.recent.last() else {
+        self.newest_record_in(&self.listing()?)
+    }
+
+    pub(crate) fn newest_record_in(&self, listing: &Listing) -> Result<Option<Record>> {
+        let Some(&first) = listing.recent.last() else {
             return Ok(None);
         };
         match self.read(&recent_name(first)) {

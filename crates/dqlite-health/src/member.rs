@@ -114,12 +114,7 @@ impl<'s> MemberHealth<'s> {
             .or_else(|| state_problem(report))
             .or_else(|| self.lag_problem())
             .or_else(|| memory_problem(report))
-            .or_else(|| {
-                Some(Problem::new(
-                    "has blocked writers",
-                    &report.blocked.first()?.text,
-                ))
-            })
+            .or_else(|| work_problem(report))
     }
 
     /// Returns true if the node at its address is not this member, as after the loss of a disk.
@@ -198,4 +193,14 @@ fn state_problem(report: &Report) -> Option<Problem> {
 fn memory_problem(report: &Report) -> Option<Problem> {
     let (used, limit) = (report.process.rss?, report.process.memory_limit?);
     (used >= limit).then(|| Problem::new("is at its memory limit", "raise it, or delete data"))
+}
+
+fn work_problem(report: &Report) -> Option<Problem> {
+    if let Some(blocked) = report.blocked.first() {
+        return Some(Problem::new("has blocked writers", &blocked.text));
+    }
+    Some(Problem::new(
+        "has a failing archive",
+        report.archive_error.as_ref()?,
+    ))
 }

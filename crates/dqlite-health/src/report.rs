@@ -19,6 +19,8 @@ pub struct Report {
     pub(super) commit: Option<Attempt>,
     /// The sessions that keep writers waiting.
     pub(super) blocked: Vec<Blocked>,
+    /// Why its archiver fails.
+    pub(super) archive_error: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]

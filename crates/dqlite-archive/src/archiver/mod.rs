@@ -9,16 +9,19 @@
 
 mod queue;
 mod recorder;
+mod signal;
+mod upkeep;
 mod uploader;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use self::queue::Queue;
 use self::recorder::Recorder;
+use self::signal::Signal;
 use crate::archive::Archive;
 use crate::capture::Source;
 use crate::error::{Error, Result};
@@ -29,12 +32,17 @@ use crate::time::Time;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// An idle cluster gets a record after this time, which shows that nothing has changed.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(10);
+/// The retention time without an option.
+pub const DEFAULT_KEEP: Duration = Duration::from_hours(7 * 24);
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// After two conflicts within this time, the other archiver may go on alone.
 const CONFLICT_MEMORY: Duration = Duration::from_mins(1);
 /// The same problem is not reported more often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// A failure of the cluster or the place may pass by itself, and counts only after this time. An
+/// idle archiver shows its recovery only with its next record.
+const FAILURE_GRACE: Duration = HEARTBEAT.saturating_add(Duration::from_secs(5));
 
 /// What an archiver reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,8 +58,9 @@ pub enum Event {
 /// Writes the commits of a cluster to an archive.
 pub struct Archiver {
     archive: Archive,
-    keep: Duration,
+    keep: Option<Duration>,
     pub(crate) interval: Duration,
+    pub(crate) compaction_interval: Duration,
     on_event: Box<dyn Fn(Event) + Send + Sync>,
     /// The time of the last point that this archiver has stored.
     archived: AtomicU64,
@@ -61,17 +70,16 @@ pub struct Archiver {
     stop: Signal,
 }
 
-#[derive(Clone, Copy)]
 enum Health {
     Starting,
     Archiving,
-    /// A problem was reported at this time.
-    Failing(Instant),
+    Failing {
+        error: Error,
+        /// From this time on the failure counts.
+        counts: Instant,
+        reported: Option<Instant>,
+    },
 }
-
-/// Ends the waits of other threads.
-#[derive(Default)]
-struct Signal(Mutex<bool>, Condvar);
 
 /// What the threads of a session share.
 struct Session<'a> {
@@ -91,16 +99,18 @@ impl Drop for Closing<'_> {
 }
 
 impl Archiver {
-    /// The last `keep` stay restorable.
+    /// The last `keep` stay restorable. Without `keep`, the time that the archive has stored
+    /// applies, and at least [`DEFAULT_KEEP`].
     pub fn new(
         archive: Archive,
-        keep: Duration,
+        keep: Option<Duration>,
         on_event: impl Fn(Event) + Send + Sync + 'static,
     ) -> Self {
         Self {
             archive,
             keep,
             interval: INTERVAL,
+            compaction_interval: COMPACTION_INTERVAL,
             on_event: Box::new(on_event),
             archived: AtomicU64::new(0),
             stored_leadership: Mutex::default(),
@@ -122,7 +132,10 @@ impl Archiver {
             let ended = self.run_session(source, trusts_archive);
             source.reset();
             match ended {
-                ended @ Err(Error::Settings(_)) => return ended,
+                Err(error @ Error::Settings(_)) => {
+                    self.note_failure(&error);
+                    return Err(error);
+                }
                 ended if self.stop.is_raised() => return ended,
                 Ok(()) => trusts_archive = true,
                 // The first one may be the last upload of the leader before.
@@ -135,8 +148,8 @@ impl Archiver {
                     }
                     trusts_archive = true;
                 }
-                Err(Error::Damaged(damage)) => {
-                    self.warn(format!("{damage}; all databases are uploaded again"));
+                Err(damage @ Error::Damaged(_)) => {
+                    self.report_damage(&damage);
                     trusts_archive = false;
                 }
                 Err(error) => {
@@ -155,6 +168,26 @@ impl Archiver {
         self.stop.raise();
     }
 
+    /// Stores a point at once, and waits for that. Returns at once unless the archiver is working.
+    pub fn flush(&self, timeout: Duration) {
+        let (begun, goal) = (Instant::now(), Time::now());
+        self.stop.wake();
+        let is_working = || matches!(*self.health.lock(), Health::Archiving);
+        while is_working() && self.archived() < Some(goal) && begun.elapsed() < timeout {
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Why the archive is not up to date, if an operator should know that.
+    pub fn failure(&self) -> Option<Error> {
+        match &*self.health.lock() {
+            Health::Failing { error, counts, .. } if *counts <= Instant::now() => {
+                Some(error.clone())
+            }
+            _ => None,
+        }
+    }
+
     /// The time up to which this archiver has stored all commits; `None` before the first upload.
     pub fn archived(&self) -> Option<Time> {
         Some(Time(self.archived.load(Ordering::Relaxed))).filter(|time| time.0 > 0)
@@ -166,15 +199,17 @@ impl Archiver {
             queue: Queue::default(),
             end: Signal::default(),
         };
+        self.read_keys();
         let recorder = Recorder::resume(&session, trusts_archive)?;
+        let (session, keep) = (&session, recorder.keep);
         thread::scope(|scope| {
             let uploader = scope.spawn(|| {
-                let _closing = Closing(&session);
-                uploader::run(&session)
+                let _closing = Closing(session);
+                uploader::run(session)
             });
-            let compaction = scope.spawn(|| session.compact());
+            let compaction = scope.spawn(move || upkeep::run(session, keep));
             let recorded = {
-                let _closing = Closing(&session);
+                let _closing = Closing(session);
                 recorder.run(source)
             };
             let join = |thread: thread::ScopedJoinHandle<'_, Result<()>>| {
@@ -215,12 +250,50 @@ impl Archiver {
         }
     }
 
-    fn report(&self, problem: Error) {
+    fn note_failure(&self, error: &Error) {
+        let may_pass = matches!(error, Error::Cluster(_) | Error::Place(_));
+        let counts = Instant::now()
+            + if may_pass {
+                FAILURE_GRACE
+            } else {
+                Duration::ZERO
+            };
         let mut health = self.health.lock();
-        if !matches!(*health, Health::Failing(time) if time.elapsed() < REPORT_INTERVAL) {
-            *health = Health::Failing(Instant::now());
+        let (counts, reported) = match *health {
+            Health::Failing {
+                counts: known,
+                reported,
+                ..
+            } => (known.min(counts), reported),
+            _ => (counts, None),
+        };
+        *health = Health::Failing {
+            error: error.clone(),
+            counts,
+            reported,
+        };
+    }
+
+    fn report(&self, problem: Error) {
+        self.note_failure(&problem);
+        let mut health = self.health.lock();
+        if let Health::Failing { reported, .. } = &mut *health
+            && reported.is_none_or(|time| time.elapsed() >= REPORT_INTERVAL)
+        {
+            *reported = Some(Instant::now());
             drop(health);
             (self.on_event)(Event::Problem(problem));
+        }
+    }
+
+    fn report_damage(&self, damage: &Error) {
+        self.note_failure(damage);
+        self.warn(format!("{damage}; all databases are uploaded again"));
+    }
+
+    fn read_keys(&self) {
+        if let Err(error) = self.archive.read_keys() {
+            self.warn(format!("{error}; the former keys stay in use"));
         }
     }
 
@@ -232,50 +305,5 @@ impl Archiver {
 impl std::fmt::Debug for Archiver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Archiver").field(&self.archive).finish()
-    }
-}
-
-impl Session<'_> {
-    /// Ends the session if the newest point cannot be restored.
-    fn compact(&self) -> Result<()> {
-        let archiver = self.archiver;
-        let (before, mut last_problem) = (archiver.archived(), None);
-        while !self.end.wait(COMPACTION_INTERVAL) {
-            // The first record of the session may be the one that mends the chain.
-            if archiver.archived() == before {
-                continue;
-            }
-            let problem = archiver.archive.compact(archiver.keep).err();
-            match &problem {
-                Some(damage @ Error::Damaged(_)) => {
-                    self.end.raise();
-                    return Err(damage.clone());
-                }
-                Some(error) if problem != last_problem => {
-                    archiver.warn(format!("compaction has failed: {error}"));
-                }
-                _ => {}
-            }
-            last_problem = problem;
-        }
-        Ok(())
-    }
-}
-
-impl Signal {
-    fn raise(&self) {
-        *self.0.lock() = true;
-        self.1.notify_all();
-    }
-
-    fn is_raised(&self) -> bool {
-        *self.0.lock()
-    }
-
-    /// Returns true if it is raised.
-    fn wait(&self, timeout: Duration) -> bool {
-        let mut is_raised = self.0.lock();
-        self.1.wait_while_for(&mut is_raised, |it| !*it, timeout);
-        *is_raised
     }
 }

@@ -1,13 +1,13 @@
 //! Turns the captures of the leader into records.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::queue::Item;
-use super::{HEARTBEAT, RETRY_PAUSE, Session};
+use super::{DEFAULT_KEEP, HEARTBEAT, RETRY_PAUSE, Session};
 use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
 use crate::clock::{Movement, Reading};
 use crate::error::{Error, Result};
-use crate::index::{Detail, Index};
+use crate::index::Index;
 use crate::notes::Notes;
 use crate::record::{Point, Record};
 use crate::timeline::{Admission, Timeline};
@@ -19,10 +19,12 @@ pub(super) struct Recorder<'a> {
     /// The index at that point. Without one, the next record is full.
     index: Option<Index>,
     timeline: Timeline,
+    /// The retention time: the given one, or else the stored one if it exceeds the default.
+    pub(super) keep: Duration,
     next_number: u64,
     /// The last time at which the cluster was seen in the state of that point.
     seen: Reading,
-    /// When this session has queued a record last.
+    /// When this session has queued a record last. Without it, a record is due.
     recorded: Option<Instant>,
 }
 
@@ -32,12 +34,13 @@ impl<'a> Recorder<'a> {
         let archiver = session.archiver;
         // If another archiver adds a record after this listing, the first upload is a conflict.
         let listed = archiver.archive.listing()?.highest_number();
-        let replay = archiver.archive.replay_all(Detail::Hashes)?;
+        let replay = archiver.archive.replay_checked()?;
         let replayed = replay.point.map_or(0, |point| point.number);
         if let Err(damage) = &replay.index
             && listed > 0
+            && trusts_archive
         {
-            archiver.warn(format!("{damage}; all databases are uploaded again"));
+            archiver.report_damage(damage);
         }
         let is_usable = trusts_archive && replayed >= listed;
         Ok(Self {
@@ -46,6 +49,9 @@ impl<'a> Recorder<'a> {
             index: replay.index.ok().filter(|_| is_usable),
             next_number: replayed.max(listed).saturating_add(1),
             timeline: replay.timeline,
+            keep: archiver
+                .keep
+                .unwrap_or_else(|| replay.keep.unwrap_or_default().max(DEFAULT_KEEP)),
             seen: replay.reading,
             recorded: None,
         })
@@ -66,7 +72,9 @@ impl<'a> Recorder<'a> {
                 Ok(()) if !is_last => archiver.interval.saturating_sub(begun.elapsed()),
                 ended => return ended,
             };
-            archiver.stop.wait(pause);
+            if archiver.stop.wait_or_wake(pause) {
+                self.recorded = None;
+            }
         }
         Ok(())
     }
@@ -105,6 +113,7 @@ impl<'a> Recorder<'a> {
                 steady: Some(now.steady),
                 uptime: now.uptime,
                 timeline: Some(timeline.clone()),
+                keep: Some(self.keep),
                 setbacks: Vec::new(),
             },
         };

@@ -3,6 +3,7 @@
 mod clocks;
 mod damage;
 mod timelines;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -50,6 +51,7 @@ impl Memory {
         Archive {
             place,
             keys,
+            key_file: None,
             steady_times: Arc::default(),
         }
     }
@@ -119,6 +121,8 @@ struct Model {
     databases: Databases,
     states: BTreeMap<Time, Databases>,
     sent_pages: usize,
+    keep: Option<Duration>,
+    compaction_interval: Duration,
     /// The archiver, and the captures until it is stopped.
     run: Option<(Arc<Archiver>, usize)>,
     before_capture: Box<dyn FnMut(usize)>,
@@ -138,6 +142,8 @@ impl Model {
             databases: [("app".to_owned(), vec![[1; PAGE_BYTES]; 3])].into(),
             states: BTreeMap::new(),
             sent_pages: 0,
+            keep: Some(FOREVER),
+            compaction_interval: FOREVER,
             run: None,
             before_capture: Box::new(|_| {}),
         }
@@ -147,12 +153,13 @@ impl Model {
     fn archive(&mut self, archive: &Archive, captures: usize) -> Result<Vec<String>> {
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&warnings);
-        let mut archiver = Archiver::new(archive.clone(), FOREVER, move |event| {
+        let mut archiver = Archiver::new(archive.clone(), self.keep, move |event| {
             if let Event::Warning(text) = event {
                 seen.lock().push(text);
             }
         });
         archiver.interval = Duration::ZERO;
+        archiver.compaction_interval = self.compaction_interval;
         let archiver = Arc::new(archiver);
         self.run = Some((Arc::clone(&archiver), captures));
         archiver.run(self)?;

@@ -23,7 +23,7 @@ enum Message {
 }
 
 /// Archives all databases, and keeps the points of the time `keep`.
-pub(crate) fn run(config: Config, archive: Archive, keep: Duration) -> Result<()> {
+pub(crate) fn run(config: Config, archive: Archive, keep: Option<Duration>) -> Result<()> {
     let (sender, messages) = mpsc::channel();
     let signals = sender.clone();
     system::on_stop(move |_| drop(signals.send(Message::Signal)))?;

@@ -33,12 +33,13 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Restore {
-    /// A backup, any SQLite database, or the place of an archive. With --all, a directory.
+    /// A backup, any SQLite database, or the place of an archive. With --all, no single file.
     file: PathBuf,
     #[command(flatten)]
     common: Common,
-    /// Restore all databases of a directory that `dqlite backup --all` has written.
-    #[arg(long, conflicts_with_all = ["into", "at", "from", "output", "key_file"])]
+    /// Restore all databases of a directory that `dqlite backup --all` has written, or of one point
+    /// of an archive.
+    #[arg(long, conflicts_with_all = ["into", "from", "output"])]
     all: bool,
     /// Replace what the database contains. It is saved to a file first.
     #[arg(long)]
@@ -69,7 +70,7 @@ impl Restore {
             }
             if self.all {
                 self.common.refuse_database()?;
-                return restore::all_databases(config, &self.file, self.options(), progress);
+                return self.restore_all(config, progress);
             }
             if self.point.apply_to(&self.file) {
                 return self.restore_point(config, progress);
@@ -81,6 +82,14 @@ impl Restore {
             }
             self.restore_file(config, &Input::open(&self.file, progress)?, progress)
         })
+    }
+
+    fn restore_all(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
+        if !self.point.apply_to(&self.file) {
+            return restore::backup_set(config, &self.file, self.options(), progress);
+        }
+        let (archive, target) = (self.point.open(&self.file)?, self.point.target());
+        restore::whole_point(config, &archive, target, self.options(), progress)
     }
 
     fn restore_point(&self, config: &Config, progress: &mut Progress) -> Result<Report> {

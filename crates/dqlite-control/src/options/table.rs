@@ -255,7 +255,8 @@ options! {
         /// A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
         /// all nodes the same one.
         archive: Option<PathBuf> = None, Path;
-        /// How far back a restore from `archive` must be able to go.
+        /// How far back a restore from `archive` must be able to go. The default value does not
+        /// shorten a longer time that the archive has stored.
         archive_keep: f64 = 604_800.0, Seconds(60.0, 1e9);
         /// A file from `dqlite secret new`, with which `archive` is encrypted.
         archive_key_file: Option<PathBuf> = None, Path;

@@ -126,6 +126,14 @@ pub(super) fn render(document: &Value) -> String {
     add_databases(&mut text, document);
     add_queues(&mut text, document);
     add_blocked(&mut text, document);
+    let is_failing = truth(document["archive_error"].is_string());
+    let help = "1 if the archiver of this node fails.";
+    text.add(
+        "dqlite_archive_failing",
+        "gauge",
+        help,
+        [(String::new(), is_failing)],
+    );
     add_statements(&mut text, &document["statements"]);
     text.0
 }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use dqlite_archive::{Archive, Archiver, Error, Event};
+use dqlite_archive::{Archive, Archiver, DEFAULT_KEEP, Error, Event};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 
 use self::page_source::PageSource;
 use crate::config::runtime::RuntimeOptions;
@@ -49,8 +50,8 @@ impl Archiving {
         replica: &Arc<Replica>,
         state: &Arc<NodeState>,
     ) -> Option<Self> {
-        let state = Arc::clone(state);
-        let warn = move |text: String| state.warn("archive", format!("archive: {text}"));
+        let own_state = Arc::clone(state);
+        let warn = move |text: String| own_state.warn("archive", format!("archive: {text}"));
         let (archive, keep) = options.get(|_, extra| (open(extra), extra.archive_keep));
         let archive = archive.map_err(|error| warn(error.to_string())).ok()??;
         let (place, report) = (archive.to_string(), warn.clone());
@@ -59,11 +60,10 @@ impl Archiving {
             Event::Problem(error) => report(format!("{error}; trying again")),
             Event::Warning(text) => report(text),
         };
-        let archiver = Arc::new(Archiver::new(
-            archive,
-            Duration::from_secs_f64(keep),
-            on_event,
-        ));
+        // The options do not tell whether their default was given.
+        let keep = Some(Duration::from_secs_f64(keep)).filter(|it| *it != DEFAULT_KEEP);
+        let archiver = Arc::new(Archiver::new(archive, keep, on_event));
+        *state.archiver.lock() = Arc::downgrade(&archiver);
         let mut page_source = PageSource::new(Arc::clone(replica), &Handle::current());
         let ((end, ended), own, report) = (oneshot::channel(), Arc::clone(&archiver), warn.clone());
         let run = move || loop {
@@ -81,6 +81,13 @@ impl Archiving {
             .map_err(|error| warn(format!("cannot start a thread: {error}")))
             .ok()?;
         Some(Self { archiver, ended })
+    }
+
+    /// Stores the commits up to now, before a handover. The successor may be stopping, too.
+    pub(crate) async fn flush(&self, limit: Duration) {
+        let archiver = Arc::clone(&self.archiver);
+        // It fails only while the runtime stops.
+        let _ = spawn_blocking(move || archiver.flush(limit)).await;
     }
 
     /// Stores the last commits of a leader that has no successor.

@@ -227,7 +227,12 @@ impl<'a> RunningNode<'a> {
         self.node.dir.draining();
         self.membership.abort();
         let given = match stop.handover {
-            Some(most) if state.members().len() > 1 => self.step_back(most).await,
+            Some(most) if state.members().len() > 1 => {
+                if let Some(archiving) = &self.archiving {
+                    archiving.flush(stop.drain).await;
+                }
+                self.step_back(most.saturating_sub(begun.elapsed())).await
+            }
             _ => HandoverResult::default(),
         };
         tracing::debug!("handed over after {:?}", begun.elapsed());

@@ -83,6 +83,11 @@ pub(crate) fn document(
         "archived_s".to_owned(),
         replica.map_or(0, archived_s).into(),
     );
+    let failure = state.archiver.lock().upgrade().and_then(|it| it.failure());
+    all.insert(
+        "archive_error".to_owned(),
+        failure.map(|it| it.to_string()).into(),
+    );
     all
 }
 

@@ -1,8 +1,10 @@
 //! The current state of the node. Every change is also sent as an event.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use dqlite_archive::Archiver;
 use dqlite_control::{FromNode, Missing, Refusal, RoleChange, State};
 use dqlite_proto::{Metadata, NodeInfo, Role};
 use parking_lot::{Mutex, MutexGuard};
@@ -44,6 +46,8 @@ pub(crate) struct NodeState {
     /// The last measurement of the data directory; null before the first.
     disk_usage: Mutex<Value>,
     pub(crate) sessions: Sessions,
+    /// The archiver of the option `archive`.
+    pub(crate) archiver: Mutex<Weak<Archiver>>,
 }
 
 #[derive(Debug)]
@@ -116,6 +120,7 @@ impl NodeState {
             tls_failure_logged: Mutex::default(),
             disk_usage: Mutex::default(),
             sessions: Sessions::default(),
+            archiver: Mutex::default(),
         }
     }
 

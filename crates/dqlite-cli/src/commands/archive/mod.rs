@@ -57,9 +57,10 @@ struct Write {
     /// A folder, or `s3://BUCKET/PREFIX`.
     #[arg(short, long, value_name = "PLACE", required = true)]
     output: Option<String>,
-    /// How far back a restore must be able to go, such as 36h or 30d.
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = period)]
-    keep: Duration,
+    /// How far back a restore must be able to go, such as 36h or 30d. Without it 7d, or a longer
+    /// time that the archive has stored.
+    #[arg(long, value_name = "TIME", value_parser = period)]
+    keep: Option<Duration>,
     #[command(flatten)]
     key: Key,
     #[command(flatten)]

@@ -16,7 +16,7 @@ pub(crate) struct PointOptions {
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<Time>,
     /// The number of a point, if a time names several.
-    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["at", "all"])]
+    #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
     point: Option<u64>,
     /// The database in the archive, if the target has another name.
     #[arg(long, value_name = "DATABASE")]
@@ -58,8 +58,8 @@ impl PointOptions {
 fn point_in_time(text: &str) -> Result<Time, String> {
     let ago = || period(text).ok().map(|period| Time::now().minus(period));
     Time::parse(text).or_else(ago).ok_or_else(|| {
-        "write a time with its zone, such as 2026-03-01T14:30:00Z or 2026-03-01T15:30:00+01:00, \
-         or how long ago, such as 10m"
+        "write a time with its zone, such as 2026-03-01T14:30:00Z, '2026-03-01 15:30 +01' or \
+         @1772375400, or how long ago, such as 10m"
             .to_owned()
     })
 }

@@ -120,6 +120,23 @@ groups:
           summary: Session {{ $labels.session }} blocks the writers of {{ $labels.database }}.
           description: "`dqlite sessions` shows it, and `dqlite kill` ends it."
 
+      - alert: DqliteArchiveFailing
+        expr: max by (job) (dqlite_archive_failing) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The archiver of {{ $labels.job }} fails.
+          description: "`dqlite cluster status` shows the error."
+
+      - alert: DqliteArchiveBehind
+        expr: time() - (max by (job) (max_over_time(dqlite_archive_timestamp_seconds[1d])) > 0) > 300
+        labels:
+          severity: critical
+        annotations:
+          summary: The archive of {{ $labels.job }} lacks the last 5 minutes.
+          description: See the log of the archiver.
+
       - alert: DqliteJobsWaiting
         expr: |
           max by (job, database, queue)
