@@ -78,7 +78,9 @@ fn databases_stop_growing_at_the_memory_limit() {
     let (cluster, mut client) = start(1, |node| node);
     let events = cluster.node(0).events();
 
-    let refused = await_that("a refusal", || client.execute(INSERT, ()).err().ok_or(())).unwrap();
+    // Rows bound the loop, because a row near the limit waits for a snapshot.
+    let refused = (0..250).find_map(|_| client.execute(INSERT, ()).err());
+    let refused = refused.expect("250 MB exceed the limit");
     let text = refused.to_string();
     assert!(
         text.contains("200 MiB") && text.contains("memory_limit_bytes"),
