@@ -475,6 +475,7 @@ def test_set_options_of_running_node(address, tmp_path):
     with dqlite.Node(address, tmp_path) as node:
         node.set(trace_sql="debug", slow_statement_ms=250, leader_probe_limit=3)
         settings = {"trace_sql": "debug", "slow_statement_ms": 250, "leader_probe_limit": 3}
+        settings |= {"statement_timeout": 0, "idle_in_transaction_timeout": 300}
         assert node.status()["settings"] == settings
         for name, wrong in {"trace_sql": "on", "leader_probe_limit": 0, "voters": 5}.items():
             with pytest.raises(dqlite.NodeError, match=name):
