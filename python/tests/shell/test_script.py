@@ -154,9 +154,13 @@ def test_rows_are_streamed(shell, tmp_path):
         "subprocess.run(sys.argv[1:], check=True, stdout=subprocess.DEVNULL)\n"
         "print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)\n"
     )
-    rows = f"{ENDLESS} n, hex(randomblob(1000)) FROM c LIMIT 20000"
     command = shell("-e", ".show").args[:5]
-    for mode in ("csv", "json", "table"):
+
+    def peak_kib(mode, count):
         measure = [sys.executable, str(tmp_path / "measure.py"), *command, "--mode", mode]
-        done = subprocess.run([*measure, "-e", rows], capture_output=True, check=True, timeout=50)
-        assert int(done.stdout) < 35_000, mode
+        rows = f"{ENDLESS} n, hex(randomblob(1000)) FROM c LIMIT {count}"
+        return int(subprocess.check_output([*measure, "-e", rows], timeout=50))
+
+    for mode in ("csv", "json", "table"):
+        # The pages of the executable count, too, so one row is the base.
+        assert peak_kib(mode, 20_000) - peak_kib(mode, 1) < 5000, mode
