@@ -127,7 +127,7 @@ mod tests {
                 "{text}"
             );
         }
-        for zone in ["", " IST", " UTC+1", "+1", "+0é"] {
+        for zone in ["", " CET", " UTC+1", "+1", "+0é"] {
             assert_eq!(read(&format!("2026-03-01 14:30:00{zone}")), None, "{zone}");
         }
         assert_eq!(
