@@ -205,7 +205,9 @@ fn second_cluster_of_the_first_node_stands_apart_and_harms_nobody() {
     cluster.start_node(1).unwrap();
     assert_refuses(&founder, &format!("is in cluster {id}"));
     cluster.start_node(2).unwrap();
-    cluster.node(1).wait_ready(CLUSTER_TIMEOUT).unwrap();
+    let ready = cluster.node(1).wait_ready(CLUSTER_TIMEOUT);
+    let statuses = || [1, 2].map(|index| status(cluster.node(index)).to_string());
+    assert!(ready.is_ok(), "{ready:?}: {:#?}", statuses());
     assert_eq!(count(&config(&cluster.addresses())).unwrap(), 1);
 
     // Without a list it hears of its former cluster when the leader calls.

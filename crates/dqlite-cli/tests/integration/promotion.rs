@@ -191,8 +191,14 @@ fn death_during_promotion_does_not_block_others() {
     admin.remove(spare.id()).unwrap();
     let took = begun.elapsed();
     println!("the dead member was removed after {took:?}");
-    let members = raw_client::members(&cluster.address(other)).unwrap();
-    assert_eq!(members.len(), 3, "{members:?}");
+    // The removal is committed by a majority, which need not include this member.
+    let members = await_that("the removal on a follower", || {
+        let members = raw_client::members(&cluster.address(other)).unwrap();
+        Some(members.clone())
+            .filter(|it| it.len() == 3)
+            .ok_or(members)
+    })
+    .unwrap();
     assert!(members.iter().all(|member| member.role == Role::Voter));
     let mut client = Connection::open(&config(&cluster)).unwrap();
     insert(&mut client, 1);
