@@ -8,14 +8,16 @@
 //! | A refusal tells a newer term. | One voter has the log, the other the term, and none wins. |
 //! | Each election begins with a pre-vote. | A candidate that cannot win ends each term. |
 //! | A node that still hands over does not take over. | Raft stops when it has won. |
+//! | Only voters get an uncommitted change. | A demoted voter with the longest log never stands. |
 //! | The only voter begins a new term. | It can write two entries with one term and index. |
 
-use dqlite_log::message::{Message, RequestVote, VoteResult};
+use dqlite_log::EntryKind;
+use dqlite_log::message::{AppendEntries, Message, RequestVote, VoteResult};
 use dqlite_raft_sys as sys;
 
 use super::Driver;
 use crate::memory;
-use crate::status::Peer;
+use crate::status::{Member, Peer, Role};
 
 impl Driver {
     /// Gives raft the request of a candidate, unless it must not get this node's vote.
@@ -64,6 +66,16 @@ impl Driver {
         }
     }
 
+    /// Returns true if the member may get these entries. Until a change of the members is
+    /// committed, an election can need the vote of the voter that the change demotes.
+    pub(super) fn may_replicate(&self, id: u64, message: &AppendEntries<'_>) -> bool {
+        let entries = message.entries.iter().zip(message.previous.index + 1..);
+        let mut uncommitted = entries.filter(|(_, index)| *index > message.committed);
+        let votes = |it: &Member| it.id == id && it.role == Role::Voter;
+        !uncommitted.any(|(entry, _)| entry.kind == EntryKind::Members)
+            || self.latest_members().iter().any(votes)
+    }
+
     /// Returns true if this node may follow a leader's request to become its successor.
     pub(super) fn may_take_over(&self) -> bool {
         !self.is_unwritable() && !self.leadership.is_transferring.get()
@@ -88,9 +100,8 @@ impl Driver {
     /// Other members may have entries of the present term that this node lacks, because a leader
     /// sends them before it has stored them. Entries of a new term replace them.
     pub(super) fn begin_own_term(&self) {
-        // SAFETY: raft's own list.
-        let members = unsafe { memory::members(self.read(|raft| raft.configuration)) };
-        let voters = members.iter().filter(|it| it.role == crate::Role::Voter);
+        let members = self.latest_members();
+        let voters = members.iter().filter(|it| it.role == Role::Voter);
         if members.len() == 1 || voters.count() > 1 {
             return;
         }
@@ -99,6 +110,12 @@ impl Driver {
             // SAFETY: an initialized raft. It has not used its term as a leader yet.
             unsafe { ((*self.raft()).current_term, (*self.raft()).voted_for) = (term, id) };
         }
+    }
+
+    /// The members that raft uses at this moment.
+    fn latest_members(&self) -> Vec<Member> {
+        // SAFETY: raft's own list.
+        unsafe { memory::members(self.read(|raft| raft.configuration)) }
     }
 
     /// This node in raft's list of members, or null.

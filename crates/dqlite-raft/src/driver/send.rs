@@ -92,7 +92,7 @@ impl Driver {
                 if it.takes_any_part() { 0 } else { message.term },
             )
         });
-        if is_congested {
+        if is_congested || !self.may_replicate(recipient.id, &message) {
             return self.report_later(done);
         }
         let sizes = message

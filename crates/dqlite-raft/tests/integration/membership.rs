@@ -1,5 +1,8 @@
 //! Changes of the members.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use dqlite_raft::Role::{Spare, StandBy, Voter};
 use dqlite_raft::{Change, Error, State};
 
@@ -35,6 +38,28 @@ fn a_leader_that_removes_itself_steps_down() {
     let leader = cluster.elect(&[2, 3]);
     leader.write(0..2);
     assert_eq!(leader.roles(), [(2, Voter), (3, Voter)]);
+}
+
+#[test]
+fn three_of_four_voters_elect_a_leader_after_an_interrupted_demotion() {
+    let mut cluster = Cluster::new(4, KEEP_ALL);
+    let leader = cluster.node(1);
+    leader.write([0]);
+    (2..=4).for_each(|id| cluster.node(id).await_numbers([0]));
+    // Only the member that loses its vote can get the change.
+    let sent = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&sent);
+    cluster.network.lose(move |message| {
+        counted.fetch_add((message.to == 2).into(), Ordering::Relaxed);
+        [2, 3].contains(&message.to)
+    });
+    let _demotion = leader.change(Change::Assign(4, StandBy));
+    until("demotion", || leader.roles().contains(&(4, StandBy)));
+    let before = sent.load(Ordering::Relaxed);
+    until("heartbeats", || sent.load(Ordering::Relaxed) > before + 2);
+    cluster.stop(1);
+    cluster.network.heal();
+    cluster.elect(&[2, 3, 4]).write([1]);
 }
 
 #[test]
