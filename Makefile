@@ -84,7 +84,7 @@ ci-cargo:
 	$(MAKE) test-valgrind simulate-cluster
 
 ci-suites:
-	$(MAKE) --assume-old=build-tests chaos test-django test-sqlalchemy test-sqlite3
+	$(MAKE) --assume-old=build-tests chaos test-s3-mock test-django test-sqlalchemy test-sqlite3
 	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=dev
 
 .PHONY: verify

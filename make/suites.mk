@@ -18,6 +18,10 @@ test-all: test-tools build-tests build ## every test and check of all groups, as
 test-compat: ## the deprecated crate in compat/, which nothing else builds
 	$(STAGE) libdqlite-sys cargo test --locked -p libdqlite-sys
 
+.PHONY: test-s3-mock
+test-s3-mock: build test-tools ## continuous backup to a mock with the rules of real buckets and roles
+	$(STAGE) "S3 mock" tools/loopback-only $(BIN)/pytest --numprocesses 2 tests/s3/test_mock_bucket.py
+
 .PHONY: test-s3
 WEED ?= $(SUITES)/seaweedfs/bin/weed
 test-s3: build test-tools $(WEED) ## continuous backup to a real S3 server, with outages and slow answers

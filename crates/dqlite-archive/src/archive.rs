@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fmt, iter, panic, thread};
 
 use bytes::Bytes;
@@ -10,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::envelope::{Keys, corrupt};
 use crate::error::{Error, Result};
-use crate::layout::{Listing, PACKS, RECENT, SNAPSHOTS, expected_bytes};
-use crate::place::{self, Place};
+use crate::layout::{Listing, PACKS, RECENT, SNAPSHOTS, expected_bytes, recent_name};
+use crate::place::{self, Deletion, Place};
 use crate::record::Contents;
 use crate::time::Time;
 
@@ -28,6 +29,9 @@ pub struct Archive {
     pub(crate) key_file: Option<PathBuf>,
     /// The steady times of snapshots by name, so that compaction reads each snapshot only once.
     pub(crate) steady_times: Arc<Mutex<BTreeMap<String, Time>>>,
+    /// The recent files up to this number are packed, and the place forbids their deletion.
+    /// Listings skip them, because their number only grows.
+    pub(crate) kept_recent: Arc<AtomicU64>,
 }
 
 impl Archive {
@@ -38,6 +42,7 @@ impl Archive {
             keys: Arc::default(),
             key_file: key_file.map(Path::to_owned),
             steady_times: Arc::default(),
+            kept_recent: Arc::default(),
         };
         archive.read_keys().map(|()| archive)
     }
@@ -62,9 +67,17 @@ impl Archive {
 
     pub(crate) fn listing(&self) -> Result<Listing> {
         // In this order: compaction deletes a recent file after it has created the pack.
-        let recent = self.place.list(RECENT)?;
-        let (packs, snapshots) = (self.place.list(PACKS)?, self.place.list(SNAPSHOTS)?);
+        let recent = self.list_recent()?;
+        let (packs, snapshots) = (self.place.list(PACKS, "")?, self.place.list(SNAPSHOTS, "")?);
         Ok(Listing::new(&recent, &packs, &snapshots))
+    }
+
+    pub(crate) fn list_recent(&self) -> Result<Vec<String>> {
+        let after = match self.kept_recent.load(Ordering::Relaxed) {
+            0 => String::new(),
+            number => recent_name(number).split_off(RECENT.len() + 1),
+        };
+        self.place.list(RECENT, &after)
     }
 
     /// The same, but an empty archive is an error.
@@ -105,11 +118,12 @@ impl Archive {
         Ok(())
     }
 
-    pub(crate) fn delete_all(&self, names: &[String]) -> Result<()> {
+    /// Stops at the first file that it cannot delete.
+    pub(crate) fn delete_all(&self, names: &[String]) -> Result<Deletion> {
         let batches = names.chunks(MAX_REQUESTS);
-        batches
-            .flat_map(|names| at_once(names, |name| self.place.delete(name)))
-            .collect()
+        let mut results = batches.flat_map(|names| at_once(names, |name| self.place.delete(name)));
+        let failure = results.find(|result| *result != Ok(Deletion::Done));
+        failure.unwrap_or(Ok(Deletion::Done))
     }
 }
 

@@ -3,6 +3,7 @@
 //! No point is lost before it expires. Each step leaves a complete archive, so the process may be
 //! killed at any moment, and several may run at once.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::archive::Archive;
@@ -13,6 +14,7 @@ use crate::index::{Detail, Index};
 use crate::layout::{Listing, PAGES, Summary, pages_number, recent_name};
 use crate::notes::Notes;
 use crate::pages::{Group, PageWriter};
+use crate::place::Deletion;
 use crate::record::{Contents, Extent, Record};
 use crate::replay::Until;
 use crate::time::Time;
@@ -37,8 +39,10 @@ impl Archive {
     }
 
     pub(crate) fn compact_listed(&self, listing: &Listing, keep: Duration) -> Result<()> {
-        self.pack_recent(listing)?;
-        self.merge_packs(&self.listing()?)?;
+        let deletions = [
+            self.pack_recent(listing)?,
+            self.merge_packs(&self.listing()?)?,
+        ];
         let mut listing = self.listing()?;
         let Some(newest) = self
             .newest_record_in(&listing)?
@@ -52,13 +56,19 @@ impl Archive {
                 .or_else(|_| self.take_snapshot(&listing))?;
             listing = self.listing()?;
         }
-        self.expire(&listing, newest, keep)
+        if deletions.contains(&Deletion::Forbidden)
+            || self.expire(&listing, newest, keep)? == Deletion::Forbidden
+        {
+            let text = format!("{self} forbids deletions, so only its lifecycle rules free space");
+            return Err(Error::Place(text));
+        }
+        Ok(())
     }
 
     /// A damaged file stays, between two packs.
-    fn pack_recent(&self, listing: &Listing) -> Result<()> {
+    fn pack_recent(&self, listing: &Listing) -> Result<Deletion> {
         let Some((&newest, older)) = listing.recent.split_last() else {
-            return Ok(());
+            return Ok(Deletion::Done);
         };
         let names = |is_packed: bool| -> Vec<String> {
             let chosen = older
@@ -95,20 +105,24 @@ impl Archive {
         for length in runs {
             self.create_pack(records.drain(..length).collect())?;
         }
-        self.delete_all(&obsolete)
+        let deletion = self.delete_all(&obsolete)?;
+        // A damaged file must stay in the listings.
+        if deletion == Deletion::Forbidden && obsolete.len() == older.len() {
+            self.kept_recent.store(newest - 1, Ordering::Relaxed);
+        }
+        Ok(deletion)
     }
 
-    fn merge_packs(&self, listing: &Listing) -> Result<()> {
-        let names: Vec<_> = mergeable(listing).iter().map(Summary::pack_name).collect();
+    fn merge_packs(&self, listing: &Listing) -> Result<Deletion> {
+        let mut names: Vec<_> = mergeable(listing).iter().map(Summary::pack_name).collect();
         let files = self.read_all(&names).map(|(_, read)| Ok(read?.records));
         let records = match files.collect::<Result<Vec<_>>>() {
-            Err(Error::Damaged(_)) => return Ok(()),
+            Err(Error::Damaged(_)) => return Ok(Deletion::Done),
             files => files?.into_iter().flatten().collect(),
         };
         self.create_pack(records)?;
-        self.delete_all(&names)?;
-        let spare: Vec<_> = listing.spare_packs.iter().map(Summary::pack_name).collect();
-        self.delete_all(&spare)
+        names.extend(listing.spare_packs.iter().map(Summary::pack_name));
+        self.delete_all(&names)
     }
 
     fn create_pack(&self, records: Vec<Record>) -> Result<()> {
@@ -136,6 +150,7 @@ impl Archive {
                 uptime: replay.reading.uptime,
                 timeline: Some(replay.timeline),
                 keep: replay.keep,
+                heartbeat: None,
                 setbacks: replay.setbacks,
             },
         };
@@ -186,12 +201,12 @@ impl Archive {
     }
 
     /// Makes the newest snapshot of the age `keep` the origin of the archive.
-    fn expire(&self, listing: &Listing, newest: Reading, keep: Duration) -> Result<()> {
+    fn expire(&self, listing: &Listing, newest: Reading, keep: Duration) -> Result<Deletion> {
         // The newest point may be intact, so damage is no reason to upload everything again.
         let postponed = |error| Error::Place(format!("nothing expires for now: {error}"));
         let expired = self.expired(&listing.snapshots, newest, keep);
         let Some((origin, older)) = expired.map_err(postponed)?.split_last() else {
-            return Ok(());
+            return Ok(Deletion::Done);
         };
         let packs = listing.packs.iter().filter(|pack| pack.last <= origin.last);
         let recent = listing.recent.iter().filter(|&&first| first < origin.last);
@@ -200,19 +215,21 @@ impl Archive {
         chain.extend(recent.map(|&first| (first, recent_name(first))));
         chain.sort();
         if chain.is_empty() && older.is_empty() {
-            return Ok(());
+            return Ok(Deletion::Done);
         }
         self.check_snapshot(*origin).map_err(postponed)?;
         // One at a time and the oldest first, so that what remains has no hole.
         let older = older.iter().map(Summary::snapshot_name);
         for name in older.chain(chain.into_iter().map(|(_, name)| name)) {
-            self.place.delete(&name)?;
+            if self.place.delete(&name)? == Deletion::Forbidden {
+                return Ok(Deletion::Forbidden);
+            }
             self.steady_times.lock().remove(&name);
         }
         let Some(origin) = self.listing()?.origin() else {
-            return Ok(());
+            return Ok(Deletion::Done);
         };
-        let mut pages = self.place.list(PAGES)?;
+        let mut pages = self.place.list(PAGES, "")?;
         pages.retain(|name| pages_number(name).is_some_and(|number| number < origin.last));
         let pages: Vec<_> = pages.iter().map(|name| format!("{PAGES}/{name}")).collect();
         self.delete_all(&pages)

@@ -17,6 +17,8 @@ pub(crate) struct Notes {
     pub(crate) timeline: Option<Timeline>,
     /// The retention time of the archiver.
     pub(crate) keep: Option<Duration>,
+    /// A running archiver adds the next point within this time.
+    pub(crate) heartbeat: Option<Duration>,
     /// In a snapshot, the setbacks up to its point.
     pub(crate) setbacks: Vec<Setback>,
 }
@@ -30,6 +32,10 @@ impl Notes {
                 .map(|it| format!("uptime {} {}", it.boot, it.ms)),
         );
         notes.extend(self.keep.map(|time| format!("keep {}", time.as_secs())));
+        notes.extend(
+            self.heartbeat
+                .map(|time| format!("heartbeat {}", time.as_secs())),
+        );
         if let Some(timeline) = &self.timeline {
             notes.push(format!("timeline {}", timeline.number));
             notes.extend(
@@ -61,6 +67,7 @@ impl Notes {
                 ("steady", &[ms]) => notes.steady = Some(Time(ms)),
                 ("uptime", &[boot, ms]) => notes.uptime = Some(Uptime { boot, ms }),
                 ("keep", &[seconds]) => notes.keep = Some(Duration::from_secs(seconds)),
+                ("heartbeat", &[seconds]) => notes.heartbeat = Some(Duration::from_secs(seconds)),
                 ("timeline", &[number]) => timeline.get_or_insert_default().number = number,
                 ("mark", &[leadership, position]) => {
                     timeline.get_or_insert_default().mark = Some(Mark {

@@ -214,7 +214,7 @@ impl Archive {
         let Ok(index) = &replay.index else {
             return Ok(replay);
         };
-        let present: BTreeSet<_> = self.place.list(PAGES)?.into_iter().collect();
+        let present: BTreeSet<_> = self.place.list(PAGES, "")?.into_iter().collect();
         let mut needed = index
             .files
             .keys()

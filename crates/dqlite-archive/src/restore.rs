@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::archive::Archive;
-use crate::archiver::HEARTBEAT;
+use crate::archiver::{MAX_HEARTBEAT, MIN_HEARTBEAT};
 use crate::capture::PAGE_BYTES;
 use crate::clock::Stretch;
 use crate::error::{Error, Result};
@@ -17,8 +17,6 @@ use crate::record::{MAX_UNSEEN_TIME, Point, Record};
 use crate::replay::Until;
 use crate::time::Time;
 
-/// A running archiver confirms a time within this time.
-const CONFIRMATION_TIMEOUT: Duration = HEARTBEAT.saturating_add(MAX_UNSEEN_TIME);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The point that a restore goes to.
@@ -120,13 +118,17 @@ impl Archive {
 
     /// Waits while a running archiver may be about to reach this time.
     fn wait_for(&self, time: Time) -> Result<()> {
-        let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
+        let begun = Instant::now();
         let is_near = |record: Record| {
-            let newest = record.point.time;
-            newest < time && Time::now().max(time).since(newest) < CONFIRMATION_TIMEOUT
+            let (newest, heartbeat) = (record.point.time, record.notes.heartbeat);
+            let heartbeat = heartbeat
+                .unwrap_or_default()
+                .clamp(MIN_HEARTBEAT, MAX_HEARTBEAT);
+            let waited = Time::now().max(time).since(newest).max(begun.elapsed());
+            newest < time && waited < heartbeat + MAX_UNSEEN_TIME
         };
-        while Instant::now() < deadline && self.newest_record()?.is_some_and(is_near) {
-            thread::sleep(POLL_INTERVAL);
+        while self.newest_record()?.is_some_and(is_near) {
+            thread::sleep(POLL_INTERVAL.max(begun.elapsed() / 50));
         }
         Ok(())
     }

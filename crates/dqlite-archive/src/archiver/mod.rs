@@ -10,6 +10,7 @@
 mod queue;
 mod recorder;
 mod signal;
+mod standby;
 mod upkeep;
 mod uploader;
 
@@ -25,13 +26,14 @@ use self::signal::Signal;
 use crate::archive::Archive;
 use crate::capture::Source;
 use crate::error::{Error, Result};
-use crate::record::MAX_UNSEEN_TIME;
 use crate::time::Time;
 
 /// The time between two captures.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// An idle cluster gets a record after this time, which shows that nothing has changed.
-pub(crate) const HEARTBEAT: Duration = Duration::from_secs(10);
+/// An idle cluster gets records that show that nothing has changed. Each costs requests, so the
+/// time between them grows.
+pub(crate) const MIN_HEARTBEAT: Duration = Duration::from_secs(10);
+pub(crate) const MAX_HEARTBEAT: Duration = Duration::from_mins(3);
 /// The retention time without an option.
 pub const DEFAULT_KEEP: Duration = Duration::from_hours(7 * 24);
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(30);
@@ -40,9 +42,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CONFLICT_MEMORY: Duration = Duration::from_mins(1);
 /// The same problem is not reported more often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// A failure of the cluster or the place may pass by itself, and counts only after this time. An
-/// idle archiver shows its recovery only with its next record.
-const FAILURE_GRACE: Duration = HEARTBEAT.saturating_add(Duration::from_secs(5));
+/// A failure of the cluster or the place may pass by itself, and counts only after this time.
+const FAILURE_GRACE: Duration = Duration::from_secs(15);
 
 /// What an archiver reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +86,8 @@ enum Health {
 struct Session<'a> {
     archiver: &'a Archiver,
     queue: Queue,
+    /// The files of records since the last compaction.
+    new_files: AtomicU64,
     end: Signal,
 }
 
@@ -144,7 +147,9 @@ impl Archiver {
                     if before.is_some_and(|time| time.elapsed() < CONFLICT_MEMORY)
                         && !self.has_other_leader_written()
                     {
-                        self.stand_by();
+                        self.warn(format!("{}; this one stands by", Error::Conflict));
+                        *self.health.lock() = Health::Starting;
+                        standby::wait(self, source);
                     }
                     trusts_archive = true;
                 }
@@ -197,9 +202,11 @@ impl Archiver {
         let session = Session {
             archiver: self,
             queue: Queue::default(),
+            new_files: AtomicU64::new(0),
             end: Signal::default(),
         };
         self.read_keys();
+        self.archive.kept_recent.store(0, Ordering::Relaxed);
         let recorder = Recorder::resume(&session, trusts_archive)?;
         let (session, keep) = (&session, recorder.keep);
         thread::scope(|scope| {
@@ -226,19 +233,6 @@ impl Archiver {
         let other = newest.and_then(|record| record.leadership());
         let own = *self.stored_leadership.lock();
         own.zip(other).is_some_and(|(own, other)| own != other)
-    }
-
-    /// Waits until the other archiver has stopped.
-    fn stand_by(&self) {
-        self.warn(format!("{}; this one stands by", Error::Conflict));
-        *self.health.lock() = Health::Starting;
-        let (mut newest, mut changed) = (None, Instant::now());
-        while changed.elapsed() < HEARTBEAT + MAX_UNSEEN_TIME && !self.stop.wait(MAX_UNSEEN_TIME) {
-            let found = self.archive.listing().ok().map(|it| it.highest_number());
-            if found != newest {
-                (newest, changed) = (found, Instant::now());
-            }
-        }
     }
 
     fn note_archived(&self, time: Time, leadership: Option<u64>) {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::queue::Item;
-use super::{DEFAULT_KEEP, HEARTBEAT, RETRY_PAUSE, Session};
+use super::{DEFAULT_KEEP, MAX_HEARTBEAT, MIN_HEARTBEAT, RETRY_PAUSE, Session};
 use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
 use crate::clock::{Movement, Reading};
 use crate::error::{Error, Result};
@@ -24,8 +24,10 @@ pub(super) struct Recorder<'a> {
     next_number: u64,
     /// The last time at which the cluster was seen in the state of that point.
     seen: Reading,
-    /// When this session has queued a record last. Without it, a record is due.
-    recorded: Option<Instant>,
+    /// When a record is due although nothing has changed.
+    due: Instant,
+    /// When this session has last seen a change.
+    changed: Instant,
 }
 
 impl<'a> Recorder<'a> {
@@ -53,7 +55,8 @@ impl<'a> Recorder<'a> {
                 .keep
                 .unwrap_or_else(|| replay.keep.unwrap_or_default().max(DEFAULT_KEEP)),
             seen: replay.reading,
-            recorded: None,
+            due: Instant::now(),
+            changed: Instant::now(),
         })
     }
 
@@ -67,13 +70,15 @@ impl<'a> Recorder<'a> {
                 Err(error @ Error::Cluster(_)) if !is_last => {
                     source.reset();
                     archiver.report(error);
+                    // The next record shows that the failure has ended.
+                    self.due = begun;
                     RETRY_PAUSE
                 }
                 Ok(()) if !is_last => archiver.interval.saturating_sub(begun.elapsed()),
                 ended => return ended,
             };
             if archiver.stop.wait_or_wake(pause) {
-                self.recorded = None;
+                self.due = begun;
             }
         }
         Ok(())
@@ -98,12 +103,16 @@ impl<'a> Recorder<'a> {
             && movement == Movement::Regular
             && admission == Admission::Continues;
         let point = self.point(&capture, is_unchanged);
-        let is_due = is_last || self.recorded.is_none_or(|it| it.elapsed() >= HEARTBEAT);
+        let is_due = is_last || Instant::now() >= self.due;
         let is_same_leader = timeline.leadership() == self.timeline.leadership();
         if is_unchanged && is_same_leader && !is_due && !point.ends_gap() {
             self.seen = now;
             return Ok(());
         }
+        if !is_unchanged || is_last {
+            self.changed = Instant::now();
+        }
+        let heartbeat = self.changed.elapsed().clamp(MIN_HEARTBEAT, MAX_HEARTBEAT);
         let record = Record {
             point,
             is_full: known.is_none(),
@@ -114,13 +123,14 @@ impl<'a> Recorder<'a> {
                 uptime: now.uptime,
                 timeline: Some(timeline.clone()),
                 keep: Some(self.keep),
+                heartbeat: Some(heartbeat),
                 setbacks: Vec::new(),
             },
         };
         self.queue(source, record)?;
         self.announce(point, movement, admission);
         (self.last, self.seen, self.timeline) = (Some(point), now, timeline);
-        (self.next_number, self.recorded) = (point.number + 1, Some(Instant::now()));
+        (self.next_number, self.due) = (point.number + 1, Instant::now() + heartbeat);
         Ok(())
     }
 

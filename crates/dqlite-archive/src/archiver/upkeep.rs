@@ -1,5 +1,6 @@
 //! Compacts the archive during a session, and checks that its newest point has all its files.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Session;
@@ -8,6 +9,9 @@ use crate::error::{Error, Result};
 
 /// A check reads all records since the last snapshot, so it is rarer than compaction.
 const CHECK_INTERVAL: Duration = Duration::from_mins(10);
+/// Compaction costs requests, so it waits for this many files, or else for this time.
+pub(super) const PACK_FILES: u64 = 20;
+const MAX_COMPACTION_DELAY: Duration = Duration::from_hours(1);
 
 /// The last check.
 struct Check {
@@ -19,13 +23,16 @@ struct Check {
 /// Ends the session if the newest point cannot be restored.
 pub(super) fn run(session: &Session<'_>, keep: Duration) -> Result<()> {
     let archiver = session.archiver;
-    let (before, mut last_check, mut last_problem) = (archiver.archived(), None, None);
+    let (mut compacted, mut last_check, mut last_problem) = (Instant::now(), None, None);
     while !session.end.wait(archiver.compaction_interval) {
         archiver.read_keys();
         // The first record of the session may be the one that mends the chain.
-        if archiver.archived() == before {
+        let is_late = compacted.elapsed() >= MAX_COMPACTION_DELAY.min(keep);
+        if session.new_files.load(Ordering::Relaxed) < if is_late { 1 } else { PACK_FILES } {
             continue;
         }
+        session.new_files.store(0, Ordering::Relaxed);
+        compacted = Instant::now();
         let problem = check_and_compact(&archiver.archive, keep, &mut last_check).err();
         match &problem {
             Some(error @ (Error::Damaged(_) | Error::Settings(_))) => {

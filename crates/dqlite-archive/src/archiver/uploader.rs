@@ -1,17 +1,18 @@
 //! Stores the queued records. Those that have queued up during an upload share the next file.
 
 use std::mem;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::queue::Item;
+use super::upkeep::PACK_FILES;
 use super::{Archiver, Session};
 use crate::capture::PAGE_BYTES;
 use crate::error::{Error, Result};
-use crate::layout::{RECENT, pages_name, recent_name, recent_numbers};
+use crate::layout::{recent_name, recent_numbers};
 use crate::pages::PageWriter;
-use crate::place::Place;
 use crate::record::{Contents, Record};
 
 /// After a longer pause, another archiver may have used the next name, and compaction may have
@@ -43,7 +44,7 @@ pub(super) fn run(session: &Session<'_>) -> Result<()> {
                 if records.len() == awaited {
                     let before = last_upload.replace(Instant::now());
                     let (unstored, pages) = writer.take();
-                    append(archiver, mem::take(&mut records), &unstored, pages, before)?;
+                    append(session, mem::take(&mut records), &unstored, pages, before)?;
                 }
             }
         }
@@ -53,12 +54,13 @@ pub(super) fn run(session: &Session<'_>) -> Result<()> {
 
 /// Continues the chain with one file, which also gets the pages that are not stored yet.
 fn append(
-    archiver: &Archiver,
+    session: &Session<'_>,
     mut records: Vec<Record>,
     unstored: &str,
     pages: Vec<u8>,
     last_upload: Option<Instant>,
 ) -> Result<()> {
+    let archiver = session.archiver;
     let points: Vec<_> = records.iter().map(|record| record.point).collect();
     let (first, last) = (points[0], points[points.len() - 1]);
     let leadership = records.last().and_then(Record::leadership);
@@ -70,15 +72,20 @@ fn append(
     let file = archiver.archive.seal(&name, Contents { records, pages })?;
     upload(archiver, &name, &file)?;
     if last_upload.is_none_or(|time| time.elapsed() > MAX_PAUSE) {
-        let names = persist(archiver, || place.list(RECENT))?;
+        let names = persist(archiver, || archiver.archive.list_recent())?;
         if recent_numbers(&names).any(|number| number > first.number) {
             return Err(Error::Conflict);
         }
+        // Compaction keeps the file before this one, so somebody may have emptied the place.
+        if names.len() == 1 && first.number > 1 {
+            session.new_files.fetch_add(PACK_FILES, Ordering::Relaxed);
+        }
     }
-    if last_upload.is_none() && overwrites(&**place) == Ok(true) {
+    session.new_files.fetch_add(1, Ordering::Relaxed);
+    if last_upload.is_none() && !place.creates_atomically() {
         let archive = &archiver.archive;
         archiver.warn(format!(
-            "{archive} ignores If-None-Match, so a second archiver would damage the archive"
+            "{archive} does not obey If-None-Match, so run no second archiver"
         ));
     }
     for point in points.iter().filter(|point| point.ends_gap()) {
@@ -89,14 +96,6 @@ fn append(
     }
     archiver.note_archived(last.time, leadership);
     Ok(())
-}
-
-/// Finds out whether the place creates the same file twice.
-fn overwrites(place: &dyn Place) -> Result<bool> {
-    let (name, file) = (pages_name(0, fastrand::u64(..)), Bytes::from("test"));
-    place.create(&name, file.clone())?;
-    let is_overwritten = place.create(&name, file)?;
-    place.delete(&name).map(|()| is_overwritten)
 }
 
 fn upload(archiver: &Archiver, name: &str, file: &Bytes) -> Result<()> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dqlite_client::platform;
 
-use super::{Place, failed};
+use super::{Deletion, Place, failed};
 use crate::error::Result;
 
 const UNFINISHED: &str = ".unfinished-";
@@ -28,15 +28,15 @@ impl Place for Folder {
         file.map_err(|error| failed("read", self, name, error))
     }
 
-    fn list(&self, directory: &str) -> Result<Vec<String>> {
+    fn list(&self, directory: &str, _: &str) -> Result<Vec<String>> {
         list(&self.0.join(directory)).map_err(|error| failed("list", self, directory, error))
     }
 
-    fn delete(&self, name: &str) -> Result<()> {
+    fn delete(&self, name: &str) -> Result<Deletion> {
         let path = self.0.join(name);
         let deleted = unless_missing(fs::remove_file(&path).and_then(|()| sync_name(&path)));
         deleted
-            .map(drop)
+            .map(|_| Deletion::Done)
             .map_err(|error| failed("delete", self, name, error))
     }
 }

@@ -1,7 +1,6 @@
 //! Where the files of an archive are.
 
 mod folder;
-mod http;
 mod s3;
 
 use std::fmt::Display;
@@ -16,14 +15,27 @@ pub(crate) trait Place: Display + Send + Sync {
     /// Creates a file, completely and durably or not at all. Returns false if it exists.
     fn create(&self, name: &str, file: Bytes) -> Result<bool>;
 
+    /// Returns false if two simultaneous creations of one file can both succeed.
+    fn creates_atomically(&self) -> bool {
+        true
+    }
+
     /// Returns `None` if the file does not exist.
     fn get(&self, name: &str) -> Result<Option<Bytes>>;
 
-    /// The names within a directory, in any order.
-    fn list(&self, directory: &str) -> Result<Vec<String>>;
+    /// The names within a directory, in any order. Those up to `after` may be left out.
+    fn list(&self, directory: &str, after: &str) -> Result<Vec<String>>;
 
     /// Succeeds if the file does not exist.
-    fn delete(&self, name: &str) -> Result<()>;
+    fn delete(&self, name: &str) -> Result<Deletion>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Deletion {
+    Done,
+    /// The policy of a bucket keeps the file.
+    Forbidden,
 }
 
 pub(crate) fn open(place: &str) -> Result<Arc<dyn Place>> {

@@ -8,7 +8,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use dqlite_client::tls::Secret;
 use parking_lot::Mutex;
 
 use crate::envelope::Keys;
-use crate::place::Place;
+use crate::place::{Deletion, Place};
 use crate::{
     Archive, Archiver, Capture, Change, Depth, Error, Event, Inventory, Lineage, Mark, PAGE_BYTES,
     Result, Source, Span, Target, Time, Uptime, page_hash,
@@ -31,6 +31,7 @@ struct Memory {
     budget: AtomicUsize,
     /// So many of the next uploads fail after they have created their file.
     lost_replies: AtomicUsize,
+    forbids_deletions: AtomicBool,
 }
 
 impl Memory {
@@ -39,6 +40,7 @@ impl Memory {
             files: Mutex::new(files),
             budget: usize::MAX.into(),
             lost_replies: 0.into(),
+            forbids_deletions: false.into(),
         })
     }
 
@@ -53,6 +55,7 @@ impl Memory {
             keys,
             key_file: None,
             steady_times: Arc::default(),
+            kept_recent: Arc::default(),
         }
     }
 
@@ -94,15 +97,24 @@ impl Place for Memory {
         Ok(self.files.lock().get(name).cloned())
     }
 
-    fn list(&self, directory: &str) -> Result<Vec<String>> {
+    fn list(&self, directory: &str, after: &str) -> Result<Vec<String>> {
         let within = |name: &String| Some(name.strip_prefix(directory)?[1..].to_owned());
-        Ok(self.names().iter().filter_map(within).collect())
+        let is_later = |name: &String| name.as_str() > after;
+        Ok(self
+            .names()
+            .iter()
+            .filter_map(within)
+            .filter(is_later)
+            .collect())
     }
 
-    fn delete(&self, name: &str) -> Result<()> {
+    fn delete(&self, name: &str) -> Result<Deletion> {
         self.spend()?;
+        if self.forbids_deletions.load(Ordering::SeqCst) {
+            return Ok(Deletion::Forbidden);
+        }
         self.files.lock().remove(name);
-        Ok(())
+        Ok(Deletion::Done)
     }
 }
 

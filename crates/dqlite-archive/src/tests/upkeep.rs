@@ -73,3 +73,19 @@ fn forgotten_option_does_not_shorten_the_retention() {
         );
     }
 }
+
+#[test]
+fn place_that_forbids_deletions_gets_snapshots_and_short_listings() {
+    let (mut model, memory) = (Model::new(), Memory::with(BTreeMap::new()));
+    memory.forbids_deletions.store(true, Ordering::SeqCst);
+    let archive = memory.archive();
+    for round in 1..=3 {
+        (0..3).for_each(|_| drop(model.archive(&archive, 1).unwrap()));
+        let error = archive.compact(Duration::ZERO).unwrap_err().to_string();
+        assert!(error.contains("forbids deletions"), "{error}");
+        let listing = archive.listing().unwrap();
+        assert_eq!((listing.recent.len(), listing.snapshots.len()), (1, round));
+    }
+    model.check(&archive, Time(0));
+    model.check(&memory.archive(), Time(0));
+}

@@ -10,7 +10,7 @@ use dqlite_client::tls::{Files, Source};
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_LENGTH, HOST};
-use hyper::{Response, Uri};
+use hyper::{Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -38,6 +38,15 @@ type Connection = SendRequest<HttpRequestBody>;
 #[derive(Debug)]
 pub(super) struct Connector;
 
+/// The answer of a server that wants an upload in another form.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Demand {
+    #[error("{0}")]
+    Checksum(String),
+    #[error("{0}")]
+    NoCondition(String),
+}
+
 /// The client of one bucket, so all its connections lead to the same server.
 #[derive(Debug, Default)]
 struct Client {
@@ -53,10 +62,13 @@ impl HttpConnector for Connector {
 
 #[async_trait]
 impl HttpService for Client {
-    /// Every request of an archive can be repeated, which this kind of error tells the caller.
+    /// Every request of an archive can be repeated, which the kind `Request` tells the caller.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let response = self.exchange(request).await;
-        response.map_err(|error| HttpError::new_boxed(HttpErrorKind::Request, error))
+        response.map_err(|error| match error.downcast::<Demand>() {
+            Ok(demand) => HttpError::new(HttpErrorKind::Unknown, *demand),
+            Err(error) => HttpError::new_boxed(HttpErrorKind::Request, error),
+        })
     }
 }
 
@@ -86,6 +98,9 @@ impl Client {
         // A server that refuses an upload may not have read it.
         if bytes == 0 || head.status.is_success() {
             self.idle.lock().push((connection, Instant::now()));
+        }
+        if bytes > 0 {
+            check_upload(head.status, &String::from_utf8_lossy(&body))?;
         }
         Ok(Response::from_parts(head, body.into()))
     }
@@ -119,6 +134,19 @@ impl Client {
                 .await?,
         )
         .await
+    }
+}
+
+/// Turns the answers into errors that `object_store` would misread.
+fn check_upload(status: StatusCode, body: &str) -> Result<(), Failure> {
+    let answer = || format!("{status}: {body}");
+    let lacks_checksum = || body.contains("InvalidRequest") || body.contains("MissingContentMD5");
+    match status {
+        StatusCode::BAD_REQUEST if lacks_checksum() => Err(Demand::Checksum(answer()).into()),
+        StatusCode::NOT_IMPLEMENTED => Err(Demand::NoCondition(answer()).into()),
+        // Another write of the object is in progress. It may fail, so the object may not exist.
+        StatusCode::CONFLICT => Err(answer().into()),
+        _ => Ok(()),
     }
 }
 

@@ -1,0 +1,198 @@
+//! What the URL of a bucket and the environment say. PURE.
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+
+const OPTIONS: &str = "the options are endpoint=URL, region=NAME, virtual_hosted=true, \
+     encryption=AES256 or aws:kms, kms_key=ID, and credentials=environment, role or web-identity";
+
+/// The options of the URL.
+#[derive(Default)]
+struct Options<'a> {
+    endpoint: Option<&'a str>,
+    region: Option<&'a str>,
+    is_virtual_hosted: bool,
+    encryption: Option<&'a str>,
+    kms_key: Option<&'a str>,
+    credentials: Credentials,
+}
+
+/// Only an option lets the archiver ask a server for credentials.
+#[derive(Clone, Copy, Default)]
+enum Credentials {
+    #[default]
+    Environment,
+    Role,
+    WebIdentity,
+}
+
+/// Reads a variable of the environment.
+pub(super) type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// `options` is the text behind the question mark.
+pub(super) fn builder(
+    bucket: &str,
+    options: &str,
+    variable: Variable<'_>,
+) -> Result<AmazonS3Builder, String> {
+    let options = Options::parse(options).ok_or(OPTIONS)?;
+    let first = |option: Option<&str>, names: [&str; 2]| {
+        (option.map(str::to_owned)).or_else(|| names.into_iter().find_map(variable))
+    };
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(bucket)
+        .with_virtual_hosted_style_request(options.is_virtual_hosted);
+    if let Some(url) = first(
+        options.endpoint,
+        ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"],
+    ) {
+        let mut url = checked_url(&url)?;
+        if options.is_virtual_hosted {
+            url = url.replacen("://", &format!("://{bucket}."), 1);
+        }
+        builder = builder.with_endpoint(url);
+    }
+    if let Some(region) = first(options.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]) {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        if !region.bytes().all(is_plain) {
+            return Err("the name of a region has letters, digits and hyphens".to_owned());
+        }
+        builder = builder.with_region(region);
+    }
+    builder = match (options.encryption, options.kms_key) {
+        (None, None) => builder,
+        (Some("aws:kms") | None, Some(key)) => builder.with_sse_kms_encryption(key),
+        (Some(kind), None) => {
+            let key = "aws_server_side_encryption".parse().map_err(|_| OPTIONS)?;
+            builder.with_config(key, kind)
+        }
+        (Some(_), Some(_)) => return Err("kms_key needs encryption=aws:kms".to_owned()),
+    };
+    let settings = options.credentials.settings(variable)?.into_iter();
+    Ok(settings.fold(builder, |it, (key, value)| it.with_config(key, value)))
+}
+
+impl<'a> Options<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        let mut options = Self::default();
+        for option in text.split('&').filter(|option| !option.is_empty()) {
+            match option.split_once('=')? {
+                ("endpoint", url) => options.endpoint = Some(url),
+                ("region", name) => options.region = Some(name),
+                ("virtual_hosted", value) => options.is_virtual_hosted = value.parse().ok()?,
+                ("encryption", kind @ ("AES256" | "aws:kms")) => options.encryption = Some(kind),
+                ("kms_key", id) => options.kms_key = Some(id),
+                ("credentials", "environment") => options.credentials = Credentials::Environment,
+                ("credentials", "role") => options.credentials = Credentials::Role,
+                ("credentials", "web-identity") => options.credentials = Credentials::WebIdentity,
+                _ => return None,
+            }
+        }
+        Some(options)
+    }
+}
+
+impl Credentials {
+    /// With none of these settings, `object_store` asks the metadata server of the machine.
+    fn settings(self, variable: Variable<'_>) -> Result<Vec<(Key, String)>, String> {
+        let read = |name: &str| variable(name).map(|value| value.trim().to_owned());
+        let optional = |key, name| read(name).map(|value| (key, value));
+        let required = |key, name| optional(key, name).ok_or_else(|| format!("{name} is not set"));
+        let url = |key, name| read(name).map(|it| checked_url(&it).map(|it| (key, it)));
+        let container = url(
+            Key::ContainerCredentialsFullUri,
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+        );
+        let settings = match (self, container) {
+            (Self::Environment, _) => [
+                Some(required(Key::AccessKeyId, "AWS_ACCESS_KEY_ID")?),
+                Some(required(Key::SecretAccessKey, "AWS_SECRET_ACCESS_KEY")?),
+                optional(Key::Token, "AWS_SESSION_TOKEN"),
+            ],
+            (Self::WebIdentity, _) => [
+                Some(required(
+                    Key::WebIdentityTokenFile,
+                    "AWS_WEB_IDENTITY_TOKEN_FILE",
+                )?),
+                Some(required(Key::RoleArn, "AWS_ROLE_ARN")?),
+                url(Key::StsEndpoint, "AWS_ENDPOINT_URL_STS").transpose()?,
+            ],
+            (Self::Role, Some(container)) => {
+                let name = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+                let token = required(Key::ContainerAuthorizationTokenFile, name)?;
+                [Some(container?), Some(token), None]
+            }
+            (Self::Role, None) => {
+                let name = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
+                let machine = url(Key::MetadataEndpoint, "AWS_EC2_METADATA_SERVICE_ENDPOINT");
+                [
+                    optional(Key::ContainerCredentialsRelativeUri, name),
+                    machine.transpose()?,
+                    None,
+                ]
+            }
+        };
+        Ok(settings.into_iter().flatten().collect())
+    }
+}
+
+/// Also removes `USER:PASSWORD@`. No request sends them, but `object_store` quotes URLs in errors.
+fn checked_url(url: &str) -> Result<String, String> {
+    let url = match (url.split_once("://"), url.rsplit_once('@')) {
+        (Some((scheme, _)), Some((_, server))) => format!("{scheme}://{server}"),
+        _ => url.to_owned(),
+    };
+    let uri = url.parse::<hyper::Uri>();
+    let is_http = uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+    if !is_http || url.contains(['?', '#']) {
+        return Err("the endpoint must be http://HOST:PORT or https://HOST".to_owned());
+    }
+    Ok(url.trim_end_matches('/').to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(options: &str, key: Key) -> Result<Option<String>, String> {
+        let is_set = |name: &str| name.contains("KEY") || name.contains("REGION");
+        let variable = |name: &str| is_set(name).then(|| name.to_owned());
+        builder("backups", options, &variable).map(|it| it.get_config_value(&key))
+    }
+
+    #[test]
+    fn credentials_are_required_unless_an_option_names_a_role() {
+        let error = |options| builder("backups", options, &|_| None).err();
+        assert_eq!(error("").unwrap(), "AWS_ACCESS_KEY_ID is not set");
+        let missing = "AWS_WEB_IDENTITY_TOKEN_FILE is not set";
+        assert_eq!(error("credentials=web-identity").unwrap(), missing);
+        assert_eq!(value("credentials=role", Key::AccessKeyId), Ok(None));
+    }
+
+    #[test]
+    fn url_precedes_the_environment() {
+        let hosted = "virtual_hosted=true&endpoint=https://u:p@s3.example/";
+        for (options, key, wanted) in [
+            ("", Key::Region, "AWS_REGION"),
+            ("region=eu", Key::Region, "eu"),
+            ("endpoint=http://h:1", Key::Endpoint, "http://h:1"),
+            (hosted, Key::Endpoint, "https://backups.s3.example"),
+        ] {
+            assert_eq!(value(options, key).unwrap().unwrap(), wanted);
+        }
+    }
+
+    #[test]
+    fn wrong_options_are_refused() {
+        for options in [
+            "endpoint=h:1",
+            "secret=x",
+            "region=a/b",
+            "credentials=any",
+            "virtual_hosted=yes",
+            "encryption=sse-c",
+            "encryption=AES256&kms_key=1",
+        ] {
+            assert!(value(options, Key::Region).is_err(), "{options}");
+        }
+    }
+}

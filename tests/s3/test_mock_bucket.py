@@ -1,0 +1,228 @@
+"""Archives in a mock of S3 that has the rules of real buckets. `make test-s3-mock` runs it."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import json
+import os
+import socket
+import sqlite3
+import subprocess
+import threading
+import time
+from datetime import datetime, timedelta, timezone
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+
+import dqlite
+from dqlite._node.diagnostics import executable
+from dqlite.testing import free_addresses
+
+WAIT_TIMEOUT_S = 90
+PAGE_OBJECTS = 2
+# With this name and this endpoint, a virtual-hosted URL is the loopback address.
+BUCKET, HOSTED_ENDPOINT = "127", "http://0.0.1"
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def answer(self):
+        self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        url = urlsplit(self.path)
+        self.path, self.query = url.path, dict(parse_qsl(url.query))
+        with self.server.lock:
+            status, reply = self.server.answer(self)
+        reply = reply.encode() if isinstance(reply, str) else reply
+        self.send_response(status)
+        self.send_header("ETag", '"1"')
+        self.send_header("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT")
+        self.send_header("Content-Length", str(len(reply)))
+        self.end_headers()
+        self.wfile.write(b"" if self.command == "HEAD" else reply)
+
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = answer  # noqa: N815
+
+    def log_message(self, *_):
+        pass
+
+
+class Mock(ThreadingHTTPServer):
+    """One bucket, and the services that hand out its access key."""
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.url, self.lock = f"http://127.0.0.1:{self.server_port}", threading.Lock()
+        self.objects, self.root, self.key = {}, f"/{BUCKET}/", "first"
+        # Returns the status and the code of an error, or None.
+        self.rule = lambda _: None
+
+    def answer(self, request):
+        if request.path.startswith("/identity/"):
+            return self.identify(request)
+        refusal = self.rule(request)
+        if f"Credential={self.key}/" not in request.headers["Authorization"]:
+            refusal = 403, "InvalidAccessKeyId"
+        if refusal:
+            return refusal[0], f"<Error><Code>{refusal[1]}</Code></Error>"
+        if "list-type" in request.query:
+            return 200, self.listing(request.query)
+        name = request.path.removeprefix(self.root)
+        if request.command == "PUT":
+            exists = name in self.objects and "If-None-Match" in request.headers
+            self.objects[name] = self.objects[name] if exists else request.body
+            return 412 if exists else 200, ""
+        found = (self.objects.pop if request.command == "DELETE" else self.objects.get)(name, None)
+        return (404, "") if found is None else (200, found)
+
+    def listing(self, query):
+        after = query.get("continuation-token", query.get("start-after", ""))
+        names = sorted(it for it in self.objects if it.startswith(query["prefix"]) and it > after)
+        page = names[:PAGE_OBJECTS]
+        date = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>"
+        items = "".join(f"<Contents><Key>{name}</Key>{date}</Contents>" for name in page)
+        if page != names:
+            items += f"<NextContinuationToken>{page[-1]}</NextContinuationToken>"
+        return f"<ListBucketResult>{items}</ListBucketResult>"
+
+    def identify(self, request):
+        # Clients renew a key that expires so soon.
+        end = (datetime.now(timezone.utc) + timedelta(minutes=1)).isoformat()
+        fields = {"AccessKeyId": self.key, "SecretAccessKey": "secret", "Expiration": end}
+        if request.query.get("WebIdentityToken") == "token":
+            fields = "".join(f"<{name}>{value}</{name}>" for name, value in fields.items())
+            fields = f"<Credentials>{fields}<SessionToken>s</SessionToken></Credentials>"
+            result = "AssumeRoleWithWebIdentityResult"
+            return 200, f"<Response><{result}>{fields}</{result}></Response>"
+        if request.path.endswith(("/api/token", "/security-credentials/")):
+            return 200, "token"
+        if "token" in {request.headers[it] for it in ("Authorization", "X-aws-ec2-metadata-token")}:
+            return 200, json.dumps({**fields, "Token": "s"})
+        return 403, ""
+
+
+@pytest.fixture
+def mock(tmp_path, monkeypatch):
+    assert [name for _, name in socket.if_nameindex()] == ["lo"], "use tools/loopback-only"
+    monkeypatch.chdir(tmp_path)
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    with Mock() as mock:
+        threading.Thread(target=mock.serve_forever, daemon=True).start()
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", mock.key)
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+        monkeypatch.setenv("AWS_ENDPOINT_URL", mock.url)
+        monkeypatch.setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", f"{mock.url}/identity")
+        yield mock
+        mock.shutdown()
+
+
+def run(*arguments):
+    return subprocess.run([executable(), *arguments], capture_output=True, text=True, check=False)
+
+
+def rows(place):
+    done = run("restore", place, "app", "-o", "out.db", "--force")
+    if done.returncode != 0:
+        return done.stderr
+    with contextlib.closing(sqlite3.connect("out.db")) as file:
+        return file.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
+
+
+def archive(options="", between=lambda: None):
+    """Archives three commits, each in a file of its own. Returns the place and the warnings."""
+    place, (address,) = f"s3://{BUCKET}/app?{options}", free_addresses(1)
+    with dqlite.Node(address, "n1") as node, node.connect("app") as conn:
+        words = [executable(), "archive", address, "-o", place]
+        with subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as archiver:
+            try:
+                for number in 1, 2, 3:
+                    conn.execute(f"CREATE TABLE t{number} (x)")
+                    deadline = time.monotonic() + WAIT_TIMEOUT_S
+                    while (found := rows(place)) != number:
+                        assert time.monotonic() < deadline, found
+                        time.sleep(0.1)
+                    between()
+            finally:
+                archiver.terminate()
+            return place, archiver.communicate()[1]
+
+
+def on_uploads(is_refused, refusal):
+    return lambda request: refusal if request.command == "PUT" and is_refused(request) else None
+
+
+def test_bucket_with_object_lock_gets_checksums(mock):
+    def lacks_checksum(request):
+        digest = base64.b64encode(hashlib.sha256(request.body).digest()).decode()
+        return request.headers["x-amz-checksum-sha256"] != digest
+
+    mock.rule = on_uploads(lacks_checksum, (400, "InvalidRequest"))
+    assert "cannot" not in archive()[1]
+
+
+def test_server_without_conditional_writes_is_used_with_a_warning(mock):
+    mock.rule = on_uploads(lambda it: "If-None-Match" in it.headers, (501, "NotImplemented"))
+    assert "run no second archiver" in archive()[1]
+
+
+def test_upload_is_repeated_after_a_concurrent_request(mock):
+    refused = set()
+
+    def is_first(request):
+        is_new = request.path not in refused
+        refused.add(request.path)
+        return is_new
+
+    mock.rule = on_uploads(is_first, (409, "ConditionalRequestConflict"))
+    assert "archiver" not in archive()[1]
+
+
+def test_archive_is_compacted_without_the_right_to_delete(mock):
+    mock.rule = lambda request: (403, "AccessDenied") if request.command == "DELETE" else None
+    place, _ = archive()
+    assert "forbids deletions" in run("archive", "compact", place, "--keep", "1ms").stderr
+    assert any(name.startswith("app/snapshots/") for name in mock.objects)
+    assert run("archive", "verify", place).returncode == 0
+    assert rows(place) == 3
+
+
+def test_virtual_hosted_bucket_with_server_side_encryption(mock):
+    def is_plain(request):
+        name = "x-amz-server-side-encryption"
+        return [request.headers[name], request.headers[f"{name}-aws-kms-key-id"]] != [
+            "aws:kms",
+            "k",
+        ]
+
+    mock.root, mock.rule = "/", on_uploads(is_plain, (403, "AccessDenied"))
+    archive(f"endpoint={HOSTED_ENDPOINT}:{mock.server_port}&virtual_hosted=true&kms_key=k")
+    assert all(name.startswith("app/") for name in mock.objects)
+
+
+@pytest.mark.parametrize("source", ["machine", "container", "web-identity"])
+def test_credentials_of_a_role_are_renewed(mock, source, monkeypatch, tmp_path):
+    (tmp_path / "token").write_text("token")
+    variables = {
+        "machine": {},
+        "container": {
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{mock.url}/identity/container",
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE": "token",
+        },
+        "web-identity": {
+            "AWS_ENDPOINT_URL_STS": f"{mock.url}/identity/sts",
+            "AWS_WEB_IDENTITY_TOKEN_FILE": "token",
+            "AWS_ROLE_ARN": "arn:aws:iam::1:role/archive",
+        },
+    }
+    for name, value in variables[source].items():
+        monkeypatch.setenv(name, value)
+
+    def replace_key():
+        mock.key += "x"
+
+    archive(f"credentials={source if source == 'web-identity' else 'role'}", replace_key)
