@@ -169,6 +169,9 @@ class NodeOptions(TypedDict, total=False):
         1 GiB without a limit.
     admin_token_file: path
         A file that contains the admin token. It is reloaded every `tls_reload_interval`.
+    tls_revoked: list of names, IP addresses or *.DOMAIN
+        Limited credentials and certificates with one of these names are refused, and their
+        connections are closed. Give all nodes the same list.
     archive: path
         A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
         all nodes the same one.
@@ -266,6 +269,7 @@ class NodeOptions(TypedDict, total=False):
     page_file_threshold_bytes: int | None
     page_cache_bytes: int | None
     admin_token_file: Path | None
+    tls_revoked: Sequence[str] | None
     archive: Path | None
     archive_keep: float | None
     archive_key_file: Path | None

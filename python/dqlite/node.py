@@ -249,7 +249,7 @@ class Node(NodeProperties):
             node.set(slow_statement_ms=250, trace_sql="off")
 
         It takes every option that can be changed at run time; None keeps a value. A restarted
-        process has the options of the constructor again.
+        process has the options of the constructor again, except for `tls_revoked`.
         """
         named = {
             "log_level": log_level,

@@ -8,11 +8,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, bail, ensure};
 use dqlite_client::Address;
 use dqlite_client::platform;
-use dqlite_client::tls::{Files, Identity};
+use dqlite_client::tls::{Files, Identity, NewCredential};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use crate::file::output;
 
@@ -56,16 +58,31 @@ pub(crate) fn init(options: &CertificateOptions) -> Result<Vec<PathBuf>> {
 }
 
 pub(crate) fn issue(options: &CertificateOptions) -> Result<Vec<PathBuf>> {
-    let path = options.directory.join("ca.key");
+    let issuer = read_issuer(&options.directory)?;
+    write(&options.directory, &signed(options, &issuer)?)
+}
+
+/// Returns a limited credential that the CA in the directory has signed.
+pub(crate) fn sign_credential(
+    directory: &Path,
+    credential: &NewCredential,
+    server_name: Option<&str>,
+) -> Result<String> {
+    let issuer = read_issuer(directory)?;
+    let authority = CertificateDer::from_pem_file(directory.join("ca.pem"))?;
+    Ok(credential.sign((&issuer, &authority), server_name)?)
+}
+
+fn read_issuer(directory: &Path) -> Result<Issuer<'static, KeyPair>> {
+    let path = directory.join("ca.key");
     let key = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     let key = KeyPair::from_pem(&key).context("ca.key does not contain a private key")?;
-    let signers = Identity::load(&Files::new(options.directory.join("ca.pem")))?;
+    let signers = Identity::load(&Files::new(directory.join("ca.pem")))?;
     let subject = signers.signers().first().map(|signer| &signer.subject);
     let name = subject.and_then(|subject| subject.strip_prefix("CN="));
     let name = name.filter(|name| name.starts_with(CA_NAME));
     let name = name.context("ca.pem was not made by `dqlite tls init`")?;
-    let issuer = Issuer::new(authority(name), key);
-    write(&options.directory, &signed(options, &issuer)?)
+    Ok(Issuer::new(authority(name), key))
 }
 
 fn authority(name: &str) -> CertificateParams {

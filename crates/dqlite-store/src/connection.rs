@@ -59,7 +59,7 @@ impl Connection {
         interrupt: Arc<dyn Interrupt>,
     ) -> Result<Self, Error> {
         // These pragmas load the schema, so they run while the file is still empty.
-        let mut sqlite = vfs::open(name)?;
+        let mut sqlite = vfs::open(name, access == Access::LeaderReadOnly)?;
         sqlite.execute_batch(SETTINGS)?;
         if vfs::extensions::are_loaded() {
             // SQLite's default, which they expect: sqlite-vec walks a blob of 1.5 MiB per insert.
@@ -144,6 +144,7 @@ impl Connection {
     pub fn vacuum_by_restore(&self, store: &Store) -> Result<(), Error> {
         use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+        assert_eq!(self.access, Access::ReadWrite, "a restore writes");
         let (name, busy_timeout) = {
             let view = lock(&self.view);
             (view.name(), view.busy_timeout)
@@ -167,6 +168,11 @@ impl Connection {
     /// this on the thread that runs its statements.
     pub fn lock_probe(&self) -> Option<LockProbe> {
         self.client.write_lock.clone().map(LockProbe::new)
+    }
+
+    /// What the connection may do.
+    pub const fn access(&self) -> Access {
+        self.access
     }
 
     /// The size of the database.
@@ -210,7 +216,7 @@ impl Connection {
     /// the tip.
     pub fn expect_write(&self) {
         // A write to a temporary table needs no lock.
-        if vfs::has_only_main(&self.sqlite) {
+        if self.access == Access::ReadWrite && vfs::has_only_main(&self.sqlite) {
             lock(&self.view).expect_write();
         }
     }

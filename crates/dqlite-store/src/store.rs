@@ -28,6 +28,8 @@ pub(crate) const STAGING: &[u8] = b"\xffdqlite-restore";
 pub enum Access {
     /// Reads and writes, for as long as the present leadership lasts.
     ReadWrite,
+    /// Reads like `ReadWrite`, but never gets the write lock. SQLite sees a read-only file.
+    LeaderReadOnly,
     /// The consistency level `local`: reads on any node, whoever leads.
     ReadOnly,
 }
@@ -308,19 +310,23 @@ impl Drop for Store {
 }
 
 impl Shared {
-    /// Returns a database, and its write lock if the access needs one.
+    /// Returns a database, and its write lock if the access ends with the leadership.
     pub(crate) fn open(
         &self,
         name: &str,
         access: Access,
     ) -> Result<(Arc<Database>, Option<Arc<WriteLock>>), Error> {
         let mut catalog = lock(&self.catalog);
-        let writes = access == Access::ReadWrite;
-        if writes && !catalog.is_leader {
+        let presence = match access {
+            Access::ReadWrite => Some(Presence::Opened),
+            Access::LeaderReadOnly => Some(Presence::Absent),
+            Access::ReadOnly => None,
+        };
+        if presence.is_some() && !catalog.is_leader {
             return Err(Error::NotLeader);
         }
         let database = catalog.database(name.as_bytes());
-        let write_lock = writes.then(|| database.open_for_writing(Presence::Opened));
+        let write_lock = presence.map(|presence| database.open_for_writing(presence));
         Ok((database, write_lock))
     }
 

@@ -60,7 +60,8 @@ pub(crate) struct View {
     database: Arc<Database>,
     /// The state that SQLite is reading.
     state: Option<State>,
-    /// `None` if the connection only reads.
+    access: Access,
+    /// `None` if the connection reads on any node.
     write_lock: Option<Arc<WriteLock>>,
     pub(crate) busy_timeout: Duration,
     interrupt: Arc<dyn Interrupt>,
@@ -109,6 +110,7 @@ impl View {
             state: None,
             deletions: database.deletions(),
             database,
+            access,
             write_lock,
             busy_timeout,
             interrupt,
@@ -384,7 +386,9 @@ impl View {
     }
 
     fn take_lock(&mut self) -> Result<(), Refusal> {
-        let write_lock = self.write_lock.clone().ok_or(Refusal::ReadOnly)?;
+        let write_lock = self.write_lock.clone();
+        let write_lock = write_lock.filter(|_| self.access == Access::ReadWrite);
+        let write_lock = write_lock.ok_or(Refusal::ReadOnly)?;
         if self.ticket.is_none() {
             self.ticket = write_lock.acquire(self.busy_timeout, &*self.interrupt);
         }

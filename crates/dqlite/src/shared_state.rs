@@ -142,6 +142,8 @@ pub(crate) struct NodeSnapshot {
     pub(crate) beat: Option<Instant>,
     pub(crate) stop: Option<StopRequest>,
     pub(crate) requests: Vec<AnyToNode>,
+    /// The last change of `tls_revoked`. A crash must not undo a revocation.
+    pub(crate) revoked: Option<serde_json::Value>,
     /// The replies to open requests, by request number.
     pub(crate) replies: HashMap<u32, Option<Answer>>,
     last_request: u32,
@@ -183,6 +185,7 @@ impl SharedState {
             beat: None,
             stop: None,
             requests: Vec::new(),
+            revoked: None,
             replies: HashMap::new(),
             last_request: 0,
             subscribers: Vec::new(),

@@ -333,9 +333,15 @@ pub(crate) fn node_address(text: &str) -> Result<String, String> {
     Ok(address.canonical())
 }
 
-/// Parses `500ms`, `2s`, `10m`, or a number of milliseconds.
+/// Parses `500ms`, `2s`, `10m`, `3h`, `7d`, or a number of milliseconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    const UNITS: [(&str, f64); 4] = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+    const UNITS: [(&str, f64); 5] = [
+        ("ms", 0.001),
+        ("s", 1.0),
+        ("m", 60.0),
+        ("h", 3600.0),
+        ("d", 86_400.0),
+    ];
     let unit = UNITS
         .iter()
         .find_map(|(unit, seconds)| Some((text.strip_suffix(unit)?, seconds)));

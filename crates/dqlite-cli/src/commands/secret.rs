@@ -1,14 +1,22 @@
-//! `dqlite secret`: creates the secret that the nodes and clients of a cluster share.
+//! `dqlite secret`: creates the secret that a cluster shares, and limited credentials.
 
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Subcommand;
-use dqlite_client::tls::{Secret as ClusterSecret, SecretSource};
+use dqlite_client::tls::{NewCredential, Rights, Secret as ClusterSecret, SecretSource};
+use dqlite_proto::Violation;
+use dqlite_proto::database_name::check_database;
 
+use crate::certificates::sign_credential;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::target::duration;
 use crate::file::output::write_private;
+
+const MIN_LIFETIME: Duration = Duration::from_secs(1);
+const MAX_LIFETIME: Duration = Duration::from_hours(3650 * 24);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Secret {
@@ -21,6 +29,11 @@ pub(crate) enum Secret {
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
+    /// Create a limited credential, which a client uses in the place of the secret.
+    ///
+    /// A credential never administers the cluster, and does not reveal the secret. The node option
+    /// `tls_revoked` revokes it by its name.
+    Issue(Credential),
     /// Print the CA certificate that is derived from a secret.
     ///
     /// It is no credential. Prometheus or curl verify the HTTPS of a node with it, under the name
@@ -32,15 +45,91 @@ pub(crate) enum Secret {
     },
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct Credential {
+    /// The file that contains the secret, or the directory of `dqlite tls init`.
+    #[arg(value_name = "FROM")]
+    from: PathBuf,
+    /// Who gets the credential. A random suffix makes the name unique.
+    #[arg(long, value_parser = name)]
+    name: String,
+    /// A database that the credential covers; by default all. Repeat the option for several.
+    #[arg(long = "database", value_name = "NAME", value_parser = database)]
+    databases: Vec<String>,
+    /// Allow no writes.
+    #[arg(long)]
+    read_only: bool,
+    /// How long the credential is valid, such as 12h or 90d; at most 3650d.
+    #[arg(long, value_name = "TIME", default_value = "730d", value_parser = lifetime)]
+    valid_for: Duration,
+    /// The option `tls_server_name` of the nodes, if they have certificates and that option.
+    #[arg(long, value_name = "NAME")]
+    server_name: Option<String>,
+    /// Write to a new file, which only its owner can read.
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
 pub(crate) fn run(command: &Secret) -> Result<ExitStatus> {
     let generate = || ClusterSecret::generate().map(|secret| secret.reveal());
     match command {
         Secret::New { file: None } => writeln!(std::io::stdout(), "{}", generate()?)?,
         Secret::New { file: Some(path) } => write_private(path, &(generate()? + "\n"))?,
+        Secret::Issue(credential) => issue(credential)?,
         Secret::Ca { file } => {
             let secret = SecretSource::File(file.clone()).read()?;
             write!(std::io::stdout(), "{}", secret.authorities()?)?;
         }
     }
     Ok(ExitStatus::Success)
+}
+
+fn issue(options: &Credential) -> Result<()> {
+    let credential = NewCredential {
+        name: format!("{}-{:08x}", options.name, fastrand::u32(..)),
+        rights: Rights {
+            databases: Some(options.databases.clone()).filter(|names| !names.is_empty()),
+            may_write: !options.read_only,
+        },
+        lifetime: options.valid_for,
+    };
+    let text = if options.from.is_dir() {
+        sign_credential(&options.from, &credential, options.server_name.as_deref())?
+    } else {
+        ensure!(
+            options.server_name.is_none(),
+            "--server-name needs a CA, not a secret"
+        );
+        let secret = SecretSource::File(options.from.clone()).read()?;
+        secret.issue(&credential)?
+    };
+    match &options.output {
+        Some(path) => write_private(path, &(text + "\n"))?,
+        None => writeln!(std::io::stdout(), "{text}")?,
+    }
+    let name = credential.name;
+    eprintln!("issued {name}; to revoke it, add this name to the option tls_revoked of each node");
+    Ok(())
+}
+
+/// The option `tls_revoked` must accept the name, and a common name has at most 64 characters.
+fn name(text: &str) -> Result<String, &'static str> {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let fits = (1..=55).contains(&text.len()) && text.chars().all(is_valid);
+    let rule = "use 1 to 55 letters, digits, `-`, `_` and `.`";
+    fits.then(|| text.to_owned()).ok_or(rule)
+}
+
+fn database(text: &str) -> Result<String, Violation> {
+    check_database(text).map(|()| text.to_owned())
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    // A number without a unit would mean milliseconds.
+    let is_valid = |time: &Duration| (MIN_LIFETIME..=MAX_LIFETIME).contains(time);
+    let time = duration(text)
+        .ok()
+        .filter(|_| text.ends_with(char::is_alphabetic));
+    let rule = || "write a time from 1s to 3650d, such as 12h or 90d".to_owned();
+    time.filter(is_valid).ok_or_else(rule)
 }

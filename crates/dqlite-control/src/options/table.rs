@@ -252,6 +252,9 @@ options! {
         page_cache_bytes: Option<u64> = None, Integer(64 * KIB, 1 << 40);
         /// A file that contains the admin token. It is reloaded every `tls_reload_interval`.
         admin_token_file: Option<PathBuf> = None, Path;
+        /// Limited credentials and certificates with one of these names are refused, and their
+        /// connections are closed. Give all nodes the same list.
+        tls_revoked: Vec<String> = Vec::new(), NamePatterns, at_runtime;
         /// A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
         /// all nodes the same one.
         archive: Option<PathBuf> = None, Path;

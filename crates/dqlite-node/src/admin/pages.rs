@@ -34,7 +34,7 @@ pub(super) type Page = Response<Full<Bytes>>;
 pub(super) struct Pages {
     state: Arc<NodeState>,
     security: Security,
-    live: Arc<RuntimeOptions>,
+    pub(super) live: Arc<RuntimeOptions>,
     observations: Arc<Observations>,
 }
 

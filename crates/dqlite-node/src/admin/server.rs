@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_client::tls::stream::{accept_anybody, is_handshake};
+use dqlite_client::tls::{Peer, Revocations as _};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HOST, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
@@ -130,8 +131,9 @@ impl Server {
             return self.requests(stream, Transport::Plain, place).await;
         }
         let from = stream.peer_addr().ok();
+        let is_accepted = |peer: Peer| !self.pages.live.revoked().contains(&peer.facts());
         match accept_anybody(&tls.identity(), stream, REQUEST_TIMEOUT).await {
-            Ok(stream) if stream.peer().is_some() => {
+            Ok(stream) if stream.peer().is_some_and(is_accepted) => {
                 self.requests(stream, Transport::MutualTls, place).await;
             }
             Ok(stream) => self.requests(stream, Transport::Tls, place).await,

@@ -123,9 +123,7 @@ impl State {
     }
 
     pub(super) fn is_ordered_to_end(&self) -> bool {
-        [&self.orders.cancel, &self.orders.kill]
-            .iter()
-            .any(|it| it.load(Ordering::Relaxed))
+        self.orders.cancel.load(Ordering::Relaxed) || self.orders.kill.get().is_some()
     }
 
     fn read_ahead(&mut self) -> Result<(), Closed> {

@@ -311,10 +311,8 @@ impl State {
     }
 
     fn check_killed(&mut self) -> Result<(), Closed> {
-        if self.orders.kill.load(Ordering::Relaxed) {
-            return Err(self.close_for("an administrator has ended the session"));
-        }
-        Ok(())
+        let reason = self.orders.kill.get().copied();
+        reason.map_or(Ok(()), |reason| Err(self.close_for(reason)))
     }
 
     fn read(&mut self, most: usize, wait: Wait) -> io::Result<usize> {

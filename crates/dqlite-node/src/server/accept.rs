@@ -19,6 +19,7 @@ use crate::status::counters::{RefusalReason, add};
 /// Accepting fails if no descriptor is free. This pause prevents a busy loop.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often the reserve is cleared: while a connection waits for a place, and otherwise.
+/// Certificates are checked again at the usual interval.
 const URGENT_INTERVAL: Duration = Duration::from_millis(1);
 const USUAL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -40,13 +41,17 @@ pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpO
             pause_after_error(accept_unix(&shared, &unix.listener).await).await;
         }
     };
-    let reserve = async {
+    let checks = async {
         loop {
             sleep(USUAL_INTERVAL).await;
             shared.registry.clear_reserve(Demand::Usual);
+            if let Some(tls) = shared.security.tls() {
+                let revoked = shared.sessions.live.revoked();
+                shared.certified.check(&tls.identity(), &revoked);
+            }
         }
     };
-    tokio::join!(tcp, unix, reserve);
+    tokio::join!(tcp, unix, checks);
 }
 
 async fn accept_tcp(
@@ -98,8 +103,9 @@ fn start_plain(shared: &Arc<Shared>, stream: impl Into<OwnedFd>, place: Place) -
 
 async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Place) {
     let (identity, from) = (tls.identity(), stream.peer_addr().ok());
+    let trust = (&*identity, shared.sessions.live.revoked() as _);
     let shaken = tokio::select! {
-        shaken = stream::accept(&identity, stream, shared.handshake_timeout) => shaken,
+        shaken = stream::accept_for_node(trust, stream, shared.handshake_timeout) => shaken,
         () = place.dismissal() => return shared.counters().refuse(RefusalReason::Connections),
     };
     let stream = match shaken {

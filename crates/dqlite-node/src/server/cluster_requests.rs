@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dqlite_proto::framing::HANDSHAKE_LEGACY;
-use dqlite_proto::message::{RequestEffect, RequestError};
+use dqlite_proto::message::RequestError;
 use dqlite_proto::{
     AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
     activity,
 };
 
+use super::permission::{Level, Permission};
 use super::{Backend, Shared, capture, databases, dump, membership_changes, status_request};
 use crate::archive::page_source::PageSource;
 use crate::channel::{Channel, Closed, Request};
@@ -19,16 +20,6 @@ use crate::peer::affiliation::Standing;
 use crate::replica::Replica;
 use crate::session::failures::{failure, malformed};
 use crate::status::counters::RefusalReason;
-
-/// What a client may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Permission {
-    Statements,
-    /// Also dumps, and changes of members, roles and weights that do no harm.
-    Administration,
-    /// Everything: a loop of this node has checked it already.
-    Own,
-}
 
 /// One connected client.
 pub(super) struct Client<'a> {
@@ -69,7 +60,7 @@ impl Client<'_> {
             (AnyRequest::Leader, replica) => self.leader(replica.as_deref()),
             (AnyRequest::Cluster { format }, _) => self.members(format),
             (AnyRequest::Status { commit_timeout_ms }, replica) => {
-                let is_public = self.permission == Permission::Statements;
+                let is_public = !self.permission.administers();
                 let commit_timeout = Duration::from_millis(commit_timeout_ms);
                 status_request::answer(self.shared, replica.as_deref(), commit_timeout, is_public)
             }
@@ -85,7 +76,7 @@ impl Client<'_> {
                     self.shared.sessions.max_reply_bytes,
                 );
             }
-            (AnyRequest::Databases, Some(replica)) => databases::list(&replica),
+            (AnyRequest::Databases, Some(replica)) => databases::list(&replica, &self.permission),
             (
                 request @ (AnyRequest::DropDatabase { .. }
                 | AnyRequest::CopyDatabase { .. }
@@ -107,31 +98,19 @@ impl Client<'_> {
     fn check<'r>(&self, request: &'r Request) -> Result<AnyRequest<'r>, (RefusalReason, Failure)> {
         let kind = request.kind();
         let invalid = |what: &str| (RefusalReason::Malformed, failure(Code::DQLITE_PARSE, what));
-        let needs_permission = matches!(
-            kind,
-            RequestKind::DUMP
-                | RequestKind::DATABASES
-                | RequestKind::CAPTURE
-                | RequestKind::PAGES
-                | RequestKind::SESSIONS
-                | RequestKind::STATEMENTS
-        ) || matches!(
-            kind.effect(),
-            Some(RequestEffect::Membership | RequestEffect::Setting)
-        );
+        let denied = |why| (RefusalReason::Denied, why);
         match kind {
             RequestKind::CONNECT => return Err(invalid("unexpected CONNECT")),
             _ if kind.reply().is_none() => return Err(invalid("unrecognized request type")),
             _ if request.schema != 0 => return Err(invalid("unrecognized schema version")),
-            _ if needs_permission && self.permission == Permission::Statements => {
-                return Err((RefusalReason::Denied, failure(Code::AUTH, "not authorized")));
-            }
-            _ => {}
+            _ => self.permission.check_kind(kind).map_err(denied)?,
         }
         match AnyRequest::decode(request.header(), &request.body) {
             Ok(AnyRequest::Describe { format: 1.. }) => Err(invalid("unrecognized format version")),
             Ok(AnyRequest::Cluster { format: 2.. }) => Err(invalid("unrecognized cluster format")),
-            Ok(decoded) => Ok(decoded),
+            Ok(decoded) => (self.permission.check_databases(&decoded))
+                .map(|()| decoded)
+                .map_err(denied),
             Err(_) if kind == RequestKind::ASSIGN => Err((
                 RefusalReason::Membership,
                 failure(Code::ERROR, "server role is not valid"),
@@ -197,7 +176,7 @@ impl Client<'_> {
             let without_role = |NodeInfo { id, address, .. }| (id, address);
             return Response::Addresses(members.into_iter().map(without_role).collect());
         }
-        if members.is_empty() && self.permission != Permission::Own {
+        if members.is_empty() && self.permission.level != Level::Own {
             members.clone_from(&self.shared.known_members.lock());
         }
         Response::Servers(members)
@@ -239,7 +218,7 @@ impl Client<'_> {
         };
         // Earlier replies must not wait for a promotion. A broken connection shows later.
         let _ = self.channel.flush();
-        let is_checked = self.permission == Permission::Own;
+        let is_checked = self.permission.level == Level::Own;
         let changed = membership_changes::run(self.shared, replica, change, is_checked);
         self.shared
             .sessions

@@ -20,7 +20,8 @@ use dqlite_store::{Access, Connection};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 
-use super::cluster_requests::{Client, Permission, no_cluster};
+use super::cluster_requests::{Client, no_cluster};
+use super::permission::{Level, Permission};
 use super::registry::{Origin, Place};
 use super::{Shared, databases, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
@@ -57,18 +58,20 @@ fn serve(
     certificate: Option<&Peer>,
 ) -> Option<()> {
     let version = handshake(shared, &mut socket)?;
-    let (settings, permission) = if place.is(Origin::Own) {
-        (&shared.own_channels, Permission::Own)
+    let (settings, level) = if place.is(Origin::Own) {
+        (&shared.own_channels, Level::Own)
     } else if shared.security.may_administrate(certificate) {
-        (&shared.sessions.channels, Permission::Administration)
+        (&shared.sessions.channels, Level::Administration)
     } else {
-        (&shared.sessions.channels, Permission::Statements)
+        (&shared.sessions.channels, Level::Statements)
     };
     let channel = Channel::new(socket, Arc::clone(settings), place.number).ok()?;
+    let _listed = certificate.map(|it| shared.certified.add(place.number, it, channel.controls()));
+    let rights = certificate.and_then(Peer::rights);
     let client = Client {
         shared,
         channel: Arc::new(channel),
-        permission,
+        permission: Permission { level, rights },
         version,
         credential: certificate.map(|it| it.facts().subject.clone()),
         page_source: RefCell::default(),
@@ -114,7 +117,13 @@ impl Client<'_> {
             self.channel.receive(request, state)?;
             let is_first = state == ClientState::New;
             if let Some(introduction) = peer_streams::Introduction::of(request, is_first) {
-                return Ok(introduction);
+                return match self.permission.check_kind(request.kind()) {
+                    Ok(()) => Ok(introduction),
+                    Err(why) => {
+                        self.channel.refuse(RefusalReason::Denied, why);
+                        Err(Closed)
+                    }
+                };
             }
             match request.kind() {
                 RequestKind::OPEN | RequestKind::DUMP if !place.become_client() => self.turn_away(),
@@ -146,10 +155,10 @@ impl Client<'_> {
 
     /// Opens a database, and answers all requests until its session is over.
     fn open(&self, request: &mut Request) -> Result<(), Closed> {
-        let (name, access, application) = match database_of(&request.body) {
+        let (name, access, application) = match database_of(&request.body, &self.permission) {
             Ok(database) => database,
-            Err(why) => {
-                self.channel.refuse(RefusalReason::DatabaseName, why);
+            Err((reason, why)) => {
+                self.channel.refuse(reason, why);
                 return Ok(());
             }
         };
@@ -168,7 +177,6 @@ impl Client<'_> {
             &self.channel,
             &connection,
             self.list(&replica, &connection, name, application),
-            access,
         );
         loop {
             self.channel.receive(request, session.client_state())?;
@@ -245,17 +253,22 @@ fn peer_of(socket: &socket2::Socket) -> String {
 }
 
 /// The database and the access that an OPEN asks for, and the name of the application.
-fn database_of(body: &[u8]) -> Result<(String, Access, Option<String>), Failure> {
+fn database_of(
+    body: &[u8],
+    permission: &Permission,
+) -> Result<(String, Access, Option<String>), (RefusalReason, Failure)> {
     let mut body = Reader::new(body);
-    let (name, flags) = body
-        .text()
-        .and_then(|name| Ok((name, body.u64()?)))
-        .map_err(malformed)?;
-    let name = databases::checked_name(name)?;
-    let access = if flags == LOCAL_SESSION {
-        Access::ReadOnly
-    } else {
-        Access::ReadWrite
+    let fields = body.text().and_then(|name| Ok((name, body.u64()?)));
+    let (name, flags) = fields
+        .map_err(malformed)
+        .and_then(|(name, flags)| Ok((databases::checked_name(name)?, flags)))
+        .map_err(|why| (RefusalReason::DatabaseName, why))?;
+    let permitted = permission.check_read(name);
+    permitted.map_err(|why| (RefusalReason::Denied, why))?;
+    let access = match flags {
+        LOCAL_SESSION => Access::ReadOnly,
+        _ if permission.may_write() => Access::ReadWrite,
+        _ => Access::LeaderReadOnly,
     };
     let application = body.text().ok().and_then(application_in);
     Ok((name.to_owned(), access, application))

@@ -5,6 +5,7 @@ use dqlite_proto::{AnyRequest, Code, Failure, Response, ValueRef, Violation, dat
 use dqlite_store::{Error, IfExists, PAGE_BYTES, Target, Transfer, Upload};
 
 use super::Shared;
+use super::permission::Permission;
 use crate::channel::{Channel, ClientState, Closed, Request};
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
@@ -28,9 +29,10 @@ pub(super) fn checked_name(name: &[u8]) -> Result<&str, Failure> {
     Ok(name)
 }
 
-pub(super) fn list(replica: &Replica) -> Response {
+pub(super) fn list(replica: &Replica, permission: &Permission) -> Response {
     let sizes = replica.store.stored_sizes().into_iter();
-    databases_reply::encode(sizes.filter(|(name, _)| name != INTERNAL_DATABASE))
+    let is_listed = |name: &str| name != INTERNAL_DATABASE && permission.may_read(name);
+    databases_reply::encode(sizes.filter(|(name, _)| is_listed(name)))
 }
 
 /// Runs `DROP_DATABASE`, `COPY_DATABASE` or all requests of a RESTORE, and returns the last reply.

@@ -8,6 +8,7 @@
 
 mod accept;
 mod capture;
+mod certified;
 mod cluster_requests;
 mod connection;
 mod databases;
@@ -15,6 +16,7 @@ mod dump;
 mod listener;
 mod membership_changes;
 mod peer_streams;
+mod permission;
 mod registry;
 pub(crate) mod status_document;
 mod status_request;
@@ -31,6 +33,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::certified::CertifiedConnections;
 use self::listener::Listeners;
 use self::registry::{Capacity, Origin, Registry};
 use crate::channel::{ChannelSettings, Socket};
@@ -75,6 +78,7 @@ struct Shared {
     security: Security,
     authorizer: PeerAuthorizer,
     registry: Registry,
+    certified: CertifiedConnections,
     /// For refusals, which may come by the thousand.
     logged: LogLimiter,
     /// The members to report if raft knows none, as on a spare. A first node that has lost its disk
@@ -116,6 +120,7 @@ impl Server {
             authorizer: PeerAuthorizer::new(security.clone()),
             security,
             registry: Registry::new(capacity(config, &state)),
+            certified: CertifiedConnections::default(),
             logged: LogLimiter::default(),
             known_members: Mutex::default(),
             handshake_timeout: Duration::from_secs_f64(config.handshake_timeout),

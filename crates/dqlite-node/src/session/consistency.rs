@@ -37,7 +37,7 @@ pub(super) struct Needs {
 impl Consistency {
     pub(super) fn of(access: Access) -> Self {
         match access {
-            Access::ReadWrite => Self::Leader,
+            Access::ReadWrite | Access::LeaderReadOnly => Self::Leader,
             Access::ReadOnly => Self::Local(Needs::default()),
         }
     }

@@ -40,7 +40,6 @@ pub(super) struct Executor<'a> {
     pub(super) functions: Functions<'a>,
     pub(super) transaction: Transaction,
     feed: Feed<'a>,
-    is_read_only: bool,
     format: RowFormat,
     buffer: RefCell<Vec<u8>>,
     /// Present while a transaction is open that has not written.
@@ -56,10 +55,8 @@ impl<'a> Executor<'a> {
         replica: &'a Replica,
         channel: &'a Arc<Channel>,
         connection: &'a Connection,
-        access: Access,
         max_reply_bytes: usize,
     ) -> Self {
-        let is_read_only = matches!(access, Access::ReadOnly);
         Self {
             replica,
             channel,
@@ -67,7 +64,6 @@ impl<'a> Executor<'a> {
             functions: Functions::new(channel, connection, max_reply_bytes),
             transaction: Transaction::new(),
             feed: Feed::new(connection, SystemTime::now),
-            is_read_only,
             format: RowFormat {
                 max_bytes: max_reply_bytes,
                 has_sized_text: channel.has_sized_text(),
@@ -81,6 +77,10 @@ impl<'a> Executor<'a> {
 
     pub(super) fn in_transaction(&self) -> bool {
         !self.connection.sqlite().is_autocommit()
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        self.connection.access() == Access::ReadOnly
     }
 
     /// The reply to a statement without rows.
@@ -123,7 +123,7 @@ impl<'a> Executor<'a> {
             prepared => prepared.map(Some).map_err(failures::of_sqlite),
         };
         let prepared = match self.guard(false, prepare).0 {
-            Ok(Some(statement)) if self.is_read_only && !statement.readonly() => {
+            Ok(Some(statement)) if self.is_local() && !statement.readonly() => {
                 Err(failures::read_only())
             }
             prepared => prepared,
@@ -430,7 +430,10 @@ impl<'a> Executor<'a> {
             (Code::INTERRUPT | Code::BUSY, None) if self.connection.is_over() => {
                 Err(failures::not_leader())
             }
-            (Code::AUTH, _) if self.is_read_only => Err(failures::read_only()),
+            (Code::AUTH, _) if self.is_local() => Err(failures::read_only()),
+            (Code::READONLY, _) if self.connection.access() == Access::LeaderReadOnly => {
+                Err(failures::read_only_credential())
+            }
             _ => Err(failure),
         }
     }

@@ -115,6 +115,10 @@ pub(super) fn read_only() -> Failure {
     failure(Code::READONLY, message)
 }
 
+pub(super) fn read_only_credential() -> Failure {
+    failure(Code::READONLY, "refused: the credential is read-only")
+}
+
 pub(super) fn cancelled(why: Cancellation) -> Failure {
     let message = match why {
         Cancellation::Interrupt | Cancellation::ClientGone => "interrupted".to_owned(),

@@ -121,18 +121,11 @@ impl<'a> Session<'a> {
         channel: &'a Arc<Channel>,
         connection: &'a Connection,
         listed: Listed<'a>,
-        access: Access,
     ) -> Self {
         Self {
             settings,
-            executor: Executor::new(
-                replica,
-                channel,
-                connection,
-                access,
-                settings.max_reply_bytes,
-            ),
-            consistency: Consistency::of(access),
+            executor: Executor::new(replica, channel, connection, settings.max_reply_bytes),
+            consistency: Consistency::of(connection.access()),
             statements: Statements::default(),
             log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), listed),
         }
@@ -357,12 +350,8 @@ impl<'a> Session<'a> {
             .confirm(replica, connection, &self.settings.runtime)
     }
 
-    const fn is_local(&self) -> bool {
-        matches!(self.consistency, Consistency::Local(_))
-    }
-
     fn refuse_if_local(&self) -> Result<(), Failure> {
-        if self.is_local() {
+        if self.executor.is_local() {
             Err(failures::read_only())
         } else {
             Ok(())
@@ -373,7 +362,7 @@ impl<'a> Session<'a> {
     fn count_query(&self) -> Result<(), Failure> {
         add(
             &self.settings.channels.counters.local_reads,
-            usize::from(self.is_local()),
+            usize::from(self.executor.is_local()),
         );
         Ok(())
     }

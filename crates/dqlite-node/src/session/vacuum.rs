@@ -1,8 +1,8 @@
 //! VACUUM of large databases, and `PRAGMA auto_vacuum` on new ones.
 
 use dqlite_proto::{Failure, sql};
-use dqlite_store::Transfer;
 use dqlite_store::rusqlite::{Connection, Result};
+use dqlite_store::{Access, Transfer};
 
 use super::failures;
 use crate::replica::Replica;
@@ -14,6 +14,7 @@ pub(super) fn run_if_large(
     sql: &str,
 ) -> Result<bool, Failure> {
     let is_candidate = is_vacuum_of_main(sql)
+        && connection.access() == Access::ReadWrite
         && connection.sqlite().is_autocommit()
         && replica.store.page_file().is_used();
     if !is_candidate

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::activity::SessionInfo;
@@ -31,7 +31,8 @@ pub(crate) struct Sessions {
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
     pub(crate) cancel: AtomicBool,
-    pub(crate) kill: AtomicBool,
+    /// The reason for the client.
+    pub(crate) kill: OnceLock<&'static str>,
 }
 
 /// The parts of a session that other threads may use.
@@ -151,7 +152,10 @@ impl Sessions {
     pub(crate) fn kill(&self, id: u64) -> Option<bool> {
         let mut all = self.all.lock();
         let session = Arc::clone(all.get(&id)?);
-        session.handles.orders.kill.store(true, Ordering::Relaxed);
+        session
+            .handles
+            .orders
+            .kill("an administrator has ended the session");
         // The end of the input wakes an idle session. One that sends needs the other end, too.
         Some([Shutdown::Read, Shutdown::Both].into_iter().any(|how| {
             // It fails if the client is gone.
@@ -164,6 +168,13 @@ impl Sessions {
 
     fn snapshot(&self) -> Vec<Arc<Session>> {
         self.all.lock().values().cloned().collect()
+    }
+}
+
+impl Orders {
+    /// The caller must wake the thread of the session.
+    pub(crate) fn kill(&self, reason: &'static str) {
+        self.kill.get_or_init(|| reason);
     }
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!  clients, peers ──TLS──► server:  every certificate that tls_ca has signed
 //!                             SQL: all · administration: tls_admin · raft: covers the address
+//!                          a limited credential: only its rights
 //! ```
 //!
 //! [`Security`] contains everything that callers need to connect or listen.
@@ -51,7 +52,7 @@ impl Security {
                 is_exposed: !is_loopback(&host),
             });
         };
-        let admins = AdminNames::new(&config.tls_admin);
+        let admins = AdminNames(config.tls_admin.clone());
         let own = tls.identity().own_as_peer();
         if own.is_some_and(|own| !admins.allow(&own)) {
             return Err(HostError::Tls(

@@ -23,7 +23,7 @@ pub fn load_extensions(paths: &[PathBuf]) -> Result<(), (usize, rusqlite::Error)
     if paths.is_empty() {
         return Ok(());
     }
-    let connection = super::open("extensions").map_err(|error| (0, error))?;
+    let connection = super::open("extensions", false).map_err(|error| (0, error))?;
     load(&connection, paths)?;
     EXTENSIONS.get_or_init(|| (paths.to_vec(), Mutex::new(connection)));
     Ok(())

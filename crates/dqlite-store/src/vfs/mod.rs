@@ -43,12 +43,14 @@ pub(crate) fn initialize() -> rusqlite::Result<()> {
 }
 
 /// Opens a connection to an empty file, which [`attach`] can replace.
-pub(crate) fn open(name: &str) -> rusqlite::Result<Connection> {
+pub(crate) fn open(name: &str, is_read_only: bool) -> rusqlite::Result<Connection> {
     initialize()?;
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
-        | OpenFlags::SQLITE_OPEN_CREATE
-        | OpenFlags::SQLITE_OPEN_NO_MUTEX
-        | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
+    let mode = if is_read_only {
+        OpenFlags::SQLITE_OPEN_READ_ONLY
+    } else {
+        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE
+    };
+    let flags = mode | OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
     let connection = Connection::open_with_flags_and_vfs(format!("{PREFIX}{name}"), flags, NAME)?;
     declared_types::add(&connection)?;
     extensions::add_to(&connection)?;

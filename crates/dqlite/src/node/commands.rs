@@ -121,7 +121,8 @@ impl Node {
 
     /// Changes options of a running node by their names. The [table](crate::NodeBuilder#options)
     /// says which can be changed; `null` keeps a value. If one is invalid, none is changed and the
-    /// error is [`NodeError::Refused`]. A restarted process uses the options of the builder again.
+    /// error is [`NodeError::Refused`]. A restarted process uses the options of the builder again,
+    /// except for `tls_revoked`.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::time::{Duration, Instant};
 
 use dqlite_client::proto::in_flight_record::InFlightRecord;
-use dqlite_control::{FromNode, Received, Stage, ToNode, VERSION};
+use dqlite_control::{AnyToNode, FromNode, Received, Stage, ToNode, VERSION};
 use nix::sys::signal::Signal;
 
 use super::child_process::{ChildProcess, LogTail, ProcessOutput};
@@ -17,6 +17,7 @@ use crate::checked_options::SupervisorPlan;
 use crate::log_line::LogLine;
 use crate::shared_state::{Event, NodeFailure, SharedState, StopRequest};
 
+const REVOKED_OPTION: &str = "tls_revoked";
 /// A node that has sent its first sign of life and then sends none for this long is stuck.
 const BEAT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait between two checks.
@@ -259,9 +260,14 @@ impl<'a> ProcessMonitor<'a> {
     fn configure(&mut self) {
         self.is_configured = true;
         self.report.stage = Stage::Load;
+        let (mut options, revoked) = (
+            self.plan.options.clone(),
+            self.shared.lock().revoked.clone(),
+        );
+        options.extend(revoked.map(|names| (REVOKED_OPTION.to_owned(), names)));
         let config = ToNode::Config {
             v: VERSION,
-            options: self.plan.options.clone(),
+            options,
             app: self.plan.app.clone(),
         };
         if let Err(error) = self.process.send(&config) {
@@ -276,6 +282,11 @@ impl<'a> ProcessMonitor<'a> {
             (node.stop, std::mem::take(&mut node.requests))
         };
         for request in requests {
+            if let AnyToNode::Set { options, .. } = &request
+                && let Some(names) = options.get(REVOKED_OPTION).filter(|it| it.is_array())
+            {
+                self.shared.lock().revoked = Some(names.clone());
+            }
             if let Err(error) = self.process.send(&request) {
                 tracing::warn!(target: "dqlite::node", "send a request: {error}");
             }

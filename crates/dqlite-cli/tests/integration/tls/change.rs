@@ -60,8 +60,11 @@ fn certificates_change_under_load() {
     });
     place.start_all();
     let config = place.client(place.files("app"));
-    let mut connection = Connection::open(&config).unwrap();
-    connection.execute("CREATE TABLE t (n)", ()).unwrap();
+    let mut former = Connection::open(&config).unwrap();
+    former.execute("CREATE TABLE t (n)", ()).unwrap();
+    let next = trust_both_signers(&place);
+    let both = place.files("next-app");
+    let mut connection = Connection::open(&place.client(both.clone())).unwrap();
     let (stop, done) = (
         Arc::new(AtomicBool::new(false)),
         Arc::new(AtomicU64::new(0)),
@@ -79,8 +82,6 @@ fn certificates_change_under_load() {
         }
     });
 
-    let next = trust_both_signers(&place);
-    let both = place.files("next-app");
     // Replaces the key first and then the certificate, so that they do not match for a moment.
     let node = next.issue(&[HOST]);
     replace(&node.key, &place.path("node.key"));
@@ -102,6 +103,10 @@ fn certificates_change_under_load() {
                 .with_connect_timeout(Duration::from_secs(1)),
         );
         refused.is_err_and(|error| error.to_string().contains("does not trust the CA"))
+    });
+    await_that("the end of the old signer's connection", || {
+        let result = former.query_one("SELECT 1", ());
+        result.is_err_and(|error| error.to_string().contains("is no longer valid"))
     });
     let before = done.load(Ordering::Relaxed);
     await_that("more writes", || done.load(Ordering::Relaxed) > before + 20);

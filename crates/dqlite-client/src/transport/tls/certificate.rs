@@ -49,6 +49,12 @@ impl Facts {
         }
     }
 
+    /// The common name of the subject.
+    pub fn common_name(&self) -> Option<&str> {
+        let mut attributes = self.subject.split(", ");
+        attributes.find_map(|attribute| attribute.strip_prefix("CN="))
+    }
+
     /// The names as one line: `a, b`.
     pub fn names_text(&self) -> String {
         if self.names.is_empty() {

@@ -101,12 +101,14 @@ fn by_peer(alert: AlertDescription) -> String {
     let text = match alert {
         AlertDescription::CertificateRequired => "peer wants a client certificate",
         AlertDescription::CertificateExpired => "peer says that our certificate has expired",
+        AlertDescription::CertificateRevoked => "peer says that our certificate is revoked",
         AlertDescription::UnknownCA => "peer does not trust the CA that signed our certificate",
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
-        | AlertDescription::UnsupportedCertificate
-        | AlertDescription::CertificateRevoked
         | AlertDescription::AccessDenied => "peer refuses our certificate",
+        AlertDescription::UnsupportedCertificate => {
+            "peer refuses our certificate for this purpose; older nodes refuse limited credentials"
+        }
         AlertDescription::NoApplicationProtocol => {
             "peer has no secret and no certificate: it speaks no TLS here; give it the cluster's \
              secret, or use dqlite:// without one"

@@ -17,6 +17,9 @@ use rustls::{
     ClientConfig, Error as Tls, InconsistentKeys, RootCertStore, SupportedProtocolVersion, version,
 };
 
+#[cfg(feature = "tokio")]
+use super::client_verifier::{ClientVerifier, NodePort, Revocations};
+use super::credential::Rights;
 use super::{Files, MinVersion, Source, TlsError, secret};
 use crate::transport::tls::certificate::Facts;
 use crate::transport::tls::peer_certificate::covers;
@@ -37,6 +40,8 @@ pub struct Identity {
     client_verifier: Arc<dyn ClientCertVerifier>,
     #[cfg(feature = "tokio")]
     optional_client_verifier: Arc<dyn ClientCertVerifier>,
+    #[cfg(feature = "tokio")]
+    roots: Arc<RootCertStore>,
     own: Option<Own>,
     server_name: Option<String>,
     versions: &'static [&'static SupportedProtocolVersion],
@@ -44,10 +49,12 @@ pub struct Identity {
 
 /// Whether a server accepts clients that show no certificate. One that is shown is always checked.
 #[cfg(feature = "tokio")]
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) enum ClientCertificate {
     Required,
     Optional,
+    /// The port of a node requires a certificate or a limited credential that is not revoked.
+    OfNode(Arc<dyn Revocations>),
 }
 
 struct Own {
@@ -74,7 +81,7 @@ impl Identity {
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider())
                 .build()
                 .map_err(|error| wrong(&error))?;
-        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider());
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
         let client_verifier = clients.clone().build().map_err(|error| wrong(&error))?;
         let own = own(files)?;
         let is_derived = |own: &Own| secret::is_derived(&own.facts.issuer);
@@ -82,6 +89,8 @@ impl Identity {
             #[cfg(feature = "tokio")]
             optional_client_verifier: (clients.allow_unauthenticated().build())
                 .map_err(|error| wrong(&error))?,
+            #[cfg(feature = "tokio")]
+            roots,
             ca: if own.as_ref().is_some_and(is_derived) {
                 TrustSource::Secret
             } else {
@@ -111,6 +120,10 @@ impl Identity {
         };
         let wrong = |text: String| TlsError::new(format!("{}: {text}", own.file));
         let (leaf, between) = own.chain();
+        if Rights::of(leaf).is_some() {
+            let text = "a node needs the secret of its cluster, not a limited credential";
+            return Err(TlsError::new(text));
+        }
         let now = UnixTime::now();
         let dialled = self.name(host)?;
         if self.trusted.accept(leaf, Some(&dialled)) {
@@ -205,16 +218,8 @@ impl Identity {
         let Some(own) = &self.own else {
             return Err(TlsError::new("a server needs a certificate and its key"));
         };
-        let seen = RecordedReason::default();
-        let witness: RecordingVerifier<Arc<dyn ClientCertVerifier>> = RecordingVerifier {
-            verifier: Arc::clone(match certificate {
-                ClientCertificate::Required => &self.client_verifier,
-                ClientCertificate::Optional => &self.optional_client_verifier,
-            }),
-            ca: self.ca.clone(),
-            trusted: Arc::clone(&self.trusted),
-            seen: Arc::clone(&seen),
-        };
+        let witness = self.client_verifier(certificate);
+        let seen = Arc::clone(&witness.seen);
         let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(self.versions)
             .map_err(|error| TlsError::of(&error, None))?
@@ -223,6 +228,46 @@ impl Identity {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok((Arc::new(config), seen))
+    }
+
+    /// Fails if the port of a node would now refuse this client.
+    #[cfg(feature = "tokio")]
+    #[doc(hidden)]
+    pub fn verify_client(
+        &self,
+        client: &super::Peer,
+        revoked: Arc<dyn Revocations>,
+    ) -> Result<(), TlsError> {
+        let verifier = self.client_verifier(ClientCertificate::OfNode(revoked));
+        let verified = match client.chain.split_first() {
+            Some((leaf, between)) => verifier.verify_client_cert(leaf, between, UnixTime::now()),
+            None => Err(Tls::NoCertificatesPresented),
+        };
+        let explain = |error| TlsError::of(&error, verifier.seen.get());
+        verified.map(drop).map_err(explain)
+    }
+
+    #[cfg(feature = "tokio")]
+    fn client_verifier(&self, certificate: ClientCertificate) -> RecordingVerifier<ClientVerifier> {
+        let (ordinary, revoked) = match certificate {
+            ClientCertificate::Required => (&self.client_verifier, None),
+            ClientCertificate::Optional => (&self.optional_client_verifier, None),
+            ClientCertificate::OfNode(revoked) => (&self.client_verifier, Some(revoked)),
+        };
+        let port = revoked.map(|revoked| NodePort {
+            roots: Arc::clone(&self.roots),
+            algorithms: provider().signature_verification_algorithms,
+            revoked,
+        });
+        RecordingVerifier {
+            verifier: ClientVerifier {
+                ordinary: Arc::clone(ordinary),
+                port,
+            },
+            ca: self.ca.clone(),
+            trusted: Arc::clone(&self.trusted),
+            seen: RecordedReason::default(),
+        }
     }
 }
 

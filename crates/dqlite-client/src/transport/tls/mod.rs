@@ -19,6 +19,9 @@
 //! arrives in reply to the first request. It is still reported as a TLS error.
 
 mod certificate;
+#[cfg(feature = "tokio")]
+mod client_verifier;
+mod credential;
 mod error;
 mod files;
 mod identity;
@@ -34,6 +37,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use certificate::Facts;
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use client_verifier::Revocations;
+#[doc(hidden)]
+pub use credential::{NewCredential, Rights};
 pub use error::TlsError;
 pub use files::{Files, MinVersion, Source};
 pub use identity::Identity;

@@ -7,11 +7,12 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
 use crate::transport::tls::certificate::Facts;
+use crate::transport::tls::credential::Rights;
 
 /// The verified certificate of the peer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Peer {
-    chain: Vec<CertificateDer<'static>>,
+    pub(super) chain: Vec<CertificateDer<'static>>,
 }
 
 impl Peer {
@@ -26,6 +27,12 @@ impl Peer {
             return false;
         };
         self.chain.first().is_some_and(|leaf| covers(leaf, &name))
+    }
+
+    /// The rights of a limited credential; `None` for any other certificate.
+    #[doc(hidden)]
+    pub fn rights(&self) -> Option<Rights> {
+        Rights::of(self.chain.first()?)
     }
 
     /// The fields of the certificate.

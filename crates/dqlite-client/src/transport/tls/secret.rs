@@ -20,6 +20,7 @@ use ring::hkdf::{self, HKDF_SHA256};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
+use super::credential::{Credential, NewCredential};
 use super::{Files, Source, TlsError};
 
 /// The name in the certificates of all processes. Who knows the secret may be any node, so names
@@ -44,7 +45,8 @@ const HELP: &str = "`dqlite secret new` makes a good one";
 /// The secrets of a cluster. All are accepted, and the first one is used for the own certificate,
 /// so that a secret can be replaced while the cluster runs.
 ///
-/// The text has one secret, or several that are separated by commas or white space.
+/// The text has one secret, or several that are separated by commas or white space. A
+/// client can have a limited credential from `dqlite secret issue` in the place of a secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Vec<String>);
 
@@ -73,10 +75,12 @@ impl Secret {
                 format!("there are more than {MAX_SECRETS} secrets; use the new and the old");
             return Err(TlsError::new(text));
         }
-        match secrets.iter().find_map(|secret| weakness(secret)) {
-            Some(weakness) => Err(TlsError::new(format!("the secret {weakness}; {HELP}"))),
-            None => Ok(Self(secrets)),
+        for secret in &secrets {
+            if let (None, Some(weakness)) = (Credential::parse(secret)?, weakness(secret)) {
+                return Err(TlsError::new(format!("the secret {weakness}; {HELP}")));
+            }
         }
+        Ok(Self(secrets))
     }
 
     /// Creates a random secret of 256 bits.
@@ -98,20 +102,37 @@ impl Secret {
     pub fn authorities(&self) -> Result<String, TlsError> {
         let mut trusted = String::new();
         for secret in &self.0 {
-            let key = authority_key(secret)?;
-            let authority = authority().self_signed(&key).map_err(unusable)?;
-            trusted.push_str(&authority.pem());
+            trusted.push_str(&match Credential::parse(secret)? {
+                Some(credential) => credential.authority(),
+                None => authority_certificate(secret)?.pem(),
+            });
         }
         Ok(trusted)
     }
 
+    /// Returns a new limited credential, which the first secret signs.
+    #[doc(hidden)]
+    pub fn issue(&self, credential: &NewCredential) -> Result<String, TlsError> {
+        let secret = &self.0[0];
+        if Credential::parse(secret)?.is_some() {
+            let text = "a limited credential cannot issue others; use the secret of the cluster";
+            return Err(TlsError::new(text));
+        }
+        let issuer = Issuer::new(authority(), authority_key(secret)?);
+        let authority = authority_certificate(secret)?;
+        credential.sign((&issuer, authority.der()), Some(SERVER_NAME))
+    }
+
     /// Creates the authorities and a new certificate for this process.
     pub(super) fn files(&self) -> Result<Files, TlsError> {
-        let trusted = self.authorities()?;
+        let trusted = Source::Pem(self.authorities()?.into_bytes());
+        if let Some(credential) = Credential::parse(&self.0[0])? {
+            return credential.files(trusted);
+        }
         let issuer = Issuer::new(authority(), authority_key(&self.0[0])?);
         let key = KeyPair::generate_for(&PKCS_ED25519).map_err(unusable)?;
         let own = certificate().signed_by(&key, &issuer).map_err(unusable)?;
-        Ok(Files::new(Source::Pem(trusted.into_bytes()))
+        Ok(Files::new(trusted)
             .with_identity(
                 Source::Pem(own.pem().into_bytes()),
                 Source::Pem(key.serialize_pem().into_bytes()),
@@ -191,6 +212,11 @@ fn authority_key(secret: &str) -> Result<KeyPair, TlsError> {
         .map_err(|_| unusable())?;
     let der = PrivatePkcs8KeyDer::from(der.to_vec());
     KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519).map_err(|_| unusable())
+}
+
+fn authority_certificate(secret: &str) -> Result<rcgen::Certificate, TlsError> {
+    let key = authority_key(secret)?;
+    authority().self_signed(&key).map_err(unusable)
 }
 
 fn authority() -> CertificateParams {

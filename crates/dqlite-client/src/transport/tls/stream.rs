@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::identity::ClientCertificate;
-use super::{Identity, Peer, TlsError};
+use super::{Identity, Peer, Revocations, TlsError};
 use crate::transport::tls::nonblocking::speaks_no_tls;
 
 /// The read buffer size. The TLS library alone reads 4 KiB at a time.
@@ -62,6 +63,16 @@ pub async fn accept_anybody(
     limit: Duration,
 ) -> Result<Stream, TlsError> {
     accept_with(identity, ClientCertificate::Optional, stream, limit).await
+}
+
+/// The same on the port of a node, which must enforce the rights of a limited credential.
+#[doc(hidden)]
+pub async fn accept_for_node(
+    (identity, revoked): (&Identity, Arc<dyn Revocations>),
+    stream: TcpStream,
+    limit: Duration,
+) -> Result<Stream, TlsError> {
+    accept_with(identity, ClientCertificate::OfNode(revoked), stream, limit).await
 }
 
 /// Returns true if a client that sends these bytes first speaks TLS.

@@ -8,13 +8,9 @@ use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-#[cfg(feature = "tokio")]
-use rustls::DistinguishedName;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-#[cfg(feature = "tokio")]
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
 use super::{error, secret};
@@ -63,7 +59,7 @@ impl TrustedCertificates {
 }
 
 impl<V> RecordingVerifier<V> {
-    fn record(&self, der: &[u8], error: &Error, dialled: Option<&ServerName<'_>>) {
+    pub(super) fn record(&self, der: &[u8], error: &Error, dialled: Option<&ServerName<'_>>) {
         let Error::InvalidCertificate(reason) = error else {
             return;
         };
@@ -96,6 +92,7 @@ pub(super) fn describe(der: &[u8], reason: &CertificateError, ca: &TrustSource) 
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("certificate is for {}", facts.names_text())
         }
+        CertificateError::Revoked => format!("\"{}\" is revoked (tls_revoked)", facts.subject),
         other => error::certificate(other),
     }
 }
@@ -145,54 +142,6 @@ impl ServerCertVerifier for RecordingVerifier<Arc<WebPkiServerVerifier>> {
                 is_trusted.then(ServerCertVerified::assertion).ok_or(error)
             })
             .inspect_err(|error| self.record(end_entity, error, Some(server_name)))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
-    }
-}
-
-#[cfg(feature = "tokio")]
-impl ClientCertVerifier for RecordingVerifier<Arc<dyn ClientCertVerifier>> {
-    fn client_auth_mandatory(&self) -> bool {
-        self.verifier.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.verifier.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.verifier
-            .verify_client_cert(end_entity, intermediates, now)
-            .or_else(|error| {
-                let is_trusted = self.trusted.accept(end_entity, None);
-                is_trusted.then(ClientCertVerified::assertion).ok_or(error)
-            })
-            .inspect_err(|error| self.record(end_entity, error, None))
     }
 
     fn verify_tls12_signature(

@@ -52,7 +52,7 @@ impl Environment {
         loop {
             self.delay().await;
             let server = match access {
-                Access::ReadWrite => self.leader(),
+                Access::ReadWrite | Access::LeaderReadOnly => self.leader(),
                 Access::ReadOnly => {
                     let servers: Vec<_> = (0..SERVERS).collect();
                     Some(pick(&mut self.random.borrow_mut(), &servers))

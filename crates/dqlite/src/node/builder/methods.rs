@@ -135,6 +135,11 @@ impl NodeBuilder {
         self.list("tls_admin", names)
     }
 
+    #[doc = describe_node_option!(tls_revoked)]
+    pub fn tls_revoked<T: Into<String>>(self, names: impl IntoIterator<Item = T>) -> Self {
+        self.list("tls_revoked", names)
+    }
+
     /// TCP keep-alive of client connections, in whole seconds: the idle time, the time between two
     /// probes, and the number of probes.
     pub fn keepalive(self, idle: Duration, interval: Duration, probes: u32) -> Self {
@@ -226,6 +231,7 @@ mod tests {
             .tls_server_name("db")
             .tls_min_version(TlsVersion::Tls12)
             .tls_admin(["*.ops"])
+            .tls_revoked(["reports"])
             .tls_reload_interval(SECOND)
             .tls_max_stream_age(SECOND)
             .max_connections(1)

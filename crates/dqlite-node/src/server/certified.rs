@@ -1,0 +1,98 @@
+//! Ends the connections whose certificate has expired, was revoked, or has lost its authority.
+
+use std::collections::HashMap;
+use std::net::Shutdown;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use dqlite_client::tls::{Facts, Identity, Peer, Revocations as _};
+use parking_lot::Mutex;
+
+use crate::config::name_patterns::RevokedNames;
+use crate::status::sessions::Orders;
+
+/// The open connections that have shown a certificate, by the numbers of their places.
+#[derive(Debug, Default)]
+pub(super) struct CertifiedConnections(Mutex<HashMap<u64, Entry>>);
+
+/// Keeps a connection in the list until it is dropped.
+pub(super) struct Listed<'a>(&'a CertifiedConnections, u64);
+
+#[derive(Debug)]
+struct Entry {
+    peer: Peer,
+    facts: Facts,
+    orders: Arc<Orders>,
+    socket: Arc<socket2::Socket>,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    /// The authorities can have changed since the handshake.
+    New,
+    /// These authorities have accepted the signature.
+    Verified(Arc<Identity>),
+    Ending,
+}
+
+impl CertifiedConnections {
+    pub(super) fn add(
+        &self,
+        number: u64,
+        peer: &Peer,
+        (orders, socket): (Arc<Orders>, Arc<socket2::Socket>),
+    ) -> Listed<'_> {
+        let entry = Entry {
+            peer: peer.clone(),
+            facts: peer.facts(),
+            orders,
+            socket,
+            state: State::New,
+        };
+        self.0.lock().insert(number, entry);
+        Listed(self, number)
+    }
+
+    /// Ends each connection that a handshake would now refuse. Call this regularly.
+    pub(super) fn check(&self, identity: &Arc<Identity>, revoked: &Arc<RevokedNames>) {
+        let now = SystemTime::now();
+        for entry in self.0.lock().values_mut() {
+            let is_current = entry.facts.left(now).is_some() && !revoked.contains(&entry.facts);
+            match &entry.state {
+                State::Verified(by) if Arc::ptr_eq(by, identity) && is_current => {}
+                State::New | State::Verified(_) => entry.verify(identity, revoked),
+                // The connection has had time to tell its client why.
+                State::Ending => entry.shut_down(Shutdown::Both),
+            }
+        }
+    }
+}
+
+impl Entry {
+    fn verify(&mut self, identity: &Arc<Identity>, revoked: &Arc<RevokedNames>) {
+        let Err(reason) = identity.verify_client(&self.peer, Arc::clone(revoked) as _) else {
+            self.state = State::Verified(Arc::clone(identity));
+            return;
+        };
+        tracing::warn!(
+            "a connection of {:?} is closed: {reason}",
+            self.facts.subject
+        );
+        self.orders
+            .kill("its secret or certificate is no longer valid");
+        self.shut_down(Shutdown::Read);
+        self.state = State::Ending;
+    }
+
+    fn shut_down(&self, how: Shutdown) {
+        // It fails if the other side is gone.
+        let _ = self.socket.shutdown(how);
+    }
+}
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().remove(&self.1);
+    }
+}

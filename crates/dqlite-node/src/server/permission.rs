@@ -1,0 +1,212 @@
+//! Decides which requests a client may send. PURE.
+
+use dqlite_client::tls::Rights;
+use dqlite_proto::{AnyRequest, Code, Failure, RequestKind};
+
+use crate::session::failures::failure;
+
+/// What a client may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Permission {
+    pub(super) level: Level,
+    /// A limited credential narrows the level.
+    pub(super) rights: Option<Rights>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Level {
+    /// The option `tls_admin` does not name the client.
+    Statements,
+    /// Also whole databases, and changes of members, roles and weights that do no harm.
+    Administration,
+    /// Everything: a loop of this node has checked the request already.
+    Own,
+}
+
+/// What a request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Class {
+    /// Every client may send the request.
+    Public,
+    /// OPEN decides about the database, and about writes.
+    Session,
+    /// The request reads or changes the databases that it names, or lists the permitted ones.
+    WholeDatabases,
+    /// The request reads all databases.
+    AllDatabases,
+    Cluster,
+    /// The request opens a stream between nodes.
+    Peer,
+}
+
+impl Permission {
+    /// Returns true if the client may change the cluster, and see all of its status.
+    pub(super) fn administers(&self) -> bool {
+        self.level != Level::Statements && self.rights.is_none()
+    }
+
+    pub(super) fn may_read(&self, database: &str) -> bool {
+        self.rights.as_ref().is_none_or(|it| it.covers(database))
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        self.rights.as_ref().is_none_or(|it| it.may_write)
+    }
+
+    /// Judges a request before its body is decoded.
+    pub(super) fn check_kind(&self, kind: RequestKind) -> Result<(), Failure> {
+        let rights = self.rights.as_ref();
+        match class(kind) {
+            Some(Class::Public | Class::Session) => Ok(()),
+            Some(Class::Peer) if rights.is_none() => Ok(()),
+            _ if self.level == Level::Statements => Err(failure(Code::AUTH, "not authorized")),
+            Some(Class::WholeDatabases) => Ok(()),
+            Some(Class::AllDatabases) if rights.is_none_or(|it| it.databases.is_none()) => Ok(()),
+            Some(Class::AllDatabases) => Err(denied("does not cover all databases")),
+            Some(Class::Cluster) if rights.is_none() => Ok(()),
+            Some(Class::Cluster | Class::Peer) => Err(denied("cannot administer the cluster")),
+            None => Err(failure(Code::AUTH, "not authorized")),
+        }
+    }
+
+    /// Judges the databases that a request names.
+    pub(super) fn check_databases(&self, request: &AnyRequest<'_>) -> Result<(), Failure> {
+        match *request {
+            AnyRequest::Dump { name } | AnyRequest::BackedUp { name } => self.check_read(name),
+            AnyRequest::DropDatabase { name } | AnyRequest::Restore { name, .. } => {
+                self.check_write(name)
+            }
+            AnyRequest::CopyDatabase { source, name, .. } => {
+                self.check_read(source).and(self.check_write(name))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check_read(&self, database: &str) -> Result<(), Failure> {
+        let refusal = || denied(&format!("does not cover the database {database:?}"));
+        self.may_read(database).then_some(()).ok_or_else(refusal)
+    }
+
+    fn check_write(&self, database: &str) -> Result<(), Failure> {
+        self.check_read(database)?;
+        let refusal = || denied("is read-only");
+        self.may_write().then_some(()).ok_or_else(refusal)
+    }
+}
+
+/// Nobody may send a request that has no class.
+const fn class(kind: RequestKind) -> Option<Class> {
+    use RequestKind as Kind;
+    Some(match kind {
+        Kind::LEADER | Kind::CLIENT | Kind::CLUSTER | Kind::DESCRIBE | Kind::STATUS => {
+            Class::Public
+        }
+        Kind::OPEN | Kind::PREPARE | Kind::FINALIZE | Kind::INTERRUPT => Class::Session,
+        Kind::EXEC | Kind::EXEC_SQL | Kind::QUERY | Kind::QUERY_SQL | Kind::BATCH => Class::Session,
+        Kind::POSITION | Kind::BARRIER | Kind::WAIT | Kind::DEFINE | Kind::RETURN => Class::Session,
+        Kind::DUMP | Kind::BACKED_UP | Kind::DATABASES => Class::WholeDatabases,
+        Kind::DROP_DATABASE | Kind::COPY_DATABASE | Kind::RESTORE => Class::WholeDatabases,
+        Kind::CAPTURE | Kind::PAGES => Class::AllDatabases,
+        Kind::ADD | Kind::ASSIGN | Kind::REMOVE | Kind::TRANSFER | Kind::WEIGHT => Class::Cluster,
+        Kind::SESSIONS | Kind::STATEMENTS | Kind::END_SESSION => Class::Cluster,
+        Kind::CONNECT | Kind::HEARTBEAT => Class::Peer,
+        _ => return None,
+    })
+}
+
+fn denied(limit: &str) -> Failure {
+    failure(
+        Code::AUTH,
+        format!("not authorized: the credential {limit}"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limited(databases: Option<&[&str]>, may_write: bool) -> Permission {
+        let databases = databases.map(|names| names.iter().map(|&it| it.to_owned()).collect());
+        Permission {
+            level: Level::Administration,
+            rights: Some(Rights {
+                databases,
+                may_write,
+            }),
+        }
+    }
+
+    fn unlimited(level: Level) -> Permission {
+        let rights = None;
+        Permission { level, rights }
+    }
+
+    /// The names of all requests that the permission refuses.
+    fn refused(permission: &Permission) -> String {
+        let kinds = (0..=u8::MAX).map(RequestKind);
+        let kinds = kinds.filter(|kind| permission.check_kind(*kind).is_err());
+        Vec::from_iter(kinds.filter_map(RequestKind::name)).join(" ")
+    }
+
+    #[test]
+    fn each_request_has_a_class_and_others_are_refused() {
+        for kind in (0..=u8::MAX).map(RequestKind) {
+            let is_permitted = unlimited(Level::Own).check_kind(kind).is_ok();
+            assert_eq!(is_permitted, kind.name().is_some(), "{kind}");
+        }
+    }
+
+    #[test]
+    fn credentials_cannot_administer_or_act_as_nodes() {
+        let cluster = "HEARTBEAT CONNECT ADD ASSIGN REMOVE TRANSFER WEIGHT";
+        let sessions = "SESSIONS STATEMENTS END_SESSION";
+        assert_eq!(
+            refused(&limited(None, true)),
+            format!("{cluster} {sessions}")
+        );
+        assert_eq!(
+            refused(&limited(Some(&["app"]), true)),
+            format!("{cluster} CAPTURE PAGES {sessions}")
+        );
+        assert_eq!(
+            refused(&unlimited(Level::Statements)),
+            format!(
+                "ADD ASSIGN REMOVE DUMP TRANSFER WEIGHT BACKED_UP DROP_DATABASE COPY_DATABASE \
+                 RESTORE DATABASES CAPTURE PAGES {sessions}"
+            )
+        );
+    }
+
+    #[test]
+    fn whole_databases_need_the_right_to_each_name() {
+        let copy = |source, name| AnyRequest::CopyDatabase {
+            source,
+            name,
+            replace: 1,
+        };
+        let restore = |name| AnyRequest::Restore {
+            name,
+            replace: 1,
+            bytes: 4096,
+            checksum: 0,
+            pages: dqlite_proto::ParamsRef::NONE,
+        };
+        for (request, by_reader, by_writer) in [
+            (AnyRequest::Dump { name: "a" }, true, true),
+            (AnyRequest::Dump { name: "A" }, false, false),
+            (AnyRequest::BackedUp { name: "c" }, false, false),
+            (AnyRequest::DropDatabase { name: "a" }, false, true),
+            (AnyRequest::DropDatabase { name: "c" }, false, false),
+            (copy("a", "b"), false, true),
+            (copy("c", "b"), false, false),
+            (copy("a", "c"), false, false),
+            (restore("a"), false, true),
+            (restore("c"), false, false),
+        ] {
+            let may = |writes| limited(Some(&["a", "b"]), writes).check_databases(&request);
+            let found = [false, true].map(|writes| may(writes).is_ok());
+            assert_eq!(found, [by_reader, by_writer], "{request:?}");
+        }
+    }
+}
