@@ -76,7 +76,7 @@ impl Entry {
             return;
         };
         tracing::warn!(
-            "a connection of {:?} is closed: {reason}",
+            "a connection of {:?} is closed, because a new one would be refused: {reason}",
             self.facts.subject
         );
         self.orders

@@ -102,14 +102,35 @@ const fn class(kind: RequestKind) -> Option<Class> {
         Kind::LEADER | Kind::CLIENT | Kind::CLUSTER | Kind::DESCRIBE | Kind::STATUS => {
             Class::Public
         }
-        Kind::OPEN | Kind::PREPARE | Kind::FINALIZE | Kind::INTERRUPT => Class::Session,
-        Kind::EXEC | Kind::EXEC_SQL | Kind::QUERY | Kind::QUERY_SQL | Kind::BATCH => Class::Session,
-        Kind::POSITION | Kind::BARRIER | Kind::WAIT | Kind::DEFINE | Kind::RETURN => Class::Session,
-        Kind::DUMP | Kind::BACKED_UP | Kind::DATABASES => Class::WholeDatabases,
-        Kind::DROP_DATABASE | Kind::COPY_DATABASE | Kind::RESTORE => Class::WholeDatabases,
+        Kind::OPEN
+        | Kind::PREPARE
+        | Kind::FINALIZE
+        | Kind::INTERRUPT
+        | Kind::EXEC
+        | Kind::EXEC_SQL
+        | Kind::QUERY
+        | Kind::QUERY_SQL
+        | Kind::BATCH
+        | Kind::POSITION
+        | Kind::BARRIER
+        | Kind::WAIT
+        | Kind::DEFINE
+        | Kind::RETURN => Class::Session,
+        Kind::DUMP
+        | Kind::BACKED_UP
+        | Kind::DATABASES
+        | Kind::DROP_DATABASE
+        | Kind::COPY_DATABASE
+        | Kind::RESTORE => Class::WholeDatabases,
         Kind::CAPTURE | Kind::PAGES => Class::AllDatabases,
-        Kind::ADD | Kind::ASSIGN | Kind::REMOVE | Kind::TRANSFER | Kind::WEIGHT => Class::Cluster,
-        Kind::SESSIONS | Kind::STATEMENTS | Kind::END_SESSION => Class::Cluster,
+        Kind::ADD
+        | Kind::ASSIGN
+        | Kind::REMOVE
+        | Kind::TRANSFER
+        | Kind::WEIGHT
+        | Kind::SESSIONS
+        | Kind::STATEMENTS
+        | Kind::END_SESSION => Class::Cluster,
         Kind::CONNECT | Kind::HEARTBEAT => Class::Peer,
         _ => return None,
     })
@@ -146,7 +167,10 @@ mod tests {
     fn refused(permission: &Permission) -> String {
         let kinds = (0..=u8::MAX).map(RequestKind);
         let kinds = kinds.filter(|kind| permission.check_kind(*kind).is_err());
-        Vec::from_iter(kinds.filter_map(RequestKind::name)).join(" ")
+        kinds
+            .filter_map(RequestKind::name)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]
