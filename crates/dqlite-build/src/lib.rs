@@ -35,6 +35,15 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// rewrite. GNU ld 2.40 takes it for a call, without a warning, and SQLite then crashes.
 pub const NO_RELAXATION: &str = "-Wl,--no-relax";
 
+/// The notice and the licence texts of the libraries.
+pub const LICENSES: [&str; 5] = [
+    include_str!("../licenses/NOTICE.txt"),
+    include_str!("../licenses/libdqlite.txt"),
+    include_str!("../licenses/LGPL-3.0.txt"),
+    include_str!("../licenses/GPL-3.0.txt"),
+    include_str!("../licenses/sqlite.txt"),
+];
+
 /// Makes the linker send libdqlite's calls of `dqlite_crash_trace` to the crate `dqlite-raft`.
 ///
 /// Cargo does not pass link arguments on to dependents. So each package whose executables or tests

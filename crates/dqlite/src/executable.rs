@@ -1,8 +1,8 @@
 //! How the node process is started: which executable, which command line, which environment.
 
-use std::env;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::{env, io};
 
 use dqlite_client::platform;
 use dqlite_control::Tried;
@@ -24,9 +24,9 @@ pub(crate) struct Launch {
     pub(crate) env: Vec<(String, String)>,
 }
 
-/// Finds the executable: `explicit`, then `DQLITE_EXECUTABLE`, then beside the running
-/// executable, in cargo's target directories above it, in `PATH`, and where `cargo install` puts
-/// it.
+/// Finds the executable: `explicit`, then `DQLITE_EXECUTABLE`, then the embedded one. Without that
+/// feature it looks beside the running executable, in cargo's target directories above it, in
+/// `PATH`, and where `cargo install` puts it.
 ///
 /// A path that the user names is the only one tried.
 pub(crate) fn find(explicit: Option<&Path>) -> Result<PathBuf, Vec<Tried>> {
@@ -39,6 +39,15 @@ pub(crate) fn find(explicit: Option<&Path>) -> Result<PathBuf, Vec<Tried>> {
             .map(|()| absolute(path))
             .map_err(|tried| vec![tried]);
     }
+    if let Some(embedded) = embedded() {
+        let place = "this program".to_owned();
+        return embedded.map_err(|it| {
+            vec![Tried {
+                place,
+                reason: it.to_string(),
+            }]
+        });
+    }
     let current = env::current_exe().unwrap_or_default();
     let path = env::var_os("PATH").unwrap_or_default();
     first(
@@ -46,6 +55,17 @@ pub(crate) fn find(explicit: Option<&Path>) -> Result<PathBuf, Vec<Tried>> {
             .chain(in_path(&path))
             .chain(installed_by_cargo()),
     )
+}
+
+#[cfg(all(feature = "embedded", target_os = "linux"))]
+#[expect(clippy::unnecessary_wraps, reason = "other builds have none")]
+fn embedded() -> Option<io::Result<PathBuf>> {
+    Some(crate::embedded::embedded_executable())
+}
+
+#[cfg(not(all(feature = "embedded", target_os = "linux")))]
+const fn embedded() -> Option<io::Result<PathBuf>> {
+    None
 }
 
 /// The command that installs the executable, for the error of a node without one.

@@ -63,7 +63,7 @@
 //! | write one function for connections and transactions | [`GenericClient`] |
 //! | import, back up and restore | [`transfer`] |
 //! | work without a runtime | [`Node::connect_blocking`], [`blocking::Connection`] |
-//! | write tests | `testing::TestNode`, with the feature `testing` |
+//! | write tests | `testing::TestNode` and `TestCluster`, with the feature `testing` |
 //!
 //! # Features
 //!
@@ -80,6 +80,7 @@
 //! | `chrono`, `jiff` | no | dates and times of these crates as values |
 //! | `json` | no | `serde_json::Value` and `Json<T>` as values |
 //! | `uuid` | no | `uuid::Uuid` as value |
+//! | `embedded` | no | the installed executable, within your program |
 //! | `testing` | no | nodes for tests |
 //!
 //! # What a node does automatically
@@ -114,6 +115,8 @@
 
 mod checked_options;
 mod crash_report;
+#[cfg(all(feature = "embedded", target_os = "linux"))]
+mod embedded;
 mod executable;
 mod log_line;
 #[cfg(all(doctest, feature = "tokio"))]
@@ -145,6 +148,8 @@ pub use crash_report::CrashReport;
 pub use dqlite_control::options::{
     Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
 };
+#[cfg(all(feature = "embedded", target_os = "linux"))]
+pub use embedded::embedded_executable;
 pub use log_line::LogLine;
 pub use node::Node;
 pub use node::builder::NodeBuilder;

@@ -1,4 +1,4 @@
-//! `dqlite completions` and `dqlite man`, made from the definition of the arguments.
+//! `dqlite licenses`; and `completions` and `man`, made from the definition of the arguments.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -51,4 +51,9 @@ impl Man {
         io::stdout().write_all(&text)?;
         Ok(ExitStatus::Success)
     }
+}
+
+pub(crate) fn licenses() -> Result<ExitStatus> {
+    io::stdout().write_all(include_bytes!(concat!(env!("OUT_DIR"), "/licenses.txt")))?;
+    Ok(ExitStatus::Success)
 }

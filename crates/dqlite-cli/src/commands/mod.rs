@@ -97,6 +97,8 @@ pub(crate) enum Command {
     Wire(Wire),
     Completions(Completions),
     Man(Man),
+    /// Print the licences of this executable.
+    Licenses,
     #[command(hide = true)]
     DumpFile(DumpFile),
 }
@@ -128,6 +130,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
         Command::Archive(archive) => archive.run(),
         Command::DumpFile(dump) => dump.run(),
         Command::Completions(completions) => completions.run(Args::command()),
+        Command::Licenses => documentation::licenses(),
         Command::Man(man) => man.run(Args::command()),
     };
     ExitStatus::finish(result)

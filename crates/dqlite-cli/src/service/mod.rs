@@ -85,7 +85,7 @@ impl OptionSources<'_> {
         let text = |name: &str| options.get(name).and_then(|value| value.as_str());
         let (address, directory) = (text("address"), text("data_dir"));
         let builder = Node::builder(address.unwrap_or(ADDRESS), directory.unwrap_or(DIRECTORY))
-            .executable(std::env::current_exe().context("find this executable")?)
+            .executable(crate::system::own_executable().context("find this executable")?)
             .start_timeout(START_TIMEOUT)
             .options(options.clone())
             .app("dqlite serve", env!("CARGO_PKG_VERSION"));

@@ -4,7 +4,8 @@
 #[cfg_attr(windows, path = "windows.rs")]
 mod family;
 
-use std::{io, thread};
+use std::path::PathBuf;
+use std::{env, io, process, thread};
 
 pub(crate) use self::family::{DEFAULT_PAGER, HOME, SHELL, has_waiting_stdin, open_stream};
 
@@ -15,6 +16,13 @@ pub(crate) enum Stop {
     Interrupt,
     /// SIGTERM, or Ctrl-Break on Windows.
     Terminate,
+}
+
+/// A path from which this executable can be started again. One that runs from memory, as with the
+/// feature `embedded` of the crate `dqlite`, has no file.
+pub(crate) fn own_executable() -> io::Result<PathBuf> {
+    let file = Some(env::current_exe()?).filter(|path| path.exists());
+    Ok(file.unwrap_or_else(|| format!("/proc/{}/exe", process::id()).into()))
 }
 
 /// From now on, Ctrl-C calls `handle` in another thread instead of ending the process.

@@ -103,6 +103,10 @@ fn detach() -> io::Result<SignalFd> {
 fn start(first: &Join, inputs: SyncSender<Input>) -> Result<Node, NodeError> {
     let mut options = first.options.clone();
     options.remove("shared");
+    // An embedded executable runs from memory, where no search finds it.
+    if !std::env::current_exe().is_ok_and(|path| path.exists()) {
+        options.insert("executable".to_owned(), "/proc/self/exe".into());
+    }
     let node = Node::new(CheckedOptions::new(options, Some(first.app.clone()))?);
     let (events, state) = (node.events(), Arc::clone(&node.shared));
     node.start_supervisor(node.options.start_timeout())?;

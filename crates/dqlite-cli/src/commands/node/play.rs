@@ -38,7 +38,7 @@ pub(crate) fn run(play: Play) -> Result<ExitStatus> {
     let (cluster, admins) = addresses.split_at(NODES);
     let node = |(index, address): (usize, &String)| {
         Node::builder(address, directory.path().join(format!("n{}", index + 1)))
-            .executable(env::current_exe()?)
+            .executable(crate::system::own_executable()?)
             .cluster(cluster)
             .admin_address(&admins[index])
             .start()
@@ -94,7 +94,7 @@ fn shell(cluster: &str) -> Result<ExitStatus> {
         .build()?;
     let _guard = runtime.enter();
     let _interrupt = signal(SignalKind::interrupt())?;
-    let mut shell = Command::new(env::current_exe()?);
+    let mut shell = Command::new(crate::system::own_executable()?);
     let ended = shell.args(["shell", cluster, DATABASE]).status()?;
     Ok(if ended.success() {
         ExitStatus::Success

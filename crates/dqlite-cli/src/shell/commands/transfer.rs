@@ -2,7 +2,6 @@
 //!
 //! They run in a process of their own.
 
-use std::env::current_exe;
 use std::io;
 use std::process::{Command, Stdio};
 
@@ -129,7 +128,9 @@ fn run(shell: &mut Shell, call: &Call<'_>, args: Vec<String>) -> Result<Flow> {
 }
 
 pub(super) fn executable() -> Result<Command> {
-    Ok(Command::new(current_exe().context("find the executable")?))
+    Ok(Command::new(
+        crate::system::own_executable().context("find the executable")?,
+    ))
 }
 
 /// Runs the command with this name, and fails with its exit status.
