@@ -82,18 +82,19 @@ ci-tests:
 ci-cargo:
 	nice -n 19 $(MAKE) verify-rust
 	$(MAKE) test-valgrind simulate-cluster
+	nice -n 19 $(MAKE) --assume-old=$(INSTALLED) test-sqlx verify-sqlx
 
 ci-suites:
 	$(MAKE) --assume-old=build-tests chaos test-s3-mock test-django test-sqlalchemy test-sqlite3
 	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=dev
 
 .PHONY: verify
-verify: verify-rust verify-python verify-api verify-platforms docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
+verify: verify-rust verify-sqlx verify-python verify-api verify-platforms docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
 
 .PHONY: verify-rust
 verify-rust: lint-tools
 	$(STAGE) rustfmt cargo fmt --all --check
-	$(STAGE) clippy cargo clippy --locked --workspace --all-targets -- -D warnings
+	$(STAGE) clippy cargo clippy --locked --workspace --all-targets --features sqlx-dqlite/chrono,sqlx-dqlite/time,sqlx-dqlite/uuid -- -D warnings
 	$(STAGE) "clippy without features" cargo clippy --locked -p dqlite-client -p dqlite --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(STAGE) rustdoc cargo doc --locked --no-deps --document-private-items
 	$(STAGE) "cargo deny" cargo deny --locked check licenses bans sources

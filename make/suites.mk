@@ -7,7 +7,7 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 .PHONY: test-all
 test-all: test-tools build-tests build ## every test and check of all groups, as root; test-musl only with MUSL_ROOT=
 	tools/run-tests --all $(TESTED)
-	$(MAKE) verify test-compat test-upgrade test-s3 test-containers bench-counts
+	$(MAKE) verify test-compat test-upgrade test-sqlx test-s3-mock test-s3 test-containers bench-counts
 	env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$(RELEASED_BEFORE)
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications test-lowest ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
@@ -17,6 +17,24 @@ test-all: test-tools build-tests build ## every test and check of all groups, as
 .PHONY: test-compat
 test-compat: ## the deprecated crate in compat/, which nothing else builds
 	$(STAGE) libdqlite-sys cargo test --locked -p libdqlite-sys
+
+# The example is a workspace of its own, as a user's program is.
+SHOP := --locked --manifest-path examples/rust/shop/Cargo.toml --target-dir target/shop
+EMBEDDED := $(CURDIR)/target/shop/dqlite
+
+.PHONY: test-sqlx
+test-sqlx: $(EMBEDDED) ## the sqlx driver beside sqlx's own SQLite driver, and a service that embeds its node
+	DQLITE_EXECUTABLE=$(EMBEDDED) $(STAGE) "build of the sqlx tests" cargo test $(SHOP) --no-run
+	DQLITE_EXECUTABLE=$(EMBEDDED) $(STAGE) "sqlx tests" cargo test $(SHOP) --no-fail-fast
+
+.PHONY: verify-sqlx
+verify-sqlx: $(EMBEDDED) lint-tools
+	$(STAGE) "rustfmt of the sqlx tests" cargo fmt --check --manifest-path examples/rust/shop/Cargo.toml
+	DQLITE_EXECUTABLE=$(EMBEDDED) $(STAGE) "clippy of the sqlx tests" cargo clippy $(SHOP) --all-targets --no-deps -- -D warnings
+
+$(EMBEDDED): $(INSTALLED)
+	mkdir -p $(@D)
+	strip -o $@ $(EXECUTABLE)
 
 .PHONY: test-s3-mock
 test-s3-mock: build test-tools ## continuous backup to a mock with the rules of real buckets and roles

@@ -97,12 +97,12 @@ pub use address::Address;
 #[doc(hidden)]
 pub use compat::*;
 pub use config::Config;
-#[cfg(feature = "stream")]
-pub use connection::tokio::RowStream;
 #[cfg(feature = "tokio")]
 pub use connection::tokio::{
     ChangeFeed, Connection, GenericClient, Rows, Transaction, Watch, connect, connect_with,
 };
+#[cfg(feature = "stream")]
+pub use connection::tokio::{RowStream, WatchStream};
 pub use consistency::Consistency;
 pub use coordination::queue::{PutOptions, QueueOptions};
 pub use coordination::record::{JobRecord, JobState};
@@ -156,7 +156,7 @@ pub use dqlite_derive::ToParam;
 pub use dqlite_proto as proto;
 pub use dqlite_proto::wait::Position;
 pub use dqlite_proto::{Code, Failure, FailureKind, NodeInfo, Outcome, Retry, Role};
-pub use error::{Attempt, AttemptKind, Error, ErrorKind, Result};
+pub use error::{Attempt, AttemptKind, Error, ErrorKind, Result, ok};
 #[cfg(feature = "deadpool")]
 pub use integrations::deadpool;
 #[cfg(feature = "refinery")]
@@ -190,6 +190,9 @@ pub use types::row::{self, Row};
 pub use discovery::info_yaml;
 #[doc(hidden)]
 pub use discovery::search;
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use integrations::driver;
 #[doc(hidden)]
 pub use support::{backoff, circuit_breaker, secrets};
 #[doc(hidden)]

@@ -16,5 +16,6 @@ pages! {
     monitoring = "monitoring.md";
     nodes = "nodes.md";
     queues = "queues.md";
+    rust = "rust.md";
     transactions = "transactions.md";
 }

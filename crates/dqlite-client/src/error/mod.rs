@@ -21,6 +21,16 @@ pub struct Error(Box<Inner>);
 /// The result of a call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+/// `Ok` with the error type of this crate. A closure that ends with it needs no type annotation.
+///
+/// ```
+/// let parse = |url| dqlite_client::ok(dqlite_client::Config::parse(url)?.database);
+/// assert!(matches!(parse("h1:9001/app"), Ok(name) if name == "app"));
+/// ```
+pub const fn ok<T>(value: T) -> Result<T> {
+    Ok(value)
+}
+
 struct Inner {
     kind: ErrorKind,
     text: String,

@@ -1,9 +1,9 @@
 //! Migrations of the crate `refinery` on a [`Connection`].
 //!
-//! Each migration and its history entry are one transaction. After any error, also one of kind
-//! `CommitUnknown`, run the migrations again: the history shows which ones were applied. Migrations
-//! must not begin or end transactions. If several programs start at the same time, one of them
-//! applies the migrations; the others get an error of kind Rejected and can run them again.
+//! Each migration and its history entry are one transaction, so migrations must not begin or end
+//! transactions. Several programs can run them at the same time: each migration is applied once,
+//! and the others wait for up to 10 minutes. A run also continues after a failover. Its report
+//! then lists only the migrations since it has last waited.
 //!
 //! ```
 //! use dqlite_client::Connection;
@@ -17,14 +17,26 @@
 //! # Ok(()) }
 //! ```
 
-use refinery_core::Migration;
+use std::time::Duration;
+
+use refinery_core::error::Kind;
 use refinery_core::traits::r#async::{AsyncMigrate, AsyncQuery, AsyncTransaction};
+use refinery_core::{Migration, Report, Target};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::may_pass;
+use crate::clock;
 use crate::connection::tokio::Connection;
 use crate::error::{Error, Result};
 use crate::types::row::Row;
+
+/// The migration of another program may hold the write lock for this time.
+const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// One run of refinery's own procedure.
+struct Attempt<'c>(&'c mut Connection);
 
 impl AsyncTransaction for Connection {
     type Error = Error;
@@ -51,7 +63,75 @@ impl AsyncQuery<Vec<Migration>> for Connection {
     }
 }
 
-impl AsyncMigrate for Connection {}
+impl AsyncMigrate for Connection {
+    async fn migrate<'a>(
+        &'a mut self,
+        migrations: &'a [Migration],
+        abort_divergent: bool,
+        abort_missing: bool,
+        grouped: bool,
+        target: Target,
+        table: &'a str,
+    ) -> Result<Report, refinery_core::Error> {
+        let deadline = clock::after(LOCK_TIMEOUT);
+        loop {
+            let before = history_length(self, table).await;
+            let mut attempt = Attempt(self);
+            let run = attempt.migrate(
+                migrations,
+                abort_divergent,
+                abort_missing,
+                grouped,
+                target,
+                table,
+            );
+            let error = match run.await {
+                Err(error) if clock::now() < deadline => error,
+                result => return result,
+            };
+            let Kind::Connection(_, cause) = error.kind() else {
+                return Err(error);
+            };
+            if self.is_lost() && self.reconnect().await.is_err() {
+                return Err(error);
+            }
+            if cause.downcast_ref().is_some_and(may_pass) {
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+            // A migration also fails if another program has just applied it.
+            let own = error.report().map_or(0, |it| it.applied_migrations().len());
+            if history_length(self, table).await <= before + own {
+                return Err(error);
+            }
+        }
+    }
+}
+
+impl AsyncTransaction for Attempt<'_> {
+    type Error = Error;
+
+    async fn execute<'a, T: Iterator<Item = &'a str> + Send + 'a>(
+        &'a mut self,
+        scripts: T,
+    ) -> Result<usize> {
+        AsyncTransaction::execute(self.0, scripts).await
+    }
+}
+
+impl AsyncQuery<Vec<Migration>> for Attempt<'_> {
+    async fn query<'a>(&'a mut self, sql: &'a str) -> Result<Vec<Migration>> {
+        AsyncQuery::query(self.0, sql).await
+    }
+}
+
+impl AsyncMigrate for Attempt<'_> {}
+
+/// 0 if there is no history yet.
+async fn history_length(connection: &mut Connection, table: &str) -> usize {
+    let history = connection.get_applied_migrations(table).await;
+    history.map_or(0, |it| it.len())
+}
 
 /// Converts a history entry.
 fn applied(row: &Row) -> Result<Migration> {

@@ -88,6 +88,13 @@ impl From<Vec<u8>> for Token {
     }
 }
 
+#[cfg(feature = "uuid")]
+impl From<uuid::Uuid> for Token {
+    fn from(id: uuid::Uuid) -> Self {
+        id.as_bytes().as_slice().into()
+    }
+}
+
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Token({})", self.0.escape_ascii())

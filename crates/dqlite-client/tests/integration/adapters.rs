@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlite_client::deadpool::{Manager, Pool};
 use dqlite_client::{Address, Config, ErrorKind, connect};
@@ -103,22 +103,40 @@ async fn refinery_migrations_run_once() {
         .await
         .unwrap();
     assert_eq!(last.unwrap().checksum(), migrations[1].checksum());
+}
 
-    // Two programs start at the same time. Each can repeat its run, and each migration runs once.
-    let more = [
-        migration("V1__fruit", script),
-        migration("V4__more", "CREATE TABLE more (x)"),
-    ];
+#[tokio::test]
+async fn several_programs_run_refinery_at_once() {
+    let (_node, config) = node();
+    let migration = |number| {
+        let sql = format!("CREATE TABLE t{number} (x); INSERT INTO t1 VALUES ({number})");
+        Migration::unapplied(&format!("V{number}__table"), &sql).unwrap()
+    };
+    let migrations: Vec<_> = (1..=5).map(migration).collect();
     let start = async || {
         let mut connection = connect(&config).await.unwrap();
-        let runner = Runner::new(&more).set_abort_missing(false);
-        let deadline = Instant::now() + LONG;
-        while let Err(error) = runner.run_async(&mut connection).await {
-            // An upstream node does not wait for the write lock.
-            assert!(Instant::now() < deadline, "{error:?}");
-        }
+        let runner = Runner::new(&migrations);
+        runner.run_async(&mut connection).await.unwrap();
+        let rows: Vec<i64> = connection.query_as("SELECT x FROM t1", ()).await.unwrap();
+        assert_eq!(rows, [1, 2, 3, 4, 5]);
     };
-    futures_util::join!(start(), start());
+    futures_util::join!(start(), start(), start());
+}
+
+#[tokio::test]
+async fn watch_is_a_stream_of_results() {
+    let (_node, config) = node();
+    let mut connection = connect(&config).await.unwrap();
+    connection.execute("CREATE TABLE t (x)", ()).await.unwrap();
+    let watch = connection.watch("SELECT x FROM t", ()).await.unwrap();
+    let mut lengths = watch.into_stream().map_ok(|rows| rows.len());
+    for length in 0..3 {
+        assert_eq!(lengths.try_next().await.unwrap(), Some(length));
+        connection
+            .execute("INSERT INTO t VALUES (1)", ())
+            .await
+            .unwrap();
+    }
 }
 
 #[tokio::test]

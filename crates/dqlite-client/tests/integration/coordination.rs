@@ -42,6 +42,22 @@ fn dropped_lease_goes_to_the_waiter() {
     assert_eq!(error.kind(), ErrorKind::Usage);
 }
 
+#[test]
+fn job_completes_in_a_transaction_of_a_pool() {
+    let (_node, config) = node();
+    let pool = Pool::new(&config, pool::Options::default().with_max(1)).unwrap();
+    let mut queue = pool.queue("a");
+    let id = queue.put(&mut *pool.get().unwrap(), 1).unwrap();
+    let job = queue.get(HOUR).unwrap().unwrap();
+    let mut transaction = job.transaction_in(&pool).unwrap();
+    transaction.execute("CREATE TABLE t (x)", ()).unwrap();
+    transaction.commit().unwrap();
+    let mut connection = pool.get().unwrap();
+    assert_eq!(connection.query("SELECT * FROM t", ()).unwrap(), []);
+    let found = queue.find(&mut *connection, id).unwrap();
+    assert!(found.is_none_or(|job| job.state == JobState::Done));
+}
+
 /// The blocking calls of the successor freeze the runtime, and so its renewals.
 #[tokio::test]
 async fn frozen_holder_and_frozen_worker_cannot_commit() {

@@ -74,7 +74,7 @@ impl Graph {
     }
 }
 
-const OURS: [&str; 15] = [
+const OURS: [&str; 16] = [
     "dqlite",
     "dqlite-archive",
     "dqlite-health",
@@ -90,6 +90,7 @@ const OURS: [&str; 15] = [
     "dqlite-store",
     "dqlite-testkit",
     "libdqlite-sys",
+    "sqlx-dqlite",
 ];
 
 fn array(value: &Value) -> &[Value] {
@@ -112,6 +113,7 @@ fn crates_depend_on_allowed_crates_only() {
         ("dqlite-store", &["dqlite-log"]),
         ("dqlite-client", &["dqlite-proto"]),
         ("dqlite-control", &["dqlite-client"]),
+        ("sqlx-dqlite", &["dqlite-client"]),
         (
             "dqlite-health",
             &["dqlite-client", "dqlite-control", "dqlite-proto"],

@@ -192,7 +192,7 @@ impl Connection {
         self.core.run(plan)
     }
 
-    pub(super) const fn handle(&mut self) -> ConnectionHandle<'_, Link> {
+    pub(crate) const fn handle(&mut self) -> ConnectionHandle<'_, Link> {
         ConnectionHandle::Borrowed(&mut self.core)
     }
 }

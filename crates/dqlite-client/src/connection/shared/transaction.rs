@@ -181,6 +181,19 @@ impl<D: Driver> ConnectionCore<D> {
         Ok(())
     }
 
+    /// Returns true if the connection is open, and no dropped call has left anything to do.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn is_settled(&self) -> bool {
+        self.state != TransactionState::Dropped && self.driver.is_idle()
+    }
+
+    /// Finishes what dropped calls have left.
+    #[cfg(feature = "tokio")]
+    pub(crate) async fn finish_dropped(&mut self, deadline: Instant) -> Result<()> {
+        self.roll_back_dropped(deadline).await?;
+        self.driver.ready(deadline).await
+    }
+
     /// Returns an error if the next statement could run outside of the transaction.
     async fn check_transaction(&mut self, deadline: Instant) -> Result<()> {
         if self.driver.session().aborts_transactions() {

@@ -27,7 +27,7 @@ pub use api::{ChangeFeed, Connection, Rows, Transaction, Watch};
 pub use generic_client::GenericClient;
 pub(crate) use generic_client::{generic_client, sealed};
 #[cfg(feature = "stream")]
-pub use stream::RowStream;
+pub use stream::{RowStream, WatchStream};
 
 /// Finds the leader and opens the configured database, within `connect_timeout`.
 ///

@@ -1,4 +1,4 @@
-//! Result rows as a `futures` stream.
+//! Result rows and live queries as `futures` streams.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use futures_core::Stream;
 use futures_core::stream::FusedStream;
 
-use super::Rows;
+use super::{Rows, Watch};
 use crate::error::Result;
 use crate::types::row::Row;
 
@@ -85,5 +85,42 @@ impl FusedStream for RowStream<'_> {
 impl std::fmt::Debug for RowStream<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RowStream").finish_non_exhaustive()
+    }
+}
+
+type NextResult = Pin<Box<dyn Future<Output = (Watch, Result<Vec<Row>>)> + Send>>;
+
+impl Watch {
+    /// Converts the live query to a [`Stream`] of its results. The stream never ends: after an
+    /// error, the next item continues.
+    pub fn into_stream(self) -> WatchStream {
+        WatchStream(self.into_next())
+    }
+
+    fn into_next(mut self) -> NextResult {
+        Box::pin(async move {
+            let result = self.recv().await;
+            (self, result)
+        })
+    }
+}
+
+/// The results of a live query as a stream; see [`Watch::into_stream`].
+pub struct WatchStream(NextResult);
+
+impl Stream for WatchStream {
+    type Item = Result<Vec<Row>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.as_mut().poll(cx).map(|(watch, result)| {
+            self.0 = watch.into_next();
+            Some(result)
+        })
+    }
+}
+
+impl std::fmt::Debug for WatchStream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("WatchStream").finish_non_exhaustive()
     }
 }

@@ -1,9 +1,9 @@
 //! Transactions that begin with a write which only the holder of a row can make.
 
+use super::Transaction;
 use super::companion::pause;
 use super::errors::is_transient;
 use super::mode::Link;
-use super::{Connection, Transaction};
 use crate::clock;
 use crate::connection::shared::{ConnectionCore, ConnectionHandle};
 use crate::coordination::holder::Holder;
@@ -15,11 +15,11 @@ use crate::transaction_state::Behavior;
 ///
 /// The guard takes the write lock, so the row cannot change hands before the commit.
 pub(super) async fn begin<'c>(
-    connection: &'c mut Connection,
+    connection: ConnectionHandle<'c, Link>,
     holder: &Holder,
 ) -> Result<Option<Transaction<'c>>> {
     let deadline = clock::after(REPEAT_TIMEOUT);
-    let mut transaction = Transaction::new(ConnectionHandle::Borrowed(&mut connection.core), 0);
+    let mut transaction = Transaction::new(connection, 0);
     loop {
         match try_begin(transaction.core(), holder).await {
             Err(error) if is_transient(&error) && clock::now() < deadline => {

@@ -8,10 +8,11 @@ use std::time::{Duration, SystemTime};
 use dqlite_proto::{Outcome, Retry, Value};
 
 use super::errors::is_transient;
-use super::mode::calls;
+use super::mode::{Link, calls};
 use super::owner::Owner;
 use super::renewer::{Hold, Renewer};
-use super::{Connection, Transaction, awaitable, guarded};
+use super::{Connection, Pool, Transaction, awaitable, guarded};
+use crate::connection::shared::ConnectionHandle;
 use crate::coordination::calls::{Call, Ending, Finish};
 use crate::coordination::holder::Holder;
 use crate::error::{Error, ErrorKind, Result};
@@ -51,6 +52,17 @@ impl Job {
         })
     }
 
+    async fn begin(mut self, connection: ConnectionHandle<'_, Link>) -> Result<JobTransaction<'_>> {
+        let Some(transaction) = guarded::begin(connection, &self.owner.holder).await? else {
+            self.owner.mark_ended();
+            return Err(self.owner.lost());
+        };
+        Ok(JobTransaction {
+            transaction,
+            job: self,
+        })
+    }
+
     /// The id of the job, which is the same in each attempt.
     pub const fn id(&self) -> i64 {
         self.owner.holder.number
@@ -81,18 +93,13 @@ impl Job {
         /// Begins a transaction that also completes the job, so that its writes take effect exactly
         /// once. Returns an error of kind `LeaseLost` if the claim has expired. `connection` must
         /// be one to the same database.
-        pub async fn transaction(
-            mut self,
-            connection: &mut Connection,
-        ) -> Result<JobTransaction<'_>> {
-            let Some(transaction) = guarded::begin(connection, &self.owner.holder).await? else {
-                self.owner.mark_ended();
-                return Err(self.owner.lost());
-            };
-            Ok(JobTransaction {
-                transaction,
-                job: self,
-            })
+        pub async fn transaction(self, connection: &mut Connection) -> Result<JobTransaction<'_>> {
+            self.begin(connection.handle()).await
+        }
+
+        /// Like [`transaction`](Self::transaction), on any connection of a pool.
+        pub async fn transaction_in(self, pool: &Pool) -> Result<JobTransaction<'static>> {
+            self.begin(pool.handle().await?).await
         }
 
         /// Completes a job that has no writes, with one statement. Returns an error of kind

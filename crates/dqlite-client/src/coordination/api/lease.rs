@@ -100,7 +100,7 @@ impl Lease {
     /// `LeaseLost` if it has another holder. `connection` must be one to the same database.
     pub fn transaction<'c>(&self, connection: &'c mut Connection) -> output!(Transaction<'c>) {
         complete(async move {
-            let begun = guarded::begin(connection, &self.owner.holder).await?;
+            let begun = guarded::begin(connection.handle(), &self.owner.holder).await?;
             begun.ok_or_else(|| {
                 self.hold.lose();
                 self.owner.lost()

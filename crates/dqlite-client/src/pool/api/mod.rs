@@ -165,7 +165,7 @@ impl Pool {
     }
 
     /// Returns a connection for a transaction to own.
-    pub(super) async fn handle(&self) -> Result<ConnectionHandle<'static, Link>> {
+    pub(crate) async fn handle(&self) -> Result<ConnectionHandle<'static, Link>> {
         Ok(ConnectionHandle::Owned(Box::new(self.acquire().await?)))
     }
 

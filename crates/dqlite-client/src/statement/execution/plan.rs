@@ -103,6 +103,12 @@ impl<'s> Plan<'s> {
         self.consistency = Consistency::Linearizable;
     }
 
+    /// Returns true if the statement returns rows and changes nothing.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn is_read(&self) -> bool {
+        self.statement.is_query() && self.effect() == Effect::Read
+    }
+
     /// Copies the SQL text.
     pub(crate) fn into_owned(self) -> Plan<'static> {
         Plan {

@@ -27,7 +27,7 @@ impl FromValue for Value {
     }
 }
 
-/// A value that is stored as JSON text.
+/// A value that is stored as JSON text. Serde sees the value itself.
 ///
 /// ```
 /// use dqlite_client::{FromValue, Json, ToParam};
@@ -39,6 +39,18 @@ impl FromValue for Value {
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Json<T>(pub T);
+
+impl<T: Serialize> Serialize for Json<T> {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(to)
+    }
+}
+
+impl<'de, T: serde::Deserialize<'de>> serde::Deserialize<'de> for Json<T> {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        T::deserialize(from).map(Self)
+    }
+}
 
 impl<T: Serialize + Sync> ToParam for Json<T> {
     fn to_param(&self) -> Result<Bound<'_>> {
@@ -59,6 +71,12 @@ impl<T: DeserializeOwned> FromValue for Json<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn serde_sees_the_value() {
+        assert_eq!(serde_json::to_string(&Json([1, 2])).unwrap(), "[1,2]");
+        assert_eq!(serde_json::from_str("[1,2]").ok(), Some(Json([1, 2])));
+    }
 
     #[test]
     fn json_is_stored_as_text() {

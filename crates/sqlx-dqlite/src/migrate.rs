@@ -1,0 +1,271 @@
+//! Migrations that several programs can run at the same time.
+//!
+//! A program first inserts the row of a migration into the history. Only the program that has
+//! inserted the row runs the migration. Usually both are one transaction. The row of a migration
+//! without a transaction has `success = FALSE` meanwhile, and the other programs wait.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use sqlx_core::Result;
+use sqlx_core::connection::Connection as _;
+use sqlx_core::executor::Executor as _;
+use sqlx_core::migrate::{AppliedMigration, Migrate, MigrateDatabase, MigrateError, Migration};
+use sqlx_core::query::query;
+use sqlx_core::query_as::query_as;
+use sqlx_core::query_scalar::query_scalar;
+use sqlx_core::sql_str::AssertSqlSafe;
+
+use crate::error::{client_error, wrap};
+use crate::{Dqlite, DqliteConnectOptions, DqliteConnection};
+
+type Step<'e, T> = BoxFuture<'e, Result<T, MigrateError>>;
+
+/// The migration of another program may hold the write lock for this time.
+const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
+/// After this time, an unfinished migration counts as that of a program that has died.
+const UNFINISHED_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The columns are those of sqlx's SQLite driver, so an imported database keeps its history.
+const COLUMNS: &str = "version BIGINT PRIMARY KEY, description TEXT NOT NULL, \
+     installed_on TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP, success BOOLEAN NOT NULL, \
+     checksum BLOB NOT NULL, execution_time BIGINT NOT NULL";
+
+/// Repeats a step that is safe to repeat, while the database is locked or the leader changes.
+macro_rules! persist {
+    ($step:expr) => {{
+        let begun = Instant::now();
+        loop {
+            match $step.await.map_err(MigrateError::from) {
+                Err(error) if may_pass(&error) && begun.elapsed() < LOCK_TIMEOUT => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                result => break result,
+            }
+        }
+    }};
+}
+
+fn may_pass(error: &MigrateError) -> bool {
+    let (MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _)) = error else {
+        return false;
+    };
+    client_error(error).is_some_and(dqlite_client::driver::may_pass)
+}
+
+/// The table of the applied migrations.
+struct History<'a>(&'a str);
+
+impl History<'_> {
+    fn sql(&self, text: &str) -> AssertSqlSafe<String> {
+        AssertSqlSafe(text.replace("{history}", self.0))
+    }
+
+    /// Returns false if the history has the migration already.
+    async fn insert(
+        &self,
+        connection: &mut DqliteConnection,
+        migration: &Migration,
+        success: bool,
+    ) -> Result<bool, MigrateError> {
+        let insert = "INSERT OR IGNORE INTO {history} \
+             (version, description, success, checksum, execution_time) VALUES (?, ?, ?, ?, -1)";
+        let insert = query(self.sql(insert))
+            .bind(migration.version)
+            .bind(&*migration.description)
+            .bind(success)
+            .bind(&*migration.checksum);
+        if insert.execute(&mut *connection).await?.rows_affected() > 0 {
+            return Ok(true);
+        }
+        let stored = query_scalar(self.sql("SELECT checksum FROM {history} WHERE version = ?"));
+        let stored: Vec<u8> = stored.bind(migration.version).fetch_one(connection).await?;
+        if stored != *migration.checksum {
+            return Err(MigrateError::VersionMismatch(migration.version));
+        }
+        Ok(false)
+    }
+
+    /// Returns false if the history lacks the migration.
+    async fn delete(&self, connection: &mut DqliteConnection, version: i64) -> Result<bool> {
+        let delete = query(self.sql("DELETE FROM {history} WHERE version = ?")).bind(version);
+        Ok(delete.execute(connection).await?.rows_affected() > 0)
+    }
+
+    async fn finish(
+        &self,
+        connection: &mut DqliteConnection,
+        version: i64,
+        begun: Instant,
+    ) -> Result<()> {
+        let update = "UPDATE {history} SET success = TRUE, execution_time = ? WHERE version = ?";
+        let nanos = i64::try_from(begun.elapsed().as_nanos()).unwrap_or(i64::MAX);
+        let update = query(self.sql(update)).bind(nanos).bind(version);
+        update.execute(connection).await.map(drop)
+    }
+
+    async fn apply_in_transaction(
+        &self,
+        connection: &mut DqliteConnection,
+        migration: &Migration,
+    ) -> Result<(), MigrateError> {
+        let (mut transaction, begun) = (connection.begin().await?, Instant::now());
+        if self.insert(&mut transaction, migration, true).await? {
+            run(&mut transaction, migration).await?;
+            self.finish(&mut transaction, migration.version, begun)
+                .await?;
+        }
+        Ok(transaction.commit().await?)
+    }
+
+    async fn apply_without_transaction(
+        &self,
+        connection: &mut DqliteConnection,
+        migration: &Migration,
+    ) -> Result<(), MigrateError> {
+        let (version, begun) = (migration.version, Instant::now());
+        while !persist!(self.insert(connection, migration, false))? {
+            if let Some(version) = connection.dirty_version(self.0).await? {
+                return Err(MigrateError::Dirty(version));
+            }
+            // The other program removes the row if the migration fails.
+            let applied = connection.list_applied_migrations(self.0).await?;
+            if applied.iter().any(|it| it.version == version) {
+                return Ok(());
+            }
+        }
+        if let Err(error) = run(connection, migration).await {
+            if connection.has_sql_transaction {
+                // The error of the migration says more than this one.
+                let _ = connection.execute("ROLLBACK").await;
+            }
+            return persist!(self.delete(connection, version)).and(Err(error));
+        }
+        persist!(self.finish(connection, version, begun))
+    }
+
+    async fn revert_in_transaction(
+        &self,
+        connection: &mut DqliteConnection,
+        migration: &Migration,
+    ) -> Result<(), MigrateError> {
+        let mut transaction = connection.begin().await?;
+        if self.delete(&mut transaction, migration.version).await? {
+            run(&mut transaction, migration).await?;
+        }
+        Ok(transaction.commit().await?)
+    }
+}
+
+async fn run(connection: &mut DqliteConnection, migration: &Migration) -> Result<(), MigrateError> {
+    let done = connection.execute(migration.sql.clone()).await;
+    let failed = |error| MigrateError::ExecuteMigration(error, migration.version);
+    done.map(drop).map_err(failed)
+}
+
+impl Migrate for DqliteConnection {
+    fn create_schema_if_not_exists<'e>(&'e mut self, name: &'e str) -> Step<'e, ()> {
+        let text = format!("dqlite cannot create the schema {name}");
+        let refusal = (name != "main").then_some(MigrateError::CreateSchemasNotSupported(text));
+        Box::pin(async { refusal.map_or(Ok(()), Err) })
+    }
+
+    fn ensure_migrations_table<'e>(&'e mut self, table: &'e str) -> Step<'e, ()> {
+        let create =
+            move || AssertSqlSafe(format!("CREATE TABLE IF NOT EXISTS {table} ({COLUMNS})"));
+        Box::pin(async move { persist!(self.execute(create())).map(drop) })
+    }
+
+    fn dirty_version<'e>(&'e mut self, table: &'e str) -> Step<'e, Option<i64>> {
+        Box::pin(async move {
+            let (sql, begun) = (
+                "SELECT min(version) FROM {history} WHERE NOT success",
+                Instant::now(),
+            );
+            loop {
+                let unfinished = query_scalar(History(table).sql(sql));
+                match unfinished.fetch_one(&mut *self).await? {
+                    Some(_) if begun.elapsed() < UNFINISHED_TIMEOUT => {
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                    }
+                    version => return Ok(version),
+                }
+            }
+        })
+    }
+
+    /// An unfinished migration is left out, so that [`apply`](Self::apply) waits for it.
+    fn list_applied_migrations<'e>(
+        &'e mut self,
+        table: &'e str,
+    ) -> Step<'e, Vec<AppliedMigration>> {
+        Box::pin(async move {
+            let sql = "SELECT version, checksum FROM {history} WHERE success ORDER BY version";
+            let rows: Vec<(i64, Vec<u8>)> =
+                query_as(History(table).sql(sql)).fetch_all(self).await?;
+            let applied = |(version, checksum): (i64, Vec<u8>)| AppliedMigration {
+                version,
+                checksum: checksum.into(),
+            };
+            Ok(rows.into_iter().map(applied).collect())
+        })
+    }
+
+    fn lock(&mut self) -> Step<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn unlock(&mut self) -> Step<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn apply<'e>(&'e mut self, table: &'e str, migration: &'e Migration) -> Step<'e, Duration> {
+        Box::pin(async move {
+            let (history, begun) = (History(table), Instant::now());
+            if migration.no_tx {
+                history.apply_without_transaction(self, migration).await?;
+            } else {
+                persist!(history.apply_in_transaction(self, migration))?;
+            }
+            Ok(begun.elapsed())
+        })
+    }
+
+    fn revert<'e>(&'e mut self, table: &'e str, migration: &'e Migration) -> Step<'e, Duration> {
+        Box::pin(async move {
+            let (history, begun) = (History(table), Instant::now());
+            if migration.no_tx {
+                run(self, migration).await?;
+                persist!(history.delete(self, migration.version))?;
+            } else {
+                persist!(history.revert_in_transaction(self, migration))?;
+            }
+            Ok(begun.elapsed())
+        })
+    }
+
+    fn skip<'e>(&'e mut self, table: &'e str, migration: &'e Migration) -> Step<'e, ()> {
+        Box::pin(async move {
+            let history = History(table);
+            persist!(history.insert(self, migration, true)).map(drop)
+        })
+    }
+}
+
+/// A database exists from its first use on.
+impl MigrateDatabase for Dqlite {
+    async fn create_database(url: &str) -> Result<()> {
+        DqliteConnection::connect(url).await.map(drop)
+    }
+
+    async fn database_exists(url: &str) -> Result<bool> {
+        Self::create_database(url).await.map(|()| true)
+    }
+
+    async fn drop_database(url: &str) -> Result<()> {
+        let DqliteConnectOptions { config, .. } = url.parse::<DqliteConnectOptions>()?;
+        let mut admin = dqlite_client::admin::tokio::Admin::new(&config);
+        let dropped = admin.drop_database(&config.database).await;
+        dropped.map(drop).map_err(wrap)
+    }
+}

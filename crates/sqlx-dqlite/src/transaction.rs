@@ -1,0 +1,76 @@
+//! Transactions and savepoints.
+
+use dqlite_client::Behavior;
+use dqlite_client::proto::sql::{self, StatementKind, Tokens};
+use sqlx_core::sql_str::SqlStr;
+use sqlx_core::transaction::TransactionManager;
+use sqlx_core::{Error, Result};
+
+use crate::connection::Attempts;
+use crate::error::wrap;
+use crate::{Dqlite, DqliteConnection};
+
+/// Begins and ends the transactions of sqlx.
+#[derive(Debug)]
+pub struct DqliteTransactionManager;
+
+impl TransactionManager for DqliteTransactionManager {
+    type Database = Dqlite;
+
+    async fn begin(connection: &mut DqliteConnection, statement: Option<SqlStr>) -> Result<()> {
+        connection.depth += 1;
+        let behavior = match (statement, connection.depth) {
+            _ if connection.has_sql_transaction => return Err(Error::BeginFailed),
+            (None, 1) => Behavior::Deferred,
+            (Some(sql), 1) => behavior(sql.as_str()).ok_or(Error::BeginFailed)?,
+            (None, _) => return connection.session.save().await.map_err(wrap),
+            (Some(_), _) => return Err(Error::InvalidSavePointStatement),
+        };
+        let mut attempts = Attempts::default();
+        loop {
+            connection.reconnect_if_lost().await.map_err(wrap)?;
+            match connection.session.begin(behavior).await {
+                Err(error) if connection.may_repeat(&error, &mut attempts) => {}
+                begun => return begun.map_err(wrap),
+            }
+        }
+    }
+
+    async fn commit(connection: &mut DqliteConnection) -> Result<()> {
+        if let Some(level) = connection.depth.checked_sub(1) {
+            connection.session.commit(level).await.map_err(wrap)?;
+            connection.depth = level;
+        }
+        Ok(())
+    }
+
+    async fn rollback(connection: &mut DqliteConnection) -> Result<()> {
+        if let Some(level) = connection.depth.checked_sub(1) {
+            connection.session.roll_back(level).await.map_err(wrap)?;
+            connection.depth = level;
+        }
+        Ok(())
+    }
+
+    fn start_rollback(connection: &mut DqliteConnection) {
+        if let Some(level) = connection.depth.checked_sub(1) {
+            connection.session.schedule_rollback(level);
+            connection.depth = level;
+        }
+    }
+
+    fn get_transaction_depth(connection: &DqliteConnection) -> usize {
+        connection.depth
+    }
+}
+
+/// Returns `None` unless the text is one BEGIN.
+fn behavior(text: &str) -> Option<Behavior> {
+    let kinds = sql::statements(text).map(|statement| statement.kind);
+    let has = |word| Tokens::new(text.as_bytes()).any(|token| token.is(word));
+    kinds.eq([StatementKind::Begin]).then(|| match () {
+        () if has("IMMEDIATE") => Behavior::Immediate,
+        () if has("EXCLUSIVE") => Behavior::Exclusive,
+        () => Behavior::Deferred,
+    })
+}

@@ -1,0 +1,193 @@
+//! Queries, transactions, dropped calls and failovers.
+
+use std::time::Duration;
+
+use dqlite::testing::TestCluster;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use sqlx::{Acquire as _, Column as _, Connection as _, Executor as _, QueryBuilder, Row as _};
+use sqlx::{query, query_as, query_scalar};
+use sqlx_dqlite::{
+    Dqlite, DqliteConnection, DqliteExecutor, DqlitePool, DqlitePoolOptions, Outcome, outcome,
+};
+
+use super::{start, url};
+
+const NUMBERS: &str = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) \
+                       SELECT i FROM n";
+const ENDLESS_WRITE: &str = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) \
+                             INSERT INTO t (name) SELECT max(i) FROM n";
+
+async fn names(from: impl DqliteExecutor<'_>) -> Vec<String> {
+    let select = query_scalar("SELECT name FROM t ORDER BY id");
+    select.fetch_all(from).await.unwrap()
+}
+
+async fn insert(into: impl DqliteExecutor<'_>, name: &str) -> sqlx::Result<i64> {
+    let insert = query("INSERT INTO t (name) VALUES (?)").bind(name);
+    Ok(insert.execute(into).await?.last_insert_rowid())
+}
+
+#[tokio::test]
+async fn queries_bind_and_count_as_with_sqlite() {
+    #[derive(Debug, PartialEq, sqlx::FromRow)]
+    struct Person {
+        id: i64,
+        name: String,
+    }
+    let (_node, pool) = start().await;
+    let mut many = QueryBuilder::<Dqlite>::new("INSERT INTO t (name) ");
+    many.push_values(["a", "b"], |mut row, name| _ = row.push_bind(name));
+    let done = many
+        .push(" RETURNING id")
+        .build()
+        .execute(&pool)
+        .await
+        .unwrap();
+    assert_eq!((done.rows_affected(), done.last_insert_rowid()), (2, 2));
+
+    let returning = query_as("INSERT INTO t VALUES ($2, $1) RETURNING *")
+        .bind("c")
+        .bind(7);
+    let person: Person = returning.fetch_one(&pool).await.unwrap();
+    assert_eq!((person.id, person.name.as_str()), (7, "c"));
+    let script = "UPDATE t SET name = ? WHERE id = ?; DELETE FROM t WHERE id = ?; -- end";
+    let done = query(script).bind("z").bind(1).bind(2).execute(&pool).await;
+    assert_eq!(done.unwrap().rows_affected(), 2);
+    assert_eq!(names(&pool).await, ["z", "c"]);
+
+    let row = query("SELECT 1 AS a, ?2 AS b, 3 AS a")
+        .fetch_one(&pool)
+        .await
+        .unwrap();
+    assert_eq!((row.get("a"), row.get::<Option<i64>, _>("b")), (3, None));
+    assert_eq!(row.columns()[1].name(), "b");
+    let missing = query("SELECT 1 WHERE 0").fetch_one(&pool).await;
+    assert!(matches!(missing, Err(sqlx::Error::RowNotFound)));
+}
+
+#[tokio::test]
+async fn error_has_its_kind_code_and_outcome() {
+    let (_node, pool) = start().await;
+    insert(&pool, "a").await.unwrap();
+    let error = insert(&pool, "a").await.unwrap_err();
+    assert_eq!(outcome(&error), Some(Outcome::Refused));
+    let error = error.as_database_error().unwrap();
+    assert!(error.is_unique_violation());
+    assert_eq!(error.code().unwrap(), "2067");
+    assert_eq!(error.message(), "UNIQUE constraint failed: t.name");
+}
+
+#[tokio::test]
+async fn rows_are_streamed_and_a_dropped_stream_ends_its_query() {
+    let (_node, pool) = start().await;
+    let mut transaction = pool.begin().await.unwrap();
+    insert(&mut *transaction, "a").await.unwrap();
+    let rows = query_scalar::<_, i64>(NUMBERS)
+        .fetch(&mut *transaction)
+        .take(100_000);
+    let numbers: Vec<i64> = rows.try_collect().await.unwrap();
+    assert!(numbers.into_iter().eq(1..=100_000));
+    let first: i64 = query_scalar(NUMBERS)
+        .fetch_one(&mut *transaction)
+        .await
+        .unwrap();
+    assert_eq!(first, 1);
+    transaction.commit().await.unwrap();
+    assert_eq!(names(&pool).await, ["a"]);
+}
+
+#[tokio::test]
+async fn nested_transactions_are_savepoints() {
+    let (_node, pool) = start().await;
+    let mut outer = pool.begin_with("BEGIN IMMEDIATE").await.unwrap();
+    insert(&mut *outer, "outer").await.unwrap();
+    for name in ["dropped", "rolled back", "kept"] {
+        let mut inner = outer.begin().await.unwrap();
+        insert(&mut *inner, name).await.unwrap();
+        match name {
+            "dropped" => drop(inner),
+            "kept" => inner.commit().await.unwrap(),
+            _ => inner.rollback().await.unwrap(),
+        }
+    }
+    assert!(outer.begin_with("BEGIN").await.is_err());
+    outer.commit().await.unwrap();
+    assert_eq!(names(&pool).await, ["outer", "kept"]);
+}
+
+#[tokio::test]
+async fn dropped_calls_leave_no_write_lock() {
+    let (node, pool) = start().await;
+    let mut idle = DqliteConnection::connect(&url(&node)).await.unwrap();
+    // The first calls end at each of their steps, and the others within the endless statement.
+    for microseconds in (0..3000).step_by(100) {
+        let work = async {
+            let mut transaction = idle.begin_with("BEGIN IMMEDIATE").await?;
+            insert(&mut *transaction, "lost").await?;
+            transaction.begin().await?.execute(ENDLESS_WRITE).await
+        };
+        let limit = Duration::from_micros(microseconds);
+        assert!(tokio::time::timeout(limit, work).await.is_err());
+        insert(&pool, &microseconds.to_string()).await.unwrap();
+    }
+    let script = "BEGIN IMMEDIATE; INSERT INTO t (name) VALUES ('lost'); SELECT wrong; COMMIT";
+    pool.execute(script).await.unwrap_err();
+    insert(&mut idle, "last").await.unwrap();
+    let names = names(&pool).await;
+    assert!(names.len() == 31 && !names.contains(&"lost".to_owned()));
+}
+
+#[tokio::test]
+async fn connections_follow_a_handover_with_their_pragmas() {
+    let cluster = TestCluster::start().unwrap();
+    let options = DqlitePoolOptions::new()
+        .max_connections(1)
+        .after_connect(|connection, _| {
+            Box::pin(async {
+                connection
+                    .execute("PRAGMA recursive_triggers = ON")
+                    .await
+                    .map(drop)
+            })
+        });
+    let pool = options.connect(&cluster.url("app")).await.unwrap();
+    let mut connection = pool.acquire().await.unwrap();
+    let leader = cluster.nodes().iter().find(|node| node.is_leader());
+    leader
+        .unwrap()
+        .handover(Duration::from_mins(1), false)
+        .unwrap();
+    let pragma = query_scalar("PRAGMA recursive_triggers");
+    let is_on: bool = pragma.fetch_one(&mut *connection).await.unwrap();
+    assert!(is_on);
+}
+
+#[tokio::test]
+async fn failover_ends_a_transaction_and_the_pool_goes_on() {
+    let cluster = TestCluster::start().unwrap();
+    let pool = DqlitePool::connect(&cluster.url("app")).await.unwrap();
+    pool.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, name)")
+        .await
+        .unwrap();
+    let mut plain = DqliteConnection::connect(&cluster.url("app"))
+        .await
+        .unwrap();
+    plain.execute("BEGIN").await.unwrap();
+    let mut transaction = pool.begin().await.unwrap();
+    insert(&mut *transaction, "lost").await.unwrap();
+
+    let killed = cluster.kill_leader().unwrap();
+    // No statement of a lost transaction may commit on its own.
+    for _ in 0..2 {
+        insert(&mut *transaction, "lost").await.unwrap_err();
+        insert(&mut plain, "lost").await.unwrap_err();
+    }
+    let error = transaction.commit().await.unwrap_err();
+    assert_ne!(outcome(&error).unwrap(), Outcome::Unknown, "{error}");
+    plain.execute("ROLLBACK").await.unwrap_err();
+    insert(&pool, "pool").await.unwrap();
+    insert(&mut plain, "plain").await.unwrap();
+    killed.start().unwrap();
+    cluster.kill_leader().unwrap();
+    assert_eq!(names(&pool).await, ["pool", "plain"]);
+}

@@ -1,0 +1,105 @@
+//! Migrations, also of several programs at once.
+
+use futures_util::future::try_join_all;
+use sqlx::migrate::{MigrateError, Migration, MigrationType, Migrator};
+use sqlx::{AssertSqlSafe, Connection as _, SqlSafeStr as _, query_scalar};
+use sqlx_dqlite::{DqliteConnection, DqlitePool};
+
+use super::{start, url};
+
+fn migration(version: i64, kind: MigrationType, sql: &str) -> Migration {
+    let no_transaction = sql.starts_with("BEGIN");
+    let sql = AssertSqlSafe(sql.to_owned()).into_sql_str();
+    Migration::new(version, "step".into(), kind, sql, no_transaction)
+}
+
+fn migrator(scripts: &[String]) -> Migrator {
+    let steps = (1..).zip(scripts);
+    let steps = steps.map(|(version, sql)| migration(version, MigrationType::Simple, sql));
+    Migrator::with_migrations(steps.collect())
+}
+
+async fn count(pool: &DqlitePool, table: &str) -> i64 {
+    let sql = AssertSqlSafe(format!("SELECT count(*) FROM {table}"));
+    query_scalar(sql).fetch_one(pool).await.unwrap()
+}
+
+#[tokio::test]
+async fn each_migration_of_several_programs_runs_once() {
+    let (node, pool) = start().await;
+    let script = |number| match format!("CREATE TABLE t{number} (x); INSERT INTO t DEFAULT VALUES")
+    {
+        sql if number % 3 == 0 => format!("BEGIN IMMEDIATE; {sql}; COMMIT"),
+        sql => sql,
+    };
+    let migrator = migrator(&(1..=12).map(script).collect::<Vec<_>>());
+    let program = async |_| {
+        let mut connection = DqliteConnection::connect(&url(&node)).await?;
+        migrator.run(&mut connection).await?;
+        assert_eq!(count(&pool, "t").await, 12);
+        Ok::<_, MigrateError>(())
+    };
+    try_join_all((0..4).map(program)).await.unwrap();
+    assert_eq!(count(&pool, "_sqlx_migrations WHERE success").await, 12);
+}
+
+#[tokio::test]
+async fn failed_migration_leaves_nothing() {
+    let (_node, pool) = start().await;
+    for begin in ["", "BEGIN;"] {
+        let wrong = [format!(
+            "{begin} INSERT INTO t DEFAULT VALUES; SELECT wrong"
+        )];
+        let error = migrator(&wrong).run(&pool).await.unwrap_err();
+        assert!(
+            matches!(error, MigrateError::ExecuteMigration(_, 1)),
+            "{error}"
+        );
+        assert_eq!(
+            count(&pool, "t").await + count(&pool, "_sqlx_migrations").await,
+            0
+        );
+    }
+}
+
+#[tokio::test]
+async fn migration_is_reverted() {
+    let (_node, pool) = start().await;
+    let migrator = Migrator::with_migrations(vec![
+        migration(
+            1,
+            MigrationType::ReversibleUp,
+            "INSERT INTO t DEFAULT VALUES",
+        ),
+        migration(1, MigrationType::ReversibleDown, "DELETE FROM t"),
+    ]);
+    migrator.run(&pool).await.unwrap();
+    assert_eq!(count(&pool, "t").await, 1);
+    migrator.undo(&pool, 0).await.unwrap();
+    assert_eq!(
+        count(&pool, "t").await + count(&pool, "_sqlx_migrations").await,
+        0
+    );
+}
+
+#[tokio::test]
+async fn imported_database_keeps_its_history() {
+    let ((node, _), folder) = (start().await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("shop.db");
+    let address = format!("sqlite://{}?mode=rwc", file.display());
+    let mut sqlite = sqlx::SqliteConnection::connect(&address).await.unwrap();
+    sqlx::migrate!().run(&mut sqlite).await.unwrap();
+    sqlite.close().await.unwrap();
+    let target = format!("dqlite://{}/shop", node.address());
+    let mut import = std::process::Command::new(dqlite::embedded_executable().unwrap());
+    let imported = import
+        .arg("import")
+        .arg(&file)
+        .arg(&target)
+        .output()
+        .unwrap();
+    assert!(imported.status.success(), "{imported:?}");
+    let pool = DqlitePool::connect(&target).await.unwrap();
+    sqlx::migrate!().run(&pool).await.unwrap();
+    assert_eq!(count(&pool, "_sqlx_migrations").await, 1);
+}
