@@ -41,11 +41,7 @@ def test_python_example_runs(tmp_path: Path) -> None:
     )
 
     assert run.stderr == ""
-    assert run.stdout.splitlines() == [
-        "[{'name': 'Ada'}]",
-        "hello Ada, number 1",
-        "hello Grace, number 2",
-    ]
+    assert run.stdout.splitlines() == ["hello Ada, number 1", "hello Grace, number 2"]
     assert run.returncode == 0
 
 

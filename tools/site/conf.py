@@ -18,7 +18,7 @@ root_doc = "README"
 include_patterns = ["*.md", "docs", "docs/**", "bench", "bench/README.md"]
 exclude_patterns = [".*", "target"]
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
-myst_heading_anchors = 3
+myst_heading_anchors = 4
 smartquotes = False  # would turn --option into a dash
 
 # Docstrings write `name` for code, which becomes a link if the reference has that name.
