@@ -476,6 +476,7 @@ def test_set_options_of_running_node(address, tmp_path):
         node.set(trace_sql="debug", slow_statement_ms=250, leader_probe_limit=3)
         settings = {"trace_sql": "debug", "slow_statement_ms": 250, "leader_probe_limit": 3}
         settings |= {"statement_timeout": 0, "idle_in_transaction_timeout": 300}
+        settings |= {"tls_revoked": []}
         assert node.status()["settings"] == settings
         for name, wrong in {"trace_sql": "on", "leader_probe_limit": 0, "voters": 5}.items():
             with pytest.raises(dqlite.NodeError, match=name):

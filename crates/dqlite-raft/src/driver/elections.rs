@@ -8,11 +8,11 @@
 //! | A refusal tells a newer term. | One voter has the log, the other the term, and none wins. |
 //! | Each election begins with a pre-vote. | A candidate that cannot win ends each term. |
 //! | A node that still hands over does not take over. | Raft stops when it has won. |
-//! | Only voters get an uncommitted change. | A demoted voter with the longest log never stands. |
+//! | Only voters get an uncommitted term or change. | A non-voter can have the newest log. |
 //! | The only voter begins a new term. | It can write two entries with one term and index. |
 
-use dqlite_log::EntryKind;
 use dqlite_log::message::{AppendEntries, Message, RequestVote, VoteResult};
+use dqlite_log::{Entry, EntryKind};
 use dqlite_raft_sys as sys;
 
 use super::Driver;
@@ -66,14 +66,20 @@ impl Driver {
         }
     }
 
-    /// Returns true if the member may get these entries. Until a change of the members is
-    /// committed, an election can need the vote of the voter that the change demotes.
+    /// Returns true if the member may get these entries.
+    ///
+    /// An election can need the vote of a member that is no voter here: this leader may be demoting
+    /// the member, or a former leader may have promoted it. Such a member never stands, so no
+    /// uncommitted change of the members and no uncommitted term may make its log the newest.
     pub(super) fn may_replicate(&self, id: u64, message: &AppendEntries<'_>) -> bool {
         let entries = message.entries.iter().zip(message.previous.index + 1..);
         let mut uncommitted = entries.filter(|(_, index)| *index > message.committed);
+        let committed_term = self.term_of(message.committed);
+        let is_risky = |entry: &Entry<&[u8]>| {
+            entry.kind == EntryKind::Members || Some(entry.term) > committed_term
+        };
         let votes = |it: &Member| it.id == id && it.role == Role::Voter;
-        !uncommitted.any(|(entry, _)| entry.kind == EntryKind::Members)
-            || self.latest_members().iter().any(votes)
+        !uncommitted.any(|(entry, _)| is_risky(entry)) || self.latest_members().iter().any(votes)
     }
 
     /// Returns true if this node may follow a leader's request to become its successor.

@@ -8,7 +8,7 @@ use dqlite_raft::{Change, Error, State};
 
 use crate::cluster::{Cluster, until};
 use crate::machine::KEEP_ALL;
-use crate::network::{ANSWER, peer};
+use crate::network::{ANSWER, ENTRIES, Message, peer};
 
 #[test]
 fn a_member_is_added_promoted_and_removed() {
@@ -47,19 +47,52 @@ fn three_of_four_voters_elect_a_leader_after_an_interrupted_demotion() {
     leader.write([0]);
     (2..=4).for_each(|id| cluster.node(id).await_numbers([0]));
     // Only the member that loses its vote can get the change.
-    let sent = Arc::new(AtomicU64::new(0));
-    let counted = Arc::clone(&sent);
-    cluster.network.lose(move |message| {
-        counted.fetch_add((message.to == 2).into(), Ordering::Relaxed);
-        [2, 3].contains(&message.to)
-    });
+    cluster.network.lose(|message| [2, 3].contains(&message.to));
     let _demotion = leader.change(Change::Assign(4, StandBy));
     until("demotion", || leader.roles().contains(&(4, StandBy)));
-    let before = sent.load(Ordering::Relaxed);
-    until("heartbeats", || sent.load(Ordering::Relaxed) > before + 2);
+    lose_for_some_heartbeats(&cluster, |message| [2, 3].contains(&message.to));
     cluster.stop(1);
     cluster.network.heal();
     cluster.elect(&[2, 3, 4]).write([1]);
+}
+
+#[test]
+fn two_of_three_voters_elect_a_leader_after_an_interrupted_promotion() {
+    let mut cluster = Cluster::new(3, KEEP_ALL);
+    cluster.start(4);
+    cluster.add(4, StandBy);
+    let leader = cluster.node(1);
+    leader.write([0]);
+    (2..=4).for_each(|id| cluster.node(id).await_numbers([0]));
+    // Only the first leader has the promotion.
+    cluster.network.lose(|message| !message.data.is_empty());
+    let _promotion = leader.change(Change::Assign(4, Voter));
+    until("promotion", || leader.roles().contains(&(4, Voter)));
+    cluster.stop(1);
+    // Only the stand-by can get the first entry of the second leader.
+    let is_lost = |message: &Message| message.kind == ENTRIES && message.to != 4;
+    cluster.network.lose(is_lost);
+    let second = cluster.win(&[2, 3]);
+    lose_for_some_heartbeats(&cluster, is_lost);
+    let other = if Arc::ptr_eq(&second, &cluster.node(2)) {
+        3
+    } else {
+        2
+    };
+    cluster.stop(5 - other);
+    cluster.network.heal();
+    cluster.start(1);
+    cluster.elect(&[1, other, 4]).write([1]);
+}
+
+fn lose_for_some_heartbeats(cluster: &Cluster, is_lost: fn(&Message) -> bool) {
+    let lost = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&lost);
+    cluster.network.lose(move |message| {
+        counted.fetch_add(is_lost(message).into(), Ordering::Relaxed);
+        is_lost(message)
+    });
+    until("heartbeats", || lost.load(Ordering::Relaxed) > 10);
 }
 
 #[test]
