@@ -13,8 +13,8 @@ use sqlx_core::{Error, Result};
 use crate::error::wrap;
 use crate::{Dqlite, DqliteConnectOptions};
 
-/// The pool pings at each acquisition and release. After an answer within this time, a ping only
-/// checks the socket.
+/// The pool pings at each acquisition and release. After an answer within this time, a ping sends
+/// nothing: each statement notices a closed socket before it is sent.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(1);
 /// A call is repeated on so many new sessions.
 const MAX_RECONNECTS: u32 = 3;

@@ -96,7 +96,7 @@ impl Session {
         self.0.core.schedule_rollback(savepoint(level));
     }
 
-    /// Returns true if the connection is open, and no dropped call has left anything to do.
+    /// Returns true if the session is not lost, and no dropped call has left anything to do.
     pub fn is_settled(&self) -> bool {
         self.0.core.is_settled()
     }

@@ -181,10 +181,12 @@ impl<D: Driver> ConnectionCore<D> {
         Ok(())
     }
 
-    /// Returns true if the connection is open, and no dropped call has left anything to do.
+    /// Returns true if the session is not lost, and no dropped call has left anything to do.
     #[cfg(feature = "tokio")]
     pub(crate) fn is_settled(&self) -> bool {
-        self.state != TransactionState::Dropped && self.driver.is_idle()
+        self.state != TransactionState::Dropped
+            && self.driver.session().is_idle()
+            && !self.is_lost()
     }
 
     /// Finishes what dropped calls have left.
