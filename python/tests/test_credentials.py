@@ -118,7 +118,8 @@ def test_read_only_credential_changes_nothing(node, secret):
             client.drop_database("app")
 
 
-def test_read_only_credential_takes_backups(node, secret, tmp_path):
+def test_read_only_credential_takes_backups(node, secret, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     url = f"dqlite://{node.address}/app?secret={issue(secret, '--read-only').text}"
     done = command("backup", url, "-o", tmp_path / "app.db")
     assert done.returncode == 0, done.stderr
