@@ -62,13 +62,13 @@ impl Store {
 
     /// Frees the slots that no state and no root reaches.
     pub fn sweep(&self) -> io::Result<()> {
-        let bytes = |root: Root| root.databases.iter().map(entry_bytes).sum();
-        let mut roots = self.page_file.sweep()?.into_iter().rev();
-        let newest = roots.next().flatten().map(bytes);
-        *lock(&self.root_bytes) = [
-            roots.next().map_or(newest, |older| older.map(bytes)),
-            newest,
-        ];
+        let bytes = |root: Root| root.databases.iter().map(entry_bytes).sum::<u64>();
+        let roots = self.page_file.sweep()?.into_iter().rev();
+        let mut sizes = roots.map(|root| root.map(bytes));
+        let newest = sizes.next().flatten();
+        // A third root exists until a checkpoint has removed it, and also keeps deleted data.
+        let older = sizes.reduce(|one, other| Some(one?.max(other?)));
+        *lock(&self.root_bytes) = [older.unwrap_or(newest), newest];
         Ok(())
     }
 

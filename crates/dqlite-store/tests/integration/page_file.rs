@@ -23,6 +23,11 @@ fn with_pages(directory: &SimulatedDirectory, pages: usize) -> Node {
 
 /// Does what raft does with a snapshot. Each index must be higher than the last.
 fn checkpoint(node: &Node, directory: &dyn Directory, index: u64) -> io::Result<()> {
+    write_root(node, directory, index)?;
+    snapshot::remove_old_files(directory, index)
+}
+
+fn write_root(node: &Node, directory: &dyn Directory, index: u64) -> io::Result<()> {
     if index == 1 {
         Metadata::default().store(directory, 1, 0)?;
     }
@@ -39,8 +44,7 @@ fn checkpoint(node: &Node, directory: &dyn Directory, index: u64) -> io::Result<
     };
     snapshot::write(directory, &description, 0, |name| {
         snapshot::write_data(directory, name, &root, true)
-    })?;
-    snapshot::remove_old_files(directory, index)
+    })
 }
 
 /// Starts a new store on the newest root, and returns the index of that root.
@@ -213,6 +217,22 @@ fn space_comes_back_when_neither_roots_nor_readers_need_it() {
             .value("PRAGMA integrity_check"),
         "ok"
     );
+}
+
+#[test]
+fn sweep_during_a_checkpoint_sees_that_the_oldest_root_keeps_deleted_data() {
+    let directory = SimulatedDirectory::new(0);
+    let node = with_pages(&directory, 6000);
+    checkpoint(&node, &directory, 1).unwrap();
+    node.writer().script("DELETE FROM t; VACUUM");
+    checkpoint(&node, &directory, 2).unwrap();
+    write_root(&node, &directory, 3).unwrap();
+    node.store.sweep().unwrap();
+    assert!(used_slots(&directory) > 6000 && node.store.wants_checkpoint());
+
+    snapshot::remove_old_files(&directory, 3).unwrap();
+    node.store.sweep().unwrap();
+    assert!(used_slots(&directory) < 1100 && !node.store.wants_checkpoint());
 }
 
 #[test]
