@@ -191,11 +191,13 @@ fn data_of_twice_the_memory_limit_survives_a_kill() {
 
 #[test]
 fn large_transactions_wait_for_the_memory_that_a_checkpoint_frees() {
+    // The limit fits six copies: the transaction, three for its commit, and the two earlier
+    // transactions that an open transaction can keep in memory.
     let cluster = start(1, 1, |node| node.memory_limit_bytes(96 << 20));
     let mut client = connect(&cluster);
     for _ in 0..12 {
         let insert = "INSERT INTO t (text) SELECT zeroblob(100000) FROM \
-                      (WITH n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 140) \
+                      (WITH n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 125) \
                       SELECT i FROM n)";
         client.execute(insert, ()).unwrap();
     }
