@@ -2,6 +2,9 @@
 //!
 //! A watcher holds no state, so it keeps no old pages in memory. A commit that concerns nobody
 //! costs the same with any number of watchers.
+//!
+//! The last change of each page is kept, so no commit between a query and its wait is missed. Above
+//! 128 MiB, groups of pages share one record, which only causes needless wake-ups.
 
 use std::collections::BTreeMap;
 use std::task::Waker;

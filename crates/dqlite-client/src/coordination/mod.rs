@@ -7,6 +7,10 @@
 //! A lease and a running job are both *held*: a row stores a random id of the holder, who renews it
 //! in the background. Each write of a holder names this id. So it changes nothing once the row has
 //! another holder, and it can be repeated if its reply is lost.
+//!
+//! A holder begins its transaction with such a write, and the write lock then keeps the row until
+//! the commit. So safety needs no clock. The drivers renew on *companions*, which are connections
+//! beside those of the caller. Python's renewals run in threads of the blocking client.
 
 /// The leader's time since 1970 in milliseconds. Older upstream servers lack `unixepoch`.
 macro_rules! now {

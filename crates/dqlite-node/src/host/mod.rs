@@ -6,6 +6,9 @@
 //!                                               └───── its data turns out to be lost
 //! stop:  draining ─► hand over ─► close listeners ─► drain ─► stop raft ─► bye
 //! ```
+//!
+//! After its handover, a node follows the new leader for three heartbeats. Each step of a stop has
+//! a timeout. After the last one the process exits at once, because the log keeps the data safe.
 
 pub(crate) mod commands;
 mod freshness_probe;

@@ -10,6 +10,9 @@
 //!
 //! A CALL precedes the last reply to its request. RETURN overtakes the requests that wait at the
 //! node, and has no reply. A node has at most one call open, and ignores a RETURN to any other.
+//!
+//! A client sends changed definitions before its next statement. Batches and repeated queries
+//! refuse calls, so that none is repeated.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

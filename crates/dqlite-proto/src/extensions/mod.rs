@@ -1,4 +1,15 @@
 //! What our nodes add to the standard protocol. `message` has the table of their requests.
+//!
+//! Three of them provide the consistency levels:
+//!
+//! | request | purpose |
+//! |---|---|
+//! | BARRIER | Precedes a `linearizable` statement. It ends once an empty entry has committed. |
+//! | OPEN with `LOCAL_SESSION` | Opens a read-only session on any node, even without a leader. |
+//! | POSITION | Reports the node's log position, or waits until the node has applied one. |
+//!
+//! A client asks for the position after a write, and waits for it before a local read. It also asks
+//! after each local query, so that the next node cannot serve an older state.
 
 pub mod activity;
 pub mod batch;

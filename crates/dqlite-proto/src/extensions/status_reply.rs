@@ -1,4 +1,8 @@
 //! The reply to STATUS: FILES with one file, the status document as JSON.
+//!
+//! A node answers from memory, also before it has a cluster. The request can ask the leader to
+//! commit an empty entry first, which proves that the cluster takes writes. A client without
+//! administration rights gets positions and states, but no paths, certificates or texts.
 
 use crate::encoding::WORD;
 use crate::membership::File;

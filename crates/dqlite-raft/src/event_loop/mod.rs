@@ -7,6 +7,9 @@
 //!
 //! Raft's thread writes the log itself, right after it has sent the entries, so no commit waits for
 //! another thread to wake. Other threads write snapshots, and prepare segments.
+//!
+//! All entries that wait share one sync. If a write is large or takes more than 5 ms, the stand-in
+//! runs the loop meanwhile, so heartbeats and commits by the other voters go on.
 
 mod stand_in;
 mod streams;

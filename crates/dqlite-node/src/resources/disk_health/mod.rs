@@ -7,6 +7,9 @@
 //! ```
 //!
 //! Only the thread `dqlite-disk` touches the disk, so everything else works while that stalls.
+//!
+//! If raft's thread is blocked, the leader cannot hand over. It then releases its clients, and no
+//! longer tells the other voters that it is only busy, so they elect a successor.
 
 pub(crate) mod assessment;
 pub(crate) mod succession;
