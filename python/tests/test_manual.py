@@ -105,9 +105,7 @@ def documented(value: Any) -> str:
 
 @pytest.mark.parametrize("connect", [dqlite.connect, dqlite.aio.connect])
 def test_connection_options_match_signature(connect):
-    listed = {
-        row[0].strip("`"): row[1] for row in table_rows("connections.md", "Connection options")
-    }
+    listed = {row[0].strip("`"): row[1] for row in table_rows("options.md", "Connection options")}
     parameters = dict(inspect.signature(connect).parameters)
     del parameters["target"]
     assert list(listed) == list(parameters)
@@ -119,7 +117,7 @@ def test_connection_options_match_signature(connect):
 
 @pytest.mark.parametrize("make", [dqlite.create_pool, dqlite.ConnectionPool])
 def test_pool_options_match_signature(make):
-    listed = {row[0].strip("`"): row[1] for row in table_rows("connections.md", "Pool options")}
+    listed = {row[0].strip("`"): row[1] for row in table_rows("options.md", "Pool options")}
     parameters = inspect.signature(make).parameters
     own = {
         name: parameter.default

@@ -54,11 +54,11 @@ fn rust_documentation_matches_table() {
 /// The manual groups the options in several tables, so only the rows are compared.
 #[test]
 fn manual_matches_table() {
-    let file = "docs/nodes.md";
+    let file = "docs/options.md";
     let text = read(file);
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    let section = lines.iter().position(|line| line == "## Options");
-    let section = section.expect("a section `Options`");
+    let section = lines.iter().position(|line| line == "## Node options");
+    let section = section.expect("a section `Node options`");
     let mut previous = section;
     // docs/upgrades.md lists the options without effect.
     for option in all().filter(|option| !option.description.starts_with("Has no effect")) {
