@@ -1,4 +1,4 @@
-# A cluster of three nodes. Create its secret first; see docs/containers.md.
+# A cluster of three nodes. Create its secret first; see docs/operations.md.
 #
 #   dqlite secret new secret
 #   kubectl create secret generic dqlite --from-file=secret

@@ -132,7 +132,7 @@ def test_every_command_is_documented():
 def test_dot_commands_exist(server):
     command = [executable(), "shell", server.address, "-e", ".help"]
     listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    named = re.findall(r"`(\.[a-z]+)", (ROOT / "docs/shell.md").read_text())
+    named = re.findall(r"`(\.[a-z]+)", (ROOT / "docs/commands.md").read_text())
     assert set(named) <= set(re.findall(r"\.[a-z]+", listing))
 
 

@@ -16,7 +16,7 @@ import dqlite
 from dqlite._node.diagnostics import executable
 from dqlite.testing import Cluster
 
-MANUAL = Path(__file__).parents[3] / "docs/shell.md"
+MANUAL = Path(__file__).parents[3] / "docs/commands.md"
 
 
 @pytest.fixture
