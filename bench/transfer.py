@@ -1,6 +1,6 @@
 """Time and peak memory of imports, backups and exports, beside the shell ``sqlite3``.
 
-Prints the table of docs/backup.md. Needs an optimized executable, and for each MiB of the database
+Prints a table of docs/performance.md. Needs an optimized executable, and for each MiB of the data
 about 7 MiB of free disk space and 8 MiB of memory, because all nodes run on this machine.
 
     cargo build --locked --release -p dqlite-cli
