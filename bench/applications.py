@@ -23,6 +23,7 @@ BLOG = [
     "ANALYZE articles",
 ]
 REQUESTS = "`ATOMIC_REQUESTS`"
+MODES = ["CONCURRENT", "DEFERRED", "IMMEDIATE"]
 
 
 def applications(bench: Bench) -> None:
@@ -42,7 +43,7 @@ def applications(bench: Bench) -> None:
             (f"{name}, `{mode}`", REQUESTS): partial(
                 run, bench, cluster, "requests", 2 * bench.seconds, "--mode", mode
             )
-            for clusters, modes in [(ours, ["DEFERRED", "IMMEDIATE"]), (servers, ["SERIALIZABLE"])]
+            for clusters, modes in [(ours, MODES), (servers, ["SERIALIZABLE"])]
             for name, cluster in clusters.items()
             for mode in modes
         }

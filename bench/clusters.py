@@ -69,6 +69,12 @@ class Nodes(Cluster):
         node = self.leader()
         return f"dqlite+unix://{node.socket_path}?address={node.address}&database={DATABASE}"
 
+    def distant_url(self, stack: ExitStack, bench: Bench, round_trip_us: int) -> str:
+        """The URL of a relay in front of the leader."""
+        path, address = directory(stack) / "socket", self.leader().address
+        relay(stack, bench, path, address, round_trip_us // 2)
+        return f"dqlite+unix://{path}?address={address}&database={DATABASE}"
+
 
 class Hiqlite:
     """Three nodes of hiqlite. The clients run in the process of the leader."""
@@ -156,9 +162,10 @@ def echo_server(stack: ExitStack, bench: Bench) -> str:
     return json.loads(read(child(stack, [bench.workload, "echo"]), START_TIMEOUT_S))
 
 
-def relay(stack: ExitStack, bench: Bench, address: str, to: str) -> None:
-    """Forwards connections, with a delay of 1 ms in each direction."""
-    read(child(stack, [bench.workload, "relay", address, to]), START_TIMEOUT_S)
+def relay(stack: ExitStack, bench: Bench, address: object, to: str, delay_us: int = 1000) -> None:
+    """Forwards the connections of an address or a Unix socket, with a delay in each direction."""
+    command = [bench.workload, "relay", address, to, "--microseconds", delay_us]
+    read(child(stack, command), START_TIMEOUT_S)
 
 
 def directory(stack: ExitStack) -> Path:

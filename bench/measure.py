@@ -70,7 +70,8 @@ class Bench:
     """What the manual shows, by the name of its marker."""
     headlines: dict[str, str] = field(default_factory=dict)
     """What the README shows, by the first cell of its row."""
-    chart: str | None = None
+    charted: dict[Side, float] = field(default_factory=dict)
+    """The transactions per second that the chart shows."""
 
     @property
     def versions(self) -> dict[str, Path]:

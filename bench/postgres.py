@@ -80,6 +80,12 @@ class Postgres:
     def unix_url(self) -> str:
         return f"postgresql://postgres@/postgres?host={self.home}&port={self.port}"
 
+    def distant_url(self, stack: ExitStack, bench: Bench, round_trip_us: int) -> str:
+        """The URL of a relay in front of the primary."""
+        home, primary = directory(stack), f"127.0.0.1:{self.port}"
+        relay(stack, bench, home / f".s.PGSQL.{self.port}", primary, round_trip_us // 2)
+        return f"postgresql://postgres@/postgres?host={home}&port={self.port}"
+
     def execute(self, statements: Sequence[str]) -> None:
         """Runs statements that were written for SQLite."""
         for sql in statements:
@@ -87,11 +93,14 @@ class Postgres:
             if done.returncode:
                 raise RuntimeError(done.stderr)
 
-    def orders(self, clients: int) -> Figures:
+    def orders(self, clients: int, url: str | None = None) -> Figures:
         """BEGIN, two inserts and COMMIT, as prepared statements over TCP."""
-        return self.pgbench(ORDER_SCRIPT, clients, self.bench.seconds)
+        return self.pgbench(ORDER_SCRIPT, clients, self.bench.seconds, url)
 
-    def pgbench(self, text: str, clients: int, measured_s: float) -> Figures:
+    def pgbench(
+        self, text: str, clients: int, measured_s: float, url: str | None = None
+    ) -> Figures:
+        url = url or self.url()
         seconds = math.ceil(measured_s + WARM_UP_S)
         with tempfile.TemporaryDirectory(prefix="bench-") as name:
             script = Path(name, "script.sql")
@@ -99,7 +108,7 @@ class Postgres:
             options = ["--no-vacuum", "--protocol=prepared", f"--file={script}", "--log"]
             numbers = ["--client", clients, "--jobs", os.cpu_count(), "--time", seconds]
             program = self.bench.postgres / "pgbench"
-            self.bench.output([program, *options, *numbers, f"--log-prefix={name}/log", self.url()])
+            self.bench.output([program, *options, *numbers, f"--log-prefix={name}/log", url])
             logs = "".join(log.read_text() for log in Path(name).glob("log.*"))
         # A line has the client, a number, the latency, the script, and the end in seconds and µs.
         lines = [list(map(int, line.split())) for line in logs.splitlines()]

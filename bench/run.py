@@ -18,6 +18,8 @@ from itertools import dropwhile
 from pathlib import Path
 
 import applications
+import chart
+import distant
 import large
 import postgres
 import reads
@@ -28,6 +30,7 @@ from measure import OURS, ROOT, Bench, markdown
 PARTS = {
     "writers": writes.writers,
     "transactions": writes.transactions,
+    "distant": distant.distant,
     "applications": applications.applications,
     "reads": reads.reads,
     "commit": large.commit,
@@ -151,8 +154,9 @@ def update(page: Path, bench: Bench) -> None:
         text = re.sub(row, f"| {label} | {figure} |", text, flags=re.MULTILINE)
     page.write_text(text)
     image = re.search(r"<!-- make bench: chart -->\n!\[.*\]\((.*)\)", text)
-    if image and bench.chart:
-        (page.parent / image[1]).write_text(bench.chart)
+    if image and bench.charted:
+        title = "Transactions of two inserts per second: 64 clients, three nodes"
+        (page.parent / image[1]).write_text(chart.bars(title, bench.charted))
 
 
 if __name__ == "__main__":

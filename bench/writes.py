@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import ExitStack
 from functools import partial
 
-import chart
 from clusters import (
     DATABASE,
     FLOOR,
@@ -29,6 +28,7 @@ WRITERS = {"1 writer": 1, "8 writers": 8, "64 writers": 64}
 SPREAD = "8 writers, 8 databases"
 INTERACTIVE = "BEGIN to COMMIT"
 BATCHED = "one batch"
+CONCURRENT = f"{OURS}, `CONCURRENT`"
 
 
 def writers(bench: Bench) -> None:
@@ -71,6 +71,7 @@ def transactions(bench: Bench) -> None:
             sides[name, INTERACTIVE] = partial(bench.rust, "transaction", cluster.url(), 64)
         deferred = partial(bench.rust, "deferred", ours[OURS].url(), 64)
         sides[f"{OURS}, `DEFERRED`", INTERACTIVE] = deferred
+        sides[CONCURRENT, INTERACTIVE] = partial(bench.rust, "concurrent", ours[OURS].url(), 64)
         for name, server in postgres_nodes(stack, bench, ORDERS).items():
             sides[name, INTERACTIVE] = partial(server.orders, 64)
         echo = echo_server(stack, bench)
@@ -85,10 +86,7 @@ def transactions(bench: Bench) -> None:
     ]
     bench.table("transactions", ["64 clients", "sent as", "transactions/s", "median", "p99"], rows)
     drawn = [side for side in taken if bench.is_published(side[0]) and side[0] != FLOOR]
-    bench.chart = chart.bars(
-        "Transactions of two inserts per second: 64 clients, three nodes",
-        {side: taken[side]["per_second"] for side in drawn},
-    )
+    bench.charted |= {side: taken[side]["per_second"] for side in drawn}
     rate = digits(taken[OURS, INTERACTIVE]["per_second"], " per second")
     bench.headlines["`BEGIN` … `COMMIT` transactions from 64 clients"] = rate
     for other in bench.others:

@@ -1,5 +1,5 @@
 //! Builds the unmodified node and its log: small C programs with Debian's static libraries.
-//! Also links SQLite into the program `workload`.
+//! Also links SQLite into the programs `workload` and `chaos`.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ fn main() {
             .directory
             .join(library.archive());
         if matches!(library, Library::Sqlite) {
-            // Only this program runs SQLite itself, so the users of the crate do not link it.
+            // Only these programs run SQLite themselves, so the users of the crate do not link it.
             for argument in [
                 &archive.to_string_lossy(),
                 dqlite_build::NO_RELAXATION,
@@ -30,6 +30,7 @@ fn main() {
                 "-lc",
             ] {
                 println!("cargo::rustc-link-arg-bin=workload={argument}");
+                println!("cargo::rustc-link-arg-bin=chaos={argument}");
             }
         }
         archive

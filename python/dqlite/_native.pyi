@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Literal, SupportsIndex, TypeAlias, final, over
 from dqlite.aio import _event_loop as _loop
 
 __all__ = [
+    "BEGIN_CONCURRENT",
     "DUPLICATE_COLUMN",
     "FENCE_CREATE",
     "FENCE_WRITE",
@@ -266,6 +267,7 @@ def split_lines(script: str) -> list[tuple[int, str]]:
 FENCE_WRITE: str
 FENCE_CREATE: str
 TOKEN_CREATE: str
+BEGIN_CONCURRENT: str
 TOKEN_INSERT: str
 TOKEN_FORGET: str
 

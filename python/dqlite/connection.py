@@ -318,7 +318,8 @@ class Connection(SharedConnection[BlockingExecutor]):
         """Return a block that commits at its end, and rolls back after an exception.
 
         `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
-        first write. Inside another block this is a savepoint with the name `savepoint_name`. With
+        first write, and ``"concurrent"`` at the commit, which fails if a result has changed by
+        then. Inside another block this is a savepoint with the name `savepoint_name`. With
         `readonly` the transaction is deferred, and a write is a ProgrammingError.
         """
         return Transaction(
@@ -345,7 +346,7 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         `fn` may run several times, so it must have no side effects outside the database. It is
         retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
-        `timeout` seconds.
+        `timeout` seconds. In the mode ``"concurrent"``, a retry holds the write lock.
 
         If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
         a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if

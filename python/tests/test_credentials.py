@@ -104,6 +104,8 @@ def test_read_only_credential_changes_nothing(node, secret):
                 conn.execute(sql)
         with pytest.raises(dqlite.ReadOnlyError):
             conn.executemany("INSERT INTO t VALUES (?)", [(1,), (2,)])
+        with pytest.raises(dqlite.ReadOnlyError), conn.transaction("concurrent"):
+            conn.execute("INSERT INTO t VALUES (2)")
         # A transaction of a reader never blocks a writer.
         with conn.transaction("immediate"), node.connect("app") as writer:
             assert conn.fetchval("SELECT count(*) FROM t") == 1

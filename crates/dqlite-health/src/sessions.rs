@@ -32,5 +32,7 @@ pub fn describe_statement(totals: &StatementInfo) -> Value {
         "rows": totals.rows,
         "time_s": totals.time.as_secs_f64(),
         "lock_wait_s": totals.lock_wait.as_secs_f64(),
+        "conflicts": totals.conflicts,
+        "early_locks": totals.early_locks,
     })
 }

@@ -14,15 +14,17 @@ use crate::error::Error;
 use crate::functions::{MAX_LENGTH_BYTES, add_functions};
 use crate::host::Interrupt;
 use crate::limits::{Client, Violation, has_violation};
+use crate::rowid_supply::{Registration, RowidSupply};
 use crate::schema_guard::SchemaGuard;
 use crate::store::{Access, Store};
 use crate::sync::lock;
+use crate::upgrade::{self, Restart};
+use crate::vfs;
 use crate::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
 use crate::vfs::preupdate::{self, PreupdateHook};
-use crate::view::View;
+use crate::view::{View, Writes};
 use crate::write_lock::LockProbe;
-use crate::{upgrade, vfs};
 
 /// Instructions of SQLite's machine between two looks at the interrupt.
 const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 100;
@@ -44,6 +46,8 @@ pub struct Connection {
     client_authorizer: Mutex<Option<ClientAuthorizer>>,
     client: Arc<Client>,
     change_counts: ChangeCounts,
+    /// `None` if the connection only reads.
+    rowids: Option<Arc<RowidSupply>>,
 }
 
 impl Connection {
@@ -93,7 +97,13 @@ impl Connection {
         let must_end = move || polled.must_end() || has_violation();
         sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
 
+        let write_lock = client
+            .write_lock
+            .clone()
+            .filter(|_| access == Access::ReadWrite);
+        let rowids = write_lock.map(|it| RowidSupply::install(&sqlite, it));
         let connection = Self {
+            rowids: rowids.transpose()?,
             change_counts: ChangeCounts::install(&sqlite)?,
             sqlite,
             view,
@@ -236,6 +246,41 @@ impl Connection {
         upgrade::run(&self.sqlite, &self.view, control, repeat_queries)
     }
 
+    /// Call this at the start of a concurrent transaction. `None` if the connection only reads.
+    pub fn register_concurrent(&self) -> Option<Registration> {
+        Some(
+            self.rowids()?
+                .register(|| lock(&self.view).is_tip_committed()),
+        )
+    }
+
+    /// The source of the ids for concurrent inserts; `None` if the connection only reads.
+    pub fn rowids(&self) -> Option<&RowidSupply> {
+        self.rowids.as_deref()
+    }
+
+    /// Lets the statement of `work` write to private pages, without the write lock. All later
+    /// writes of the transaction must use this call. The transaction cannot commit: end it with
+    /// ROLLBACK or [`Self::restart`].
+    pub fn write_privately<T>(&self, work: impl FnOnce() -> T) -> T {
+        let set = |writes| {
+            lock(&self.view).writes = writes;
+            if let Some(rowids) = &self.rowids {
+                rowids.set_private(writes == Writes::Private);
+            }
+        };
+        set(Writes::Private);
+        let result = work();
+        set(Writes::Locked);
+        result
+    }
+
+    /// Waits for the write lock, and then rolls back, so that the transaction can be opened again
+    /// on the tip. Without the lock, the transaction stays as it is.
+    pub fn restart(&self) -> Result<Restart<'_>, Error> {
+        upgrade::restart(&self.sqlite, &self.view)
+    }
+
     /// Wakes `waker` when a commit changes a page that the last statement may have read, or when
     /// leadership ends. Returns `None` if there was such a commit already. No transaction is open.
     pub fn watch(&self, waker: Waker) -> Option<Watch> {
@@ -268,11 +313,12 @@ impl Connection {
     }
 
     /// Returns the version of the schema if that is why the statement has failed. The connection
-    /// then holds the write lock: read the schema, expect it, and run the statement again.
+    /// then holds the write lock, or writes privately: read the schema, expect it, and run the
+    /// statement again.
     pub fn take_refused_schema(&self) -> Option<u32> {
         let mut view = lock(&self.view);
         let version = view.schema_guard.take_refused();
-        version.filter(|_| view.is_writing())
+        version.filter(|_| view.is_writing() || view.writes == Writes::Private)
     }
 
     /// Returns true in a write transaction, and from its commit to [`Self::finish_statement`].

@@ -94,6 +94,10 @@ impl Transaction {
         self.page_count
     }
 
+    pub(crate) fn written_pages(&self) -> usize {
+        self.written.len()
+    }
+
     pub(crate) fn page(&self, number: u32) -> io::Result<Option<Page>> {
         match self.written.get(&number) {
             Some(page) => Ok(Some(Page::clone(page))),

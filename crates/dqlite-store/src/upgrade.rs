@@ -1,8 +1,9 @@
-//! Lets a read transaction write although others have committed since it began.
+//! Moves a transaction to the tip, although others have committed since it began.
 //!
 //! If all that it has read is the same in the tip, it could have begun there, so it stays
-//! serializable. SQLite cannot move a transaction to another state. But this one has changed
-//! nothing, so it is rolled back and opened again.
+//! serializable. SQLite cannot move a transaction to another state, so the transaction is rolled
+//! back and opened again. A deferred transaction has changed nothing. The session of a concurrent
+//! transaction runs its writes again.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -43,33 +44,62 @@ pub(crate) fn run(
     Err(Error::BusySnapshot)
 }
 
-/// Opens the transaction on the state that the view shows next. After an error there is none.
+/// See [`Connection::restart`](crate::Connection::restart).
+pub(crate) fn restart<'a>(
+    sqlite: &'a Connection,
+    view: &Mutex<View>,
+) -> Result<Restart<'a>, Error> {
+    lock(view).lock_for_upgrade().map_err(|_| busy())?;
+    Restart::after_rollback(sqlite)
+}
+
+/// A transaction that was rolled back, and is about to be opened again.
+pub struct Restart<'a> {
+    sqlite: &'a Connection,
+    /// This is the only setting that ends with a transaction.
+    defers_foreign_keys: bool,
+}
+
+impl<'a> Restart<'a> {
+    fn after_rollback(sqlite: &'a Connection) -> Result<Self, Error> {
+        let defers = sqlite.query_row("PRAGMA defer_foreign_keys", [], |row| row.get(0));
+        roll_back(sqlite)?;
+        Ok(Self {
+            sqlite,
+            defers_foreign_keys: defers?,
+        })
+    }
+
+    /// Opens the transaction with its BEGIN and its statements about savepoints, on the state that
+    /// the view shows next. After an error there is no transaction.
+    pub fn open<'s>(&self, control: impl IntoIterator<Item = &'s str>) -> Result<(), Error> {
+        let sqlite = self.sqlite;
+        let open = || {
+            (control.into_iter()).try_for_each(|sql| sqlite.execute_batch(sql))?;
+            assert!(
+                !sqlite.is_autocommit(),
+                "no statement has opened the transaction"
+            );
+            if self.defers_foreign_keys {
+                sqlite.execute_batch("PRAGMA defer_foreign_keys = ON")?;
+            }
+            // The transaction must have its state before the write lock can pass on.
+            sqlite.query_row("PRAGMA schema_version", [], |_| Ok(()))
+        };
+        Ok(open().or_else(|error| roll_back(sqlite).and(Err(error)))?)
+    }
+}
+
 fn reopen(sqlite: &Connection, control: &[Box<str>]) -> Result<(), Error> {
-    let roll_back = || {
-        if sqlite.is_autocommit() {
-            Ok(())
-        } else {
-            sqlite.execute_batch("ROLLBACK")
-        }
-    };
-    let reopen = || {
-        // This is the only setting that ends with a transaction.
-        let defers: bool = sqlite.query_row("PRAGMA defer_foreign_keys", [], |row| row.get(0))?;
-        roll_back()?;
-        control
-            .iter()
-            .try_for_each(|sql| sqlite.execute_batch(sql))?;
-        assert!(
-            !sqlite.is_autocommit(),
-            "no statement has opened the transaction"
-        );
-        if defers {
-            sqlite.execute_batch("PRAGMA defer_foreign_keys = ON")?;
-        }
-        // The transaction must have its state before the write lock can pass on.
-        sqlite.query_row("PRAGMA schema_version", [], |_| Ok(()))
-    };
-    Ok(reopen().or_else(|error| roll_back().and(Err(error)))?)
+    Restart::after_rollback(sqlite)?.open(control.iter().map(AsRef::as_ref))
+}
+
+fn roll_back(sqlite: &Connection) -> rusqlite::Result<()> {
+    if sqlite.is_autocommit() {
+        Ok(())
+    } else {
+        sqlite.execute_batch("ROLLBACK")
+    }
 }
 
 fn busy() -> rusqlite::Error {

@@ -9,6 +9,7 @@ use std::thread::{self, Thread, ThreadId};
 use std::time::{Duration, Instant};
 
 use crate::host::Interrupt;
+use crate::rowids::Rowids;
 use crate::sync::lock;
 
 /// Each waiter wakes to look for an interrupt. In a long queue it does so less often, or the
@@ -23,6 +24,8 @@ const RETRY_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct WriteLock {
     queue: Mutex<Queue>,
     is_closed: AtomicBool,
+    /// The counters end with the leadership, as the transactions that use them do.
+    pub(crate) rowids: Mutex<Rowids>,
 }
 
 #[derive(Default)]
@@ -96,6 +99,10 @@ impl WriteLock {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_free(&self) -> bool {
+        lock(&self.queue).tickets.is_empty()
     }
 
     /// The number of writers behind the one that holds the lock.

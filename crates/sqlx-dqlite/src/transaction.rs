@@ -19,6 +19,8 @@ impl TransactionManager for DqliteTransactionManager {
 
     async fn begin(connection: &mut DqliteConnection, statement: Option<SqlStr>) -> Result<()> {
         connection.depth += 1;
+        let is_concurrent =
+            (statement.as_ref()).is_some_and(|it| sql::is_begin_concurrent(it.as_str()));
         let behavior = match (statement, connection.depth) {
             _ if connection.has_sql_transaction => return Err(Error::BeginFailed),
             (None, 1) => Behavior::Deferred,
@@ -29,7 +31,12 @@ impl TransactionManager for DqliteTransactionManager {
         let mut attempts = Attempts::default();
         loop {
             connection.reconnect_if_lost().await.map_err(wrap)?;
-            match connection.session.begin(behavior).await {
+            let begun = if is_concurrent {
+                connection.session.begin_concurrent().await
+            } else {
+                connection.session.begin(behavior).await
+            };
+            match begun {
                 Err(error) if connection.may_repeat(&error, &mut attempts) => {}
                 begun => return begun.map_err(wrap),
             }

@@ -423,7 +423,12 @@ class Executor(SessionState, ABC):
         self, error: exceptions.Error, sql: str, deadline: float | None
     ) -> None:
         """End a broken transaction with its failed COMMIT, because many callers never roll back."""
-        if self.broken and self._may_recover() and _native.statement_verb(sql) == "commit":
+        if _native.statement_verb(sql) != "commit":
+            return
+        if error.sqlite_errorname == "SQLITE_BUSY_SNAPSHOT":  # the node has ended the transaction
+            self._has_failed_commit = True
+            self.settings_changed()
+        elif self.broken and self._may_recover():
             self._has_failed_commit = True
             await self._end_broken(deadline)
             error.message += "; the transaction has now ended"

@@ -6,28 +6,29 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.session_state import refuse_released
-from dqlite._core.transaction_control import TransactionControl, check_readonly
+from dqlite._core.transaction_control import TransactionControl, begin_statement, check_readonly
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-Mode = Literal["immediate", "deferred", "exclusive"]
+Mode = Literal["immediate", "concurrent", "deferred", "exclusive"]
 
+_MODES: Final = frozenset(get_args(Mode))
 _SAVEPOINTS: Final = count(1)
 
 
 def begin(mode: Mode) -> str:
     """Return the BEGIN statement; ProgrammingError for an unknown mode."""
-    if mode not in {"immediate", "deferred", "exclusive"}:
-        text = f"mode must be immediate, deferred or exclusive, got {mode!r}"
+    if mode not in _MODES:
+        text = f"mode must be immediate, concurrent, deferred or exclusive, got {mode!r}"
         raise exceptions.ProgrammingError(text)
-    return f"BEGIN {mode.upper()}"
+    return begin_statement(mode)
 
 
 def quoted(name: str) -> str:

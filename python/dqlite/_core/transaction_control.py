@@ -10,7 +10,9 @@ from dqlite._sql.text import CHANGING, classify
 LEGACY_TRANSACTION_CONTROL: Final = -1
 """The value of ``autocommit`` with which only writes begin a transaction."""
 
-SessionMode: TypeAlias = Literal["auto", "immediate", "deferred", "exclusive", "read_only"]
+SessionMode: TypeAlias = Literal[
+    "auto", "immediate", "concurrent", "deferred", "exclusive", "read_only"
+]
 """How a transaction begins with ``autocommit=False``.
 
 ``auto``: deferred before a read, and as `isolation_level` says before a write; see also
@@ -19,12 +21,22 @@ all transactions.
 """
 
 _LEVELS: Final = {"": "DEFERRED", "DEFERRED": "DEFERRED"}
-_LEVELS.update({word: word for word in ("IMMEDIATE", "EXCLUSIVE")})
+_LEVELS.update({word: word for word in ("IMMEDIATE", "CONCURRENT", "EXCLUSIVE")})
 _READING: Final = frozenset({"select", "values", "explain"})
 # These cannot run in a transaction, end one, or concern the connection instead of the data.
 _OUTSIDE: Final = frozenset(
     {"attach", "begin", "commit", "detach", "empty", "pragma", "release", "rollback", "vacuum"}
 ) | {"rollback to"}
+
+
+TAKE_WRITE_LOCK: Final = "PRAGMA dqlite_write_lock"
+"""Makes a concurrent transaction take the write lock, as any PRAGMA does, and does nothing else."""
+
+
+def begin_statement(mode: str) -> str:
+    """Return the BEGIN of a mode, which is in any case."""
+    word = mode.upper()
+    return _native.BEGIN_CONCURRENT if word == "CONCURRENT" else f"BEGIN {word}"
 
 
 def check_readonly(sql: str) -> None:
@@ -67,7 +79,7 @@ class TransactionControl:
 
     @property
     def isolation_level(self) -> str | None:
-        """``"IMMEDIATE"``, ``"EXCLUSIVE"``, ``"DEFERRED"``, ``""`` (deferred) or None."""
+        """IMMEDIATE, CONCURRENT, EXCLUSIVE, DEFERRED, ``""`` (deferred) or None."""
         return self._isolation_level
 
     @isolation_level.setter
@@ -125,15 +137,15 @@ class TransactionControl:
         level = _LEVELS.get(self._isolation_level or "", "DEFERRED")
         if self.is_legacy:
             begins = verb in CHANGING and self._isolation_level is not None
-            return f"BEGIN {level}" if begins else None
+            return begin_statement(level) if begins else None
         if self._session_mode == "read_only":
             if writes:
                 text = f"session_mode is read_only: {verb.upper()} is refused"
                 raise exceptions.ReadOnlyError(text)
             return "BEGIN DEFERRED"
         if self._session_mode != "auto":
-            return f"BEGIN {self._session_mode.upper()}"
-        return f"BEGIN {level}" if writes or verb not in _READING else "BEGIN DEFERRED"
+            return begin_statement(self._session_mode)
+        return begin_statement(level) if writes or verb not in _READING else "BEGIN DEFERRED"
 
     def withdraws_begin(self, error: BaseException) -> bool:
         """Return whether an implicit BEGIN is rolled back after this error of its statement.

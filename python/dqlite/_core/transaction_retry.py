@@ -11,11 +11,13 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, Literal, TypeVar
 
 from dqlite import _native, exceptions
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.transaction import Block, Mode
+
+M = TypeVar("M", bound=str)
 
 
 class Unset:
@@ -56,8 +58,14 @@ class TransactionAttempts:
         self._if_applied = if_applied
         self._unanswered: Exception | None = None
         """The error of a COMMIT whose answer was lost."""
+        self.is_retry = False
+        """Whether an attempt has failed."""
         self.deadline = monotonic() + timeout
         """The latest end of all attempts."""
+
+    def mode(self, wanted: M) -> M | Literal["immediate"]:
+        """Return the mode of the next attempt. A retry holds the lock, so it has no conflict."""
+        return "immediate" if wanted == "concurrent" and self.is_retry else wanted
 
     def begin_timeout(self) -> float:
         """Return the timeout of BEGIN.
@@ -98,6 +106,7 @@ class TransactionAttempts:
         pause = None if last else self._retries.pause_after(cause.outcome, cause.retry, is_commit)
         if pause is not None:
             self._retries_left -= 1
+            self.is_retry = True
             return pause
         if self._unanswered is None or self._unanswered is error:
             raise error
@@ -122,7 +131,7 @@ async def run_transaction(
     result = None
     with core.limited(attempts.deadline):
         while True:
-            seconds = attempts.begin_timeout()
+            mode, seconds = attempts.mode(mode), attempts.begin_timeout()
             try:
                 async with Block(
                     core, mode, force_rollback=False, timeout=..., begin_timeout=seconds

@@ -17,7 +17,12 @@ from dqlite import dbapi
 from dqlite._connect_options import options
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.session_state import confirming
-from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, WriteTransactionControl
+from dqlite._core.transaction_control import (
+    LEGACY_TRANSACTION_CONTROL,
+    TAKE_WRITE_LOCK,
+    WriteTransactionControl,
+    begin_statement,
+)
 from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
@@ -44,6 +49,7 @@ _IGNORED_OPTIONS: Final = frozenset(
 )
 """Options of Django's SQLite backend. They are accepted and have no effect."""
 
+_CONCURRENT: Final = "CONCURRENT"
 _FIRST_WRITE: Final = "FIRST_WRITE"
 """The transaction mode in which `atomic` begins its transaction with the first write.
 
@@ -106,12 +112,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _checked_mode(self, given: object) -> str:
         mode = str(given or "IMMEDIATE").upper()
-        if mode not in {*self.transaction_modes, _FIRST_WRITE}:
+        if mode not in {*self.transaction_modes, _CONCURRENT, _FIRST_WRITE}:
             known = ", ".join(repr(mode) for mode in sorted(self.transaction_modes))
             text = (
                 f"settings.DATABASES[{self.alias!r}]['OPTIONS']['transaction_mode'] is improperly "
                 f"configured to '{given}'. Use one of {known}, or None. "
-                f"{_FIRST_WRITE!r} is accepted, too, but it can lose updates."
+                f"{_CONCURRENT!r} is accepted, too, and {_FIRST_WRITE!r}, which can lose updates."
             )
             raise ImproperlyConfigured(text)
         return mode
@@ -180,10 +186,20 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return cursor
 
     def take_write_lock(self) -> None:
-        """Begin the transaction that waits for its first write, if there is one."""
-        if not self.get_autocommit() and not self._driver.in_transaction:
+        """Take the write lock for a transaction that has not begun yet, or is concurrent."""
+        if self.get_autocommit():
+            return
+        if not self._driver.in_transaction:
             with self.cursor() as cursor:
                 cursor.execute("BEGIN IMMEDIATE")
+        elif self.is_concurrent():
+            wrapped: Any = self.wrap_database_errors
+            with wrapped:
+                self._driver.execute(TAKE_WRITE_LOCK)
+
+    def is_concurrent(self) -> bool:
+        """Return whether transactions write without the write lock."""
+        return self.transaction_mode == _CONCURRENT
 
     def disable_constraint_checking(self) -> bool:
         """Stop enforcing foreign keys; return False inside `atomic`, where this is impossible."""
@@ -229,8 +245,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if self.transaction_mode == _FIRST_WRITE:
             self._driver.isolation_level = "IMMEDIATE"
             self._driver.autocommit = False
-            return
-        super()._start_transaction_under_autocommit()
+        elif self.is_concurrent():
+            self.cursor().execute(begin_statement(_CONCURRENT))
+        else:
+            super()._start_transaction_under_autocommit()
 
     def _is_before_first_write(self) -> bool:
         driver = self.connection and self._driver

@@ -43,6 +43,7 @@ def run_atomic(
     """Run ``work(*args)`` in `transaction.atomic` and return its result.
 
     The transaction holds the write lock from its beginning, so `work` may change what it has read.
+    In the transaction mode CONCURRENT only a retry holds the lock, such as that after a conflict.
 
     `work` may run several times, so it must have no effects outside the database; use
     `transaction.on_commit` for those. It runs again if the database was locked or the leader was
@@ -64,7 +65,9 @@ def run_atomic(
         try:
             with block:
                 django_transaction.on_commit(lambda done=committed: done.append(True), alias)
-                cast("DatabaseWrapper", connections[alias]).take_write_lock()
+                connection = cast("DatabaseWrapper", connections[alias])
+                if state.is_retry or not connection.is_concurrent():
+                    connection.take_write_lock()
                 finish(state.store_token(partial(_run, alias)))
                 result = work(*args)
         except TokenUsed:

@@ -9,6 +9,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.session_state import confirming
+from dqlite._core.transaction_control import TAKE_WRITE_LOCK
 from dqlite.sqlalchemy import _foreign_keys, _transactions
 
 
@@ -65,8 +66,12 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         return self._driver._core  # noqa: SLF001 - of this package
 
     def _take_write_lock(self) -> None:
-        if _transactions.begins_at_write(self._driver) and not self._driver.in_transaction:
-            _foreign_keys.fetch(self._driver, "BEGIN IMMEDIATE")
+        driver = self._driver
+        if not driver.in_transaction:
+            if _transactions.begins_at_write(driver):
+                _foreign_keys.fetch(driver, "BEGIN IMMEDIATE")
+        elif driver.session_mode == "concurrent" or driver.isolation_level == "CONCURRENT":
+            _foreign_keys.fetch(driver, TAKE_WRITE_LOCK)
 
     def _protect_child_rows(self) -> None:
         table = _foreign_keys.dropped_table(self.statement or "")

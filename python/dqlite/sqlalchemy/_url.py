@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_args
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from sqlalchemy import exc
 from sqlalchemy.engine import URL, make_url
 
 from dqlite._connect_options import TLS
+from dqlite._core.transaction_control import SessionMode
 
 if TYPE_CHECKING:
     from dqlite._connect_options import HasHosts
@@ -178,8 +179,8 @@ _KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
     "statement_timeout": _seconds,
     "connect_timeout": _seconds,
     "busy_timeout": _seconds,
-    "session_mode": _choice("auto", "immediate", "deferred", "exclusive", "read_only"),
-    "isolation_level": _choice("deferred", "immediate", "exclusive"),
+    "session_mode": _choice(*get_args(SessionMode)),
+    "isolation_level": _choice("deferred", "immediate", "concurrent", "exclusive"),
     "detect_types": int,
     "ddl_types": _choice("safe", "native"),
     "foreign_keys": _boolean,

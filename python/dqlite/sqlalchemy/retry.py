@@ -57,7 +57,8 @@ def run_transaction(
     `work` may run several times, so it must have no effects outside the database. It runs again if
     the database was locked or the leader was lost before the COMMIT: at most `attempts` times,
     with no new attempt after `timeout` seconds. `work` must not commit. With the mode ``auto``, a
-    unit that only reads takes no lock and needs no COMMIT.
+    unit that only reads takes no lock and needs no COMMIT. With ``concurrent``, a retry holds the
+    write lock.
 
     If the connection breaks during the COMMIT, the transaction may have taken effect. With a
     `token`, which must be unique for the intended effect (see `dqlite.new_token`), that is checked
@@ -135,7 +136,7 @@ class _Attempts(TransactionAttempts):
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
         self.is_committing = False
         session.begin()
-        connection = session.connection(execution_options={"dqlite_session_mode": mode})
+        connection = session.connection(execution_options={"dqlite_session_mode": self.mode(mode)})
 
         async def run(sql: str, params: tuple[Any, ...]) -> None:
             connection.exec_driver_sql(sql, params)

@@ -6,9 +6,13 @@ import django
 
 _HOST = os.environ["DQLITE_SUITE_HOST"]
 
+_MODE = os.environ.get("DQLITE_SUITE_MODE")
+_COMMON = {"ENGINE": "dqlite.django", "HOST": _HOST}
+_OPTIONS = {"transaction_mode": _MODE} if _MODE else {}
+
 DATABASES = {
-    "default": {"ENGINE": "dqlite.django", "NAME": "django", "HOST": _HOST},
-    "other": {"ENGINE": "dqlite.django", "NAME": "other", "HOST": _HOST},
+    "default": {**_COMMON, "NAME": "django", "OPTIONS": {**_OPTIONS}},
+    "other": {**_COMMON, "NAME": "other", "OPTIONS": {**_OPTIONS}},
 }
 SECRET_KEY = "django_tests_secret_key"  # noqa: S105 - of tests
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]

@@ -2,6 +2,7 @@
 
 Usage: run.py [--variants NAME,...] [arguments of pytest]. It tests the SQLAlchemy version that
 Python imports, by default in all variants. The last line of each is the summary of pytest.
+The variable DQLITE_SUITE_MODE sets the session mode.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ def main() -> int:
     if unknown := [name for name in chosen if name not in VARIANTS]:
         parser.error(f"unknown variant {unknown[0]!r}; known are {', '.join(VARIANTS)}")
     (address,) = free_addresses(1)
+    mode = os.environ.get("DQLITE_SUITE_MODE")
+    query = f"?session_mode={mode.lower()}" if mode else ""
     status = 0
     with (
         tempfile.TemporaryDirectory(prefix="dqlite-suite-") as directory,
@@ -45,7 +48,7 @@ def main() -> int:
         node.wait_ready(30)
         for number, name in enumerate(chosen):
             print(f"== {name}, SQLAlchemy {sqlalchemy.__version__}", flush=True)
-            status |= run(f"{VARIANTS[name]}://{address}/suite{number}", arguments)
+            status |= run(f"{VARIANTS[name]}://{address}/suite{number}{query}", arguments)
     return status
 
 

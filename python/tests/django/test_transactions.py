@@ -95,3 +95,8 @@ def test_linearizable_level_confirms_statements_and_transactions(
 
 def test_run_atomic_stores_the_time_of_its_token(check: Check) -> None:
     check("token_has_its_time")
+
+
+def test_concurrent_mode_loses_no_update(check: Check) -> None:
+    own = ("concurrent_inserts", "concurrent_retry", "savepoints", "foreign_keys")
+    check(*RACES, *own, transaction_mode="CONCURRENT")

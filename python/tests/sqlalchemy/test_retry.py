@@ -240,3 +240,37 @@ async def test_failover_loses_and_repeats_nothing(own_trio: Any, until: Any) -> 
     assert sorted(names(sessions)) == sorted(added)
     await other.dispose()
     engine.dispose()
+
+
+@pytest.mark.parametrize("query", ["session_mode=concurrent", "isolation_level=concurrent"])
+def test_concurrent_sessions_insert_at_once(engines: Any, conn: Any, query: str) -> None:
+    engine = engines(query)
+    Base.metadata.create_all(engine)
+    with orm.Session(engine) as first, orm.Session(engine) as second:
+        for session in first, second, first:
+            session.add_all([Order(name="a"), Order(name="b")])
+            session.flush()
+        second.commit()
+        first.scalars(sa.select(Order).with_for_update()).all()
+        with dqlite.Client(engines.target) as client:
+            assert [it.database for it in client.sessions() if it.holds_lock] == [conn.database]
+        first.commit()
+    assert conn.fetchval("SELECT group_concat(id) FROM orders") == "1,2,3,4,5,6"
+
+
+def test_retry_after_a_conflict_holds_the_lock(engines: Any, url: str) -> None:
+    engine, refused = engines(), []
+    Base.metadata.create_all(engine)
+
+    def work(session: orm.Session) -> None:
+        session.add(Order(name=str(session.query(Order).count())))
+        session.flush()
+        with dqlite.connect(url, busy_timeout=0) as other:
+            try:
+                other.execute("INSERT INTO orders (name) VALUES ('other')")
+            except dqlite.BusyError:
+                refused.append(True)
+
+    sessions = orm.sessionmaker(engine)
+    run_transaction(sessions, work, mode="concurrent")
+    assert (names(sessions), refused) == (["other", "1"], [True])

@@ -77,6 +77,8 @@ impl Statements {
                 "time",
                 "mean",
                 "lock wait",
+                "conflicts",
+                "early locks",
                 "statement",
             ];
             print_table(
@@ -148,6 +150,7 @@ fn statement_row(it: &StatementInfo) -> Vec<String> {
         &[it.database.clone()][..],
         &counts,
         &times,
+        &[it.conflicts, it.early_locks].map(|count| count.to_string()),
         &[shortened(&it.statement)],
     ]
     .concat()

@@ -9,6 +9,7 @@ mod client;
 mod clock_skew;
 mod cluster_command;
 mod cluster_identity;
+mod concurrent_transactions;
 mod connection_limit;
 mod crash;
 mod crash_inputs;

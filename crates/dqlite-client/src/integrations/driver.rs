@@ -73,6 +73,13 @@ impl Session {
         self.0.core.begin(behavior).await
     }
 
+    pub async fn begin_concurrent(&mut self) -> Result<()> {
+        self.0
+            .core
+            .begin_with(dqlite_proto::sql::BEGIN_CONCURRENT)
+            .await
+    }
+
     pub async fn save(&mut self) -> Result<()> {
         self.0.core.save().await.map(drop)
     }

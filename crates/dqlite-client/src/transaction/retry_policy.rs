@@ -41,6 +41,8 @@ pub struct Policy {
     pub timeout: Duration,
     /// True if an attempt can find out whether an earlier one took effect.
     pub has_token: bool,
+    /// True if the first attempt is a concurrent transaction. The others have `behavior`.
+    pub is_concurrent: bool,
 }
 
 impl Default for Policy {
@@ -51,11 +53,30 @@ impl Default for Policy {
             attempts: 8,
             timeout: Duration::from_secs(30),
             has_token: false,
+            is_concurrent: false,
         }
     }
 }
 
 impl Policy {
+    /// Like the default, but the first attempt is a concurrent transaction. A retry holds the write
+    /// lock, so it cannot have a conflict.
+    pub fn concurrent() -> Self {
+        Self {
+            is_concurrent: true,
+            ..Self::default()
+        }
+    }
+
+    /// The statement that begins the next attempt.
+    pub(crate) const fn begin(&self) -> &'static str {
+        if self.is_concurrent {
+            dqlite_proto::sql::BEGIN_CONCURRENT
+        } else {
+            self.behavior.sql()
+        }
+    }
+
     /// Sets the locking behavior.
     #[must_use]
     pub const fn with_behavior(mut self, behavior: Behavior) -> Self {

@@ -73,6 +73,19 @@ fn on_both(test: impl Fn(&Version, &StockNode, &mut Connection)) {
 }
 
 #[test]
+fn concurrent_transaction_is_an_immediate_one() {
+    on_both(|_, node, connection| {
+        connection.execute("CREATE TABLE t (v)", ()).unwrap();
+        let mut open = connection.concurrent_transaction().unwrap();
+        let mut other = Connection::open(&config([&node.address])).unwrap();
+        let refused = other.execute("INSERT INTO t VALUES (1)", ()).unwrap_err();
+        assert_eq!(refused.failure_kind(), Some(FailureKind::Busy));
+        open.execute("INSERT INTO t VALUES (2)", ()).unwrap();
+        open.commit().unwrap();
+    });
+}
+
+#[test]
 fn values_round_trip() {
     on_both(|_, _, connection| {
         let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, i INTEGER, f REAL, s TEXT, b BLOB)";

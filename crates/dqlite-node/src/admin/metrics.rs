@@ -26,6 +26,8 @@ dqlite_databases | gauge | /database_count | Databases on this node.
 dqlite_connections | gauge | /connections/clients | Open connections of clients.
 dqlite_connections_total | counter | /connections/accepted | Accepted connections.
 dqlite_requests_total | counter | /totals/requests | Requests of clients.
+dqlite_conflicts_total | counter | /totals/conflicts | Concurrent transactions with a conflict.
+dqlite_early_locks_total | counter | /totals/early_locks | Those that took the lock before COMMIT.
 dqlite_group_commits_total | counter | /totals/groups | Commits for writes of several clients.
 dqlite_grouped_writes_total | counter | /totals/grouped_statements | Writes in these commits.
 dqlite_group_commit_writes_max | gauge | /totals/largest_group | Most writes in one commit.

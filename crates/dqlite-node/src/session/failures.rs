@@ -3,6 +3,7 @@
 use dqlite_proto::{Code, DecodeError, Failure, RequestKind, Role, outcome};
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, Violation, rusqlite};
 
+use super::statement_log::shown;
 use crate::channel::Cancellation;
 use crate::replica::Replica;
 use crate::resources::disk_health::assessment::Problem;
@@ -99,6 +100,19 @@ pub(super) fn dropped() -> Failure {
 
 pub(super) fn aborted() -> Failure {
     refused("an earlier error has rolled back the transaction; end it with ROLLBACK")
+}
+
+/// `sql` is the statement whose result has changed, if the node knows it.
+pub(super) fn conflict(sql: Option<&str>) -> Failure {
+    let changed = sql.map_or_else(
+        || "pages that this transaction has read".to_owned(),
+        |sql| format!("the result of `{}`", shown(sql.trim())),
+    );
+    let message = format!(
+        "database is locked: another transaction has changed {changed}; this transaction was \
+         rolled back, so run it again"
+    );
+    failure(Code::BUSY_SNAPSHOT, message)
 }
 
 pub(super) fn empty_statement() -> Failure {

@@ -12,13 +12,14 @@ mod execute;
 pub(crate) mod failures;
 pub(crate) mod feed;
 mod functions;
-mod replay;
+mod history;
+mod plans;
 mod rows;
 mod statement_log;
 mod statements;
 mod transaction;
-mod upgrade;
 mod vacuum;
+mod verbs;
 mod wait;
 
 use std::sync::Arc;
@@ -163,9 +164,16 @@ impl<'a> Session<'a> {
     /// Answers a request. Returns false if the session is over.
     pub(crate) fn answer(&mut self, request: &Request) -> bool {
         let result = self.dispatch(request);
-        let call = self.executor.take_figures(result.is_err());
+        let figures = self.executor.take_figures(result.is_err());
+        let counters = &self.settings.channels.counters;
+        if figures.took_lock_early {
+            add(&counters.early_locks, 1);
+        }
+        if figures.conflict.is_some() {
+            add(&counters.conflicts, 1);
+        }
         self.log.end(
-            call,
+            &figures,
             self.executor.transaction.status() != TransactionStatus::Idle,
         );
         let Err(failure) = result else { return true };

@@ -11,7 +11,7 @@ use tracing::Level;
 use crate::config::runtime::RuntimeOptions;
 use crate::status::in_flight::{InFlight, Recorded};
 use crate::status::sessions::Listed;
-use crate::status::statement_totals::Call;
+use crate::status::statement_totals::Figures;
 
 /// Longer texts are cut.
 const SHOWN_BYTES: usize = 500;
@@ -56,14 +56,14 @@ impl<'a> StatementLog<'a> {
         self.running = Some(Running { text, kind, since });
     }
 
-    pub(super) fn end(&mut self, call: Call, in_transaction: bool) {
+    pub(super) fn end(&mut self, figures: &Figures, in_transaction: bool) {
         self.recorded = None;
         let Some(Running { text, kind, since }) = self.running.take() else {
             return;
         };
         let (now, has_run) = (Instant::now(), kind != RequestKind::PREPARE);
         self.listed
-            .end_statement(has_run.then_some(call), in_transaction, now);
+            .end_statement(figures, has_run, in_transaction, now);
         if let Some(times) = self.live.statement_times().filter(|_| has_run) {
             times.record(
                 matches!(kind, RequestKind::QUERY | RequestKind::QUERY_SQL),
@@ -97,7 +97,7 @@ impl<'a> StatementLog<'a> {
 }
 
 /// The beginning of a text on one line, and its length if it was cut.
-fn shown(sql: &str) -> String {
+pub(super) fn shown(sql: &str) -> String {
     let line = sql[..sql.floor_char_boundary(SHOWN_BYTES)].replace(char::is_control, " ");
     if sql.len() > SHOWN_BYTES {
         format!("{line}... ({} bytes)", sql.len())

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 
-use dqlite_proto::{Failure, sql};
+use dqlite_proto::Failure;
+use dqlite_proto::sql::{self, StatementKind};
 use dqlite_store::rusqlite::Statement;
 
 use super::execute::Executor;
@@ -93,7 +94,7 @@ pub(super) fn is_blank(text: &str) -> bool {
 
 /// A PRAGMA acts when it is prepared, and so does a statement that EXPLAIN shows.
 fn is_repeatable(text: &str) -> bool {
-    use sql::StatementKind::{Explain, Pragma};
+    use StatementKind::{Explain, Pragma};
     sql::statements(text)
         .next()
         .is_some_and(|first| !matches!(first.kind, Pragma | Explain))

@@ -73,12 +73,14 @@ pub(crate) struct Counters {
     pub(crate) timeouts: AtomicU64,
     pub(crate) abandoned: AtomicU64,
     pub(crate) local_reads: AtomicU64,
+    pub(crate) conflicts: AtomicU64,
+    pub(crate) early_locks: AtomicU64,
     refused: [AtomicU64; REASONS.len()],
 }
 
 impl Counters {
     /// The totals with their names in the status document.
-    pub(crate) fn totals(&self) -> [(&'static str, u64); 8] {
+    pub(crate) fn totals(&self) -> [(&'static str, u64); 10] {
         let totals = [
             ("requests", &self.requests),
             ("replies", &self.replies),
@@ -88,6 +90,8 @@ impl Counters {
             ("timeouts", &self.timeouts),
             ("abandoned", &self.abandoned),
             ("local_reads", &self.local_reads),
+            ("conflicts", &self.conflicts),
+            ("early_locks", &self.early_locks),
         ];
         totals.map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
     }

@@ -11,7 +11,7 @@ use dqlite_proto::activity::SessionInfo;
 use dqlite_store::LockProbe;
 use parking_lot::{Condvar, Mutex};
 
-use super::statement_totals::{Call, Known, StatementTotals, Totals};
+use super::statement_totals::{Figures, Known, StatementTotals, Totals};
 
 /// Ids are random, so that they differ between nodes and restarts, and fit a number of JSON.
 const IDS: Range<u64> = 100_000_000_000..1_000_000_000_000;
@@ -211,11 +211,28 @@ impl Listed<'_> {
         (work.statement, work.is_active, work.since) = (Some(totals), true, now);
     }
 
-    /// Without `call`, the request has only prepared its statement.
-    pub(crate) fn end_statement(&self, call: Option<Call>, in_transaction: bool, now: Instant) {
+    /// `has_run` is false if the request has only prepared its statement.
+    pub(crate) fn end_statement(
+        &mut self,
+        figures: &Figures,
+        has_run: bool,
+        in_transaction: bool,
+        now: Instant,
+    ) {
+        let find = |sql| (self.sessions.statements).find(&mut self.known, &self.database, sql);
+        let changed = (figures.conflict.as_ref()).map(|it| it.sql.as_deref().map(find));
         let mut work = self.session.work.lock();
-        if let Some((totals, call)) = work.statement.as_ref().zip(call) {
-            totals.count(call, now - work.since);
+        if let Some(totals) = &work.statement {
+            if has_run {
+                totals.count(figures, now - work.since);
+            }
+            if figures.took_lock_early {
+                totals.early_locks.fetch_add(1, Ordering::Relaxed);
+            }
+            if let Some(changed) = changed {
+                let changed = changed.as_ref().unwrap_or(totals);
+                changed.conflicts.fetch_add(1, Ordering::Relaxed);
+            }
         }
         work.transaction_since =
             in_transaction.then(|| work.transaction_since.unwrap_or(work.since));

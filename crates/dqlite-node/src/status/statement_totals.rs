@@ -35,15 +35,27 @@ pub(super) struct Totals {
     rows: AtomicU64,
     time_ns: AtomicU64,
     lock_wait_ns: AtomicU64,
+    pub(super) conflicts: AtomicU64,
+    pub(super) early_locks: AtomicU64,
     is_forgotten: AtomicBool,
 }
 
 /// The figures of one call.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Call {
+#[derive(Debug, Default)]
+pub(crate) struct Figures {
     pub(crate) has_failed: bool,
     pub(crate) rows: u64,
     pub(crate) lock_wait: Duration,
+    /// True if a concurrent transaction has taken the write lock before its COMMIT.
+    pub(crate) took_lock_early: bool,
+    pub(crate) conflict: Option<Conflict>,
+}
+
+/// The end of a concurrent transaction whose second run had another result.
+#[derive(Debug)]
+pub(crate) struct Conflict {
+    /// The statement with that result, if the node knows it.
+    pub(crate) sql: Option<Box<str>>,
 }
 
 impl StatementTotals {
@@ -56,10 +68,12 @@ impl StatementTotals {
                 [&totals.calls, &totals.errors, &totals.rows].map(|it| it.load(Relaxed));
             [info.time, info.lock_wait] = [&totals.time_ns, &totals.lock_wait_ns]
                 .map(|it| Duration::from_nanos(it.load(Relaxed)));
+            [info.conflicts, info.early_locks] =
+                [&totals.conflicts, &totals.early_locks].map(|it| it.load(Relaxed));
             info
         };
         let mut list: Vec<_> = self.0.lock().iter().map(describe).collect();
-        list.retain(|it| it.calls > 0);
+        list.retain(|it| it.calls + it.conflicts + it.early_locks > 0);
         list.sort_by_key(|it| std::cmp::Reverse(it.time));
         list
     }
@@ -103,7 +117,7 @@ impl StatementTotals {
 }
 
 impl Totals {
-    pub(super) fn count(&self, call: Call, time: Duration) {
+    pub(super) fn count(&self, call: &Figures, time: Duration) {
         let nanos = |time: Duration| time.as_nanos().try_into().unwrap_or(u64::MAX);
         let figures = [
             (&self.calls, 1),
@@ -126,15 +140,14 @@ mod tests {
     fn full_table_keeps_the_statements_with_the_most_time() {
         let (table, mut known, database) =
             (StatementTotals::default(), Known::default(), "a".into());
-        let call = Call {
-            has_failed: false,
+        let call = Figures {
             rows: 2,
-            lock_wait: Duration::ZERO,
+            ..Figures::default()
         };
         let mut run = |sql: &str, ms| {
             table
                 .find(&mut known, &database, sql)
-                .count(call, Duration::from_millis(ms));
+                .count(&call, Duration::from_millis(ms));
         };
         run("SELECT 1", 50);
         for number in 0..3 * MAX_STATEMENTS {

@@ -93,6 +93,10 @@ items! {
         time: Duration,
         /// The part of that time in which the calls have waited for the write lock.
         lock_wait: Duration,
+        /// How often its result was another one in the second run of a concurrent transaction.
+        conflicts: u64,
+        /// How often it has made a concurrent transaction take the write lock before the COMMIT.
+        early_locks: u64,
     }
 }
 

@@ -3,6 +3,7 @@
 //! It knows SQLite's tokens, but not its grammar. It splits scripts, resolves named parameters, and
 //! finds writes that return rows. Whether a text is valid is decided by the server.
 
+mod begin;
 mod parameters;
 mod pragmas;
 mod token;
@@ -11,6 +12,7 @@ use std::str;
 
 use crate::outcome::Effect;
 
+pub use begin::{BEGIN_CONCURRENT, is_begin_concurrent};
 pub use parameters::{MixedParameters, Parameters, PositionalValues, ordinal};
 pub use pragmas::pragma_substitute;
 pub use token::{Token, TokenKind, Tokens};

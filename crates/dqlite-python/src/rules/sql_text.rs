@@ -15,6 +15,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("FENCE_CREATE", fence::CREATE)?;
     module.add_function(wrap_pyfunction!(begins_transaction, module)?)?;
     module.add_function(wrap_pyfunction!(proves_open, module)?)?;
+    module.add("BEGIN_CONCURRENT", sql::BEGIN_CONCURRENT)?;
     module.add_function(wrap_pyfunction!(is_complete, module)?)?;
     module.add_function(wrap_pyfunction!(needs_fence, module)?)?;
     module.add_function(wrap_pyfunction!(parameters, module)?)?;

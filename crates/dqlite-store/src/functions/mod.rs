@@ -23,6 +23,7 @@ use uuid::Uuid;
 
 pub(crate) use self::arguments::MAX_LENGTH_BYTES;
 use self::arguments::{PART_BYTES, bytes, check_interrupt, integer, invalid, real};
+use crate::concurrent::inputs::{Source, exchanged};
 use crate::limits;
 
 /// These functions have no side effects, so schemas, views and triggers may use them.
@@ -48,33 +49,62 @@ pub fn add_functions(sqlite: &Connection) -> Result<()> {
         Ok(integer(call, 0)? ^ integer(call, 1)?)
     })?;
 
-    sqlite.create_scalar_function("rand", 0, VOLATILE, |_| Ok(fastrand::f64()))?;
+    sqlite.create_scalar_function("rand", 0, VOLATILE, |_| Ok(fraction()))?;
     let add_uuid = |name: &str, new: fn() -> String| {
         sqlite.create_scalar_function(name, 0, VOLATILE, move |_| Ok(new()))
     };
-    add_uuid("uuid", || Uuid::new_v4().to_string())?;
-    add_uuid("uuid7", || Uuid::now_v7().to_string())?;
-    add_uuid("uuidv4", || Uuid::new_v4().simple().to_string())?;
-    add_uuid("uuidv7", || Uuid::now_v7().simple().to_string())
+    add_uuid("uuid", || uuid4().to_string())?;
+    add_uuid("uuid7", || uuid7().to_string())?;
+    add_uuid("uuidv4", || uuid4().simple().to_string())?;
+    add_uuid("uuidv7", || uuid7().simple().to_string())
+}
+
+/// Returns true for a function of SQLite or of the store, and false for one of an extension.
+pub fn is_own_function(name: &str) -> bool {
+    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| names_where("true"));
+    name.eq_ignore_ascii_case("declared_types") || find(&NAMES, name).is_some()
 }
 
 /// Finds the built-in function of this name, in any case, if an index can use the function.
 pub fn built_in_function(name: &str) -> Option<&'static str> {
-    static NAMES: LazyLock<Result<Vec<String>>> = LazyLock::new(|| {
+    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let deterministic = FunctionFlags::SQLITE_DETERMINISTIC.bits();
+        names_where(&format!("NOT builtin AND flags & {deterministic}"))
+    });
+    find(&NAMES, name)
+}
+
+/// The functions of a connection without extensions that meet a condition.
+fn names_where(condition: &str) -> Vec<String> {
+    let names = || -> Result<Vec<String>> {
         let sqlite = Connection::open_in_memory()?;
         add_functions(&sqlite)?;
-        let sql = "SELECT name FROM pragma_function_list WHERE NOT builtin AND flags & ?";
-        let deterministic = FunctionFlags::SQLITE_DETERMINISTIC.bits();
+        let sql = format!("SELECT DISTINCT name FROM pragma_function_list WHERE {condition}");
         sqlite
-            .prepare(sql)?
-            .query_map([deterministic], |row| row.get(0))?
+            .prepare(&sql)?
+            .query_map([], |row| row.get(0))?
             .collect()
-    });
-    let names = NAMES.as_ref().expect("SQLite lists its functions");
-    names
-        .iter()
-        .map(String::as_str)
-        .find(|it| it.eq_ignore_ascii_case(name))
+    };
+    names().expect("SQLite lists its functions")
+}
+
+fn find<'a>(names: &'a [String], name: &str) -> Option<&'a str> {
+    let mut names = names.iter().map(String::as_str);
+    names.find(|it| it.eq_ignore_ascii_case(name))
+}
+
+/// A random number from 0 to below 1.
+fn fraction() -> f64 {
+    let bits = u64::from_le_bytes(exchanged(Source::Random, fastrand::u64(..).to_le_bytes()));
+    f64::from_bits(1.0_f64.to_bits() | bits >> 12) - 1.0
+}
+
+fn uuid4() -> Uuid {
+    Uuid::from_bytes(exchanged(Source::Uuid4, Uuid::new_v4().into_bytes()))
+}
+
+fn uuid7() -> Uuid {
+    Uuid::from_bytes(exchanged(Source::Uuid7, Uuid::now_v7().into_bytes()))
 }
 
 fn add_deterministic<T: SqlFnOutput>(

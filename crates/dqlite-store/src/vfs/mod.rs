@@ -13,9 +13,11 @@ pub(crate) mod crash;
 mod declared_types;
 pub(crate) mod extensions;
 mod file;
+pub(crate) mod insert_hook;
 // Only nodes use it, and the SQLite that `rusqlite` bundles for other systems lacks the hook.
 #[cfg(target_os = "linux")]
 pub(crate) mod preupdate;
+mod repeatable;
 #[cfg(target_os = "linux")]
 mod temporary;
 
@@ -30,6 +32,7 @@ use self::file::File;
 #[cfg(target_os = "linux")]
 pub(crate) use self::temporary::vacuum_into_temporary_file;
 use crate::authorizer::{Action, Rules};
+use crate::concurrent::uses;
 use crate::view::View;
 
 const NAME: &CStr = c"dqlite-store";
@@ -53,6 +56,7 @@ pub(crate) fn open(name: &str, is_read_only: bool) -> rusqlite::Result<Connectio
     let flags = mode | OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
     let connection = Connection::open_with_flags_and_vfs(format!("{PREFIX}{name}"), flags, NAME)?;
     declared_types::add(&connection)?;
+    repeatable::add(&connection)?;
     extensions::add_to(&connection)?;
     Ok(connection)
 }
@@ -137,7 +141,7 @@ fn register() -> c_int {
         if system.is_null() {
             return ffi::SQLITE_ERROR;
         }
-        // The other methods are about time, randomness and libraries, and ignore their receiver.
+        // The other methods are about sleep, randomness and libraries, and ignore their receiver.
         let ours = ffi::sqlite3_vfs {
             szOsFile: File::BYTES,
             pNext: ptr::null_mut(),
@@ -147,6 +151,7 @@ fn register() -> c_int {
             xDelete: Some(delete),
             xAccess: Some(access),
             xFullPathname: Some(full_pathname),
+            xCurrentTimeInt64: Some(repeatable::current_time),
             ..*system
         };
         ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0)
@@ -236,7 +241,11 @@ unsafe extern "C" fn ask(
         };
         (action, &*rules.cast::<Rules>())
     };
-    catch_unwind(AssertUnwindSafe(|| rules.verdict(&action))).unwrap_or(ffi::SQLITE_DENY)
+    let verdict = || {
+        uses::note(&action);
+        rules.verdict(&action)
+    };
+    catch_unwind(AssertUnwindSafe(verdict)).unwrap_or(ffi::SQLITE_DENY)
 }
 
 /// # Safety

@@ -12,6 +12,7 @@
 mod cancellation;
 pub mod checks;
 pub mod clients;
+pub mod concurrent;
 mod coordination;
 pub mod deferred;
 pub mod disks;
@@ -164,17 +165,17 @@ fn run_clients(
     let addresses = injector.cluster.addresses();
     // Clients that share a configuration also share what they know about the leader.
     let config = || Config::parse(&addresses.join(",")).map(|new| new.with_database(DATABASE));
-    workloads::prepare(&config()?)?;
-    deferred::prepare(&config()?)?;
-    coordination::prepare(&config()?)?;
+    let concurrent_config = || config().map(|it| it.with_database(concurrent::DATABASE));
+    for prepare in [workloads::prepare, deferred::prepare, coordination::prepare] {
+        prepare(&config()?)?;
+    }
+    concurrent::prepare(&concurrent_config()?)?;
     let mut follower = Follower::start(&config()?)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut python_clients = start_python_clients(settings, &addresses)?;
-    python_clients
-        .iter_mut()
-        .try_for_each(PythonClient::wait_ready)?;
+    (python_clients.iter_mut()).try_for_each(PythonClient::wait_ready)?;
     let (mut violations, mut past) = (Vec::new(), Vec::new());
-    let (journals, readers, attempts) = thread::scope(|scope| {
+    let (journals, readers, attempts, random) = thread::scope(|scope| {
         let mut working = Vec::new();
         for client in ClientKind::RUST {
             for workload in Workload::ALL {
@@ -198,6 +199,8 @@ fn run_clients(
         let appending = [(); deferred::CLIENTS].map(|()| {
             scope.spawn(|| Ok(deferred::run(&config()?, shared, settings.makes_mistakes)?))
         });
+        let random = [(); concurrent::CLIENTS]
+            .map(|()| scope.spawn(|| Ok(concurrent::run(&concurrent_config()?, shared)?)));
         let holding = Role::ALL.map(|role| scope.spawn(move || role.run(&config()?, shared)));
         scope.spawn(|| follower.run(shared));
         if let Err(reason) = break_nodes(settings, injector, shared, stop, &mut past) {
@@ -206,7 +209,12 @@ fn run_clients(
         thread::sleep(SETTLED);
         shared.end();
         violations.extend(join_all(holding).err().map(|it| it.to_string()));
-        (join_all(working), join_all(reading), join_all(appending))
+        (
+            join_all(working),
+            join_all(reading),
+            join_all(appending),
+            join_all(random),
+        )
     });
     violations.extend(injector.check_processes().err().map(|it| it.to_string()));
     violations.dedup();
@@ -218,7 +226,10 @@ fn run_clients(
     let attempts: Vec<_> = attempts?.into_iter().flatten().collect();
     let (summary, violation) = deferred::check(&config()?, &attempts)?;
     violations.extend(violation);
+    let random: Vec<_> = random?.into_iter().flatten().collect();
+    violations.extend(concurrent::check(&concurrent_config()?, &random)?);
     let mut report = Report::new(&past, &journals, summary, violations);
+    report.concurrent = concurrent::Summary::of(&random);
     report.calls += readers.iter().map(|(_, seen)| seen.len()).sum::<usize>();
     Ok(report)
 }

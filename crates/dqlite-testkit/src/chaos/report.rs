@@ -34,6 +34,8 @@ pub struct Report {
     pub errors: BTreeMap<(ClientKind, String), (usize, String)>,
     /// How the deferred transactions ended.
     pub deferred: Summary,
+    /// How the random concurrent transactions ended.
+    pub concurrent: super::concurrent::Summary,
     /// What a correct database does not do.
     pub violations: Vec<String>,
 }
@@ -77,6 +79,7 @@ impl Report {
             calls: journals.iter().map(|journal| journal.calls).sum(),
             errors,
             deferred,
+            concurrent: super::concurrent::Summary::default(),
             violations,
         }
     }
@@ -125,7 +128,7 @@ impl fmt::Display for Report {
             let text = text.lines().next().unwrap_or_default();
             writeln!(f, "  {client:12}{count:5}  {kind}, such as: {text}")?;
         }
-        write!(f, "{}", self.deferred)?;
+        write!(f, "{}{}", self.deferred, self.concurrent)?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION: {violation}")?;
         }

@@ -256,6 +256,38 @@ def linearizable_block() -> None:
     read_and_change_nothing()
 
 
+def concurrent_inserts() -> None:
+    """Inserts and counters do not conflict, and select_for_update() takes the lock."""
+
+    @transaction.atomic
+    def order() -> list[int]:
+        made = [Item.objects.create(name="a"), *Item.objects.bulk_create([Item(), Item()])]
+        Item.objects.filter(name="first").update(n=models.F("n") + 1)
+        assert not is_locked()
+        return [item.pk for item in made]
+
+    first, second = race(order)
+    assert Item.objects.filter(pk__in=first + second).count() == 6
+    with transaction.atomic():
+        Item.objects.create(name="a")
+        assert Item.objects.select_for_update().get(name="first").n == 2
+        assert is_locked()
+
+
+def concurrent_retry() -> None:
+    """The attempt after a conflict holds the lock."""
+    from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
+
+    locked = []
+
+    def work() -> None:
+        add_one(Item.objects)
+        locked.append(is_locked())
+
+    race(lambda: run_atomic(work))
+    assert (locked, Item.objects.get().n) == ([False, False, True], 2)
+
+
 def token_has_its_time() -> None:
     """A token without the time of its use would be removed as an old one."""
     from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings

@@ -136,12 +136,19 @@ impl Connection {
 
         /// Begins a transaction that holds the write lock from the start.
         pub async fn transaction(&mut self) -> Result<Transaction<'_>> {
-            Transaction::begin(self.handle(), Behavior::Immediate).await
+            Transaction::begin(self.handle(), Behavior::Immediate.sql()).await
         }
 
         /// Begins a transaction with this locking behavior.
         pub async fn transaction_with(&mut self, behavior: Behavior) -> Result<Transaction<'_>> {
-            Transaction::begin(self.handle(), behavior).await
+            Transaction::begin(self.handle(), behavior.sql()).await
+        }
+
+        /// Begins a transaction that writes without the write lock. The node runs its statements
+        /// again at the commit, which fails with `BUSY_SNAPSHOT` if a result has changed. On
+        /// upstream and older nodes, the transaction holds the lock from the start.
+        pub async fn concurrent_transaction(&mut self) -> Result<Transaction<'_>> {
+            Transaction::begin(self.handle(), dqlite_proto::sql::BEGIN_CONCURRENT).await
         }
 
         /// Returns how old the answer to the next read may be: writes that were committed earlier

@@ -13,7 +13,6 @@ use crate::statement::params::{EncodedParams, Params};
 use crate::transaction::batch::{Batch, QueryResult};
 use crate::transaction::idempotency_token::Token;
 use crate::transaction::retry_policy::Policy;
-use crate::transaction_state::Behavior;
 
 /// A transaction, or a savepoint in one. If it is dropped without [`commit`](Self::commit), it is
 /// rolled back.
@@ -122,9 +121,9 @@ impl Transaction<'_> {
 impl<'c> Transaction<'c> {
     pub(crate) async fn begin(
         mut connection: ConnectionHandle<'c, Link>,
-        behavior: Behavior,
+        begin: &'static str,
     ) -> Result<Self> {
-        connection.begin(behavior).await?;
+        connection.begin_with(begin).await?;
         Ok(Self::new(connection, 0))
     }
 

@@ -141,7 +141,7 @@ impl<D: Driver> ConnectionCore<D> {
             let connected = self.reconnect().await;
             connected.map_err(|error| (AttemptError::of(&error), error))?;
         }
-        let begun = self.begin(policy.behavior).await;
+        let begun = self.begin_with(policy.begin()).await;
         begun.map_err(|error| (AttemptError::of(&error), error))?;
         self.rolls_back_if_dropped = true;
         match self.insert_token(token).await {
@@ -175,6 +175,7 @@ impl<D: Driver> ConnectionCore<D> {
             },
         };
         self.rolls_back_if_dropped = false;
+        attempts.policy.is_concurrent = false;
         // The token was new, so no earlier attempt took effect. But an error that allows another
         // attempt may mean that this leader was replaced, and knows only old tokens.
         attempts

@@ -18,9 +18,14 @@ use crate::transaction_state::{
 impl<D: Driver> ConnectionCore<D> {
     /// Begins a transaction.
     pub(crate) async fn begin(&mut self, behavior: Behavior) -> Result<()> {
+        self.begin_with(behavior.sql()).await
+    }
+
+    /// Begins a transaction with this statement.
+    pub(crate) async fn begin_with(&mut self, begin: &'static str) -> Result<()> {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
-        let mut plan = self.internal_plan(behavior.sql(), ())?;
+        let mut plan = self.internal_plan(begin, ())?;
         self.confirm_before(&mut plan, deadline).await?;
         (self.last_error, self.rolls_back_if_dropped) = (None, false);
         let begun = self

@@ -100,12 +100,17 @@ impl Pool {
         /// Begins a transaction that holds the write lock from the start. Its connection returns to
         /// the pool when the transaction ends.
         pub async fn begin(&self) -> Result<Transaction<'static>> {
-            Transaction::begin(self.handle().await?, Behavior::Immediate).await
+            Transaction::begin(self.handle().await?, Behavior::Immediate.sql()).await
         }
 
         /// Like [`begin`](Self::begin), with this locking behavior.
         pub async fn begin_with(&self, behavior: Behavior) -> Result<Transaction<'static>> {
-            Transaction::begin(self.handle().await?, behavior).await
+            Transaction::begin(self.handle().await?, behavior.sql()).await
+        }
+
+        /// Like [`Connection::concurrent_transaction`], on any connection.
+        pub async fn begin_concurrent(&self) -> Result<Transaction<'static>> {
+            Transaction::begin(self.handle().await?, dqlite_proto::sql::BEGIN_CONCURRENT).await
         }
 
         /// Like [`Connection::position`], for all connections of the pool.

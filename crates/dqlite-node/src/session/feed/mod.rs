@@ -40,6 +40,7 @@ pub(crate) struct Feed<'a> {
     tracking: RefCell<Tracking>,
     log: RefCell<Log<'a>>,
     transaction: Cell<Transaction>,
+    schema_changes: Cell<u64>,
 }
 
 /// The functions and the authorizer of a client, which must not see the feed's own statements.
@@ -53,6 +54,8 @@ struct Transaction {
     /// The tag of its rows in the log.
     tag: Option<i64>,
     has_changed_schema: bool,
+    /// True after any statement about a schema, also about that of the temporary tables.
+    has_defined: bool,
 }
 
 /// What a statement may do to the schema.
@@ -81,12 +84,18 @@ impl<'a> Feed<'a> {
             tracking: RefCell::default(),
             log: RefCell::new(Log::new(connection.sqlite(), clock)),
             transaction: Cell::default(),
+            schema_changes: Cell::new(0),
         }
     }
 
     /// The counters of changed rows, without the rows of the log.
     pub(crate) fn counts(&self) -> Counts {
         self.counts.get(self.connection.sqlite())
+    }
+
+    /// A number that rises whenever the names in a statement may get another meaning.
+    pub(crate) const fn schema_changes(&self) -> u64 {
+        self.schema_changes.get()
     }
 
     /// Steps a statement to its end, and logs its changes. If they cannot be logged, the whole
@@ -97,10 +106,8 @@ impl<'a> Feed<'a> {
         sql: &str,
         mut step: impl FnMut() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        if self.connection.sqlite().is_autocommit() {
-            self.transaction.take();
-        }
         let (verb, counts) = (Verb::of(sql), self.counts());
+        self.begin_statement(verb);
         let mut step = || {
             if let Some(changed) = &*self.changed.borrow() {
                 changed.lock().begin(verb == Verb::Drop);
@@ -121,6 +128,21 @@ impl<'a> Feed<'a> {
             functions.without_calls(logged)?;
         }
         result
+    }
+
+    fn begin_statement(&self, verb: Verb) {
+        let mut transaction = self.transaction.get();
+        let is_new = self.connection.sqlite().is_autocommit();
+        let defines = matches!(verb, Verb::CreateOrAlter | Verb::Drop);
+        // A rollback undoes definitions, and a failure can end the transaction with one.
+        if defines || transaction.has_defined && (is_new || verb == Verb::Rollback) {
+            self.schema_changes.update(|it| it + 1);
+        }
+        if is_new {
+            transaction = Transaction::default();
+        }
+        transaction.has_defined |= defines;
+        self.transaction.set(transaction);
     }
 
     /// Repeats a refused statement. The refusal has reset `changes()`, which it may read.
@@ -198,6 +220,7 @@ impl<'a> Feed<'a> {
 
     /// Learns which tables are tracked, and returns what was known before.
     fn read_schema(&self) -> rusqlite::Result<Tracking> {
+        self.schema_changes.update(|it| it + 1);
         let tracking = Tracking::read(self.connection.sqlite())?;
         let changed = Collector::of(&tracking).map(|changed| Arc::new(Mutex::new(changed)));
         if changed.is_some() || self.changed.borrow().is_some() {

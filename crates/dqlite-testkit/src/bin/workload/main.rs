@@ -4,7 +4,7 @@
 //! workload run insert dqlite://127.0.0.1:9001/app --clients 64 --seconds 2
 //! workload stock
 //! workload echo
-//! workload relay 127.0.0.1:9001 127.0.0.1:9101 --milliseconds 1
+//! workload relay 127.0.0.1:9001 127.0.0.1:9101 --microseconds 1000
 //! ```
 //!
 //! `run` prints one line of JSON: operations per second, and the median and the 99th percentile of
@@ -20,6 +20,7 @@ mod work;
 use std::error::Error;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixListener;
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -43,13 +44,13 @@ enum Command {
     Echo,
     /// Forwards TCP connections, and delays their data.
     Relay {
-        /// The address to listen on.
-        from: SocketAddr,
+        /// The address to listen on, or the absolute path of a Unix socket.
+        from: String,
         /// The address to forward to.
         to: SocketAddr,
         /// The delay in each direction.
-        #[arg(long, default_value_t = 1)]
-        milliseconds: u64,
+        #[arg(long, default_value_t = 1000)]
+        microseconds: u64,
     },
 }
 
@@ -82,8 +83,8 @@ fn main() -> ExitCode {
         Command::Relay {
             from,
             to,
-            milliseconds,
-        } => host_relay(from, to, Duration::from_millis(milliseconds)),
+            microseconds,
+        } => host_relay(&from, to, Duration::from_micros(microseconds)),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -169,10 +170,17 @@ fn host_echo() -> Result<()> {
     announce_and_wait(&json!(address.to_string()))
 }
 
-fn host_relay(from: SocketAddr, to: SocketAddr, delay: Duration) -> Result<()> {
-    let listener = TcpListener::bind(from)?;
-    thread::spawn(move || relay::serve(&listener, to, delay));
-    announce_and_wait(&json!(from.to_string()))
+fn host_relay(from: &str, to: SocketAddr, delay: Duration) -> Result<()> {
+    // By default a sleep may last 50 µs longer. New threads inherit the setting.
+    nix::sys::prctl::set_timerslack(1)?;
+    if from.starts_with('/') {
+        let listener = UnixListener::bind(from)?;
+        thread::spawn(move || relay::serve(listener.incoming(), to, delay));
+    } else {
+        let listener = TcpListener::bind(from)?;
+        thread::spawn(move || relay::serve(listener.incoming(), to, delay));
+    }
+    announce_and_wait(&json!(from))
 }
 
 fn announce_and_wait(line: &Value) -> Result<()> {

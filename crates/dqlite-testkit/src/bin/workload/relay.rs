@@ -1,7 +1,8 @@
-//! Delays TCP connections as a network does, on kernels with and without `netem`.
+//! Delays connections as a network does, on kernels with and without `netem`.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,19 +12,26 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const MAX_CHUNKS: usize = 256;
 
 /// Forwards each connection to `to`. Its data arrives `delay` later, in both directions.
-pub(crate) fn serve(listener: &TcpListener, to: SocketAddr, delay: Duration) {
-    for near in listener.incoming().flatten() {
+pub(crate) fn serve(
+    incoming: impl Iterator<Item = io::Result<impl Into<OwnedFd>>>,
+    to: SocketAddr,
+    delay: Duration,
+) {
+    for near in incoming.flatten() {
+        // The calls for streams also work on a Unix socket, except for those about TCP.
+        let near = TcpStream::from(near.into());
         // If the server does not listen yet, its peer sees a closed connection and tries again.
         drop(TcpStream::connect(to).and_then(|far| {
-            forward(near.try_clone()?, far.try_clone()?, delay)?;
-            forward(far, near, delay)
+            forward(near.try_clone()?, far.try_clone()?, delay);
+            forward(far, near, delay);
+            Ok(())
         }));
     }
 }
 
 /// One thread receives while another waits, so that the delay does not limit the throughput.
-fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
-    to.set_nodelay(true)?;
+fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
+    let _ = to.set_nodelay(true);
     let (sender, chunks) = sync_channel(MAX_CHUNKS);
     thread::spawn(move || {
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -43,5 +51,4 @@ fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Resul
         }
         to.shutdown(Shutdown::Both)
     });
-    Ok(())
 }

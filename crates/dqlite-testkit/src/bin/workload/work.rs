@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use dqlite::blocking::{Connection, Queue};
+use dqlite::blocking::{Connection, Queue, Transaction};
 use dqlite::{Batch, Behavior, Config, Row, params};
 use dqlite_proto::{Code, ValueRef};
 
@@ -35,6 +35,8 @@ pub(crate) enum Work {
     Transaction,
     /// The same, but the first insert takes the write lock.
     Deferred,
+    /// The same, but only the commit takes the write lock.
+    Concurrent,
     /// Inserts two related rows with one batch.
     Batch,
     /// Takes a job of the queue `bench`, and completes it.
@@ -78,8 +80,11 @@ impl Work {
             Self::Echo => bare(&[Statement]),
             Self::EchoTransaction => bare(&[Begin, Statement, Statement, Commit]),
             Self::Insert => remote(insert),
-            Self::Transaction => remote(|it, key| transaction(it, Behavior::Immediate, key)),
-            Self::Deferred => remote(|it, key| transaction(it, Behavior::Deferred, key)),
+            Self::Transaction => remote(|it, key| order(it.transaction()?, key)),
+            Self::Deferred => {
+                remote(|it, key| order(it.transaction_with(Behavior::Deferred)?, key))
+            }
+            Self::Concurrent => remote(|it, key| order(it.concurrent_transaction()?, key)),
             Self::Batch => remote(batch),
             Self::Job | Self::JobTransaction => {
                 let mut connection = Connection::open(&Config::parse(target)?)?;
@@ -126,8 +131,7 @@ fn update(connection: &mut Connection, key: i64) -> Result<()> {
     Ok(())
 }
 
-fn transaction(connection: &mut Connection, behavior: Behavior, key: i64) -> Result<()> {
-    let mut transaction = connection.transaction_with(behavior)?;
+fn order(mut transaction: Transaction<'_>, key: i64) -> Result<()> {
     let order = transaction.execute(ORDER, (key,))?.last_insert_id;
     let line = "INSERT INTO lines (order_id, article) VALUES (?, ?)";
     transaction.execute(line, params![order, "tea"])?;

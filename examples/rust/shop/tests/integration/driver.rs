@@ -116,6 +116,24 @@ async fn nested_transactions_are_savepoints() {
 }
 
 #[tokio::test]
+async fn concurrent_transactions_write_at_once_and_report_a_conflict() {
+    let (_node, pool) = start().await;
+    let begin = || pool.begin_with("BEGIN CONCURRENT");
+    let (mut first, mut second) = (begin().await.unwrap(), begin().await.unwrap());
+    let mut reader = begin().await.unwrap();
+    assert!(names(&mut *reader).await.is_empty());
+    assert_eq!(insert(&mut *first, "a").await.unwrap(), 1);
+    assert_eq!(insert(&mut *second, "b").await.unwrap(), 2);
+    insert(&mut *reader, "lost").await.unwrap();
+    second.commit().await.unwrap();
+    first.commit().await.unwrap();
+    let conflict = reader.commit().await.unwrap_err();
+    assert_eq!(outcome(&conflict), Some(Outcome::Refused));
+    insert(&pool, "c").await.unwrap();
+    assert_eq!(names(&pool).await, ["a", "b", "c"]);
+}
+
+#[tokio::test]
 async fn dropped_calls_leave_no_write_lock() {
     let (node, pool) = start().await;
     let mut idle = DqliteConnection::connect(&url(&node)).await.unwrap();

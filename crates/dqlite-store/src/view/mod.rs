@@ -5,11 +5,14 @@
 //! | SHARED lock | shows the committed state, or the tip if it holds the write lock |
 //! | SHARED lock of an expected write | waits for the write lock first |
 //! | RESERVED lock | waits for the write lock; SQLite begins again if it has not seen the tip |
+//! | RESERVED lock of a private write | takes no lock; the pages can only be discarded |
 //! | SHARED lock in an upgrade | shows the tip, or the former state if the upgrade has failed |
 //! | fetch | lends a page without a copy |
 //! | write | keeps the page to itself |
 //! | commit | stages the pages |
 //! | end of the statement | publishes or discards them, and waits for raft |
+
+mod pages;
 
 use std::mem;
 use std::sync::Arc;
@@ -17,14 +20,15 @@ use std::task::Waker;
 use std::time::Duration;
 
 use crate::commit::Commit;
+use crate::concurrent::private_pages::PrivatePages;
 use crate::database::{Database, Watch};
 use crate::ending::{Awaited, Ending};
-use crate::error::{Error, in_database};
+use crate::error::Error;
 use crate::header;
 use crate::host::Interrupt;
 use crate::invariant::invariant;
 use crate::page_cache::{PageCache, Purpose};
-use crate::page_pool::{PAGE_BYTES, Page};
+use crate::page_pool::Page;
 use crate::schema_guard::SchemaGuard;
 use crate::state::State;
 use crate::store::{Access, Shared};
@@ -53,6 +57,14 @@ enum Activity {
     /// An earlier statement has begun to read. SQLite cannot begin again on another state.
     ReadTransaction,
     Writing(Transaction),
+    WritingPrivately(PrivatePages),
+}
+
+/// What a RESERVED lock means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Writes {
+    Locked,
+    Private,
 }
 
 pub(crate) struct View {
@@ -86,6 +98,7 @@ pub(crate) struct View {
     /// The reason for a refusal during the present statement.
     failure: Option<Error>,
     pub(crate) schema_guard: SchemaGuard,
+    pub(crate) writes: Writes,
 }
 
 /// The state that a read transaction has left for the tip.
@@ -125,6 +138,7 @@ impl View {
             seen: None,
             failure: None,
             schema_guard: SchemaGuard::Off,
+            writes: Writes::Locked,
         })
     }
 
@@ -143,6 +157,10 @@ impl View {
 
     pub(crate) fn is_writing(&self) -> bool {
         self.ticket.is_some()
+    }
+
+    pub(crate) fn is_tip_committed(&self) -> bool {
+        self.database.tip().commit.is_none()
     }
 
     pub(crate) fn watch(&self, waker: Waker) -> Option<Watch> {
@@ -248,23 +266,35 @@ impl View {
     }
 
     pub(crate) fn begin_write(&mut self) -> Result<(), Refusal> {
+        if self.writes == Writes::Private {
+            let state = self.state.clone().ok_or(Refusal::Gone)?;
+            self.activity = Activity::WritingPrivately(PrivatePages::new(self.expected(state)?));
+            return Ok(());
+        }
         if self.write_lock.is_some() && matches!(self.activity, Activity::ReadTransaction) {
             // Waiting cannot help an outdated transaction. Its session may try an upgrade.
             self.check_shows_tip()?;
         }
         self.take_lock()?;
-        let transaction = match &self.staged {
-            Some(staged) => Transaction::new(staged.state.clone(), staged.numbers.len()),
-            None => Transaction::new(self.writable_tip()?, 0),
+        let transaction = if let Some(staged) = &self.staged {
+            Transaction::new(staged.state.clone(), staged.numbers.len())
+        } else {
+            let tip = self.check_shows_tip()?;
+            Transaction::new(self.expected(tip)?, 0)
         };
         self.activity = Activity::Writing(transaction);
         Ok(())
     }
 
+    /// Takes the write lock, and forgets why the statement has failed without it.
+    pub(crate) fn lock_for_upgrade(&mut self) -> Result<(), Refusal> {
+        self.failure = None;
+        self.take_lock()
+    }
+
     /// Takes the write lock for an outdated read transaction. Its next SHARED lock shows the tip.
     pub(crate) fn begin_upgrade(&mut self) -> Result<Origin, Refusal> {
-        self.failure = None;
-        self.take_lock()?;
+        self.lock_for_upgrade()?;
         let (state, number) = (self.state.clone().zip(self.cache.number)).ok_or(Refusal::Gone)?;
         self.check_not_dropped()?;
         let tip = self.database.tip();
@@ -288,13 +318,21 @@ impl View {
 
     /// Forgets the pages of a transaction that was not committed.
     pub(crate) fn end_write(&mut self) {
-        if matches!(self.activity, Activity::Writing(_)) {
+        if matches!(
+            self.activity,
+            Activity::Writing(_) | Activity::WritingPrivately(_)
+        ) {
             self.activity = Activity::Reading;
         }
     }
 
     /// Stages the transaction, which SQLite has committed.
     pub(crate) fn commit(&mut self) {
+        // The panic fails this call and all later ones, so the client never hears of a commit.
+        assert!(
+            !matches!(self.activity, Activity::WritingPrivately(_)),
+            "SQLite has committed private pages"
+        );
         if let Activity::Writing(transaction) = mem::replace(&mut self.activity, Activity::Reading)
             && let Some((changes, change_counter)) = transaction.commit()
         {
@@ -305,73 +343,6 @@ impl View {
                 None => self.staged = Some(changes),
             }
         }
-    }
-
-    pub(crate) fn page_count(&self) -> u32 {
-        match (&self.activity, &self.state) {
-            (Activity::Writing(transaction), _) => transaction.page_count(),
-            (_, Some(state)) => state.page_count(),
-            (_, None) => self.database.committed().state.page_count(),
-        }
-    }
-
-    /// Lends a page to SQLite until [`Self::unfetch`]. Returns `None` if SQLite must read the page
-    /// instead.
-    pub(crate) fn fetch(&mut self, number: u32) -> Result<Option<&Page>, Refusal> {
-        // SQLite does not see the first page as it is stored.
-        let page = self.page(number)?.filter(|_| number > 1);
-        Ok(page.map(|page| &*self.fetched.push_mut(page)))
-    }
-
-    pub(crate) fn unfetch(&mut self, bytes: *const u8) {
-        if let Some(index) = self.fetched.iter().rposition(|page| page.as_ptr() == bytes) {
-            self.fetched.swap_remove(index);
-        }
-    }
-
-    /// Copies a part of a page. Returns false if the file ends before the page.
-    pub(crate) fn read(
-        &mut self,
-        number: u32,
-        offset: usize,
-        output: &mut [u8],
-    ) -> Result<bool, Refusal> {
-        let Some(page) = self.page(number)? else {
-            return Ok(false);
-        };
-        output.copy_from_slice(&page[offset..offset + output.len()]);
-        if number == 1 {
-            header::show(&page, self.cache.change_counter, offset, output);
-        }
-        Ok(true)
-    }
-
-    fn page(&mut self, number: u32) -> Result<Option<Page>, Refusal> {
-        self.check_not_dropped()?;
-        self.cache.pages.insert(number);
-        let page = match (&self.activity, &self.state) {
-            (Activity::Writing(transaction), _) => transaction.page(number),
-            (_, Some(state)) => state.page(number),
-            (_, None) => return Err(Refusal::Gone),
-        };
-        page.map_err(|reason| self.fail(Error::Damaged(in_database(&self.database.name, &reason))))
-    }
-
-    pub(crate) fn write(&mut self, number: u32, page: &[u8; PAGE_BYTES]) -> Result<(), Refusal> {
-        let Activity::Writing(transaction) = &mut self.activity else {
-            return Err(Refusal::ReadOnly);
-        };
-        self.cache.pages.insert(number);
-        let written = transaction.write(number, page, &*self.store.host);
-        written.map_err(|error| self.fail(error))
-    }
-
-    pub(crate) fn truncate(&mut self, page_count: u32) -> Result<(), Refusal> {
-        let Activity::Writing(transaction) = &mut self.activity else {
-            return Err(Refusal::ReadOnly);
-        };
-        transaction.truncate(page_count);
-        Ok(())
     }
 
     fn check_not_dropped(&mut self) -> Result<(), Refusal> {
@@ -424,12 +395,11 @@ impl View {
         }
     }
 
-    /// Returns the tip if SQLite is reading it, and its schema is the expected one.
-    fn writable_tip(&mut self) -> Result<State, Refusal> {
-        let tip = self.check_shows_tip()?;
-        let version = header::schema_version(tip.first_page());
+    /// Returns the state if its schema is the expected one.
+    fn expected(&mut self, state: State) -> Result<State, Refusal> {
+        let version = header::schema_version(state.first_page());
         let is_expected = self.schema_guard.admits(version);
-        is_expected.then_some(tip).ok_or(Refusal::Busy)
+        is_expected.then_some(state).ok_or(Refusal::Busy)
     }
 
     /// Moves the tip, and passes the write lock on if another writer may follow at once.

@@ -1,25 +1,34 @@
 //! Runs one statement, from its parameters to the end of its commit.
 
+mod concurrent;
+mod rowids;
+mod step;
+mod upgrade;
+
 use std::cell::{Cell, RefCell};
+use std::hash::RandomState;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use dqlite_proto::{Code, Failure, ParamsRef, Response, sql};
-use dqlite_store::rusqlite::{self, Statement, StatementStatus, TransactionState};
-use dqlite_store::{Access, Connection};
+use dqlite_proto::sql::{self, StatementKind};
+use dqlite_proto::{Code, Failure, ParamsRef, Response};
+use dqlite_store::rusqlite::{self, Statement, TransactionState};
+use dqlite_store::{Access, Connection, Inputs};
 
-use super::bind::bind;
-use super::failures::{self, failure};
+use self::step::Call;
+use self::upgrade::Unlocked;
+use super::failures;
 use super::feed::Feed;
 use super::functions::Functions;
-use super::replay::{Observed, Replay};
-use super::rows::{RowFormat, encode_rows};
+use super::history::{History, Observed, Reply, Run};
+use super::plans::Plans;
+use super::rows::RowFormat;
 use super::transaction::Transaction;
-use super::upgrade::upgrade;
 use super::vacuum;
-use crate::channel::{Cancellation, Channel};
+use super::verbs::{always_writes, kind};
+use crate::channel::Channel;
 use crate::replica::Replica;
-use crate::status::statement_totals::Call;
+use crate::status::statement_totals::{Conflict, Figures};
 
 /// A larger buffer for rows is freed after its statement.
 const KEPT_BYTES: usize = 8 << 10;
@@ -29,6 +38,10 @@ pub(super) enum Output<'a> {
     /// There must be none, unless the statement writes.
     None,
     Client,
+    /// To the client, but only when the statement has ended.
+    Held,
+    /// Nowhere: the statement runs a second time, for the digest of its rows.
+    Digest,
     /// Into one message of at most so many bytes.
     Message(&'a mut Vec<u8>, usize),
 }
@@ -42,12 +55,16 @@ pub(super) struct Executor<'a> {
     feed: Feed<'a>,
     format: RowFormat,
     buffer: RefCell<Vec<u8>>,
-    /// Present while a transaction is open that has not written.
-    replay: RefCell<Option<Replay>>,
+    unlocked: RefCell<Option<Unlocked>>,
+    digest_key: RandomState,
+    plans: RefCell<Plans<'a>>,
     /// The rows that statements have returned since the last figures.
     returned_rows: Cell<u64>,
     /// The total of changes at the last figures.
     counted_changes: Cell<u64>,
+    /// What has happened to a concurrent transaction since the last figures.
+    took_lock_early: Cell<bool>,
+    conflict: Cell<Option<Conflict>>,
 }
 
 impl<'a> Executor<'a> {
@@ -69,9 +86,13 @@ impl<'a> Executor<'a> {
                 has_sized_text: channel.has_sized_text(),
             },
             buffer: RefCell::default(),
-            replay: RefCell::default(),
+            unlocked: RefCell::default(),
+            digest_key: RandomState::new(),
+            plans: RefCell::default(),
             returned_rows: Cell::new(0),
             counted_changes: Cell::new(0),
+            took_lock_early: Cell::new(false),
+            conflict: Cell::new(None),
         }
     }
 
@@ -96,11 +117,11 @@ impl<'a> Executor<'a> {
     }
 
     /// The figures of the statements since the last call.
-    pub(super) fn take_figures(&self, has_failed: bool) -> Call {
+    pub(super) fn take_figures(&self, has_failed: bool) -> Figures {
         let changes = self.feed.counts().total;
         let changed_rows = changes.saturating_sub(self.counted_changes.replace(changes));
         let returned_rows = self.returned_rows.take();
-        Call {
+        Figures {
             has_failed,
             rows: if returned_rows > 0 {
                 returned_rows
@@ -108,6 +129,8 @@ impl<'a> Executor<'a> {
                 changed_rows
             },
             lock_wait: self.channel.take_lock_wait(),
+            took_lock_early: self.took_lock_early.take(),
+            conflict: self.conflict.take(),
         }
     }
 
@@ -118,16 +141,9 @@ impl<'a> Executor<'a> {
         if mentions_data_version(sql) {
             self.connection.keep_data_version();
         }
-        let prepare = || match self.connection.sqlite().prepare(&self.functions.mark(sql)?) {
-            Err(rusqlite::Error::Empty) => Ok(None),
-            prepared => prepared.map(Some).map_err(failures::of_sqlite),
-        };
-        let prepared = match self.guard(false, prepare).0 {
-            Ok(Some(statement)) if self.is_local() && !statement.readonly() => {
-                Err(failures::read_only())
-            }
-            prepared => prepared,
-        };
+        let acts_at_once = || matches!(kind(sql), StatementKind::Pragma | StatementKind::Explain);
+        let left = (self.phase().is_some() && acts_at_once()).then(|| self.leave_history());
+        let mut prepared = left.transpose().and_then(|_| self.prepare_admitted(sql));
         let needs_substitute = match &prepared {
             // SQLite names the answer of the store's file system after its value.
             Ok(statement) => statement
@@ -139,14 +155,30 @@ impl<'a> Executor<'a> {
             drop(prepared);
             return self.prepare(substitute);
         }
-        if prepared.is_err()
-            && let Some(replay) = &mut *self.replay.borrow_mut()
-        {
-            replay.record(sql, ParamsRef::NONE, Observed::NotRepeatable);
+        if prepared.as_ref().is_err_and(|it| it.code != Code::BUSY) {
+            match self.leave_history() {
+                Ok(false) => {}
+                Ok(true) => prepared = self.prepare_admitted(sql),
+                Err(failure) => prepared = Err(failure),
+            }
         }
         // SQLite cannot tell whether a statement that it has not understood would write.
         self.finish(prepared, true)
             .inspect_err(|_| self.transaction.failed(sql, self.in_transaction()))
+    }
+
+    fn prepare_admitted(&self, sql: &str) -> Result<Option<Statement<'a>>, Failure> {
+        let sql = for_sqlite(sql);
+        let prepare = || match self.connection.sqlite().prepare(&self.functions.mark(sql)?) {
+            Err(rusqlite::Error::Empty) => Ok(None),
+            prepared => prepared.map(Some).map_err(failures::of_sqlite),
+        };
+        match self.guard(false, prepare).0 {
+            Ok(Some(statement)) if self.is_local() && !statement.readonly() => {
+                Err(failures::read_only())
+            }
+            prepared => prepared,
+        }
     }
 
     /// Runs a statement. If this returns an error other than a lost leadership, the statement has
@@ -180,30 +212,33 @@ impl<'a> Executor<'a> {
         &self,
         (statement, sql): (&mut Statement<'_>, &str),
         params: ParamsRef<'_>,
-        mut output: Output<'_>,
+        output: Output<'_>,
     ) -> Result<(), Failure> {
-        let (mut buffer, is_query) = (self.buffer.borrow_mut(), matches!(output, Output::Client));
-        let may_write = !statement.readonly();
-        if may_write && always_writes(sql) {
-            self.connection.expect_write();
-        }
-        let mut step =
-            |statement: &mut _| self.step_with_feed(statement, sql, &mut output, &mut buffer);
-        let mut stepped = match self.channel.cancellation() {
+        let mut buffer = self.buffer.borrow_mut();
+        let mut call = Call {
+            sql,
+            params,
+            output,
+            buffer: &mut buffer,
+            has_called: false,
+        };
+        let admitted = match self.channel.cancellation() {
             Some(why) => Err(failures::cancelled(why)),
-            None if !may_write => Ok(()),
+            None if statement.readonly() => Ok(()),
             None => failures::check_disks(self.replica),
+        };
+        let stepped = admitted.and_then(|()| {
+            if let Some(phase) = self.phase() {
+                return self.run_concurrent(phase, statement, &mut call);
+            }
+            let stepped = self.run_ordinary(statement, &mut call);
+            self.record(&call, stepped, Inputs::default())
+        });
+        if !self.in_transaction() {
+            self.unlocked.take();
+        } else if stepped.is_ok() && sql::is_begin_concurrent(sql) {
+            self.begin_concurrent();
         }
-        .and_then(|()| bind(statement, params, is_query))
-        .and_then(|()| step(statement));
-        if stepped
-            .as_ref()
-            .is_err_and(|it| it.code == Code::BUSY_SNAPSHOT)
-        {
-            stepped = self.move_to_tip(statement).and_then(|()| step(statement));
-        }
-        statement.clear_bindings();
-        let stepped = self.record(sql, params, stepped);
         let finished = self.finish(stepped, !statement.readonly());
         if finished.is_ok() && !buffer.is_empty() {
             // A broken connection shows at the next request.
@@ -214,12 +249,30 @@ impl<'a> Executor<'a> {
         finished
     }
 
+    /// Runs a statement that takes the write lock if it writes.
+    fn run_ordinary(
+        &self,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<Observed, Failure> {
+        if !statement.readonly() && always_writes(call.sql) {
+            self.connection.expect_write();
+        }
+        match self.step_with_feed(statement, call) {
+            Err(failure) if failure.code == Code::BUSY_SNAPSHOT => {
+                self.move_to_tip(statement)?;
+                self.step_with_feed(statement, call)
+            }
+            stepped => stepped,
+        }
+    }
+
     /// Ends the open transaction, if there is one, whatever the client has asked for meanwhile.
     pub(super) fn roll_back(&self) -> Result<(), Failure> {
+        self.unlocked.take();
         if !self.in_transaction() {
             return Ok(());
         }
-        self.replay.take();
         // ROLLBACK ends before the interrupt check runs.
         let roll_back = || self.connection.sqlite().execute_batch("ROLLBACK");
         let rolled_back = self.functions.without_calls(roll_back);
@@ -245,24 +298,16 @@ impl<'a> Executor<'a> {
     fn step_with_feed(
         &self,
         statement: &mut Statement<'_>,
-        sql: &str,
-        output: &mut Output<'_>,
-        buffer: &mut Vec<u8>,
+        call: &mut Call<'_, '_>,
     ) -> Result<Observed, Failure> {
-        let may_write = !statement.readonly();
+        let (sql, may_write) = (call.sql, !statement.readonly());
         let vacuum = || vacuum::apply_auto_vacuum(self.connection.sqlite(), sql);
         let stepped = self.feed.run(&self.functions, sql, || {
-            match self.guard(may_write, || self.step((statement, sql), output, buffer)) {
-                // An upgrade cannot repeat the query, because a function may have effects.
-                (Ok(Observed::Rows { .. }), true) => Ok(Observed::NotRepeatable),
-                (Ok(Observed::Nothing), _) if !may_write => {
-                    self.functions
-                        .without_calls(vacuum)
-                        .map_err(failures::of_sqlite)?;
-                    Ok(Observed::Nothing)
-                }
-                (stepped, _) => stepped,
+            let observed = self.step_locked(statement, call)?;
+            if !may_write && observed.rows == Some(Reply::Nothing) {
+                (self.functions.without_calls(vacuum)).map_err(failures::of_sqlite)?;
             }
+            Ok(observed)
         });
         let needs_trim = match &stepped {
             Ok(_) => may_write && !always_writes(sql),
@@ -275,122 +320,36 @@ impl<'a> Executor<'a> {
         stepped
     }
 
-    fn step(
-        &self,
-        (statement, sql): (&mut Statement<'_>, &str),
-        output: &mut Output<'_>,
-        buffer: &mut Vec<u8>,
-    ) -> Result<Observed, Failure> {
-        buffer.clear();
-        if !statement.readonly() && vacuum::run_if_large(self.replica, self.connection, sql)? {
-            // The statement itself has no rows, so an empty one gives the same reply.
-            let empty = self.connection.sqlite().prepare("PRAGMA shrink_memory");
-            return self.step(
-                (&mut empty.map_err(failures::of_sqlite)?, ""),
-                output,
-                buffer,
-            );
-        }
-        match output {
-            Output::None => self.step_without_rows(statement, sql)?,
-            Output::Message(message, max_bytes) => {
-                let format = RowFormat {
-                    max_bytes: *max_bytes,
-                    ..self.format
-                };
-                let rows = encode_rows(statement, message, format, |_| Ok(()))?;
-                self.returned_rows.update(|it| it + rows);
-            }
-            Output::Client => return self.step_for_client(statement, buffer),
-        }
-        Ok(Observed::without_digest(statement.column_count()))
-    }
-
-    fn step_without_rows(&self, statement: &mut Statement<'_>, sql: &str) -> Result<(), Failure> {
-        let may_write = !statement.readonly();
-        let mut rows = statement.raw_query();
-        while rows.next().map_err(failures::of_sqlite)?.is_some() {
-            // Programs run `PRAGMA journal_mode = WAL` without asking for its row.
-            if !may_write && !self.will_commit() && sql::pragma_substitute(sql).is_none() {
-                return Err(failure(
-                    Code::ERROR,
-                    "rows yielded when none expected for EXEC request",
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Sends full messages at once, unless the client must not see them before a commit.
-    fn step_for_client(
-        &self,
-        statement: &mut Statement<'_>,
-        buffer: &mut Vec<u8>,
-    ) -> Result<Observed, Failure> {
-        let mut digest = self.replay.borrow().as_ref().map(Replay::new_digest);
-        let instructions = statement.get_status(StatementStatus::VmStep);
-        let rows = encode_rows(statement, buffer, self.format, |writer| {
-            writer.end_part();
-            if self.will_commit() {
-                return Ok(());
-            }
-            let sent = writer.drain(|messages| {
-                if let Some(digest) = &mut digest {
-                    digest.add(messages);
-                }
-                self.channel.send(messages)
-            });
-            sent.map_err(|_| failures::cancelled(Cancellation::ClientGone))
-        })?;
-        self.returned_rows.update(|it| it + rows);
-        let Some(mut digest) = digest.filter(|_| statement.column_count() > 0) else {
-            return Ok(Observed::without_digest(statement.column_count()));
-        };
-        digest.add(buffer);
-        let instructions = statement
-            .get_status(StatementStatus::VmStep)
-            .wrapping_sub(instructions);
-        Ok(Observed::Rows {
-            digest,
-            instructions: instructions.cast_unsigned(),
-        })
-    }
-
-    /// Prepares the second attempt of a statement that has not seen the newest state.
-    fn move_to_tip(&self, statement: &Statement<'_>) -> Result<(), Failure> {
-        // `PRAGMA optimize` reads before it asks for the write lock. Now it has the lock.
-        if self.will_commit() {
-            return Ok(());
-        }
-        let replay = self.replay.borrow();
-        // A query that writes may have sent rows already.
-        let replay = replay.as_ref().filter(|_| !statement.readonly());
-        let upgraded = replay.map_or(Err(dqlite_store::Error::BusySnapshot), |replay| {
-            upgrade(self.connection, &self.functions, replay, self.format)
-        });
-        upgraded.map_err(|error| failures::of_store(error, self.replica))
-    }
-
-    /// Adds a statement to the replay of its transaction.
+    /// Adds a statement to the history of a transaction that has not written.
     fn record(
         &self,
-        sql: &str,
-        params: ParamsRef<'_>,
+        call: &Call<'_, '_>,
         stepped: Result<Observed, Failure>,
+        inputs: Inputs,
     ) -> Result<(), Failure> {
-        let (observed, result) = match stepped {
-            Ok(observed) => (observed, Ok(())),
-            Err(failure) => (Observed::NotRepeatable, Err(failure)),
-        };
-        let is_locked = |it: &Failure| [Code::BUSY, Code::BUSY_SNAPSHOT].contains(&it.code);
-        let mut replay = self.replay.borrow_mut();
+        let mut unlocked = self.unlocked.borrow_mut();
         if !self.in_transaction() || self.has_written() {
-            *replay = None;
-        } else if !result.as_ref().is_err_and(is_locked) {
-            replay
-                .get_or_insert_with(Replay::new)
-                .record(sql, params, observed);
+            *unlocked = None;
+            return stepped.map(drop);
         }
+        let run = Run {
+            sql: for_sqlite(call.sql),
+            ..call.run(&stepped, inputs)
+        };
+        let (rows, result) = match stepped {
+            // A function may have effects, so a query that has called one must not run again.
+            Ok(observed) => (observed.rows.filter(|_| !call.has_called), Ok(())),
+            Err(failure) if [Code::BUSY, Code::BUSY_SNAPSHOT].contains(&failure.code) => {
+                return Err(failure);
+            }
+            Err(failure) => (None, Err(failure)),
+        };
+        let deferred = || Unlocked {
+            history: History::new(),
+            concurrent: None,
+        };
+        let history = &mut unlocked.get_or_insert_with(deferred).history;
+        history.record_read(kind(call.sql), run, rows);
         result
     }
 
@@ -439,11 +398,13 @@ impl<'a> Executor<'a> {
     }
 }
 
-/// Other statements that are not read-only may need no write lock, such as `DROP TABLE IF EXISTS`.
-fn always_writes(sql: &str) -> bool {
-    let verbs = ["insert", "begin", "update", "delete", "replace", "with"];
-    let first = sql::Tokens::new(sql.as_bytes()).next();
-    first.is_some_and(|first| verbs.iter().any(|verb| first.is(verb)))
+/// For SQLite, a concurrent transaction is a deferred one.
+fn for_sqlite(sql: &str) -> &str {
+    if sql::is_begin_concurrent(sql) {
+        "BEGIN"
+    } else {
+        sql
+    }
 }
 
 fn is_journal_mode(sql: &str, statement: &Statement<'_>) -> bool {

@@ -1,0 +1,42 @@
+"""Benchmarks of transactions whose clients are on other machines."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from functools import partial
+
+from clusters import Nodes
+from measure import OURS, Bench, Sides, digits
+from postgres import POSTGRES, postgres_nodes
+from writes import CONCURRENT, ORDERS
+
+ROUND_TRIPS_US = {"0.2 ms": 200, "1 ms": 1000}
+CHARTED = "64 clients, 1 ms"
+
+
+def distant(bench: Bench) -> None:
+    """BEGIN to COMMIT through a relay with round trips of 0.2 and 1 ms, beside PostgreSQL"""
+    with ExitStack() as stack:
+        ours = Nodes(stack, bench, bench.executable, delayed=False)
+        ours.execute(ORDERS)
+        servers = postgres_nodes(stack, bench, ORDERS)
+        django = partial(bench.script, "orm.py", "django", "--seconds", bench.seconds)
+        sides: Sides = {}
+        for time, microseconds in ROUND_TRIPS_US.items():
+            url = ours.distant_url(stack, bench, microseconds)
+            sides[OURS, f"64 clients, {time}"] = partial(bench.rust, "transaction", url, 64)
+            sides[OURS, f"Django, {time}"] = partial(django, url)
+            sides[CONCURRENT, f"64 clients, {time}"] = partial(bench.rust, "concurrent", url, 64)
+            sides[CONCURRENT, f"Django, {time}"] = partial(django, url, "--mode", "CONCURRENT")
+            for name, server in servers.items():
+                url = server.distant_url(stack, bench, microseconds)
+                sides[name, f"64 clients, {time}"] = partial(server.orders, 64, url)
+                sides[name, f"Django, {time}"] = partial(django, url)
+        taken = bench.in_turns(sides)
+    bench.grid("distant", "transactions/s", taken, lambda one: digits(one["per_second"]))
+    for (row, column), figures in taken.items():
+        if column == CHARTED:
+            bench.charted[row, "BEGIN to COMMIT, 1 ms away"] = figures["per_second"]
+    rate = digits(taken[CONCURRENT, CHARTED]["per_second"], " per second")
+    bench.headlines["`BEGIN CONCURRENT` transactions from 64 clients, 1 ms away"] = rate
+    bench.faster(taken, (CONCURRENT, CHARTED), POSTGRES, 1.2)

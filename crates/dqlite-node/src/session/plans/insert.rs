@@ -1,0 +1,370 @@
+//! Rewrites an INSERT so that it takes its rowids from the counter of its table. PURE.
+//!
+//! | the client's rows | become |
+//! | --- | --- |
+//! | `(a) VALUES (1), (2)` | `(id, a) VALUES (next, 1), (next, 2)` |
+//! | `(id, a) VALUES (?, 1)` | `(id, a) VALUES (CASE WHEN ? IS NULL THEN next END, 1)` |
+//! | `(a) SELECT 1` | `(id, a) SELECT next, 1` |
+//! | `DEFAULT VALUES` | `(id) VALUES (next)` |
+//!
+//! The new text calls no function of SQLite, because a client can replace those.
+
+use std::ops::Range;
+
+use dqlite_proto::sql::{Token, TokenKind, Tokens, quote_identifier};
+use dqlite_store::ROWID_FUNCTION;
+
+/// A table with rowids.
+pub(super) struct Shape {
+    pub(super) name: String,
+    /// The columns that an INSERT without a list fills.
+    pub(super) columns: Vec<String>,
+    /// The names of the rowid. There is at least one.
+    pub(super) keys: Vec<String>,
+    pub(super) has_autoincrement: bool,
+}
+
+/// The rowid that a row has in the client's statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Key {
+    Missing,
+    /// The parameter with this number, which may be NULL.
+    Parameter(usize),
+    Given,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Rewritten {
+    /// Only valid if no row has a key.
+    pub(super) sql: String,
+    pub(super) keys: Vec<Key>,
+}
+
+struct Rewriter<'a> {
+    sql: &'a str,
+    shape: &'a Shape,
+    tokens: Vec<Token<'a>>,
+    /// The parts of the text that are replaced, in their order.
+    edits: Vec<(Range<usize>, String)>,
+}
+
+impl Shape {
+    pub(super) fn is_key(&self, name: &str) -> bool {
+        self.keys.iter().any(|key| key.eq_ignore_ascii_case(name))
+    }
+
+    /// A query that returns a row if the rowid in its parameter exists.
+    pub(super) fn lookup(&self) -> String {
+        let (table, key) = (quote_identifier(&self.name), self.key());
+        format!("SELECT 1 FROM main.{table} WHERE {key} = ?")
+    }
+
+    fn key(&self) -> String {
+        quote_identifier(&self.keys[0])
+    }
+
+    /// The id of the first row. It is above all ids that the statement's own state has had.
+    fn first_id(&self) -> String {
+        let (table, key) = (quote_identifier(&self.name), self.key());
+        let name = self.name.replace('\'', "''");
+        let sequence = format!(", (SELECT seq FROM main.sqlite_sequence WHERE name = '{name}')");
+        let sequence = if self.has_autoincrement {
+            &sequence
+        } else {
+            ""
+        };
+        let largest = format!("SELECT {key} FROM main.{table} ORDER BY 1 DESC LIMIT 1");
+        format!("{ROWID_FUNCTION}(({largest}){sequence})")
+    }
+}
+
+/// Returns `None` for a form that has no place for an id. SQLite has accepted `sql`, and
+/// `number_of` asks SQLite for the number of a parameter that is not a plain `?`.
+pub(super) fn rewrite(
+    sql: &str,
+    shape: &Shape,
+    number_of: impl Fn(&str) -> Option<usize>,
+) -> Option<Rewritten> {
+    let tokens = Tokens::new(sql.as_bytes()).filter(|it| it.kind != TokenKind::Comment);
+    let mut rewriter = Rewriter {
+        sql,
+        shape,
+        tokens: tokens.collect(),
+        edits: Vec::new(),
+    };
+    let keys = rewriter.rewrite(&number_of)?;
+    let (mut text, mut copied) = (String::new(), 0);
+    for (range, new) in rewriter.edits {
+        text.extend([&sql[copied..range.start], &new]);
+        copied = range.end;
+    }
+    Some(Rewritten {
+        sql: text + &sql[copied..],
+        keys,
+    })
+}
+
+impl Rewriter<'_> {
+    fn rewrite(&mut self, number_of: &dyn Fn(&str) -> Option<usize>) -> Option<Vec<Key>> {
+        let head = self.behind_table()?;
+        if self.is(head, "DEFAULT") {
+            let row = format!("({}) VALUES ({})", self.shape.key(), self.shape.first_id());
+            let range = self.tokens[head].start..self.tokens.get(head + 1)?.end();
+            self.edits.push((range, row));
+            return Some(vec![Key::Missing]);
+        }
+        let (source, key) = self.rewrite_columns(head)?;
+        match key {
+            _ if self.is(source, "VALUES") => self.rewrite_rows(source + 1, key, number_of),
+            Some(_) => Some(vec![Key::Given]),
+            None => self.rewrite_select(source),
+        }
+    }
+
+    /// The index behind `INTO schema.table AS alias`.
+    fn behind_table(&self) -> Option<usize> {
+        let mut index = self.tokens.iter().position(|it| it.is("INTO"))? + 2;
+        if self.kind(index) == Some(TokenKind::Dot) {
+            index += 2;
+        }
+        Some(index + if self.is(index, "AS") { 2 } else { 0 })
+    }
+
+    /// Adds the key to the columns if they lack it. Returns the index behind the columns, and the
+    /// position that the key has in the client's rows.
+    fn rewrite_columns(&mut self, head: usize) -> Option<(usize, Option<usize>)> {
+        let (shape, key) = (self.shape, self.shape.key());
+        let Some((items, end)) = self.list(head) else {
+            let position = shape.columns.iter().position(|it| shape.is_key(it));
+            if position.is_none() {
+                let columns: Vec<_> = shape
+                    .columns
+                    .iter()
+                    .map(|it| quote_identifier(it))
+                    .collect();
+                let start = self.tokens.get(head)?.start;
+                self.insert(start, format!("({key}, {}) ", columns.join(", ")));
+            }
+            return Some((head, position));
+        };
+        let is_key = |item: &Range<usize>| shape.is_key(&unquoted(self.text(item.start)));
+        match (
+            items.iter().position(is_key),
+            items.iter().rposition(is_key),
+        ) {
+            (None, _) => {
+                self.insert(self.tokens[head].end(), format!("{key}, "));
+                Some((end, None))
+            }
+            (first, last) => (first == last).then_some((end, first)),
+        }
+    }
+
+    fn rewrite_rows(
+        &mut self,
+        mut index: usize,
+        key: Option<usize>,
+        number_of: &dyn Fn(&str) -> Option<usize>,
+    ) -> Option<Vec<Key>> {
+        let (numbers, mut keys) = (self.parameter_numbers(number_of)?, Vec::new());
+        let mut id = self.shape.first_id();
+        loop {
+            let (items, end) = self.list(index)?;
+            keys.push(match key {
+                None => {
+                    self.insert(self.tokens[index].end(), format!("{id}, "));
+                    Key::Missing
+                }
+                Some(position) => self.rewrite_key(items.get(position)?, &id, &numbers),
+            });
+            if self.kind(end) != Some(TokenKind::Comma) {
+                return self.ends_source(end).then_some(keys);
+            }
+            (index, id) = (end + 1, format!("{ROWID_FUNCTION}()"));
+        }
+    }
+
+    fn rewrite_key(&mut self, item: &Range<usize>, id: &str, numbers: &[usize]) -> Key {
+        let token = self.tokens[item.start];
+        let key = match token.kind {
+            _ if item.len() != 1 => return Key::Given,
+            TokenKind::Parameter => Key::Parameter(numbers[item.start]),
+            _ if token.is("NULL") => Key::Missing,
+            _ => return Key::Given,
+        };
+        // A parameter must stay, so that the later ones keep their numbers.
+        let new = format!("CASE WHEN {} IS NULL THEN {id} END", self.text(item.start));
+        self.edits.push((token.start..token.end(), new));
+        key
+    }
+
+    /// A new first column must change neither the rows of the query nor their order.
+    fn rewrite_select(&mut self, source: usize) -> Option<Vec<Key>> {
+        const CLAUSES: [&str; 5] = ["UNION", "INTERSECT", "EXCEPT", "GROUP", "ORDER"];
+        let mut index = source + 1;
+        while !self.ends_source(index) || self.is(index, "ON") {
+            if CLAUSES.iter().any(|it| self.is(index, it)) {
+                return None;
+            }
+            index = self.list(index).map_or(index + 1, |(_, end)| end);
+        }
+        let has_quantifier = self.is(source + 1, "DISTINCT") || self.is(source + 1, "ALL");
+        (self.is(source, "SELECT") && !has_quantifier).then(|| {
+            self.insert(
+                self.tokens[source].end(),
+                format!(" {},", self.shape.first_id()),
+            );
+            vec![Key::Missing]
+        })
+    }
+
+    /// The items of the list in the parentheses at `open`, and the index behind the list.
+    fn list(&self, open: usize) -> Option<(Vec<Range<usize>>, usize)> {
+        (self.kind(open)? == TokenKind::Open).then_some(())?;
+        let (mut items, mut start, mut depth) = (Vec::new(), open + 1, 0_usize);
+        for (index, token) in self.tokens.iter().enumerate().skip(start) {
+            match (token.kind, depth) {
+                (TokenKind::Open, _) => depth += 1,
+                (TokenKind::Comma, 0) => {
+                    items.push(std::mem::replace(&mut start, index + 1)..index);
+                }
+                (TokenKind::Close, 0) => {
+                    items.push(start..index);
+                    return Some((items, index + 1));
+                }
+                (TokenKind::Close, _) => depth -= 1,
+                _ => {}
+            }
+        }
+        None
+    }
+
+    /// The number of the parameter at each index, or 0.
+    fn parameter_numbers(&self, number_of: &dyn Fn(&str) -> Option<usize>) -> Option<Vec<usize>> {
+        let mut largest = 0;
+        let number = |index| {
+            let number = match self.text(index) {
+                _ if self.kind(index) != Some(TokenKind::Parameter) => 0,
+                "?" => largest + 1,
+                name => number_of(name)?,
+            };
+            largest = number.max(largest);
+            Some(number)
+        };
+        (0..self.tokens.len()).map(number).collect()
+    }
+
+    fn ends_source(&self, index: usize) -> bool {
+        matches!(self.kind(index), None | Some(TokenKind::Semicolon))
+            || self.is(index, "ON")
+            || self.is(index, "RETURNING")
+    }
+
+    fn insert(&mut self, offset: usize, text: String) {
+        self.edits.push((offset..offset, text));
+    }
+
+    fn is(&self, index: usize, keyword: &str) -> bool {
+        self.tokens.get(index).is_some_and(|it| it.is(keyword))
+    }
+
+    fn kind(&self, index: usize) -> Option<TokenKind> {
+        self.tokens.get(index).map(|it| it.kind)
+    }
+
+    fn text(&self, index: usize) -> &str {
+        &self.sql[self.tokens[index].start..self.tokens[index].end()]
+    }
+}
+
+fn unquoted(name: &str) -> String {
+    let inside = || name.get(1..name.len() - 1).unwrap_or_default();
+    match name.get(..1) {
+        Some(quote @ ("\"" | "'" | "`")) => inside().replace(&quote.repeat(2), quote),
+        Some("[") => inside().to_owned(),
+        _ => name.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rewritten(sql: &str, keys: &[&str]) -> Option<(String, Vec<Key>)> {
+        let shape = Shape {
+            name: "t".into(),
+            columns: vec!["a".into(), "id".into()],
+            keys: keys.iter().map(ToString::to_string).collect(),
+            has_autoincrement: false,
+        };
+        let new = rewrite(sql, &shape, |name| name[1..].parse().ok())?;
+        let sql = new.sql.replace(&shape.first_id(), "FIRST");
+        Some((sql.replace("_dqlite_rowid()", "NEXT"), new.keys))
+    }
+
+    #[test]
+    fn each_row_without_a_key_gets_an_id() {
+        use Key::{Missing, Parameter};
+        for (sql, expected, keys) in [
+            (
+                "INSERT INTO main.t AS u (a) VALUES (f(1, 2)), (')')",
+                r#"INSERT INTO main.t AS u ("id", a) VALUES (FIRST, f(1, 2)), (NEXT, ')')"#,
+                &[Missing, Missing][..],
+            ),
+            (
+                "REPLACE INTO t VALUES (?7, ?), (?, /**/ NULL) ON CONFLICT DO NOTHING",
+                "REPLACE INTO t VALUES (?7, CASE WHEN ? IS NULL THEN FIRST END), \
+                 (?, /**/ CASE WHEN NULL IS NULL THEN NEXT END) ON CONFLICT DO NOTHING",
+                &[Parameter(8), Missing],
+            ),
+            (
+                "INSERT INTO t ([ROWID], a) VALUES (?2, 1)",
+                "INSERT INTO t ([ROWID], a) VALUES (CASE WHEN ?2 IS NULL THEN FIRST END, 1)",
+                &[Parameter(2)],
+            ),
+            (
+                "INSERT INTO t DEFAULT VALUES;",
+                r#"INSERT INTO t ("id") VALUES (FIRST);"#,
+                &[Missing],
+            ),
+            (
+                "INSERT INTO t (a) SELECT* FROM (SELECT 1 ORDER BY 1) JOIN u ON 1",
+                r#"INSERT INTO t ("id", a) SELECT FIRST,* FROM (SELECT 1 ORDER BY 1) JOIN u ON 1"#,
+                &[Missing],
+            ),
+        ] {
+            let expected = Some((expected.to_owned(), keys.to_vec()));
+            assert_eq!(rewritten(sql, &["id", "rowid"]), expected);
+        }
+        assert_eq!(
+            rewritten("INSERT INTO t VALUES (1, 2)", &["oid"])
+                .unwrap()
+                .0,
+            r#"INSERT INTO t ("oid", "a", "id") VALUES (FIRST, 1, 2)"#
+        );
+    }
+
+    #[test]
+    fn given_keys_are_recognized() {
+        for sql in [
+            "INSERT INTO t VALUES (1, ? + 1)",
+            "INSERT INTO t SELECT 1, 2",
+        ] {
+            assert_eq!(rewritten(sql, &["id"]).unwrap().1, [Key::Given]);
+        }
+    }
+
+    #[test]
+    fn query_whose_rows_would_change_is_not_rewritten() {
+        for source in [
+            "SELECT DISTINCT a FROM u",
+            "SELECT a FROM u JOIN v ON 1 ORDER BY 1",
+            "SELECT a FROM u GROUP BY 1",
+            "VALUES (1) UNION SELECT 1",
+            "WITH c AS (SELECT 1) SELECT * FROM c",
+        ] {
+            let sql = format!("INSERT INTO t (a) {source}");
+            assert_eq!(rewritten(&sql, &["id"]), None, "{source}");
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Decides whether a statement can run twice, and how an INSERT gets reserved rowids.
+
+mod insert;
+mod tables;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use dqlite_proto::sql::StatementKind;
+use dqlite_proto::{ParamsRef, ValueRef};
+use dqlite_store::rusqlite::{Connection, Result, Statement};
+use dqlite_store::{Reserved, Use, is_own_function};
+
+use self::insert::{Key, Shape};
+use self::tables::Table;
+use super::verbs::kind;
+
+/// So many plans stay prepared, with so much SQL.
+const MAX_PLANS: usize = 128;
+pub(super) const MAX_SQL_BYTES: usize = 256 << 10;
+
+/// The plans of a session, for one version of its schema.
+#[derive(Default)]
+pub(super) struct Plans<'a> {
+    schema_changes: u64,
+    by_sql: HashMap<Box<str>, Plan<'a>>,
+    sql_bytes: usize,
+    tables: HashMap<String, Table>,
+}
+
+pub(super) struct Plan<'a> {
+    /// The client's own statement.
+    pub(super) statement: Statement<'a>,
+    method: Method<'a>,
+}
+
+enum Method<'a> {
+    Unchanged,
+    Insert(Box<Insert<'a>>, Vec<Key>),
+    NeedsLock,
+}
+
+/// An INSERT that takes its rowids from the counter of its table.
+pub(super) struct Insert<'a> {
+    pub(super) table: Arc<str>,
+    pub(super) statement: Statement<'a>,
+    pub(super) sql: String,
+    lookup: Statement<'a>,
+}
+
+/// How a statement runs with certain parameters.
+pub(super) enum Choice<'p, 'a> {
+    Unchanged,
+    Rewritten(&'p mut Insert<'a>),
+    /// The statement must run only once, or its rowids cannot be reserved.
+    NeedsLock,
+}
+
+impl<'a> Plans<'a> {
+    /// Forgets the plans if the schema has changed since the last call.
+    pub(super) fn follow_schema(&mut self, schema_changes: u64) {
+        if self.schema_changes != schema_changes {
+            *self = Self {
+                schema_changes,
+                ..Self::default()
+            };
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.by_sql.clear();
+        self.tables.clear();
+        self.sql_bytes = 0;
+    }
+
+    pub(super) fn get(&mut self, sql: &str) -> Option<&mut Plan<'a>> {
+        self.by_sql.get_mut(sql)
+    }
+
+    /// Plans a query or a change of rows.
+    pub(super) fn add(&mut self, sqlite: &'a Connection, sql: &str) -> Result<()> {
+        if self.by_sql.len() >= MAX_PLANS || self.sql_bytes + sql.len() > MAX_SQL_BYTES {
+            self.clear();
+        }
+        let (statement, uses) = Use::record(|| sqlite.prepare(sql));
+        let statement = statement?;
+        let method = self.method(sqlite, (&statement, sql), &uses)?;
+        self.sql_bytes += sql.len();
+        self.by_sql.insert(sql.into(), Plan { statement, method });
+        Ok(())
+    }
+
+    fn method(
+        &mut self,
+        sqlite: &'a Connection,
+        (statement, sql): (&Statement<'a>, &str),
+        uses: &[Use],
+    ) -> Result<Method<'a>> {
+        for one in uses {
+            let is_repeatable = match one {
+                Use::Table(name) | Use::Insert(name) | Use::Update(name, _) => {
+                    !matches!(self.table(sqlite, name)?, Table::NotRepeatable)
+                }
+                Use::Function(name) => is_own_function(name),
+                Use::Other => false,
+            };
+            if !is_repeatable {
+                return Ok(Method::NeedsLock);
+            }
+        }
+        let is_insert = matches!(kind(sql), StatementKind::Insert | StatementKind::Replace);
+        let target = uses.iter().find_map(|it| match it {
+            Use::Insert(name) if is_insert => self.tables.get(name),
+            _ => None,
+        });
+        Ok(match target {
+            None | Some(Table::WithoutRowids) => Method::Unchanged,
+            Some(Table::WithRowids(shape)) => plan_insert(sqlite, (statement, sql), shape, uses),
+            Some(Table::OwnRowids | Table::NotRepeatable) => Method::NeedsLock,
+        })
+    }
+
+    fn table(&mut self, sqlite: &Connection, name: &str) -> Result<&Table> {
+        if !self.tables.contains_key(name) {
+            self.tables
+                .insert(name.to_owned(), tables::read(sqlite, name)?);
+        }
+        Ok(&self.tables[name])
+    }
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn choose(&mut self, params: ParamsRef<'_>) -> Choice<'_, 'a> {
+        match &mut self.method {
+            Method::Unchanged => Choice::Unchanged,
+            Method::NeedsLock => Choice::NeedsLock,
+            Method::Insert(insert, keys) => match missing_keys(keys, params) {
+                0 => Choice::Unchanged,
+                missing if missing == keys.len() => Choice::Rewritten(insert),
+                // The key of one row could be the reserved id of another.
+                _ => Choice::NeedsLock,
+            },
+        }
+    }
+}
+
+impl Insert<'_> {
+    /// Returns true if the ids are for this table, and no row has had one of them. A taken id must
+    /// never reach a conflict clause, which would replace the other row or ignore the new one.
+    pub(super) fn can_use(&mut self, reserved: &Reserved) -> Result<bool> {
+        if reserved.table() != &*self.table || reserved.is_taken() {
+            return Ok(false);
+        }
+        for id in reserved.ids() {
+            if self.lookup.exists([id])? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn plan_insert<'a>(
+    sqlite: &'a Connection,
+    (statement, sql): (&Statement<'a>, &str),
+    shape: &Shape,
+    uses: &[Use],
+) -> Method<'a> {
+    let number_of = |name: &str| statement.parameter_index(name).ok().flatten();
+    let Some(new) = insert::rewrite(sql, shape, number_of) else {
+        return Method::NeedsLock;
+    };
+    if new.keys.iter().all(|key| *key == Key::Given) {
+        return Method::Unchanged;
+    }
+    if can_take_own_ids(shape, uses) {
+        return Method::NeedsLock;
+    }
+    // The longer statement can exceed a limit of SQLite.
+    let (Ok(statement), Ok(lookup)) = (sqlite.prepare(&new.sql), sqlite.prepare(&shape.lookup()))
+    else {
+        return Method::NeedsLock;
+    };
+    let insert = Insert {
+        table: shape.name.as_str().into(),
+        statement,
+        sql: new.sql,
+        lookup,
+    };
+    Method::Insert(Box::new(insert), new.keys)
+}
+
+/// Returns true if a trigger or an upsert could give a row the id that the statement has reserved
+/// for another row.
+fn can_take_own_ids(shape: &Shape, uses: &[Use]) -> bool {
+    let gives_id = |it: &&Use| match it {
+        Use::Insert(table) => *table == shape.name,
+        Use::Update(table, column) => {
+            *table == shape.name && (column == "ROWID" || shape.is_key(column))
+        }
+        _ => false,
+    };
+    uses.iter().filter(gives_id).count() > 1
+}
+
+/// The number of rows for which SQLite would choose the rowid.
+fn missing_keys(keys: &[Key], params: ParamsRef<'_>) -> usize {
+    let mut nulls = None;
+    let is_missing = |key: &&Key| match **key {
+        Key::Missing => true,
+        Key::Given => false,
+        Key::Parameter(number) => {
+            let read = || params.values().map(|it| it == ValueRef::Null).collect();
+            let nulls: &Vec<bool> = nulls.get_or_insert_with(read);
+            nulls.get(number - 1) != Some(&false)
+        }
+    };
+    keys.iter().filter(is_missing).count()
+}

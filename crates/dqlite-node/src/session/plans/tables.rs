@@ -1,0 +1,90 @@
+//! Reads from the schema what kind of table a name stands for.
+
+use dqlite_client::changes::sql::LOG;
+use dqlite_proto::sql::{Token, TokenKind, Tokens, quote_identifier};
+use dqlite_store::rusqlite::{Connection, OptionalExtension as _, Result};
+
+use super::insert::Shape;
+
+/// These modules keep all their state in the database, and have no other effects.
+const REPEATABLE_MODULES: [&str; 6] = ["fts3", "fts4", "fts5", "geopoly", "rtree", "rtree_i32"];
+/// Tables that exist without a row in the schema, and whose rows depend only on the database.
+const REPEATABLE_NAMES: [&str; 6] = [
+    "json_each",
+    "json_tree",
+    "jsonb_each",
+    "jsonb_tree",
+    "sqlite_master",
+    "sqlite_schema",
+];
+
+pub(super) enum Table {
+    WithRowids(Shape),
+    /// A view, or a table `WITHOUT ROWID`.
+    WithoutRowids,
+    /// The table has rowids, but an INSERT cannot be given reserved ones.
+    OwnRowids,
+    /// A second run could see other rows although nobody has written, or could repeat an effect.
+    NotRepeatable,
+}
+
+pub(super) fn read(sqlite: &Connection, name: &str) -> Result<Table> {
+    let query = "SELECT CASE type WHEN 'table' THEN CAST(sql AS BLOB) END \
+                 FROM main.sqlite_schema WHERE name = ? AND type IN ('table', 'view')";
+    let found = sqlite.query_row(query, [name], |row| row.get::<_, Option<Vec<u8>>>(0));
+    match found.optional()? {
+        // Only the second run writes the change feed.
+        _ if name == LOG => Ok(Table::NotRepeatable),
+        Some(Some(definition)) => of_definition(sqlite, name, &definition),
+        None if !REPEATABLE_NAMES.contains(&name) => Ok(Table::NotRepeatable),
+        Some(None) | None => Ok(Table::WithoutRowids),
+    }
+}
+
+fn of_definition(sqlite: &Connection, name: &str, definition: &[u8]) -> Result<Table> {
+    let tokens: Vec<_> = Tokens::new(definition).collect();
+    let is_close = |it: &Token<'_>| it.kind == TokenKind::Close;
+    if tokens.get(1).is_some_and(|it| it.is("VIRTUAL")) {
+        let module = tokens.iter().skip_while(|it| !it.is("USING")).nth(1);
+        let is_known = module.is_some_and(|it| REPEATABLE_MODULES.iter().any(|name| it.is(name)));
+        return Ok(if is_known {
+            Table::OwnRowids
+        } else {
+            Table::NotRepeatable
+        });
+    }
+    let mut options = tokens.iter().rev().take_while(|it| !is_close(it));
+    if options.any(|it| it.is("WITHOUT")) {
+        return Ok(Table::WithoutRowids);
+    }
+    let has_autoincrement = tokens.iter().any(|it| it.is("AUTOINCREMENT"));
+    Ok(shape(sqlite, name, has_autoincrement)?.map_or(Table::OwnRowids, Table::WithRowids))
+}
+
+/// `None` if columns hide all names of the rowid, or if a name is not UTF-8.
+fn shape(sqlite: &Connection, name: &str, has_autoincrement: bool) -> Result<Option<Shape>> {
+    let pragma = |verb| sqlite.prepare(&format!("PRAGMA main.{verb}({})", quote_identifier(name)));
+    // A primary key has an index unless it is the rowid.
+    let origins: Vec<String> =
+        (pragma("index_list")?.query_map([], |row| row.get("origin"))?).collect::<Result<_>>()?;
+    let has_key_index = origins.iter().any(|it| it == "pk");
+    let (mut all, mut columns, mut keys) = (Vec::new(), Vec::new(), Vec::new());
+    let mut statement = pragma("table_xinfo")?;
+    let mut rows = statement.raw_query();
+    while let Some(row) = rows.next()? {
+        let Ok(column) = row.get::<_, String>("name") else {
+            return Ok(None);
+        };
+        keys.extend((row.get::<_, bool>("pk")? && !has_key_index).then(|| column.clone()));
+        columns.extend((!row.get::<_, bool>("hidden")?).then(|| column.clone()));
+        all.push(column.to_ascii_lowercase());
+    }
+    let aliases = ["rowid", "_rowid_", "oid"].map(String::from);
+    keys.extend(aliases.into_iter().filter(|it| !all.contains(it)));
+    Ok((!keys.is_empty()).then(|| Shape {
+        name: name.to_owned(),
+        columns,
+        keys,
+        has_autoincrement,
+    }))
+}

@@ -1,0 +1,409 @@
+"""BEGIN CONCURRENT: two clients write at once, and the node keeps them serializable."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+
+import pytest
+
+import dqlite
+import dqlite.aio
+import dqlite.dbapi
+from dqlite.testing import free_addresses
+
+SCHEMA = """
+    CREATE TABLE t (id INTEGER PRIMARY KEY, v);
+    CREATE TABLE serial (id INTEGER PRIMARY KEY AUTOINCREMENT, v);
+    CREATE TABLE named (name TEXT PRIMARY KEY, v);
+    CREATE TABLE counter (n);
+    INSERT INTO counter VALUES (0);
+"""
+ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {})"
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dqlite.Node]:
+    """A node that refuses a second writer at once."""
+    (address,) = free_addresses(1)
+    with dqlite.Node(address, tmp_path_factory.mktemp("node"), busy_timeout_ms=0) as node:
+        yield node
+
+
+@pytest.fixture
+def mine(url):
+    with dqlite.connect(url, busy_timeout=0) as conn:
+        conn.executescript(SCHEMA)
+        yield conn
+
+
+@pytest.fixture
+def other(url, mine):
+    with dqlite.connect(url, busy_timeout=0) as conn:
+        yield conn
+
+
+def is_locked(conn):
+    try:
+        conn.execute("BEGIN IMMEDIATE")
+    except dqlite.BusyError:
+        return True
+    conn.execute("ROLLBACK")
+    return False
+
+
+def rows(conn, sql):
+    return [tuple(row) for row in conn.fetch(sql)]
+
+
+def count(conn):
+    return conn.fetchval("SELECT n FROM counter")
+
+
+def test_counter_does_not_conflict_and_writes_stay_private(mine, other):
+    with mine.transaction("concurrent"):
+        mine.execute("UPDATE counter SET n = n + 1")
+        assert count(other) == 0
+        with other.transaction("concurrent"):
+            other.execute("UPDATE counter SET n = n + 10")
+    assert count(other) == 11
+
+
+@pytest.mark.parametrize(
+    ("sql", "params"),
+    [
+        ("INSERT INTO t (v) VALUES (?) RETURNING id", [1]),
+        ('insert into "serial" ("id", v) values (?, 1), (NULL, 2) returning *', [None]),
+        ("INSERT INTO main.t AS u VALUES (:id, :v) RETURNING id", {"v": 1, "id": None}),
+        ("INSERT INTO serial DEFAULT VALUES RETURNING id", []),
+        ("INSERT INTO named VALUES (uuid(), 1) RETURNING rowid", []),
+        ("REPLACE INTO t (v) SELECT n FROM counter RETURNING id", []),
+        ("INSERT INTO t (v) VALUES (1) ON CONFLICT DO UPDATE SET v = 2 RETURNING id", []),
+        (f"INSERT INTO t (v) VALUES {', '.join(['(?)'] * 2000)} RETURNING id", [1] * 2000),
+    ],
+    ids=range(8),
+)
+def test_inserts_into_one_table_keep_their_ids(mine, other, sql, params):
+    with mine.transaction("concurrent"):
+        ids = [row[0] for row in mine.fetch(sql, params)]
+        with other.transaction("concurrent"):
+            ids += [row[0] for row in other.fetch(sql, params)]
+        ids += [row[0] for row in other.fetch(sql, params)]
+        ids += [row[0] for row in mine.fetch(sql, params)]
+    stored = " UNION ALL ".join(f"SELECT rowid FROM {table}" for table in ("t", "serial", "named"))
+    assert sorted(row[0] for row in other.fetch(stored)) == ids == list(range(1, len(ids) + 1))
+
+
+def test_ids_are_sqlites_without_an_open_reservation(mine, other):
+    mine.begin("concurrent")
+    assert mine.execute("INSERT INTO t (v) VALUES (1), (2)").lastrowid == 2
+    mine.rollback()
+    mine.begin("concurrent")
+    assert other.execute("INSERT INTO t (v) VALUES (1)").lastrowid == 1
+    other.execute("DELETE FROM t")
+    assert other.execute("INSERT INTO t (v) VALUES (1)").lastrowid == 1
+    mine.rollback()
+    with mine.transaction("concurrent"):
+        assert mine.execute("INSERT INTO t (v) VALUES (1)").lastrowid == 2
+
+
+def test_reservation_skips_the_ids_of_an_uncommitted_writer(mine, other):
+    with other.transaction():
+        other.execute("INSERT INTO t (v) VALUES (1), (2)")
+        mine.begin("concurrent")
+        assert mine.execute("INSERT INTO t (v) VALUES (3)").lastrowid == 3
+    mine.commit()
+
+
+@pytest.mark.parametrize("verb", ["INSERT", "INSERT OR REPLACE", "INSERT OR IGNORE"])
+@pytest.mark.parametrize(
+    "takes",
+    [
+        "INSERT INTO serial VALUES (2, 'other')",
+        "UPDATE serial SET id = 2",
+        "INSERT INTO serial VALUES (2, 'other'); DELETE FROM serial WHERE id = 2",
+    ],
+)
+def test_taken_id_is_a_conflict(mine, other, verb, takes):
+    mine.execute("INSERT INTO serial VALUES (1, 'other')")
+    mine.begin("concurrent")
+    mine.execute(f"{verb} INTO serial (v) VALUES ('mine')")
+    other.executescript(takes)
+    before = rows(other, "SELECT * FROM serial")
+    with pytest.raises(dqlite.BusyError, match=f"`{verb} INTO serial \\(v\\) VALUES"):
+        mine.commit()
+    assert rows(other, "SELECT * FROM serial") == before
+
+
+def test_clock_and_random_values_are_those_of_the_first_run(mine, other):
+    values = "unixepoch('subsec') || random() || hex(randomblob(9)) || rand() || uuid() || uuid7()"
+    mine.execute(f"CREATE TABLE made (v DEFAULT ({values}))")
+    with mine.transaction("concurrent"):
+        mine.fetchval(f"SELECT {values}")
+        seen = [mine.fetchval("INSERT INTO made DEFAULT VALUES RETURNING v") for _ in range(2)]
+        time.sleep(0.005)
+        assert not is_locked(other)
+    assert [row[0] for row in other.fetch("SELECT v FROM made")] == seen
+    assert seen[0] != seen[1]
+
+
+def test_counts_of_the_session_are_those_of_one_run(mine):
+    counts = "SELECT changes(), total_changes(), last_insert_rowid()"
+    mine.execute("INSERT INTO t (v) VALUES (1), (2), (3)")
+    with mine.transaction("concurrent"):
+        assert rows(mine, counts) == [(3, 4, 3)]
+        assert mine.execute("DELETE FROM t WHERE v = 0").rowcount == 0
+        mine.execute("INSERT INTO t (v) VALUES (last_insert_rowid())")
+        assert mine.execute("DELETE FROM t WHERE v = 0").rowcount == 0
+    assert rows(mine, counts) == [(0, 5, 4)]
+    assert mine.fetchval("SELECT v FROM t WHERE id = 4") == 3
+
+
+def test_errors_and_savepoints_are_repeated(mine, other):
+    with mine.transaction("concurrent"):
+        mine.execute("INSERT INTO named VALUES ('a', 1)")
+        with pytest.raises(dqlite.IntegrityError), mine.transaction():
+            mine.execute("UPDATE counter SET n = 5")
+            mine.execute("INSERT INTO named VALUES ('a', 2)")
+        with pytest.raises(dqlite.IntegrityError):
+            mine.execute("INSERT OR FAIL INTO named VALUES ('b', 1), ('a', 3)")
+        other.execute("INSERT INTO named VALUES ('c', 1)")
+    assert rows(other, "SELECT name, v FROM named ORDER BY 1") == [("a", 1), ("b", 1), ("c", 1)]
+    assert count(other) == 0
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "CREATE TABLE more (v)",
+        "PRAGMA defer_foreign_keys = ON",
+        "INSERT INTO temp.notes VALUES (1)",
+        "INSERT INTO texts VALUES ('tea')",
+        "INSERT INTO t VALUES (NULL, 1), (7, 2)",
+        "INSERT INTO t (v) SELECT DISTINCT n FROM counter",
+        "INSERT INTO t (v) VALUES (own(1))",
+        "INSERT INTO t (v) VALUES (upper('a'))",
+        "INSERT INTO t (v) VALUES (zeroblob(30000000))",
+        "INSERT INTO t (v) VALUES (randomblob(300000))",
+        "INSERT INTO t (v) VALUES (1) RETURNING zeroblob(2000000)",
+        f"{ROWS.format(200000)} UPDATE counter SET n = n + 0 * (SELECT sum(x) FROM c)",
+    ],
+)
+def test_statement_that_cannot_be_repeated_takes_the_lock(mine, other, sql, has_written):
+    calls = []
+    mine.execute("CREATE TEMP TABLE notes (v)")
+    mine.execute("CREATE VIRTUAL TABLE texts USING fts5(body)")
+    for name in ("own", "upper"):
+        mine.create_function(name, 1, calls.append)
+    with mine.transaction("concurrent"):
+        mine.execute("UPDATE counter SET n = n + 1" if has_written else "SELECT * FROM named")
+        other.execute("UPDATE counter SET n = n + 10")
+        mine.execute(sql)
+        assert is_locked(other)
+    assert count(other) == 10 + has_written
+    assert len(calls) == ("own(" in sql or "upper(" in sql)
+    assert other.fetchval("SELECT count(*) FROM t") == ("INTO t " in sql) + ("(7" in sql)
+
+
+def test_long_transaction_takes_the_lock(mine, other):
+    with mine.transaction("concurrent"):
+        for n in range(1, 1501):
+            mine.execute("INSERT INTO t (v) VALUES (?)", [n])
+        assert is_locked(other)
+    assert other.fetchval("SELECT count(*) FROM t WHERE id = v") == 1500
+
+
+def test_transaction_that_only_reads_takes_no_lock(mine, other):
+    with other.transaction(), mine.transaction("concurrent"):
+        other.execute("UPDATE counter SET n = 1")
+        assert len(mine.fetch(f"{ROWS.format(300000)} SELECT x FROM c")) == 300000
+        assert count(mine) == 0
+
+
+@pytest.mark.parametrize(
+    "begin", ["BEGIN CONCURRENT", "BEGIN IMMEDIATE TRANSACTION dqlite_concurrent"]
+)
+def test_reads_that_cannot_be_repeated_are_compared_by_their_pages(mine, other, begin):
+    mine.create_function("own", 1, abs)
+
+    def read_and_write(meanwhile):
+        mine.execute(begin)
+        mine.fetch("SELECT own(n) FROM counter")
+        other.execute(meanwhile)
+        mine.execute("INSERT INTO t (v) VALUES (1)")
+        assert is_locked(other)
+        mine.commit()
+
+    read_and_write("INSERT INTO t (v) VALUES (2)")
+    with pytest.raises(dqlite.BusyError, match="pages that this transaction has read"):
+        read_and_write("UPDATE counter SET n = 1")
+    with pytest.raises(dqlite.Error, match="roll"):
+        mine.execute("INSERT INTO t (v) VALUES (3)")
+    assert rows(other, "SELECT v FROM t") == [(2,), (1,)]
+
+
+def test_full_text_index_and_foreign_keys_work_on_private_pages(mine, other):
+    mine.executescript("""
+        CREATE VIRTUAL TABLE texts USING fts5(v, content=t, content_rowid=id);
+        CREATE TRIGGER add_text AFTER INSERT ON t
+            BEGIN INSERT INTO texts (rowid, v) VALUES (new.id, new.v); END;
+        CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED);
+    """)
+    with mine.transaction("concurrent"):
+        parent = mine.execute("INSERT INTO t (v) VALUES ('tea')").lastrowid
+        mine.execute("INSERT INTO child VALUES (?)", [parent])
+        assert rows(mine, "SELECT rowid FROM texts('tea')") == [(parent,)]
+        other.execute("INSERT INTO t (v) VALUES ('milk')")
+    other.execute("INSERT INTO texts (texts, rank) VALUES ('integrity-check', 1)")
+    with pytest.raises(dqlite.IntegrityError), mine.transaction("concurrent"):
+        mine.execute("INSERT INTO child VALUES (2)")
+        other.execute("DELETE FROM t WHERE id = 2")
+
+
+@pytest.mark.parametrize("ending", ["CREATE TABLE more (v)", "PRAGMA user_version"])
+def test_conflict_names_its_statement_and_ends_the_transaction(mine, other, ending):
+    with pytest.raises(dqlite.Error), mine.transaction("concurrent"):
+        mine.execute("INSERT INTO t (v) VALUES (?)", [count(mine)])
+        other.execute("UPDATE counter SET n = 1")
+        with pytest.raises(dqlite.BusyError, match="result of `SELECT n FROM counter`") as caught:
+            mine.execute(ending)
+        assert (caught.value.outcome, caught.value.retry) == ("refused", "transaction")
+        assert not is_locked(other)
+        mine.execute("INSERT INTO t (v) VALUES ('late')")
+    assert rows(mine, "SELECT * FROM t") == []
+
+
+@pytest.mark.parametrize("connect", [dqlite.connect, dqlite.dbapi.connect])
+def test_commit_cannot_be_repeated_after_a_conflict(url, other, connect):
+    conn = connect(url)
+    conn.execute("BEGIN CONCURRENT")
+    conn.execute("DELETE FROM counter")
+    other.execute("INSERT INTO counter VALUES (1)")
+    with pytest.raises(dqlite.BusyError, match="result of `DELETE FROM counter`"):
+        conn.commit()
+    with pytest.raises(dqlite.OperationalError, match="cannot be repeated"):
+        conn.commit()
+    assert conn.execute("DELETE FROM counter").rowcount == 2
+    conn.close()
+
+
+def test_changed_schema_is_a_conflict_only_if_a_result_changes(mine, other):
+    with mine.transaction("concurrent"):
+        mine.execute("INSERT INTO t (v) VALUES (1)")
+        other.execute("ALTER TABLE t ADD w DEFAULT 2")
+    assert rows(other, "SELECT * FROM t") == [(1, 1, 2)]
+    with pytest.raises(dqlite.BusyError), mine.transaction("concurrent"):
+        mine.execute("INSERT INTO t (v) VALUES (1)")
+        other.executescript("DROP TABLE t; CREATE TABLE t (v PRIMARY KEY) WITHOUT ROWID")
+    mine.run_transaction(lambda _: mine.execute("INSERT INTO t (v) VALUES (1)"), mode="concurrent")
+
+
+def test_commit_that_has_not_got_the_lock_can_be_sent_again(mine, other):
+    mine.begin("concurrent")
+    mine.execute("UPDATE counter SET n = n + 1")
+    with other.transaction():
+        other.execute("UPDATE counter SET n = n + 10")
+        for sql in ("COMMIT", "UPDATE counter SET n = n + 100 RETURNING zeroblob(2000000)"):
+            with pytest.raises(dqlite.BusyError):
+                mine.execute(sql)
+    mine.commit()
+    assert count(other) == 11
+
+
+async def test_retry_holds_the_lock(url, other):
+    locked = []
+
+    async def add(conn):
+        n = await conn.fetchval("SELECT n FROM counter")
+        await conn.execute("UPDATE counter SET n = ?", [n + 1])
+        locked.append(is_locked(other))
+        if not locked[-1]:
+            other.execute("UPDATE counter SET n = n + 10")
+
+    other.run_transaction(count, token="creates the table")
+    async with dqlite.aio.connect(url) as conn:
+        await conn.run_transaction(add, mode="concurrent", token="add")
+    assert (locked, count(other)) == ([False, True], 11)
+
+
+def test_two_calls_with_one_token_take_effect_once(mine, other):
+    def add(conn):
+        conn.execute("UPDATE counter SET n = n + 1")
+        if conn is mine:
+            other.run_transaction(add, mode="concurrent", token="add")
+
+    other.run_transaction(count, token="creates the table")
+    with pytest.raises(dqlite.AlreadyAppliedError):
+        mine.run_transaction(add, mode="concurrent", token="add")
+    assert count(other) == 1
+
+
+def test_putting_a_job_takes_no_lock(mine, other):
+    queue, others = mine.queue("mail"), other.queue("mail")
+    queue.put("first")
+    with mine.transaction("concurrent"):
+        queue.put("mine")
+        queue.put("with a key", key="k", rerun=True)
+        others.put("other")
+    assert sorted(others.get(timeout=5).payload for _ in range(4)) == [
+        "first",
+        "mine",
+        "other",
+        "with a key",
+    ]
+
+
+def test_guard_of_a_lease_takes_the_lock(mine, other):
+    with mine.lease("one", ttl=60) as lease, mine.transaction("concurrent"):
+        mine.execute("UPDATE counter SET n = 1")
+        with lease.transaction():
+            assert is_locked(other)
+
+
+def test_feed_and_watch_see_each_commit_once_in_commit_order(mine, other):
+    mine.track_changes("t")
+    cursor = mine.change_cursor()
+    with other.watch("SELECT count(*) FROM t") as watch:
+        assert next(watch)[0][0] == 0
+        with mine.transaction("concurrent"):
+            mine.execute("INSERT INTO t (v) VALUES ('mine')")
+            other.execute("INSERT INTO t (v) VALUES ('other')")
+            assert next(watch)[0][0] == 1
+        assert next(watch)[0][0] == 2
+    with mine.transaction("concurrent"):
+        mine.execute("DELETE FROM t")
+        last = mine.change_cursor()
+    feed = other.changes(after=cursor)
+    changes = [[change.new for change in next(feed).changes] for _ in range(3)]
+    assert changes == [[{"id": 2, "v": "other"}], [{"id": 1, "v": "mine"}], [None, None]]
+    assert last != cursor
+
+
+def test_dbapi_has_the_mode_as_an_isolation_level(url, other):
+    conn = dqlite.dbapi.connect(url, isolation_level="CONCURRENT")
+    conn.execute("UPDATE counter SET n = n + 1")
+    other.execute("UPDATE counter SET n = n + 10")
+    conn.commit()
+    conn.close()
+    assert count(other) == 11
+
+
+def test_statements_count_conflicts_and_early_locks(server, database, mine, other):
+    with pytest.raises(dqlite.BusyError), mine.transaction("concurrent"):
+        mine.execute("INSERT INTO t (v) VALUES (?)", [count(mine)])
+        other.execute("UPDATE counter SET n = 1")
+    with mine.transaction("concurrent"):
+        mine.execute("DROP TABLE t")
+    command = [sys.executable, "-m", "dqlite", "statements", server.address, "--json"]
+    command += ["--limit", "1000"]
+    listed = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
+    counted = {
+        one["statement"]: (one["conflicts"], one["early_locks"])
+        for one in listed
+        if one["database"] == database and one["conflicts"] + one["early_locks"]
+    }
+    assert counted == {"SELECT n FROM counter": (1, 0), "DROP TABLE t": (0, 1)}
