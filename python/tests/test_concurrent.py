@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sqlite3
 import subprocess
 import sys
 import time
@@ -207,6 +208,14 @@ def test_statement_that_cannot_be_repeated_takes_the_lock(mine, other, sql, has_
     assert count(other) == 10 + has_written
     assert len(calls) == ("own(" in sql or "upper(" in sql)
     assert other.fetchval("SELECT count(*) FROM t") == ("INTO t " in sql) + ("(7" in sql)
+
+
+def test_lone_client_with_an_authorizer_has_no_conflict(mine, other):
+    mine.set_authorizer(lambda action, *_: sqlite3.SQLITE_IGNORE * (action == sqlite3.SQLITE_READ))
+    with mine.transaction("concurrent"):
+        assert count(mine) is None
+        mine.execute("INSERT INTO t (v) VALUES (1)")
+        assert is_locked(other)
 
 
 def test_long_transaction_takes_the_lock(mine, other):

@@ -106,15 +106,19 @@ impl Executor<'_> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
+        let is_repeatable = match kind {
+            // An authorizer can hide columns, and the second run does not ask it.
+            StatementKind::Select | StatementKind::Values if !self.functions.has_authorizer() => {
+                let plan = self.plan(call.sql);
+                let mut plan =
+                    plan.inspect_err(|_| _ = self.with_history(History::forget_steps))?;
+                matches!(plan.choose(call.params), Choice::Unchanged)
+            }
+            _ => kind.controls_transaction(),
+        };
         let (stepped, inputs) = Inputs::record(|| self.run_ordinary(statement, call));
         self.took_lock_early.set(self.has_written());
-        let has_plan = || {
-            let plan = self.plan(call.sql);
-            plan.is_ok_and(|mut it| matches!(it.choose(call.params), Choice::Unchanged))
-        };
-        let is_query = matches!(kind, StatementKind::Select | StatementKind::Values);
-        let is_known = kind.controls_transaction() || is_query && stepped.is_ok() && has_plan();
-        if !is_known || inputs.is_none() {
+        if !is_repeatable || inputs.is_none() {
             self.with_history(History::forget_steps);
         }
         self.record(call, stepped, inputs.unwrap_or_default())

@@ -234,9 +234,7 @@ impl<'a> Executor<'a> {
             let stepped = self.run_ordinary(statement, &mut call);
             self.record(&call, stepped, Inputs::default())
         });
-        if !self.in_transaction() {
-            self.unlocked.take();
-        } else if stepped.is_ok() && sql::is_begin_concurrent(sql) {
+        if stepped.is_ok() && sql::is_begin_concurrent(sql) {
             self.begin_concurrent();
         }
         let finished = self.finish(stepped, !statement.readonly());
@@ -369,6 +367,9 @@ impl<'a> Executor<'a> {
 
     /// Ends a statement in the store, and explains its failure.
     fn finish<T>(&self, result: Result<T, Failure>, may_write: bool) -> Result<T, Failure> {
+        if !self.in_transaction() {
+            self.unlocked.take();
+        }
         // After a violated constraint, SQLite commits only what `OR FAIL` keeps.
         let is_constraint = |it: &Failure| it.code.primary() == Code::CONSTRAINT;
         let keeps_changes = result.as_ref().err().is_none_or(is_constraint);
