@@ -6,6 +6,8 @@ use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Failure, Params, ParamsRef, Response};
 use dqlite_store::{Inputs, Reserved};
 
+use super::verbs::Write;
+
 /// Statements are repeated under the write lock, so only this much work is kept for that.
 const MAX_STEPS: usize = 1000;
 const MAX_INSTRUCTIONS: u64 = 1_000_000;
@@ -27,6 +29,7 @@ pub(super) struct History {
 /// A statement with all that its second run needs.
 pub(super) struct Step {
     pub(super) sql: Box<str>,
+    pub(super) write: Write,
     pub(super) params: Params,
     pub(super) is_query: bool,
     pub(super) inputs: Inputs,
@@ -37,6 +40,7 @@ pub(super) struct Step {
 /// The first run of a statement.
 pub(super) struct Run<'a> {
     pub(super) sql: &'a str,
+    pub(super) write: Write,
     pub(super) params: ParamsRef<'a>,
     pub(super) is_query: bool,
     pub(super) inputs: Inputs,
@@ -130,6 +134,7 @@ impl History {
         self.cost = cost;
         steps.push(Step {
             sql: run.sql.into(),
+            write: run.write,
             params,
             is_query: run.is_query,
             inputs: run.inputs,

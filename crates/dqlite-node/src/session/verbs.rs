@@ -1,28 +1,51 @@
 //! What the first words of a statement say about it. PURE.
 
-use dqlite_proto::sql::{self, StatementKind};
+use dqlite_proto::sql::{self, StatementKind, TokenKind, Tokens};
+
+/// What a statement may write. The first word tells it, so that every statement can afford this.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Write {
+    /// The statement is read-only.
+    Nothing,
+    /// The statement changes rows, and may be an INSERT.
+    NewRows,
+    /// The statement is an UPDATE or a DELETE.
+    OldRows,
+    /// The statement is a BEGIN that takes the write lock.
+    Lock,
+    /// The statement may need no write lock, such as `DROP TABLE IF EXISTS`.
+    Other,
+}
+
+impl Write {
+    pub(super) fn of(text: &str, is_read_only: bool) -> Self {
+        if is_read_only {
+            return Self::Nothing;
+        }
+        let first = Tokens::new(text.as_bytes())
+            .find(|it| !matches!(it.kind, TokenKind::Comment | TokenKind::Semicolon));
+        match first {
+            Some(word) if word.is("insert") || word.is("replace") || word.is("with") => {
+                Self::NewRows
+            }
+            Some(word) if word.is("update") || word.is("delete") => Self::OldRows,
+            Some(word) if word.is("begin") => Self::Lock,
+            _ => Self::Other,
+        }
+    }
+
+    /// Returns true if the statement sets `changes()`.
+    pub(super) const fn counts_rows(self) -> bool {
+        matches!(self, Self::NewRows | Self::OldRows)
+    }
+
+    pub(super) const fn always_locks(self) -> bool {
+        !matches!(self, Self::Nothing | Self::Other)
+    }
+}
 
 /// The kind of the first statement; `Other` if the text has none.
 pub(super) fn kind(text: &str) -> StatementKind {
     let first = sql::statements(text).next();
     first.map_or(StatementKind::Other, |it| it.kind)
-}
-
-/// Returns true if a statement that is not read-only sets `changes()`.
-pub(super) fn changes_rows(sql: &str) -> bool {
-    let verbs = ["insert", "update", "delete", "replace", "with"];
-    starts_with(sql, &verbs)
-}
-
-/// Other statements that are not read-only may need no write lock, such as `DROP TABLE IF EXISTS`.
-pub(super) fn always_writes(sql: &str) -> bool {
-    changes_rows(sql) || starts_with(sql, &["begin"])
-}
-
-pub(super) fn starts_with(sql: &str, verbs: &[&str]) -> bool {
-    let is_blank = |it: &sql::Token<'_>| {
-        matches!(it.kind, sql::TokenKind::Comment | sql::TokenKind::Semicolon)
-    };
-    let first = sql::Tokens::new(sql.as_bytes()).find(|it| !is_blank(it));
-    first.is_some_and(|first| verbs.iter().any(|verb| first.is(verb)))
 }

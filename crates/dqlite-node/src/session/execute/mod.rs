@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use dqlite_proto::sql::{self, StatementKind};
-use dqlite_proto::{Code, Failure, ParamsRef, Response};
+use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
 use dqlite_store::{Access, Connection, Inputs};
 
@@ -25,7 +25,7 @@ use super::plans::Plans;
 use super::rows::RowFormat;
 use super::transaction::Transaction;
 use super::vacuum;
-use super::verbs::{always_writes, kind};
+use super::verbs::{Write, kind};
 use crate::channel::Channel;
 use crate::replica::Replica;
 use crate::status::statement_totals::{Conflict, Figures};
@@ -217,6 +217,7 @@ impl<'a> Executor<'a> {
         let mut buffer = self.buffer.borrow_mut();
         let mut call = Call {
             sql,
+            write: Write::of(sql, statement.readonly()),
             params,
             output,
             buffer: &mut buffer,
@@ -234,7 +235,7 @@ impl<'a> Executor<'a> {
             let stepped = self.run_ordinary(statement, &mut call);
             self.record(&call, stepped, Inputs::default())
         });
-        if stepped.is_ok() && sql::is_begin_concurrent(sql) {
+        if stepped.is_ok() && self.has_just_begun() && sql::is_begin_concurrent(sql) {
             self.begin_concurrent();
         }
         let finished = self.finish(stepped, !statement.readonly());
@@ -253,7 +254,7 @@ impl<'a> Executor<'a> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<Observed, Failure> {
-        if !statement.readonly() && always_writes(call.sql) {
+        if call.write.always_locks() {
             self.connection.expect_write();
         }
         match self.step_with_feed(statement, call) {
@@ -308,7 +309,7 @@ impl<'a> Executor<'a> {
             Ok(observed)
         });
         let needs_trim = match &stepped {
-            Ok(_) => may_write && !always_writes(sql),
+            Ok(_) => call.write == Write::Other,
             Err(failure) => failure.code == Code::FULL,
         };
         if needs_trim {
@@ -349,6 +350,11 @@ impl<'a> Executor<'a> {
         let history = &mut unlocked.get_or_insert_with(deferred).history;
         history.record_read(kind(call.sql), run, rows);
         result
+    }
+
+    /// Returns true at the end of the statement that opens a transaction.
+    fn has_just_begun(&self) -> bool {
+        self.transaction.status() != TransactionStatus::Open && self.in_transaction()
     }
 
     /// Returns true if the open transaction has begun to write to the database.

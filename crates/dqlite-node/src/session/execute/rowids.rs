@@ -11,7 +11,7 @@ use super::step::Call;
 use crate::session::failures::{self, failure};
 use crate::session::history::Observed;
 use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Plan};
-use crate::session::verbs::starts_with;
+use crate::session::verbs::Write;
 
 impl<'a> Executor<'a> {
     /// Steps a statement whose writes hold the lock. An INSERT skips the rowids that concurrent
@@ -22,8 +22,7 @@ impl<'a> Executor<'a> {
         call: &mut Call<'_, '_>,
     ) -> Result<Observed, Failure> {
         let may_meet_reserved = |rowids: &&RowidSupply| {
-            !statement.readonly()
-                && starts_with(call.sql, &["insert", "replace", "with"])
+            call.write == Write::NewRows
                 && call.sql.len() <= MAX_SQL_BYTES
                 && rowids.has_concurrent_transactions()
                 // The client's authorizer must see the client's own statement.

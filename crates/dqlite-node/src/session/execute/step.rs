@@ -12,7 +12,7 @@ use crate::session::failures::{self, failure};
 use crate::session::history::{Digest, Observed, Reply, Run};
 use crate::session::rows::{RowFormat, encode_rows};
 use crate::session::vacuum;
-use crate::session::verbs::changes_rows;
+use crate::session::verbs::Write;
 
 /// The limit for [`Output::Held`].
 const MAX_HELD_BYTES: usize = 1 << 20;
@@ -20,6 +20,7 @@ const MAX_HELD_BYTES: usize = 1 << 20;
 /// The parameters of a statement, and the place for its rows.
 pub(super) struct Call<'c, 'o> {
     pub(super) sql: &'c str,
+    pub(super) write: Write,
     pub(super) params: ParamsRef<'c>,
     pub(super) output: Output<'o>,
     /// Has the rows that were not sent yet.
@@ -33,6 +34,7 @@ impl<'c> Call<'c, '_> {
     pub(super) fn run(&self, stepped: &Result<Observed, Failure>, inputs: Inputs) -> Run<'c> {
         Run {
             sql: self.sql,
+            write: self.write,
             params: self.params,
             is_query: self.is_query(),
             inputs,
@@ -61,7 +63,7 @@ impl Executor<'_> {
         };
         statement.clear_bindings();
         call.has_called |= has_called;
-        if may_write && changes_rows(call.sql) {
+        if call.write.counts_rows() {
             self.connection.change_counts().show_last();
         }
         let after = statement.get_status(StatementStatus::VmStep);

@@ -129,6 +129,7 @@ impl Executor<'_> {
     fn repeat(&self, step: &Step) -> Result<bool, Failure> {
         let mut call = Call {
             sql: &step.sql,
+            write: step.write,
             params: step.params.as_ref(),
             output: if step.is_query {
                 Output::Digest
