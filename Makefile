@@ -59,7 +59,8 @@ quick: build-tests ## the unit tests, which need no node: the loop while editing
 	cargo nextest run $(TESTED) --lib
 
 .PHONY: test
-test: test-tools build-tests build ## the tests of Rust, Python and the manual, except the slow ones
+# Only root gets packages of the system installed. Other users skip the tests that need them.
+test: $(if $(AS_ROOT),$(BIN)/.test-tools,test-tools) build-tests build ## the tests of Rust, Python and the manual, except the slow ones
 	tools/run-tests $(TESTED)
 
 .PHONY: ci
@@ -75,7 +76,7 @@ ci-background:
 # Only `make test-wheel` optimizes the wheel. Its build moves the executable of the tests aside.
 ci-tests:
 	$(MAKE) wheel WHEEL_PROFILE=dev
-	$(MAKE) test
+	DQLITE_NO_SKIPS=1 $(MAKE) test
 	$(MAKE) --jobs=2 ci-cargo ci-suites
 
 # Cargo locks target/debug, so the commands that need it run in sequence.

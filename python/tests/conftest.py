@@ -8,8 +8,10 @@ import gc
 import itertools
 import os
 import re
+import shutil
 import signal
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -34,6 +36,21 @@ _names = itertools.count(1)
 def pytest_collection_finish() -> None:
     """Keep garbage collections short: the imported packages and the tests stay anyway."""
     gc.freeze()
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Apply the marker `needs`."""
+    for marker in item.iter_markers("needs"):
+        find_program(*marker.args)
+
+
+def find_program(name: str) -> str:
+    """Return the path of a program. Without the program, the test is skipped, or fails in CI."""
+    path = shutil.which(name, path=Path(sys.executable).parent) or shutil.which(name)
+    if path is None:
+        end = pytest.fail if os.environ.get("DQLITE_NO_SKIPS") else pytest.skip
+        end(f"needs {name}; `make test-tools` installs it with apt")
+    return path
 
 
 def wait_until(holds: Callable[[], Any], seconds: float = WAIT_TIMEOUT_S) -> Any:
@@ -260,6 +277,12 @@ def relay(server: dqlite.Node, tmp_path: Path) -> Iterator[Relay]:
 def addresses() -> Callable[[int], list[str]]:
     """Returns free addresses."""
     return free_addresses
+
+
+@pytest.fixture(scope="session")
+def program() -> Callable[[str], str]:
+    """`find_program`, for fixtures."""
+    return find_program
 
 
 @pytest.fixture(scope="session")

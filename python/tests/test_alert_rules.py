@@ -19,9 +19,7 @@ UNIT_TESTS = Path(__file__).with_name("alert_rules_test.yml")
 
 
 def promtool(*words: str, cwd: Path | None = None, stdin: str = "") -> None:
-    tool = shutil.which("promtool", path=Path(sys.executable).parent) or shutil.which("promtool")
-    if tool is None:
-        pytest.fail("install promtool: make test-tools")
+    tool = shutil.which("promtool", path=Path(sys.executable).parent) or "promtool"
     done = subprocess.run(
         [tool, *words], cwd=cwd, input=stdin, capture_output=True, text=True, check=False
     )
@@ -32,6 +30,7 @@ def command(*words: str) -> str:
     return subprocess.check_output([sys.executable, "-m", "dqlite", *words], text=True)
 
 
+@pytest.mark.needs("promtool")
 def test_each_rule_passes_its_unit_tests(tmp_path: Path) -> None:
     rules = command("cluster", "alert-rules")
     (tmp_path / "rules.yml").write_text(rules)
@@ -42,6 +41,7 @@ def test_each_rule_passes_its_unit_tests(tmp_path: Path) -> None:
     assert set(fired) == set(re.findall(r"- alert: (\w+)", rules))
 
 
+@pytest.mark.needs("promtool")
 def test_node_has_valid_metrics_for_all_rules(tmp_path: Path) -> None:
     used = set(re.findall(r"\b(?:dqlite|process)_\w+", command("cluster", "alert-rules")))
     address, admin = free_addresses(2)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import sqlite3
 import subprocess
 import sys
@@ -78,7 +77,7 @@ def test_connection_copies_a_database_that_is_too_large_for_a_dump(tmp_path):
     assert rows_in(tmp_path / "app.db") == 7
 
 
-@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+@pytest.mark.needs("strace")
 def test_backup_is_on_the_disk_before_older_ones_are_deleted(url, database, tmp_path):
     with dqlite.connect(url) as conn:
         conn.execute("create table t(x)")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-import shutil
 import time
 import urllib.error
 import urllib.request
@@ -36,10 +35,8 @@ OPTIONS = [
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
-    driver, chromium = shutil.which("chromedriver"), shutil.which("chromium")
-    if driver is None or chromium is None:
-        pytest.fail("install a browser: apt-get install chromium chromium-driver")
+def browser(program: Any) -> Iterator[Any]:
+    driver, chromium = program("chromedriver"), program("chromium")
     options = webdriver.ChromeOptions()
     options.binary_location = chromium
     for option in OPTIONS:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
 import subprocess
 from contextlib import closing
@@ -64,7 +63,7 @@ def test_dump_of_sqlite3_loads(original, url):
         assert conn.execute("PRAGMA foreign_keys").fetchone() == (1,)
 
 
-@pytest.mark.skipif(shutil.which("sqlite3") is None, reason="needs the shell of SQLite")
+@pytest.mark.needs("sqlite3")
 def test_dump_of_sqlite_shell_loads(original, tmp_path, url):
     command = ["sqlite3", str(tmp_path / "original.db"), ".dump"]
     text = subprocess.run(command, capture_output=True, text=True, check=True).stdout

@@ -95,6 +95,7 @@ def test_transfers_keep_the_secret_off_the_command_line(node, tmp_path, monkeypa
     assert [SECRET in str(command) for command in commands] == [False, False]
 
 
+@pytest.mark.needs("strace")
 def test_shell_keeps_the_secret_off_the_command_line(node, tmp_path):
     trace = ["strace", "-fqq", "-s", "999", "-e", "execve", "-o", tmp_path / "trace"]
     script = f".connect {node.address}/shell?secret={SECRET}\nCREATE TABLE t (v);\n.backup app.db\n"

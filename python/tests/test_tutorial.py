@@ -61,6 +61,7 @@ class Machine:
 
 
 @pytest.mark.cluster
+@pytest.mark.needs("curl")
 def test_tutorial_survives_a_killed_leader(tmp_path, until):
     documented = [f"10.0.0.{number}:{port}" for number in (1, 2, 3) for port in (9001, 8000)]
     addresses = dict(zip(documented, free_addresses(6), strict=True))

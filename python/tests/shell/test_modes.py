@@ -7,7 +7,6 @@ import csv
 import io
 import json
 import math
-import shutil
 import sqlite3
 import subprocess
 
@@ -30,7 +29,7 @@ def stored(shell):
     return shell
 
 
-@pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs the program sqlite3")
+@pytest.mark.needs("sqlite3")
 @pytest.mark.parametrize(
     "mode", ["table", "box", "column", "markdown", "line", "list", "csv", "insert", "quote"]
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 
 import pytest
@@ -42,7 +41,7 @@ SELECT 'not run';
 """
 
 
-@pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs the program sqlite3")
+@pytest.mark.needs("sqlite3")
 def test_script_prints_what_sqlite3_prints(shell, tmp_path):
     (tmp_path / "titled.txt").write_text("Number,Person\n1,Ada\n")
     (tmp_path / "bare.txt").write_text("2;Grace\n3;Edsger\n")

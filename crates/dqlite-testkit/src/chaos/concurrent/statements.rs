@@ -123,11 +123,11 @@ fn insert(rng: &mut Rng, first_tag: i64) -> Statement {
 /// The first column of `scratch` is its rowid only in some versions of the schema.
 fn insert_into_scratch(tag: i64) -> Statement {
     Statement {
-        sql: format!("INSERT INTO scratch VALUES (NULL, {tag}) RETURNING rowid, tag"),
+        sql: format!("INSERT INTO scratch VALUES (NULL, {tag}) RETURNING rowid, tag, id"),
         insert: Some(Insert {
             table: "scratch",
             with_ids: format!(
-                "INSERT INTO scratch (rowid, tag) VALUES (?, {tag}) RETURNING rowid, tag"
+                "INSERT INTO scratch (rowid, tag) VALUES (?, {tag}) RETURNING rowid, tag, id"
             ),
             tags: vec![tag],
         }),
