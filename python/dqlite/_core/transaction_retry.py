@@ -11,13 +11,14 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from time import monotonic
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from dqlite import _native, exceptions
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.transaction import Block, Mode
+from dqlite._core.transaction_control import SessionMode
 
-M = TypeVar("M", bound=str)
+M = TypeVar("M", Mode, SessionMode)
 
 
 class Unset:
@@ -63,9 +64,9 @@ class TransactionAttempts:
         self.deadline = monotonic() + timeout
         """The latest end of all attempts."""
 
-    def mode(self, wanted: M) -> M | Literal["immediate"]:
+    def mode(self, wanted: M) -> M:
         """Return the mode of the next attempt. A retry holds the lock, so it has no conflict."""
-        return "immediate" if wanted == "concurrent" and self.is_retry else wanted
+        return cast("M", "immediate") if wanted == "concurrent" and self.is_retry else wanted
 
     def begin_timeout(self) -> float:
         """Return the timeout of BEGIN.
