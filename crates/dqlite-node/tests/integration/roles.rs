@@ -500,3 +500,22 @@ fn two_node_policy() {
         assert_eq!(change, *wanted, "{two_node:?}, {role:?}, {answers}");
     }
 }
+
+/// Otherwise the next rule would promote the demoted voter again, once for each refusal.
+#[test]
+fn refused_demotion_does_not_fall_on_the_only_voter_of_a_domain() {
+    let member = |(id, domain)| Member {
+        id,
+        address: format!("n{id}:9001"),
+        role: Role::Voter,
+        health: Health::Online { domain, weight: 0 },
+        silent: Duration::ZERO,
+    };
+    let targets = Targets {
+        voters: 3,
+        standbys: 0,
+        two_node: TwoNode::StandBy,
+    };
+    let members = [(1, 1), (2, 2), (3, 2), (4, 3)].map(member);
+    assert_eq!(adjust(targets, 1, &members).unwrap().candidates, [3, 2]);
+}

@@ -186,7 +186,11 @@ impl<'a> MemberView<'a> {
                 format!("{reason}, and {all} must not lose their majority"),
             );
         }
-        let able = online.into_iter().filter(|member| member.id != leader);
+        // The only voter of a domain stays while another domain has several. A3 would promote it.
+        let is_crowded = self.is_crowded(leader);
+        let is_needed = |it: &Member| is_crowded && self.holders_in(Role::Voter, it.domain()) == 1;
+        let able = online.into_iter();
+        let able = able.filter(|member| member.id != leader && !is_needed(member));
         let to = if self.holders(Role::StandBy) < self.targets.standbys {
             Role::StandBy
         } else {
