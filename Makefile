@@ -59,8 +59,8 @@ quick: build-tests ## the unit tests, which need no node: the loop while editing
 	cargo nextest run $(TESTED) --lib
 
 .PHONY: test
-# Only root gets packages of the system installed. Other users skip the tests that need them.
-test: $(if $(AS_ROOT),$(BIN)/.test-tools,test-tools) build-tests build ## the tests of Rust, Python and the manual, except the slow ones
+# Installs no package of the system. A test that lacks one is skipped, and names the command.
+test: $(BIN)/.test-tools build-tests build ## the tests of Rust, Python and the manual, except the slow ones
 	tools/run-tests $(TESTED)
 
 .PHONY: ci

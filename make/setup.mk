@@ -25,10 +25,8 @@ $(BIN)/promtool:
 lint-tools: $(BIN)/.lint-tools
 	command -v cargo-deny >/dev/null || $(STAGE) cargo-deny cargo install --locked cargo-deny
 
-# Debian splits venv from python3; a machine without it gets the package.
 $(BIN)/.tools: pyproject.toml
-	$(PYTHON) -c 'import ensurepip' 2>/dev/null || $(APT_INSTALL) python3-venv
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	test -x $(BIN)/pip || $(STAGE) "virtual environment" tools/create-venv $(PYTHON) $(VENV)
 	$(STAGE) maturin bash -c '$(BIN)/pip install --upgrade pip && $(BIN)/pip install --group build'
 	touch $@
 
