@@ -45,7 +45,7 @@ def writes_per_second(url: str, writers: int, seconds: float) -> float:
 
 
 @contextmanager
-def archiver(executable: Path, url: str, place: Path) -> Iterator[None]:
+def archiver(executable: Path, url: str, place: Path | str) -> Iterator[None]:
     """Run an archiver from its first upload on."""
     command = [executable, "archive", url, "-o", place]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
