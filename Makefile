@@ -76,7 +76,7 @@ ci-background:
 # Only `make test-wheel` optimizes the wheel. Its build moves the executable of the tests aside.
 ci-tests:
 	$(MAKE) wheel WHEEL_PROFILE=dev
-	DQLITE_NO_SKIPS=1 $(MAKE) test
+	$(MAKE) test
 	$(MAKE) --jobs=2 ci-cargo ci-suites
 
 # Cargo locks target/debug, so the commands that need it run in sequence.

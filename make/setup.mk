@@ -1,8 +1,9 @@
 # What the verbs install and build before they run.
 
 .PHONY: build-tests
+# A newer nextest may need a newer Rust. Its optimized build would take minutes longer.
 build-tests:
-	command -v cargo-nextest >/dev/null || $(STAGE) nextest cargo install --locked cargo-nextest
+	cargo nextest --version >/dev/null 2>&1 || $(STAGE) nextest cargo install --locked --debug cargo-nextest@0.9.154
 	$(STAGE) "build of the tests" cargo build $(TESTED) --bins --tests
 
 # The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, strace
@@ -10,12 +11,12 @@ build-tests:
 .PHONY: test-tools
 test-tools: $(BIN)/.test-tools
 	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
-	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl && command -v strace; } >/dev/null || \
-	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace
+	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl && command -v strace && command -v xz; } >/dev/null || \
+	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace xz-utils
 	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
 
 # Debian 12 has it in the package of the server, whose installation would start a service.
-$(BIN)/promtool:
+$(BIN)/promtool: | $(BIN)/.tools
 	folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; \
 	$(STAGE) promtool bash -c "cd $$folder && { apt-get download promtool || apt-get download prometheus; }"; \
 	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
@@ -31,6 +32,8 @@ $(BIN)/.tools: pyproject.toml
 	touch $@
 
 $(BIN)/.test-tools: $(BIN)/.tools
+	$(BIN)/python -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "The tools of the tests need \
+	Python 3.11 or newer. Remove $(VENV), and run make again with PYTHON=python3.11, for example." >&2; exit 1; }
 	$(STAGE) "Python test tools" $(BIN)/pip install --group test
 	touch $@
 

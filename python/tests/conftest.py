@@ -11,10 +11,11 @@ import re
 import shutil
 import signal
 import socket
+import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,14 @@ from dqlite.testing import Cluster, free_addresses
 
 WAIT_TIMEOUT_S = 45
 """Only a test that fails waits so long."""
+
+INSTALL_COMMANDS = {
+    "chromedriver": "sudo apt-get install chromium chromium-driver",
+    "ip": "sudo apt-get install iproute2",
+    "promtool": "make .venv/bin/promtool",
+    "xz": "sudo apt-get install xz-utils",
+}
+"""For the programs whose package has another name."""
 
 _WELCOME = re.compile(rb"(\x98\x3a\0\0)..qd", re.DOTALL)
 """The body of our nodes' WELCOME: the heartbeat time, the capabilities and their mark."""
@@ -39,17 +48,31 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Apply the marker `needs`."""
+    """Apply the markers `needs` and `namespaces`."""
     for marker in item.iter_markers("needs"):
-        find_program(*marker.args)
+        for name in marker.args:
+            find_program(name)
+    if item.get_closest_marker("namespaces"):
+        probe = ["unshare", "--map-root-user", "--mount", "--net", "true"]
+        if subprocess.run(probe, capture_output=True, check=False).returncode:
+            pytest.skip("needs user namespaces, which this system does not allow this user")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """In CI, a test fails instead of being skipped."""
+    report = yield
+    if report.skipped and not hasattr(report, "wasxfail") and os.environ.get("DQLITE_NO_SKIPS"):
+        report.outcome, report.longrepr = "failed", f"CI skips no test: {report.longrepr}"
+    return report
 
 
 def find_program(name: str) -> str:
-    """Return the path of a program. Without the program, the test is skipped, or fails in CI."""
+    """Return the path of a program. Without the program, the test is skipped."""
     path = shutil.which(name, path=Path(sys.executable).parent) or shutil.which(name)
     if path is None:
-        end = pytest.fail if os.environ.get("DQLITE_NO_SKIPS") else pytest.skip
-        end(f"needs {name}; `make test-tools` installs it with apt")
+        command = INSTALL_COMMANDS.get(name, f"sudo apt-get install {name}")
+        pytest.skip(f"needs {name}; run: {command}")
     return path
 
 

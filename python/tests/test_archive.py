@@ -328,6 +328,7 @@ def test_archiver_adds_no_entries_to_an_idle_log(tmp_path):
     assert positions[0] == positions[1]
 
 
+@pytest.mark.needs("xz")
 def test_archive_of_a_released_commit_is_restored_and_continued(addresses, until):
     """The pack has a node, its encrypted archive with all kinds of files, and the rows by time."""
     unpack = ["tar", "--no-same-owner", "-xf", STORED / "8937a087-archive.tar.xz"]

@@ -96,14 +96,17 @@ def test_orphans_are_kept(url, database):
         CREATE TABLE person(id INTEGER PRIMARY KEY);
         CREATE TABLE house(id INTEGER PRIMARY KEY, owner REFERENCES person(id));
         INSERT INTO house VALUES (1, 99);""")
+    # The shell of SQLite always begins a dump with this PRAGMA; Python does so from version 3.13.
+    pragma = "PRAGMA foreign_keys=OFF;\n"
+    dump = pragma + "\n".join(original.iterdump()).removeprefix(pragma)
+    original.close()
     with closing(dqlite.dbapi.connect(url)) as conn:
-        conn.executescript("PRAGMA foreign_keys=OFF;\n" + "\n".join(original.iterdump()))
+        conn.executescript(dump)
         text = "\n".join(conn.iterdump())
         assert conn.execute("PRAGMA foreign_keys").fetchone() == (1,)
     with closing(dqlite.dbapi.connect(url.replace(database, f"{database}copy"))) as copy:
         copy.executescript(text)
         assert copy.execute("SELECT * FROM house").fetchall() == [(1, 99)]
-    original.close()
 
 
 @pytest.mark.parametrize(

@@ -62,11 +62,10 @@ def serve(address, directory):
     return [sys.executable, "-m", "dqlite", "serve", "--address", address, "--data-dir", directory]
 
 
+@pytest.mark.namespaces
 def test_large_sort_needs_only_the_data_directory(tmp_path, addresses, until):
     unshare = ["unshare", "--map-root-user", "--mount"]
     script = [*unshare, "sh", "-ec", READ_ONLY_ROOT, "sh", tmp_path]
-    if subprocess.run([*script, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("this user may not mount in a namespace")
     (address,) = addresses(1)
     with (
         running([*script, *serve(address, tmp_path / "node")]),

@@ -93,11 +93,10 @@ def test_emptying_a_table_writes_few_pages(conn, sql):
     assert len(before - set(map(tuple, conn.fetch(pages)))) < 10 < len(before) / 50
 
 
+@pytest.mark.namespaces
 def test_temporary_files_leave_room_for_the_log(tmp_path, addresses, until):
     mount = 'mount -t tmpfs -o size=140m none "$0"; SQLITE_TMPDIR="$0" exec "$@"'
     inside = ["unshare", "--map-root-user", "--mount", "sh", "-ec", mount, tmp_path]
-    if subprocess.run([*inside, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("this user may not mount in a namespace")
     (address,) = addresses(1)
     serve = ["-m", "dqlite", "serve", "--address", address, "--data-dir", tmp_path / "node"]
     with subprocess.Popen([*inside, sys.executable, *serve]) as node:

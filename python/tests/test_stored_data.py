@@ -93,6 +93,8 @@ def check_work(work):
 
 
 @pytest.mark.cluster
+@pytest.mark.namespaces
+@pytest.mark.needs("ip", "xz")
 @pytest.mark.parametrize(
     ("name", "threshold_bytes"),
     [*product(FORMAT_1, [0, 128 << 20]), ("format2-killed", 128 << 20)],

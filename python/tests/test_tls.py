@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import signal
 import subprocess
 import time
@@ -175,7 +174,7 @@ def test_failover_with_tls(secured: Secured) -> None:
         assert row == (2,)
 
 
-@pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
+@pytest.mark.needs("openssl")
 def test_one_self_signed_certificate_for_all(
     addresses: Callable[[int], list[str]], tmp_path: Path
 ) -> None:

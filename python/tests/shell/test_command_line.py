@@ -162,7 +162,7 @@ def test_examples_of_the_manual_work(run, own_server, tmp_path):
         assert output == expected, command
 
 
-@pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+@pytest.mark.needs("bash")
 def test_completions_are_valid_bash(run):
     script = run("completions", "bash").stdout
     assert "--read-only" in script
