@@ -1,21 +1,26 @@
-"""A build from git on other distributions needs one setting, which the error names.
+"""A build from git needs no setting on Ubuntu, and one on distributions without apt.
 
 Debian plays them: a mount namespace gives its apt the sources of Ubuntu, or hides it.
 """
 
 import shutil
 import subprocess
+from hashlib import sha256
 
 import pytest
 from installation import ROOT, Installation, mounted
 
 pytestmark = pytest.mark.timeout(600)
 
-MOUNTS = {
-    "ubuntu": "mount -t tmpfs none /etc/apt && "
-    "echo 'deb http://127.0.0.1/ubuntu noble main' >/etc/apt/sources.list",
-    "without-apt": "mount -t tmpfs none /usr/lib/apt && mount --bind /dev/null /usr/bin/apt-get",
-}
+WITHOUT_APT = "mount -t tmpfs none /usr/lib/apt && mount --bind /dev/null /usr/bin/apt-get"
+UBUNTU = """
+for place in /etc/apt /var/lib/apt/lists /var/cache/apt /usr/share/python-apt; do
+  test ! -d $place || mount -t tmpfs none $place
+done
+echo 'deb [trusted=yes] {archive} noble main' >/etc/apt/sources.list
+apt-get update -oAPT::Sandbox::User=root
+echo 'deb {archive}/vendor stable main' >>/etc/apt/sources.list"""
+CONTROL = "Package: python-apt-common\nVersion: 1\nArchitecture: all\n"
 MANIFEST = ["--locked", "--manifest-path", "clone/Cargo.toml"]
 
 
@@ -43,15 +48,46 @@ def mirror(developer):
     return top.as_uri()
 
 
-@pytest.mark.parametrize("system", MOUNTS)
-def test_error_names_the_one_setting(system, developer, mirror, tmp_path):
-    crate = [*MANIFEST, "--offline", "-p", "dqlite-raft-sys"]
-    developer.run("cargo", "clean", *crate)
-    build = mounted(MOUNTS[system], "cargo", "build", *crate)
+@pytest.fixture
+def crate(developer):
+    """The arguments that choose a crate which links a library, and is not built yet."""
+    arguments = [*MANIFEST, "--offline", "-p", "dqlite-raft-sys"]
+    developer.run("cargo", "clean", *arguments)
+    return arguments
+
+
+@pytest.fixture
+def ubuntu_archive(mirror, tmp_path):
+    """An archive with the one package that names a mirror of Debian."""
+    top, files = tmp_path / "ubuntu", tmp_path / "files"
+    write(files / "DEBIAN/control", CONTROL)
+    write(files / "usr/share/python-apt/templates/Debian.info", f"Suite: sid\nBaseURI: {mirror}/\n")
+    top.mkdir()
+    subprocess.run(["dpkg-deb", "--build", files, top / "one.deb"], check=True)
+    content = (top / "one.deb").read_bytes()
+    fields = f"Filename: one.deb\nSize: {len(content)}\nSHA256: {sha256(content).hexdigest()}\n"
+    architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
+    write(top / f"dists/noble/main/binary-{architecture}/Packages", CONTROL + fields)
+    return top.as_uri()
+
+
+def write(path, text):
+    path.parent.mkdir(parents=True)
+    path.write_text(text)
+
+
+def test_ubuntu_needs_no_setting(developer, crate, ubuntu_archive, tmp_path):
+    build = mounted(UBUNTU.format(archive=ubuntu_archive), "cargo", "build", *crate)
+    developer.run(*build, XDG_CACHE_HOME=str(tmp_path))
+    assert list(tmp_path.glob("dqlite/packages/libdqlite-dev_*.deb"))
+
+
+def test_error_without_apt_names_the_one_setting(developer, crate, mirror, tmp_path):
+    build = mounted(WITHOUT_APT, "cargo", "build", *crate)
 
     refused = developer.try_run(*build, XDG_CACHE_HOME=str(tmp_path))
     assert refused.returncode != 0
-    assert "no mirror of Debian in apt's configuration" in refused.stderr
+    assert "knows no default mirror of Debian" in refused.stderr
     assert "Set DQLITE_DEBIAN_MIRROR" in refused.stderr
 
     developer.run(*build, XDG_CACHE_HOME=str(tmp_path), DQLITE_DEBIAN_MIRROR=mirror)

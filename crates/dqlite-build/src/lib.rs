@@ -7,7 +7,8 @@
 //!    `pkgconfig` directory.
 //! 2. The directory `packages` of this crate. Packaged crates and source distributions have it.
 //! 3. The cache, `dqlite/packages` in `XDG_CACHE_HOME` or `~/.cache`.
-//! 4. The mirror `DQLITE_DEBIAN_MIRROR`, or else the mirrors in apt's configuration.
+//! 4. The mirror `DQLITE_DEBIAN_MIRROR`, or else Debian's mirrors in apt's configuration, and then
+//!    the default mirror that the package `python-apt-common` names. Ubuntu has that package too.
 //!
 //! If the mirrors have dropped a locked version, the build takes the current one of the same series
 //! and prints a warning. apt then checks Debian's signature in place of the lock file.

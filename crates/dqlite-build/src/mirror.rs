@@ -1,6 +1,6 @@
 //! Fetches from mirrors of Debian, by apt's own downloader or by curl. Nothing needs root.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
@@ -10,9 +10,24 @@ use crate::{Result, read};
 
 /// Knows the machine's proxy and credentials for mirrors, which curl does not.
 const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
-const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+/// The keys that sign Debian's index of packages.
+const KEYRING: SystemFile = SystemFile {
+    package: "debian-archive-keyring",
+    path: "usr/share/keyrings/debian-archive-keyring.gpg",
+};
+/// The description of Debian's suites, from which the system's tools offer sources for apt.
+const SUITE_TEMPLATES: SystemFile = SystemFile {
+    package: "python-apt-common",
+    path: "usr/share/python-apt/templates/Debian.info",
+};
 /// For one program. The longest run fetches 11 MB.
 const TIMEOUT: Duration = Duration::from_mins(5);
+/// Downloads the package `$2` from apt's sources, and unpacks the package in the directory `$1`.
+const UNPACK: &str = r#"
+cd "$1"
+apt-get download -oAcquire::Retries=3 -oAPT::Sandbox::User=root "$2"
+dpkg-deb --extract ./*.deb .
+"#;
 /// Given by `-c`, which apt reads last: the machine's proxy stays in force, its hooks do not.
 const PRIVATE_APT: &str = r#"
 Dir::State::Lists "{home}";
@@ -31,8 +46,33 @@ Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
 #clear APT::Update::Post-Invoke-Success;
 "#;
 
+/// A file that Debian and its derivatives, such as Ubuntu, have in a package.
+struct SystemFile {
+    package: &'static str,
+    /// The path below the root directory.
+    path: &'static str,
+}
+
+impl SystemFile {
+    /// Returns the installed file, or else unpacks its package from apt's sources into `scratch`.
+    fn find(&self, scratch: &Path) -> Result<PathBuf> {
+        let directory = scratch.join(self.package);
+        let places = [Path::new("/").join(self.path), directory.join(self.path)];
+        if !places.iter().any(|file| file.exists()) {
+            fs::create_dir_all(&directory)?;
+            let directory = &*directory.to_string_lossy();
+            run("sh", &["-ec", UNPACK, "sh", directory, self.package]).map_err(|error| {
+                let package = self.package;
+                format!("{package} is not installed, and apt cannot download it: {error}")
+            })?;
+        }
+        let found = places.into_iter().find(|file| file.exists());
+        Ok(found.ok_or_else(|| format!("{} has no file {}", self.package, self.path))?)
+    }
+}
+
 /// The mirrors of Debian in apt's configuration. A machine without apt has none.
-pub(crate) fn of_this_machine() -> Vec<String> {
+pub(crate) fn configured() -> Vec<String> {
     let listing = run("apt-get", &["update", "--print-uris"]).unwrap_or_default();
     let mut mirrors = Vec::new();
     for mirror in listing.lines().filter_map(mirror_of_index) {
@@ -41,6 +81,25 @@ pub(crate) fn of_this_machine() -> Vec<String> {
         }
     }
     mirrors
+}
+
+/// Debian's default mirror, as the system describes it. Ubuntu has no other mirror of Debian.
+pub(crate) fn default(scratch: &Path) -> Result<String> {
+    let file = SUITE_TEMPLATES
+        .find(scratch)
+        .map_err(|error| format!("this machine knows no default mirror of Debian: {error}"))?;
+    let templates = String::from_utf8(read(&file)?)?;
+    let mirror = mirror_of_sid(&templates)
+        .ok_or_else(|| format!("{} names no mirror for sid", file.display()))?;
+    Ok(mirror.to_owned())
+}
+
+/// The field `BaseURI` of the paragraph that describes the suite sid.
+fn mirror_of_sid(templates: &str) -> Option<&str> {
+    let describes_sid = |paragraph: &&str| paragraph.lines().any(|line| line == "Suite: sid");
+    let mut fields = templates.split("\n\n").find(describes_sid)?.lines();
+    let mirror = fields.find_map(|line| line.strip_prefix("BaseURI:"))?;
+    Some(mirror.trim().trim_end_matches('/'))
 }
 
 /// The mirror in a line such as `'MIRROR/dists/SUITE/InRelease' FILE 0`, if the suite is Debian's.
@@ -80,17 +139,14 @@ pub(crate) fn fetch(mirror: &str, package: &Package, scratch: &Path) -> Result<V
 
 /// The version of `locked` that sid has today. apt checks Debian's signature on the checksum.
 pub(crate) fn current(mirror: &str, locked: &Package, scratch: &Path) -> Result<Package> {
-    if ![APT_HELPER, KEYRING]
-        .map(Path::new)
-        .iter()
-        .all(|file| file.exists())
-    {
-        return Err("only a machine with apt and Debian's keys can verify one".into());
+    if !Path::new(APT_HELPER).exists() {
+        return Err("only a machine with apt can verify one".into());
     }
+    let keyring = KEYRING.find(scratch)?;
     let home = scratch.join("apt").join(&locked.architecture);
     fs::create_dir_all(home.join("partial"))?;
     fs::create_dir_all(home.join("sources"))?;
-    let source = format!("deb [signed-by={KEYRING}] {mirror} sid main\n");
+    let source = format!("deb [signed-by={}] {mirror} sid main\n", keyring.display());
     fs::write(home.join("sources/sid.list"), source)?;
     let settings = PRIVATE_APT
         .replace("{home}", &home.to_string_lossy())
@@ -179,6 +235,15 @@ mod tests {
         assert_eq!(mirror_of_index(&line("trixie")), mirror);
         assert_eq!(mirror_of_index(&line("trixie-security")), None);
         assert_eq!(mirror_of_index("Reading package lists..."), None);
+    }
+
+    #[test]
+    fn template_of_sid_names_a_mirror() {
+        let security = "Suite: stable-security\nBaseURI: http://security.example/\n\n";
+        let sid = "Suite: sid\nRepositoryType: deb\nBaseURI: http://mirror.example/debian/\n";
+        let mirror = Some("http://mirror.example/debian");
+        assert_eq!(mirror_of_sid(&format!("{security}{sid}")), mirror);
+        assert_eq!(mirror_of_sid(&format!("Suite: sid\n\n{security}")), None);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The order of the places where a library is looked for.
 
 use std::path::{Path, PathBuf};
-use std::{env, fs, process};
+use std::{env, fs, iter, process};
 
 use crate::lock::{Library, Package};
 use crate::{Result, deb, instruct, mirror, read};
@@ -26,7 +26,7 @@ pub struct Search {
     pub packaged: PathBuf,
     /// The packages that earlier builds have fetched.
     pub cache: PathBuf,
-    /// The user's mirror, `DQLITE_DEBIAN_MIRROR`. Without one, apt's mirrors are used.
+    /// The user's mirror, `DQLITE_DEBIAN_MIRROR`. Without one, the machine's are used.
     pub mirror: Option<String>,
     /// A directory for downloads, which no other process uses.
     pub scratch: PathBuf,
@@ -111,8 +111,10 @@ impl Search {
         }
         let mut reasons = Vec::new();
         for mirror in self.mirrors() {
-            match mirror::fetch(&mirror, package, &self.scratch) {
-                Ok(content) => {
+            let fetch =
+                |mirror: String| Ok((mirror::fetch(&mirror, package, &self.scratch)?, mirror));
+            match mirror.and_then(fetch) {
+                Ok((content, mirror)) => {
                     let content = verified(package, content, &format!("{name} from {mirror}"))?;
                     // The build needs no cache, and the home directory may be read-only.
                     let _ = self.keep(&name, &content);
@@ -126,7 +128,7 @@ impl Search {
 
     /// Takes a newer version, because no mirror gave the locked one.
     fn successor(&self, locked: &Package, mut reasons: Vec<String>) -> Result<(Package, Vec<u8>)> {
-        for mirror in self.mirrors() {
+        for mirror in self.mirrors().flatten() {
             match mirror::current(&mirror, locked, &self.scratch) {
                 Ok(package) => {
                     let content = self.content(&package)?;
@@ -145,11 +147,14 @@ impl Search {
         Err(not_found(locked, &reasons))
     }
 
-    fn mirrors(&self) -> Vec<String> {
-        match &self.mirror {
-            Some(mirror) => vec![mirror.trim_end_matches('/').to_owned()],
-            None => mirror::of_this_machine(),
+    /// The default mirror comes last, and is looked up only if the others have failed. Ubuntu needs
+    /// it also if apt has other mirrors, because vendors' repositories have a suite `stable` too.
+    fn mirrors(&self) -> Box<dyn Iterator<Item = Result<String>> + '_> {
+        if let Some(mirror) = &self.mirror {
+            return Box::new(iter::once(Ok(mirror.trim_end_matches('/').to_owned())));
         }
+        let default = iter::once_with(|| mirror::default(&self.scratch));
+        Box::new(mirror::configured().into_iter().map(Ok).chain(default))
     }
 
     /// Puts a file into the cache at once, because other builds read it.
@@ -182,10 +187,7 @@ fn verified(
 }
 
 fn not_found(package: &Package, reasons: &[String]) -> crate::Error {
-    let reasons = match reasons {
-        [] => "this machine has no mirror of Debian in apt's configuration".to_owned(),
-        _ => reasons.join("\n"),
-    };
+    let reasons = reasons.join("\n");
     let name = package.file_name();
     format!(
         "cannot get Debian's package {name}:\n{reasons}\n{}",
