@@ -12,14 +12,15 @@ from installation import ROOT, Installation, mounted
 
 pytestmark = pytest.mark.timeout(600)
 
-WITHOUT_APT = "mount -t tmpfs none /usr/lib/apt && mount --bind /dev/null /usr/bin/apt-get"
-UBUNTU = """
-for place in /etc/apt /var/lib/apt/lists /var/cache/apt /usr/share/python-apt; do
-  test ! -d $place || mount -t tmpfs none $place
-done
+HIDE = "for it in {} /usr/share/python-apt; do test ! -d $it || mount -t tmpfs none $it; done"
+WITHOUT_APT = HIDE.format("/usr/lib/apt") + " && mount --bind /dev/null /usr/bin/apt-get"
+UBUNTU = (
+    HIDE.format("/etc/apt /var/lib/apt/lists /var/lib/dpkg /var/cache/apt")
+    + """
 echo 'deb [trusted=yes] {archive} noble main' >/etc/apt/sources.list
-apt-get update -oAPT::Sandbox::User=root
+apt-get update -qq -oAPT::Sandbox::User=root -oDir::State::status=/dev/null
 echo 'deb {archive}/vendor stable main' >>/etc/apt/sources.list"""
+)
 CONTROL = "Package: python-apt-common\nVersion: 1\nArchitecture: all\n"
 MANIFEST = ["--locked", "--manifest-path", "clone/Cargo.toml"]
 
