@@ -121,6 +121,7 @@ def test_dump_loads_into_sqlite_and_back(stored, run, url):
     assert copy.execute(names).fetchall() == [("index", "i"), ("trigger", "r"), ("view", "v")]
     damaged = copy.execute("SELECT hex(v), typeof(v) FROM w WHERE k = 'damaged'")
     assert damaged.fetchone() == ("27FF27", "text")
+    copy.close()
     other = url + "_copy"
     assert run("shell", other, stdin=dump.stdout).returncode == 0
     assert run("shell", other, "-e", ".dump").stdout == dump.stdout
