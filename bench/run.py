@@ -155,7 +155,7 @@ def update(page: Path, bench: Bench) -> None:
     page.write_text(text)
     image = re.search(r"<!-- make bench: chart -->\n!\[.*\]\((.*)\)", text)
     if image and bench.charted:
-        title = "Transactions of two inserts per second: 64 clients, three nodes"
+        title = "Transactions per second: two inserts, 64 clients, three nodes"
         (page.parent / image[1]).write_text(chart.bars(title, bench.charted))
 
 
