@@ -57,12 +57,15 @@ def crate(developer):
     return arguments
 
 
-@pytest.fixture
-def ubuntu_archive(mirror, tmp_path):
-    """An archive with the one package that names a mirror of Debian."""
+@pytest.fixture(params=["Debian.info", "debian.info"])
+def ubuntu_archive(request, mirror, tmp_path):
+    """An archive with the package that names a mirror of Debian. Version 3 renamed the file."""
     top, files = tmp_path / "ubuntu", tmp_path / "files"
     write(files / "DEBIAN/control", CONTROL)
-    write(files / "usr/share/python-apt/templates/Debian.info", f"Suite: sid\nBaseURI: {mirror}/\n")
+    write(
+        files / "usr/share/python-apt/templates" / request.param,
+        f"Suite: sid\nBaseURI: {mirror}/\n",
+    )
     top.mkdir()
     subprocess.run(["dpkg-deb", "--build", files, top / "one.deb"], check=True)
     content = (top / "one.deb").read_bytes()

@@ -13,12 +13,15 @@ const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
 /// The keys that sign Debian's index of packages.
 const KEYRING: SystemFile = SystemFile {
     package: "debian-archive-keyring",
-    path: "usr/share/keyrings/debian-archive-keyring.gpg",
+    paths: &["usr/share/keyrings/debian-archive-keyring.gpg"],
 };
 /// The description of Debian's suites, from which the system's tools offer sources for apt.
 const SUITE_TEMPLATES: SystemFile = SystemFile {
     package: "python-apt-common",
-    path: "usr/share/python-apt/templates/Debian.info",
+    paths: &[
+        "usr/share/python-apt/templates/debian.info",
+        "usr/share/python-apt/templates/Debian.info",
+    ],
 };
 /// For one program. The longest run fetches 11 MB.
 const TIMEOUT: Duration = Duration::from_mins(5);
@@ -49,25 +52,35 @@ Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
 /// A file that Debian and its derivatives, such as Ubuntu, have in a package.
 struct SystemFile {
     package: &'static str,
-    /// The path below the root directory.
-    path: &'static str,
+    /// The path below the root directory, in each version of the package.
+    paths: &'static [&'static str],
 }
 
 impl SystemFile {
     /// Returns the installed file, or else unpacks its package from apt's sources into `scratch`.
     fn find(&self, scratch: &Path) -> Result<PathBuf> {
-        let directory = scratch.join(self.package);
-        let places = [Path::new("/").join(self.path), directory.join(self.path)];
-        if !places.iter().any(|file| file.exists()) {
-            fs::create_dir_all(&directory)?;
-            let directory = &*directory.to_string_lossy();
-            run("sh", &["-ec", UNPACK, "sh", directory, self.package]).map_err(|error| {
-                let package = self.package;
-                format!("{package} is not installed, and apt cannot download it: {error}")
-            })?;
+        let (package, directory) = (self.package, scratch.join(self.package));
+        if let Some(file) = self
+            .below(Path::new("/"))
+            .or_else(|| self.below(&directory))
+        {
+            return Ok(file);
         }
-        let found = places.into_iter().find(|file| file.exists());
-        Ok(found.ok_or_else(|| format!("{} has no file {}", self.package, self.path))?)
+        fs::create_dir_all(&directory)?;
+        run(
+            "sh",
+            &["-ec", UNPACK, "sh", &directory.to_string_lossy(), package],
+        )
+        .map_err(|error| {
+            format!("{package} is not installed, and apt cannot download it: {error}")
+        })?;
+        let missing = || format!("{package} has no file {}", self.paths.join(" or ")).into();
+        self.below(&directory).ok_or_else(missing)
+    }
+
+    fn below(&self, root: &Path) -> Option<PathBuf> {
+        let mut files = self.paths.iter().map(|path| root.join(path));
+        files.find(|file| file.exists())
     }
 }
 
