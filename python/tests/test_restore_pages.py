@@ -31,6 +31,7 @@ CONTENT = """
     CREATE VIEW words AS SELECT word FROM hidden;
     CREATE TRIGGER never AFTER INSERT ON counted BEGIN DELETE FROM keyed; END;
     ANALYZE;
+    DROP TABLE IF EXISTS sqlite_stat4;  -- only some builds of SQLite have it
     PRAGMA user_version = 7;
 """
 QUERIES = [

@@ -17,7 +17,7 @@ CREATE TABLE people (id INTEGER PRIMARY KEY, name TEXT);
 .import --csv --skip 1 ../titled.txt people
 .separator ;
 .import ../bare.txt people
-.print "one; two" three\tfour
+.print "one; two" three "\tfour"
 .h on
 .nullv ?
 SELECT *, NULL AS gap FROM people;
