@@ -69,7 +69,7 @@ ci: ## what a change must pass, from a fresh clone
 	$(MAKE) --jobs=2 ci-tests ci-background
 
 # Tests often wait, and compilers never do. So these run beside them, with the lowest priority.
-.PHONY: ci-tests ci-background ci-cargo ci-suites
+.PHONY: ci-tests ci-background ci-cargo ci-raft ci-sqlx ci-suites
 ci-background:
 	nice -n 19 $(MAKE) verify-api verify-platforms
 
@@ -82,7 +82,13 @@ ci-tests:
 # Cargo locks target/debug, so the commands that need it run in sequence.
 ci-cargo:
 	nice -n 19 $(MAKE) verify-rust
+	$(MAKE) --jobs=2 ci-raft ci-sqlx
+
+# These use only one CPU, and sqlx has a target directory of its own.
+ci-raft:
 	$(MAKE) test-valgrind simulate-cluster
+
+ci-sqlx:
 	nice -n 19 $(MAKE) --assume-old=$(INSTALLED) test-sqlx verify-sqlx
 
 ci-suites:
