@@ -84,7 +84,7 @@ ci-cargo:
 	nice -n 19 $(MAKE) verify-rust
 	$(MAKE) --jobs=2 ci-raft ci-sqlx
 
-# These use only one CPU, and sqlx has a target directory of its own.
+# Valgrind and the simulation use one CPU. sqlx has its own target directory, and takes the other.
 ci-raft:
 	$(MAKE) test-valgrind simulate-cluster
 

@@ -122,7 +122,7 @@ $(SUITES)/sqlite3:
 	$(STAGE) "download of CPython's tests" python/suites/sqlite3/install $@
 
 $(SUITES)/applications/.installed: python/suites/applications/requirements.txt
-	$(PYTHON) -m venv $(@D)
+	tools/create-venv $(PYTHON) $(@D)
 	$(STAGE) "download of the applications" $(@D)/bin/pip install --requirement $<
 	touch $@
 
