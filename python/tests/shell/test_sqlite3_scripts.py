@@ -54,6 +54,12 @@ def test_script_prints_what_sqlite3_prints(shell, tmp_path):
     assert (ours.returncode, ours.stdout) == (0, theirs.stdout), ours.stderr
 
 
+def test_backslash_is_resolved_outside_quotes(shell):
+    """As in sqlite3 3.40. Version 3.46 keeps the backslash, so the script above quotes it."""
+    done = shell(stdin=".print three\\tfour\n")
+    assert (done.returncode, done.stdout) == (0, "three\tfour\n"), done.stderr
+
+
 def test_nodes_accept_everyday_pragmas(shell):
     done = shell(stdin="PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA wal_checkpoint;")
     assert (done.returncode, done.stdout) == (0, "wal\n0\t-1\t-1\n"), done.stderr
