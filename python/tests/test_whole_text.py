@@ -1,8 +1,11 @@
 """Text with NUL, and text that is not UTF-8."""
 
 import contextlib
+import json
 import socket
 import sqlite3
+import subprocess
+import sys
 
 import pytest
 
@@ -43,6 +46,22 @@ def test_other_clients_get_text_up_to_nul(server, database):
 def test_export_of_a_query_keeps_nul(url, tmp_path):
     dqlite.transfer.export(url, tmp_path / "out.csv", query="SELECT 'a' || char(0) || 'b' AS v")
     assert b"a\0b" in (tmp_path / "out.csv").read_bytes()
+
+
+@pytest.mark.parametrize("encoding", ["UTF-16le", "UTF-16be"])
+def test_export_and_dump_of_a_utf16_database_are_utf8(conn, url, tmp_path, encoding):
+    conn.executescript(f"PRAGMA encoding = '{encoding}'; CREATE TABLE t (a TEXT)")
+    conn.executemany("INSERT INTO t VALUES (?)", [("tée",), ("a\0b",)])
+
+    dqlite.transfer.export(url, tmp_path / "out.jsonl", table="t")
+    lines = (tmp_path / "out.jsonl").read_bytes().splitlines()
+    assert [json.loads(line)["a"] for line in lines] == ["tée", "a\0b"]
+
+    command = [sys.executable, "-m", "dqlite", url, ".dump"]
+    dump = subprocess.run(command, capture_output=True, check=True).stdout
+    with contextlib.closing(sqlite3.connect(":memory:")) as copy:
+        copy.executescript(dump.decode())
+        assert copy.execute("SELECT a FROM t").fetchall() == [("tée",), ("a\0b",)]
 
 
 def test_column_name_that_is_not_utf8_fails_only_its_statement(addresses, tmp_path, caplog):

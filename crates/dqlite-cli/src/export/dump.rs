@@ -7,6 +7,7 @@ use anyhow::Result;
 use dqlite_proto::sql::{TokenKind, Tokens};
 use rusqlite::types::ValueRef;
 
+use super::stored_text;
 use crate::file::reader::Reader;
 use crate::file::schema::{Content, Schema, Table};
 use crate::format::{literal, quoted_name, quoted_text};
@@ -94,12 +95,15 @@ fn write_rows(source: &mut impl Reader, table: &Table, out: &mut dyn Write) -> R
         None => format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), quote({name}))"),
     };
     let select = table.select_as(columns.iter().map(value));
+    let encoding = source.texts(stored_text::ENCODING)?.concat();
     source.each_row(&select, &mut |row| {
         write!(out, "INSERT INTO {target} VALUES(")?;
         for (at, value) in row.iter().enumerate() {
             out.write_all(if at == 0 { b"" } else { b"," })?;
             match value {
-                ValueRef::Blob(text) => out.write_all(&text_literal(text))?,
+                ValueRef::Blob(text) => {
+                    out.write_all(&text_literal(&stored_text::to_utf8(text, &encoding)))?;
+                }
                 quoted => out.write_all(quoted.as_bytes()?)?,
             }
         }

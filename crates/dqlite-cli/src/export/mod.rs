@@ -2,6 +2,7 @@
 
 pub(crate) mod dump;
 pub(crate) mod row_writer;
+mod stored_text;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -115,14 +116,20 @@ fn write_table(
         "SELECT {} FROM {table}",
         selected.collect::<Vec<_>>().join(", ")
     );
+    let encoding: String = transaction.query_scalar(stored_text::ENCODING, ())?;
+
     writer.header(&names, out)?;
     for row in transaction.query_stream(&sql, ())? {
         let row = row?;
+        let mut whole_texts = Vec::new();
         let mut values = Record::of(&row).values;
         for (at, whole) in with_nul.iter().zip(values.split_off(names.len())) {
             if let ValueRef::Blob(text) = whole {
-                values[*at] = ValueRef::Text(text);
+                whole_texts.push((*at, stored_text::to_utf8(text, &encoding)));
             }
+        }
+        for (at, text) in &whole_texts {
+            values[*at] = ValueRef::Text(text);
         }
         writer.row(
             &Record {
