@@ -106,6 +106,52 @@ def test_frozen_node_is_replaced(own_trio, until):
                 own_trio.resume(node)
 
 
+def test_local_query_reads_its_own_table_after_a_snapshot_that_hides_a_drop(
+    tmp_path, addresses, until
+):
+    def create(*tables):
+        with leader.connect("app") as conn:
+            for table in tables:
+                conn.execute(f"create table {table} as select '{table}' as v")
+
+    def shorten_log():
+        with leader.connect("other") as conn:
+            for version in range(1, 41):
+                conn.execute(f"pragma user_version = {version}")
+
+    def has_arrived(table):
+        with dqlite.connect(node, database="app", consistency="local") as new:
+            return new.fetchval("select name from sqlite_schema order by rowid desc") == table
+
+    first, second = addresses(2)
+    options = {"snapshot_threshold": 16, "snapshot_trailing": 16, "manage_roles": False}
+    with (
+        dqlite.Node(first, tmp_path / "1", cluster=[first], **options) as leader,
+        dqlite.Node(second, tmp_path / "2", cluster=[first], **options) as node,
+        dqlite.Client([first]) as client,
+    ):
+        client.assign(node.id, dqlite.Role.STANDBY)
+        create("a", "b", "c")
+        until(lambda: has_arrived("c"))
+        with dqlite.connect(node, database="app", consistency="local") as local:
+            assert local.fetchval("select v from a") == "a"
+
+            # A spare gets no entries, so it catches up by a snapshot.
+            client.assign(node.id, dqlite.Role.SPARE)
+            shorten_log()
+            client.drop_database("app")
+            create("b", "a")
+            shorten_log()
+            client.assign(node.id, dqlite.Role.STANDBY)
+            until(lambda: has_arrived("a"))
+
+            # Now the new database has the schema version that the connection remembers.
+            create("c")
+            until(lambda: has_arrived("c"))
+            assert local.fetchval("select v from a") == "a"
+            assert local.address == second
+
+
 INSERT = "insert into t(a) values (?)"
 # Each stores the number, and returns when that is acknowledged.
 WRITES = {

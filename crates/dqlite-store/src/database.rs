@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -38,6 +38,8 @@ pub(crate) struct Database {
     versions: Mutex<Versions>,
     /// How often the database was deleted. The count changes under the lock of the versions.
     deletions: AtomicU64,
+    /// How often a snapshot has replaced the database. This count changes under that lock, too.
+    snapshots: AtomicU64,
 }
 
 /// Whether a database exists.
@@ -189,6 +191,7 @@ impl Database {
             blank: blank.clone(),
             versions: Mutex::new(versions),
             deletions: AtomicU64::new(0),
+            snapshots: AtomicU64::new(0),
         }
     }
 
@@ -202,6 +205,11 @@ impl Database {
     /// in between.
     pub(crate) fn deletions(&self) -> u64 {
         self.deletions.load(Ordering::Acquire)
+    }
+
+    /// How often a snapshot has replaced the database. Read the count after taking a version.
+    pub(crate) fn snapshots(&self) -> u64 {
+        self.snapshots.load(Ordering::Acquire)
     }
 
     /// What readers see.
@@ -363,13 +371,13 @@ impl Database {
 
     /// Applies the entry of another leader, or of an earlier leadership.
     pub(crate) fn apply_foreign(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
-        self.replace(frames.apply_to(&self.committed().state)?);
+        let state = frames.apply_to(&self.committed().state)?;
+        self.replace(lock(&self.versions), state);
         Ok(())
     }
 
     /// Commits a state that no writer here has made; `None` deletes the database.
-    fn replace(&self, state: Option<State>) {
-        let mut versions = lock(&self.versions);
+    fn replace(&self, mut versions: MutexGuard<'_, Versions>, state: Option<State>) {
         let _abandoned = versions.abandon();
         let number = versions.next_number();
         let _change = self.commit(&mut versions, state, number);
@@ -384,16 +392,24 @@ impl Database {
         drop(versions);
     }
 
-    /// Commits the state of a snapshot. A snapshot hides a deletion if the database was created
-    /// again.
+    /// Commits the state of a snapshot.
+    ///
+    /// A snapshot hides a deletion if the database was created again. The new database counts its
+    /// schema versions from 0, and can reach the version that a connection remembers of the old
+    /// one. SQLite would then read the pages of one table under the name of another. The first
+    /// page shows only some such deletions, so each connection forgets its schema.
     pub(crate) fn restore(&self, state: Option<&State>) {
         let before = self.committed().state;
         if state
             .is_some_and(|it| header::reuses_schema_version(before.first_page(), it.first_page()))
         {
-            self.replace(None);
+            self.replace(lock(&self.versions), None);
         }
-        self.replace(state.map(State::fork));
+
+        let state = state.map(State::fork);
+        let versions = lock(&self.versions);
+        self.snapshots.fetch_add(1, Ordering::Release);
+        self.replace(versions, state);
     }
 
     /// Lets the committed state forget the pages that a checkpoint has stored.

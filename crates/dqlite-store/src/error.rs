@@ -23,6 +23,10 @@ pub enum Error {
     /// The database was deleted after the connection was opened.
     #[error("the database was dropped")]
     Dropped,
+    /// A snapshot has replaced the database, so the connection has forgotten its schema. The
+    /// statement has read nothing, and can run again.
+    #[error("a snapshot has replaced the database; run the statement again")]
+    SchemaForgotten,
     /// The original of a copy, or the database to delete, does not exist.
     #[error("the database does not exist")]
     NoDatabase,

@@ -48,7 +48,7 @@ impl PageCache {
         }
     }
 
-    /// Call this if SQLite has seen a state that will never be committed.
+    /// Call this if SQLite has seen a state from which the next one may not descend.
     pub(crate) const fn forget(&mut self) {
         self.number = None;
         self.has_stale_schema = true;

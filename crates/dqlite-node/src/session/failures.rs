@@ -234,6 +234,7 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
             ),
         ),
         Error::Dropped => dropped(),
+        Error::SchemaForgotten => failure(Code::SCHEMA, error.to_string()),
         Error::NoDatabase => failure(Code::CANTOPEN, error.to_string()),
         Error::NotEmpty => failure(Code::CONSTRAINT, error.to_string()),
         Error::Busy => failure(Code::BUSY, error.to_string()),

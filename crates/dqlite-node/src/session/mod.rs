@@ -163,7 +163,13 @@ impl<'a> Session<'a> {
 
     /// Answers a request. Returns false if the session is over.
     pub(crate) fn answer(&mut self, request: &Request) -> bool {
-        let result = self.dispatch(request);
+        let mut result = self.dispatch(request);
+        // The first read after an installed snapshot fails before its first row. Only a local
+        // session outlives a snapshot, and its requests have no effects.
+        if self.executor.is_local() && result.as_ref().is_err_and(|it| it.code == Code::SCHEMA) {
+            result = self.dispatch(request);
+        }
+
         let figures = self.executor.take_figures(result.is_err());
         let counters = &self.settings.channels.counters;
         if figures.took_lock_early {

@@ -45,7 +45,7 @@ pub(crate) enum Refusal {
     ReadOnly,
     /// A limit on transactions is reached.
     Full,
-    /// The database or the leadership is gone, or a page is damaged.
+    /// The database, its schema or the leadership is gone, or a page is damaged.
     Gone,
 }
 
@@ -83,6 +83,8 @@ pub(crate) struct View {
     fetched: Vec<Page>,
     /// How often the database had been deleted when the view was opened.
     deletions: u64,
+    /// How often a snapshot had replaced the database when SQLite last had no schema.
+    snapshots: u64,
     /// The purpose of the next SHARED lock.
     purpose: Purpose,
     /// The state for the next SHARED lock, after an upgrade has failed.
@@ -122,6 +124,7 @@ impl View {
             store: Arc::clone(store),
             state: None,
             deletions: database.deletions(),
+            snapshots: database.snapshots(),
             database,
             access,
             write_lock,
@@ -220,7 +223,11 @@ impl View {
 
     /// Returns true once if SQLite must forget its schema.
     pub(crate) fn take_stale_schema(&mut self) -> bool {
-        self.cache.take_stale_schema()
+        let is_stale = self.cache.take_stale_schema();
+        if is_stale {
+            self.snapshots = self.database.snapshots();
+        }
+        is_stale
     }
 
     /// SQLite's busy handler: returns true if another attempt will see the tip.
@@ -377,6 +384,12 @@ impl View {
             self.database.committed()
         };
         self.check_not_dropped()?;
+        if self.snapshots != self.database.snapshots() {
+            // SQLite cannot forget its schema inside a statement.
+            self.cache.forget();
+            return Err(self.fail(Error::SchemaForgotten));
+        }
+
         self.cache.begin(version.number, self.purpose);
         self.seen = version.commit.or(self.seen.take());
         Ok(version.state)

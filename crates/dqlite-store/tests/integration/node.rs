@@ -215,6 +215,13 @@ impl Client {
     }
 
     pub(crate) fn run(&self, sql: &str) -> Result<Rows, Error> {
+        match self.run_once(sql) {
+            Err(Error::SchemaForgotten) => self.run_once(sql),
+            result => result,
+        }
+    }
+
+    fn run_once(&self, sql: &str) -> Result<Rows, Error> {
         let result = self.step(sql);
         self.connection.finish_statement(result.is_ok())?;
         Ok(result?)

@@ -95,6 +95,31 @@ fn snapshot_with_a_new_database_of_the_same_schema_version_ends_its_readers() {
 }
 
 #[test]
+fn reader_forgets_its_schema_after_a_snapshot_that_hides_a_drop() {
+    let table = |name| format!("CREATE TABLE {name} AS SELECT '{name}' AS v");
+    let node = Node::with_script(&["a", "b", "c"].map(table).join("; "));
+    let follower = follower_of(&node);
+    let reader = follower.reader();
+    let mut prepared = reader
+        .connection
+        .sqlite()
+        .prepare("SELECT v FROM a")
+        .unwrap();
+    assert_eq!(reader.value("SELECT v FROM a"), "a");
+
+    // The snapshot has a lower schema version, and a later entry reaches that of the reader.
+    target(&node, NAME).drop_database().unwrap();
+    node.writer().script(&["b", "a"].map(table).join("; "));
+    follower.store.restore(&node.store.snapshot());
+    node.writer().script(&table("c"));
+    follower.commit(node.log().last().unwrap());
+
+    assert_eq!(reader.value("SELECT v FROM a"), "a");
+    let value: String = prepared.query_row([], |row| row.get(0)).unwrap();
+    assert_eq!(value, "a");
+}
+
+#[test]
 fn copy_is_independent_of_its_source() {
     for how in BOTH {
         let node = Node::with_script(OLD);
