@@ -14,6 +14,7 @@ import pytest
 import dqlite
 import dqlite.aio
 import dqlite.dbapi
+from dqlite._core.transaction_control import TAKE_WRITE_LOCK
 from dqlite.testing import free_addresses
 
 SCHEMA = """
@@ -253,6 +254,35 @@ def test_reads_that_cannot_be_repeated_are_compared_by_their_pages(mine, other, 
     with pytest.raises(dqlite.Error, match="roll"):
         mine.execute("INSERT INTO t (v) VALUES (3)")
     assert rows(other, "SELECT v FROM t") == [(2,), (1,)]
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        "SELECT n FROM counter",
+        f"{ROWS.format(200000)} SELECT sum(x + n) FROM c, counter",
+        "SELECT own(n) FROM counter",
+    ],
+    ids=["small", "large", "function"],
+)
+def test_request_for_the_lock_gives_the_lock_or_a_conflict(mine, other, read):
+    mine.create_function("own", 1, abs)
+
+    def read_and_lock(meanwhile):
+        with mine.transaction("concurrent"), mine.transaction():
+            mine.fetch(read)
+            other.execute(meanwhile)
+            with other.transaction(), pytest.raises(dqlite.BusyError):
+                mine.execute(TAKE_WRITE_LOCK)
+            mine.execute(TAKE_WRITE_LOCK)
+            assert is_locked(other)
+            assert rows(mine, "SELECT * FROM t") == rows(other, "SELECT * FROM t")
+
+    read_and_lock("SELECT 1")
+    read_and_lock("INSERT INTO t (v) VALUES (1)")
+    with pytest.raises(dqlite.BusyError, match="another transaction has changed"):
+        read_and_lock("UPDATE counter SET n = 1")
+    assert not is_locked(other)
 
 
 def test_full_text_index_and_foreign_keys_work_on_private_pages(mine, other):

@@ -10,16 +10,17 @@
 //! replies. So it is serializable, and constraints, triggers and the feed need no change.
 
 use dqlite_proto::sql::StatementKind;
-use dqlite_proto::{Code, Failure, keepalive};
+use dqlite_proto::{Code, Failure, ParamsRef, keepalive};
 use dqlite_store::Inputs;
 use dqlite_store::rusqlite::Statement;
 
 use super::step::Call;
 use super::upgrade::{Concurrent, Phase, Unlocked};
 use super::{Executor, Output};
+use crate::session::failures;
 use crate::session::history::{History, Observed, Run};
 use crate::session::plans::Choice;
-use crate::session::verbs::kind;
+use crate::session::verbs::{Write, is_lock_request, kind};
 
 /// What happens to a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +73,13 @@ impl Executor<'_> {
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
         let kind = kind(call.sql);
+        if kind == StatementKind::Pragma && is_lock_request(call.sql) {
+            if !self.leave_history()? {
+                self.lock_by_pages()?;
+            }
+            return self.run_ordinary(statement, call).map(drop);
+        }
+
         match route(phase, kind, !statement.readonly(), self.is_repeatable()) {
             Route::Deferred => return self.run_read(kind, statement, call),
             Route::Unrecorded => return self.step(statement, call).map(drop),
@@ -97,6 +105,34 @@ impl Executor<'_> {
         self.take_write_lock()?;
         self.took_lock_early.set(true);
         Ok(true)
+    }
+
+    /// Takes the write lock for a transaction whose history cannot run a second time. The
+    /// transaction has a conflict if a page has changed that it has read, as at its first write.
+    fn lock_by_pages(&self) -> Result<(), Failure> {
+        // Inside a transaction, this statement begins to write and then fails. SQLite has no other
+        // statement that takes the lock and changes nothing, not even the result of `changes()`.
+        let sql = "BEGIN IMMEDIATE";
+        let mut call = Call {
+            sql,
+            write: Write::Lock,
+            params: ParamsRef::NONE,
+            output: Output::None,
+            buffer: &mut Vec::new(),
+            has_called: false,
+        };
+        let begun = self.functions.without_calls(|| {
+            let prepared = self.connection.sqlite().prepare(sql);
+            self.run_ordinary(&mut prepared.map_err(failures::of_sqlite)?, &mut call)
+        });
+        let failure = begun.err().expect("a transaction is open");
+        if !self.has_written() {
+            return Err(failure);
+        }
+
+        self.unlocked.take();
+        self.took_lock_early.set(true);
+        Ok(())
     }
 
     /// Runs a statement before the first private write, with the inputs that a second run needs.
