@@ -142,7 +142,7 @@ impl Connection {
         // With `secure_delete`, a DROP would copy the table into the journal. And SQLite undoes a
         // write that has found no space only at the next read.
         let sql = "PRAGMA temp.secure_delete = FAST; PRAGMA temp.schema_version";
-        if !vfs::has_only_main(&self.sqlite) {
+        if !self.has_only_main() {
             // A failure only leaves the file larger.
             let _ = self.sqlite.execute_batch(sql);
         }
@@ -226,9 +226,22 @@ impl Connection {
     /// the tip.
     pub fn expect_write(&self) {
         // A write to a temporary table needs no lock.
-        if self.access == Access::ReadWrite && vfs::has_only_main(&self.sqlite) {
+        if self.access == Access::ReadWrite && self.has_only_main() {
             lock(&self.view).expect_write();
         }
+    }
+
+    /// Returns true if the connection has neither temporary tables nor an attached database.
+    pub fn has_only_main(&self) -> bool {
+        vfs::has_only_main(&self.sqlite)
+    }
+
+    /// Waits for the write lock on behalf of the next write, so that queries before it see the
+    /// state that it will change. Returns false if the open transaction reads an older state; its
+    /// write will then fail with `SQLITE_BUSY_SNAPSHOT`.
+    pub fn lock_tip(&self) -> Result<bool, Error> {
+        // The view reports any other reason at the end of the statement.
+        lock(&self.view).lock_tip().map_err(|_| Error::Busy)
     }
 
     /// Moves a read transaction to the newest state, after its write has failed with
@@ -248,10 +261,13 @@ impl Connection {
 
     /// Call this at the start of a concurrent transaction. `None` if the connection only reads.
     pub fn register_concurrent(&self) -> Option<Registration> {
-        Some(
-            self.rowids()?
-                .register(|| lock(&self.view).is_tip_committed()),
-        )
+        let committed = lock(&self.view).committed_number();
+        Some(self.rowids()?.register(committed))
+    }
+
+    /// The number of the state that the open transaction has read. Later states have larger ones.
+    pub fn state_number(&self) -> Option<u64> {
+        lock(&self.view).state_number()
     }
 
     /// The source of the ids for concurrent inserts; `None` if the connection only reads.

@@ -81,7 +81,9 @@ pub use crate::limits::temporary_file::set_data_directory;
 pub use crate::limits::{THREAD_STACK_BYTES, Violation, has_violation};
 pub use crate::page_pool::{PAGE_BYTES, Page, PageBuffer, prepare_blocks_with, release_free_pages};
 pub use crate::repair::{CheckPosition, Damage};
-pub use crate::rowid_supply::{ROWID_FUNCTION, Registration, Reserved, RowidSupply};
+pub use crate::rowid_supply::{
+    Claim, NewRows, ROWID_FUNCTION, Registration, Reserved, RowidSupply,
+};
 pub use crate::state::State;
 pub use crate::store::{Access, Settings, Statistics, Store};
 pub use crate::transaction::MAX_TRANSACTION_BYTES;

@@ -1,36 +1,53 @@
-//! Gives the inserts of one connection their ids from the [counters](crate::rowids).
+//! Gives the inserts of one connection ids that are not [in use](crate::rowids).
 //!
 //! SQLite has no hook for the choice of a rowid. So a session adds a call of [`ROWID_FUNCTION`] to
 //! each row of an INSERT, and says before the statement what the function returns.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::vec;
 
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, Error, Result, ffi};
 
-use crate::rowids::Counter;
+use crate::rowids::Range;
 use crate::sync::lock;
 use crate::vfs;
 use crate::write_lock::WriteLock;
 
-/// Returns the next rowid. The id is larger than each argument that is an integer.
+/// Returns the rowid of a row, or NULL, which lets SQLite choose.
+///
+/// The first argument is the position of the row in VALUES, from 0. SQLite computes the id of a
+/// single row twice if the table has a BEFORE trigger, and both calls must agree. A row of a query
+/// has the position NULL. Other arguments are ignored.
 pub const ROWID_FUNCTION: &str = "_dqlite_rowid";
 /// A statement that needs more ids fails with `SQLITE_FULL`.
 const MAX_RESERVED: usize = 100_000;
+/// The writer's INSERT from a query begins where so many ids are free.
+const EXPECTED_QUERY_ROWS: usize = 100;
 
 /// The source of rowids of a connection that may write.
 pub struct RowidSupply {
     write_lock: Arc<WriteLock>,
-    /// The table of the running INSERT, and its ids.
-    running: Mutex<Option<(Arc<str>, Ids)>>,
+    running: Mutex<Option<Running>>,
     /// True while the connection writes to private pages. Such an insert takes no id from anybody.
     is_private: AtomicBool,
 }
 
+/// The rows that an INSERT is about to add.
+pub struct NewRows {
+    /// The name of their table.
+    pub table: Arc<str>,
+    /// SQLite would give the first row the id behind this one.
+    pub largest_id: i64,
+    /// `None` if the rows come from a query.
+    pub count: Option<usize>,
+}
+
 /// Counts as an open concurrent transaction until it is dropped.
-pub struct Registration(Arc<WriteLock>);
+pub struct Registration {
+    write_lock: Arc<WriteLock>,
+    oldest_state: u64,
+}
 
 /// The ids of one statement. They stay reserved until this value is dropped.
 pub struct Reserved {
@@ -39,14 +56,29 @@ pub struct Reserved {
     ids: Vec<i64>,
 }
 
+/// The ids of the writer's running INSERT. Nobody reserves them until this value is dropped.
+pub struct Claim<'a> {
+    supply: &'a RowidSupply,
+    /// The id of the first row, if SQLite's own choice would meet a reserved id.
+    skips_to: Option<i64>,
+}
+
+/// The running INSERT.
+struct Running {
+    ids: Ids,
+    /// The number of rows that its query has returned.
+    query_rows: usize,
+}
+
 enum Ids {
-    Reserving(Vec<i64>),
-    Repeating(vec::IntoIter<i64>),
-    /// The first row decides between the next two. An id of SQLite's choice could equal an id that
-    /// a later row has from the counter.
-    Undecided,
-    FromCounter,
-    FromSqlite,
+    /// The ids of the first rows. SQLite chooses those of the others.
+    Listed(Vec<i64>),
+    /// Each row of a query reserves its id, which is above `largest_id`.
+    Reserving {
+        reserved: Reserved,
+        state: u64,
+        largest_id: i64,
+    },
 }
 
 impl RowidSupply {
@@ -56,12 +88,15 @@ impl RowidSupply {
             running: Mutex::default(),
             is_private: AtomicBool::new(false),
         });
-        let (called, hooked) = (Arc::clone(&supply), Arc::clone(&supply));
+
+        let called = Arc::clone(&supply);
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
         sqlite.create_scalar_function(ROWID_FUNCTION, -1, flags, move |call| called.next(call))?;
+
+        let hooked = Arc::clone(&supply);
         let hook = move |table: &[u8], rowid| {
             if !hooked.is_private.load(Relaxed) {
-                lock(&hooked.write_lock.rowids).with_counter(table, |it| it.note_insert(rowid));
+                lock(&hooked.write_lock.rowids).note_insert(table, rowid);
             }
         };
         vfs::insert_hook::set(sqlite, Box::new(hook))?;
@@ -73,60 +108,108 @@ impl RowidSupply {
         lock(&self.write_lock.rowids).has_transactions()
     }
 
-    /// Reserves the ids for the private INSERT of `work`.
-    pub fn reserve<T>(&self, table: &Arc<str>, work: impl FnOnce() -> T) -> (T, Reserved) {
+    /// Reserves the ids for the private INSERT of `work`, whose transaction reads the state with
+    /// the number `state`. Returns `None`, and does not call `work`, if no free ids are near.
+    pub fn reserve<T>(
+        &self,
+        rows: &NewRows,
+        state: u64,
+        work: impl FnOnce() -> T,
+    ) -> Option<(T, Reserved)> {
         let mut reserved = Reserved {
             write_lock: Arc::clone(&self.write_lock),
-            table: Arc::clone(table),
+            table: Arc::clone(&rows.table),
             ids: Vec::new(),
         };
-        let (result, ids) = self.supply(table, Ids::Reserving(Vec::new()), work);
-        if let Some(Ids::Reserving(ids)) = ids {
-            reserved.ids = ids;
+
+        if let Some(count) = rows.count {
+            reserved.add(state, rows.largest_id, count)?;
+            return Some((self.repeat(&reserved, work), reserved));
         }
-        (result, reserved)
+
+        let reserving = Ids::Reserving {
+            reserved,
+            state,
+            largest_id: rows.largest_id,
+        };
+        match self.supply(reserving, work) {
+            (result, Ids::Reserving { reserved, .. }) => Some((result, reserved)),
+            (_, Ids::Listed(_)) => unreachable!("a statement keeps its kind of ids"),
+        }
     }
 
-    /// Gives the reserved ids to the second run of an INSERT. The table must have none of them.
+    /// Gives the reserved ids to the INSERT of `work`. The table must have none of them.
     pub fn repeat<T>(&self, reserved: &Reserved, work: impl FnOnce() -> T) -> T {
-        let ids = Ids::Repeating(reserved.ids.clone().into_iter());
-        self.supply(&reserved.table, ids, work).0
+        self.supply(Ids::Listed(reserved.ids.clone()), work).0
     }
 
-    /// Lets an INSERT under the write lock skip the reserved ids. Without any, SQLite chooses.
-    pub fn skip_reserved<T>(&self, table: &Arc<str>, work: impl FnOnce() -> T) -> T {
-        self.supply(table, Ids::Undecided, work).0
+    /// Chooses consecutive ids that nobody has reserved. The connection holds the write lock.
+    /// `None` if the ids of the table run out, so that SQLite must choose at random.
+    pub fn claim(&self, rows: &NewRows) -> Option<Claim<'_>> {
+        let table = rows.table.as_bytes();
+        let of_sqlite = Range::behind(rows.largest_id, rows.count.unwrap_or(EXPECTED_QUERY_ROWS))?;
+
+        let mut rowids = lock(&self.write_lock.rowids);
+        let mut free = rowids.skip_reserved(table, of_sqlite)?;
+        if rows.count.is_none() {
+            free.last = i64::MAX;
+        }
+        rowids.claim(table, free);
+        drop(rowids);
+
+        Some(Claim {
+            supply: self,
+            skips_to: (free.first != of_sqlite.first).then_some(free.first),
+        })
     }
 
-    /// `is_committed` returns true if the tip is committed.
-    pub(crate) fn register(&self, is_committed: impl FnOnce() -> bool) -> Registration {
-        // In this order, because a writer moves the tip before it passes the lock on.
-        let is_settled = || self.write_lock.is_free() && is_committed();
-        lock(&self.write_lock.rowids).begin_transaction(is_settled);
-        Registration(Arc::clone(&self.write_lock))
+    /// `committed_state` is the number of a state that is committed before the first read.
+    pub(crate) fn register(&self, committed_state: u64) -> Registration {
+        lock(&self.write_lock.rowids).begin_transaction(committed_state);
+        Registration {
+            write_lock: Arc::clone(&self.write_lock),
+            oldest_state: committed_state,
+        }
     }
 
     pub(crate) fn set_private(&self, is_private: bool) {
         self.is_private.store(is_private, Relaxed);
     }
 
-    fn supply<T>(&self, table: &Arc<str>, ids: Ids, work: impl FnOnce() -> T) -> (T, Option<Ids>) {
-        *lock(&self.running) = Some((Arc::clone(table), ids));
+    fn supply<T>(&self, ids: Ids, work: impl FnOnce() -> T) -> (T, Ids) {
+        *lock(&self.running) = Some(Running { ids, query_rows: 0 });
         let result = work();
-        (result, lock(&self.running).take().map(|(_, ids)| ids))
+        let running = lock(&self.running).take();
+        (result, running.expect("statements do not nest").ids)
     }
 
+    /// The body of [`ROWID_FUNCTION`].
     fn next(&self, call: &Context<'_>) -> Result<Option<i64>> {
-        let Some((table, ids)) = &mut *lock(&self.running) else {
+        let mut running = lock(&self.running);
+        let Some(running) = running.as_mut().filter(|_| !call.is_empty()) else {
             let message = format!("{ROWID_FUNCTION}() is for the node's own use");
             return Err(Error::UserFunctionError(message.into()));
         };
-        let arguments = (0..call.len()).filter_map(|index| call.get_raw(index).as_i64().ok());
-        let largest = arguments.max().unwrap_or(0);
-        lock(&self.write_lock.rowids).with_counter(table.as_bytes(), |counter| {
-            counter.raise_to(largest);
-            ids.next(counter)
-        })
+
+        let position = if let Some(position) = call.get::<Option<u32>>(0)? {
+            position as usize
+        } else {
+            running.query_rows += 1;
+            running.query_rows - 1
+        };
+
+        match &mut running.ids {
+            Ids::Listed(ids) => Ok(ids.get(position).copied()),
+            Ids::Reserving {
+                reserved,
+                state,
+                largest_id,
+            } => {
+                let full = || Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_FULL), None);
+                *largest_id = reserved.add(*state, *largest_id, 1).ok_or_else(full)?;
+                Ok(Some(*largest_id))
+            }
+        }
     }
 }
 
@@ -141,46 +224,53 @@ impl Reserved {
         &self.ids
     }
 
-    /// Returns true if a writer has inserted one of the ids since their reservation.
+    /// Returns true if a commit has inserted one of the ids since their reservation.
     pub fn is_taken(&self) -> bool {
-        let is_taken = |counter: &mut Counter| self.ids.iter().any(|id| !counter.is_open(*id));
-        lock(&self.write_lock.rowids).with_counter(self.table.as_bytes(), is_taken)
+        lock(&self.write_lock.rowids).is_taken(self.table.as_bytes(), &self.ids)
+    }
+
+    /// Reserves `count` more ids, and returns the last one.
+    fn add(&mut self, state: u64, largest_id: i64, count: usize) -> Option<i64> {
+        if self.ids.len() + count > MAX_RESERVED {
+            return None;
+        }
+        let table = self.table.as_bytes();
+        let range = lock(&self.write_lock.rowids).reserve(table, state, largest_id, count)?;
+        self.ids.extend(range.first..=range.last);
+        Some(range.last)
     }
 }
 
-impl Ids {
-    /// `None` lets SQLite choose.
-    fn next(&mut self, counter: &mut Counter) -> Result<Option<i64>> {
-        let rowid = match self {
-            Self::Undecided => {
-                let skips = counter.has_reservations() && counter.has_room();
-                *self = if skips {
-                    Self::FromCounter
-                } else {
-                    Self::FromSqlite
-                };
-                return self.next(counter);
-            }
-            Self::FromSqlite => return Ok(None),
-            Self::FromCounter => counter.next(),
-            Self::Repeating(ids) => ids.next().or_else(|| counter.next()),
-            Self::Reserving(ids) if ids.len() >= MAX_RESERVED => None,
-            Self::Reserving(ids) => counter.reserve().inspect(|id| ids.push(*id)),
-        };
-        let full = || Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_FULL), None);
-        rowid.map(Some).ok_or_else(full)
+impl Claim<'_> {
+    /// Returns true if SQLite's own choice would meet a reserved id.
+    pub const fn must_skip(&self) -> bool {
+        self.skips_to.is_some()
+    }
+
+    /// Gives the first claimed id to the first row of the INSERT in `work`.
+    ///
+    /// SQLite chooses the ids of the other rows, so that they follow its rules. For example, a row
+    /// that `OR IGNORE` drops leaves its id to the next row, unless the table has AUTOINCREMENT.
+    pub fn skip<T>(&self, work: impl FnOnce() -> T) -> T {
+        let first = Vec::from_iter(self.skips_to);
+        self.supply.supply(Ids::Listed(first), work).0
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        lock(&self.0.rowids).end_transaction();
+        lock(&self.write_lock.rowids).end_transaction(self.oldest_state);
     }
 }
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        let release = |counter: &mut Counter| self.ids.iter().for_each(|id| counter.release(*id));
-        lock(&self.write_lock.rowids).with_counter(self.table.as_bytes(), release);
+        lock(&self.write_lock.rowids).release(self.table.as_bytes(), &self.ids);
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        lock(&self.supply.write_lock.rowids).end_claim();
     }
 }

@@ -1,110 +1,371 @@
-//! The rowid counters of one database during one leadership. PURE.
+//! The rowids that are in use in one database during one leadership. PURE.
 //!
 //! Two concurrent transactions on one state would get the same rowid from SQLite. So they reserve
-//! their ids here. Every writer reports its inserts, because a concurrent transaction does not see
-//! the rows that are newer than its state.
+//! their ids here. A reservation takes the first ids above the transaction's own rows that are
+//! none of these:
+//!
+//! | ids | until |
+//! | --- | --- |
+//! | reserved by a concurrent transaction | it commits or rolls back |
+//! | claimed by the running INSERT of the writer, who holds the write lock | the statement ends |
+//! | inserted by the writer | it commits or rolls back |
+//! | inserted by a commit that the transaction's state lacks | all states have the commit |
+//!
+//! A counter for each table would be simpler, but it remembers too much. An insert of the id 10^18
+//! would move all later ids, also if the insert is rolled back or its row is deleted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 
-/// Without concurrent transactions, the counters of more tables are forgotten.
-const MAX_TABLES: usize = 4096;
-/// A statement must not run out of ids, so a table with larger ids gets none from its counter.
-const MAX_ROWID: i64 = i64::MAX - (1 << 40);
+/// A table keeps so many ranges of inserted ids. Beyond that, the oldest two become one.
+const MAX_RANGES: usize = 256;
+/// A reservation skips at most so many ids. Otherwise its transaction takes the write lock.
+const MAX_SKIPPED: i64 = 100_000;
+
+type Name = Box<[u8]>;
 
 #[derive(Default)]
 pub(crate) struct Rowids {
-    tables: BTreeMap<Box<[u8]>, Counter>,
-    /// The number of concurrent transactions that do not have the write lock yet.
-    transactions: usize,
+    reserved: BTreeMap<Name, BTreeMap<i64, Reservation>>,
+    claim: Option<(Name, Range)>,
+    uncommitted: BTreeMap<Name, Uncommitted>,
+    /// The inserts of recent commits, the oldest first.
+    published: BTreeMap<Name, VecDeque<Inserted>>,
+    /// The inserts that the state with this number has are forgotten.
+    forgotten_state: u64,
+    /// The concurrent transactions without the write lock, counted by their oldest possible state.
+    transactions: BTreeMap<u64, usize>,
 }
 
-#[derive(Default)]
-pub(crate) struct Counter {
-    /// The largest id that was inserted or handed out.
-    largest: i64,
-    reserved: BTreeMap<i64, Reservation>,
+/// The ids from `first` to `last`, with both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Range {
+    pub(crate) first: i64,
+    pub(crate) last: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reservation {
     Open,
-    /// A writer has inserted this id. The row may be gone, but AUTOINCREMENT never reuses an id.
+    /// A commit has inserted this id. The row may be gone, but AUTOINCREMENT never reuses an id.
     Taken,
 }
 
+/// What the writer has inserted into one table.
+#[derive(Default)]
+struct Uncommitted {
+    ranges: VecDeque<Range>,
+    /// The reserved ids among them. The ranges cannot tell, because they may have been joined.
+    reserved: BTreeSet<i64>,
+}
+
+struct Inserted {
+    range: Range,
+    /// The number of the first state that has these rows.
+    state: u64,
+}
+
 impl Rowids {
-    /// `is_settled` is true if a new state has all inserted rows. The first transaction then needs
-    /// no counter, so a lone client gets the ids that SQLite would give.
-    pub(crate) fn begin_transaction(&mut self, is_settled: impl FnOnce() -> bool) {
-        if self.transactions == 0 && is_settled() {
-            self.tables.clear();
+    /// Counts a concurrent transaction that will read the state `oldest_state`, or a newer one.
+    pub(crate) fn begin_transaction(&mut self, oldest_state: u64) {
+        *self.transactions.entry(oldest_state).or_default() += 1;
+    }
+
+    pub(crate) fn end_transaction(&mut self, oldest_state: u64) {
+        let count = self.transactions.get_mut(&oldest_state);
+        let count = count.expect("the transaction has begun");
+        *count -= 1;
+        if *count == 0 {
+            self.transactions.remove(&oldest_state);
         }
-        self.transactions += 1;
     }
 
-    pub(crate) const fn end_transaction(&mut self) {
-        self.transactions -= 1;
+    pub(crate) fn has_transactions(&self) -> bool {
+        !self.transactions.is_empty()
     }
 
-    pub(crate) const fn has_transactions(&self) -> bool {
-        self.transactions > 0
-    }
-
-    pub(crate) fn with_counter<T>(
+    /// Reserves `count` consecutive ids above `largest`, for a transaction that reads `state`.
+    /// Returns `None` if no free ids are near.
+    pub(crate) fn reserve(
         &mut self,
         table: &[u8],
-        work: impl FnOnce(&mut Counter) -> T,
-    ) -> T {
-        if let Some(counter) = self.tables.get_mut(table) {
-            return work(counter);
+        state: u64,
+        largest: i64,
+        count: usize,
+    ) -> Option<Range> {
+        assert!(
+            state >= self.forgotten_state,
+            "the inserts that an open transaction lacks are kept"
+        );
+
+        let mut range = Range::behind(largest, count)?;
+        loop {
+            range = self.skip_reserved(table, range)?;
+            match self.last_unseen_id(table, state, range) {
+                Some(unseen) => range = Range::behind(unseen, count)?,
+                None => break,
+            }
         }
-        if self.tables.len() >= MAX_TABLES && self.transactions == 0 {
-            self.tables.clear();
+        if range.first.checked_sub(largest)? > MAX_SKIPPED {
+            return None;
         }
-        work(self.tables.entry(table.into()).or_default())
+
+        let reservations = self.reserved.entry(table.into()).or_default();
+        reservations.extend((range.first..=range.last).map(|id| (id, Reservation::Open)));
+        Some(range)
+    }
+
+    /// Returns true if a commit has inserted one of these reserved ids.
+    pub(crate) fn is_taken(&self, table: &[u8], ids: &[i64]) -> bool {
+        let Some(reservations) = self.reserved.get(table) else {
+            return false;
+        };
+        ids.iter().any(|id| reservations[id] == Reservation::Taken)
+    }
+
+    pub(crate) fn release(&mut self, table: &[u8], ids: &[i64]) {
+        let Some(reservations) = self.reserved.get_mut(table) else {
+            return;
+        };
+        for id in ids {
+            reservations.remove(id);
+        }
+        if reservations.is_empty() {
+            self.reserved.remove(table);
+        }
+    }
+
+    /// Moves a range up until none of its ids is reserved. `None` if the ids run out.
+    pub(crate) fn skip_reserved(&self, table: &[u8], mut range: Range) -> Option<Range> {
+        let Some(reservations) = self.reserved.get(table) else {
+            return Some(range);
+        };
+        for (&id, _) in reservations.range(range.first..) {
+            if id > range.last {
+                break;
+            }
+            range = range.moved_behind(id)?;
+        }
+        Some(range)
+    }
+
+    /// Keeps reservations away from the ids that the running INSERT of the writer will get.
+    pub(crate) fn claim(&mut self, table: &[u8], range: Range) {
+        assert!(self.claim.is_none(), "one writer runs one statement");
+        self.claim = Some((table.into(), range));
+    }
+
+    pub(crate) fn end_claim(&mut self) {
+        self.claim = None;
+    }
+
+    /// Records an insert of the writer.
+    pub(crate) fn note_insert(&mut self, table: &[u8], id: i64) {
+        let reservations = self.reserved.get(table);
+        let is_reserved = reservations.is_some_and(|it| it.contains_key(&id));
+
+        // This runs for each row, so only the first row of a table copies the name.
+        let uncommitted = match self.uncommitted.get_mut(table) {
+            Some(uncommitted) => uncommitted,
+            None => self.uncommitted.entry(table.into()).or_default(),
+        };
+        uncommitted.add(id);
+        if is_reserved {
+            uncommitted.reserved.insert(id);
+        }
+    }
+
+    /// Records that the writer's inserts are part of `state`. Call this before the write lock
+    /// passes on, because the next writer may be the owner of a reservation that is now taken.
+    pub(crate) fn publish(&mut self, state: u64, committed_state: u64) {
+        for (table, uncommitted) in mem::take(&mut self.uncommitted) {
+            if let Some(reservations) = self.reserved.get_mut(&table) {
+                for id in &uncommitted.reserved {
+                    if let Some(reservation) = reservations.get_mut(id) {
+                        *reservation = Reservation::Taken;
+                    }
+                }
+            }
+
+            let published = self.published.entry(table).or_default();
+            for range in uncommitted.ranges {
+                published.push_back(Inserted { range, state });
+            }
+            while published.len() > MAX_RANGES {
+                let oldest = published.pop_front().expect("there are many");
+                published[0].range = published[0].range.joined(oldest.range);
+            }
+        }
+
+        // A transaction that begins later reads the committed state, or a newer one.
+        let oldest_transaction = self.transactions.keys().next().copied();
+        self.forget_inserts_of(oldest_transaction.unwrap_or(committed_state));
+    }
+
+    /// Forgets what the writer has not published. Call this before the write lock passes on.
+    pub(crate) fn end_write(&mut self) {
+        self.uncommitted.clear();
+    }
+
+    fn forget_inserts_of(&mut self, state: u64) {
+        if state <= self.forgotten_state {
+            return;
+        }
+        self.forgotten_state = state;
+        self.published.retain(|_, published| {
+            let seen = published.partition_point(|it| it.state <= state);
+            published.drain(..seen);
+            !published.is_empty()
+        });
+    }
+
+    /// The end of the last range that overlaps `range`, and whose rows `state` lacks.
+    fn last_unseen_id(&self, table: &[u8], state: u64, range: Range) -> Option<i64> {
+        let mut last = None;
+        let mut consider = |other: Range| {
+            if other.first <= range.last && range.first <= other.last {
+                last = last.max(Some(other.last));
+            }
+        };
+
+        if let Some((claimed_table, claimed)) = &self.claim
+            && **claimed_table == *table
+        {
+            consider(*claimed);
+        }
+        if let Some(uncommitted) = self.uncommitted.get(table) {
+            uncommitted.ranges.iter().copied().for_each(&mut consider);
+        }
+        if let Some(published) = self.published.get(table) {
+            for inserted in published.iter().rev().take_while(|it| it.state > state) {
+                consider(inserted.range);
+            }
+        }
+        last
     }
 }
 
-impl Counter {
-    /// Records an insert under the write lock.
-    pub(crate) fn note_insert(&mut self, rowid: i64) {
-        if rowid <= self.largest
-            && let Some(reservation) = self.reserved.get_mut(&rowid)
+impl Uncommitted {
+    fn add(&mut self, id: i64) {
+        if let Some(newest) = self.ranges.back_mut()
+            && newest.last.checked_add(1) == Some(id)
         {
-            *reservation = Reservation::Taken;
+            newest.last = id;
+            return;
         }
-        self.raise_to(rowid);
+
+        self.ranges.push_back(Range {
+            first: id,
+            last: id,
+        });
+        if self.ranges.len() > MAX_RANGES {
+            let oldest = self.ranges.pop_front().expect("there are many");
+            self.ranges[0] = self.ranges[0].joined(oldest);
+        }
+    }
+}
+
+impl Range {
+    /// The `count` ids that follow `id`. `None` if the ids run out.
+    pub(crate) fn behind(id: i64, count: usize) -> Option<Self> {
+        assert!(count > 0, "a range is not empty");
+        let last = id.checked_add(count.try_into().ok()?)?;
+        Some(Self {
+            first: id + 1,
+            last,
+        })
     }
 
-    pub(crate) fn raise_to(&mut self, rowid: i64) {
-        self.largest = self.largest.max(rowid);
+    /// The range of the same length that follows `id`.
+    fn moved_behind(self, id: i64) -> Option<Self> {
+        let first = id.checked_add(1)?;
+        let last = first.checked_add(self.last - self.first)?;
+        Some(Self { first, last })
     }
 
-    pub(crate) const fn has_room(&self) -> bool {
-        self.largest <= MAX_ROWID
+    /// The smallest range that has both.
+    fn joined(self, other: Self) -> Self {
+        Self {
+            first: self.first.min(other.first),
+            last: self.last.max(other.last),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TABLE: &[u8] = b"t";
+
+    fn first_reserved(rowids: &mut Rowids, state: u64, largest: i64) -> Option<i64> {
+        Some(rowids.reserve(TABLE, state, largest, 1)?.first)
     }
 
-    pub(crate) fn has_reservations(&self) -> bool {
-        !self.reserved.is_empty()
+    #[test]
+    fn reservation_skips_only_the_commits_that_its_state_lacks() {
+        let mut rowids = Rowids::default();
+        rowids.begin_transaction(0);
+        (1..=3).for_each(|id| rowids.note_insert(TABLE, id));
+        rowids.publish(1, 0);
+
+        assert_eq!(first_reserved(&mut rowids, 0, 0), Some(4));
+        // The rows were deleted in state 2.
+        assert_eq!(first_reserved(&mut rowids, 2, 0), Some(1));
     }
 
-    /// An id for an insert under the write lock; `None` after the largest one.
-    pub(crate) fn next(&mut self) -> Option<i64> {
-        self.largest = self.largest.checked_add(1)?;
-        Some(self.largest)
+    #[test]
+    fn ids_of_one_reservation_are_consecutive() {
+        let mut rowids = Rowids::default();
+        rowids.note_insert(TABLE, 2);
+        assert_eq!(first_reserved(&mut rowids, 0, 3), Some(4));
+
+        let range = rowids.reserve(TABLE, 0, 0, 2);
+        assert_eq!(range, Some(Range { first: 5, last: 6 }));
     }
 
-    pub(crate) fn reserve(&mut self) -> Option<i64> {
-        let rowid = self.has_room().then(|| self.next())??;
-        self.reserved.insert(rowid, Reservation::Open);
-        Some(rowid)
+    #[test]
+    fn claim_without_an_end_refuses_reservations_until_its_statement_ends() {
+        let mut rowids = Rowids::default();
+        let (first, last) = (1, i64::MAX);
+        rowids.claim(TABLE, Range { first, last });
+        assert_eq!(first_reserved(&mut rowids, 0, 0), None);
+
+        rowids.end_claim();
+        assert_eq!(first_reserved(&mut rowids, 0, 0), Some(1));
     }
 
-    pub(crate) fn is_open(&self, rowid: i64) -> bool {
-        self.reserved.get(&rowid) == Some(&Reservation::Open)
+    #[test]
+    fn joined_ranges_neither_move_ids_far_nor_take_a_reservation() {
+        let mut rowids = Rowids::default();
+        rowids.begin_transaction(0);
+        assert_eq!(first_reserved(&mut rowids, 0, 1), Some(2));
+        for id in (0..1000).map(|number| 1 + number * 1000) {
+            rowids.note_insert(TABLE, id);
+        }
+        assert_eq!(rowids.uncommitted[TABLE].ranges.len(), MAX_RANGES);
+        rowids.publish(1, 0);
+        rowids.note_insert(TABLE, 5);
+        rowids.publish(2, 1);
+
+        assert_eq!(rowids.published[TABLE].len(), MAX_RANGES);
+        assert_eq!(first_reserved(&mut rowids, 0, 1), None);
+        assert!(!rowids.is_taken(TABLE, &[2]));
     }
 
-    pub(crate) fn release(&mut self, rowid: i64) {
-        self.reserved.remove(&rowid);
+    #[test]
+    fn nothing_is_kept_after_the_last_transaction_and_the_next_commit() {
+        let mut rowids = Rowids::default();
+        rowids.begin_transaction(0);
+        assert_eq!(first_reserved(&mut rowids, 0, 0), Some(1));
+        rowids.note_insert(TABLE, 1);
+        rowids.publish(1, 0);
+        assert!(rowids.is_taken(TABLE, &[1]));
+
+        rowids.release(TABLE, &[1]);
+        rowids.end_transaction(0);
+        rowids.publish(2, 1);
+        assert!(rowids.reserved.is_empty() && rowids.published.is_empty());
+        assert!(!rowids.has_transactions());
     }
 }

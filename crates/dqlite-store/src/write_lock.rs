@@ -24,7 +24,7 @@ const RETRY_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct WriteLock {
     queue: Mutex<Queue>,
     is_closed: AtomicBool,
-    /// The counters end with the leadership, as the transactions that use them do.
+    /// The reservations end with the leadership, as the transactions that have them do.
     pub(crate) rowids: Mutex<Rowids>,
 }
 
@@ -99,10 +99,6 @@ impl WriteLock {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn is_free(&self) -> bool {
-        lock(&self.queue).tickets.is_empty()
     }
 
     /// The number of writers behind the one that holds the lock.
@@ -189,6 +185,8 @@ impl Drop for Ticket {
         queue.tickets.remove(position);
         if position == 0 {
             queue.waits = None;
+            // Under the lock of the queue, so that no insert of the next writer is forgotten.
+            lock(&self.write_lock.rowids).end_write();
         }
         if position > 0 || queue.tickets.len() > 1 {
             queue.note_wait();

@@ -13,8 +13,10 @@ thread_local! {
 /// What a statement does, with its views, triggers and foreign keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// Reads a table, or deletes from it.
-    Table(String),
+    /// Reads a table.
+    Read(String),
+    /// Deletes from a table.
+    Delete(String),
     /// Inserts into a table. The first insert is that of the statement itself.
     Insert(String),
     /// Changes a column of a table. The rowid has the name `ROWID`.
@@ -38,7 +40,8 @@ impl Use {
         let known = match action.code {
             // SQLite names no schema if the statement only counts rows, also of a common table.
             ffi::SQLITE_READ if action.database.is_none() => return None,
-            ffi::SQLITE_READ | ffi::SQLITE_DELETE => table().map(Self::Table),
+            ffi::SQLITE_READ => table().map(Self::Read),
+            ffi::SQLITE_DELETE => table().map(Self::Delete),
             ffi::SQLITE_INSERT => table().map(Self::Insert),
             ffi::SQLITE_UPDATE => (table().zip(text(action.second)))
                 .map(|(table, column)| Self::Update(table, column)),

@@ -32,6 +32,7 @@ use crate::page_pool::Page;
 use crate::schema_guard::SchemaGuard;
 use crate::state::State;
 use crate::store::{Access, Shared};
+use crate::sync::lock;
 use crate::transaction::{Changes, Transaction};
 use crate::write_lock::{Ticket, WriteLock};
 
@@ -162,8 +163,12 @@ impl View {
         self.ticket.is_some()
     }
 
-    pub(crate) fn is_tip_committed(&self) -> bool {
-        self.database.tip().commit.is_none()
+    pub(crate) fn committed_number(&self) -> u64 {
+        self.database.committed_number()
+    }
+
+    pub(crate) const fn state_number(&self) -> Option<u64> {
+        self.cache.number
     }
 
     pub(crate) fn watch(&self, waker: Waker) -> Option<Watch> {
@@ -293,6 +298,16 @@ impl View {
         Ok(())
     }
 
+    /// See [`Connection::lock_tip`](crate::Connection::lock_tip).
+    pub(crate) fn lock_tip(&mut self) -> Result<bool, Refusal> {
+        if self.reads_older_state() {
+            return Ok(false);
+        }
+        self.take_lock()?;
+        // The former holder of the lock may have moved the tip.
+        Ok(!self.reads_older_state())
+    }
+
     /// Takes the write lock, and forgets why the statement has failed without it.
     pub(crate) fn lock_for_upgrade(&mut self) -> Result<(), Refusal> {
         self.failure = None;
@@ -357,6 +372,11 @@ impl View {
             return Err(self.fail(Error::Dropped));
         }
         Ok(())
+    }
+
+    fn reads_older_state(&self) -> bool {
+        matches!(self.activity, Activity::Reading | Activity::ReadTransaction)
+            && self.cache.number != Some(self.database.tip().number)
     }
 
     fn is_over(&self) -> bool {
@@ -434,6 +454,10 @@ impl View {
         let published = write_lock.and_then(|lock| self.database.publish(changes, lock));
         let published = published.inspect_err(|_| self.cache.forget())?;
         (self.cache.number, self.base) = (Some(published.number), published.number);
+        if let Some(write_lock) = &self.write_lock {
+            let committed = self.database.committed_number();
+            lock(&write_lock.rowids).publish(published.number, committed);
+        }
         self.schema_guard.follow(schema_version);
         self.seen = None;
         let ticket = ticket.filter(|_| !group_commit || published.has_backlog);

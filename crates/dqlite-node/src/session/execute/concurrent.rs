@@ -207,6 +207,8 @@ impl Executor<'_> {
             if kind.controls_transaction() {
                 return self.step(statement, call).map(Some);
             }
+            // The feed repeats a statement that the store has refused. The repetition gets its ids.
+            rowids = None;
             let Some((stepped, reserved)) = self.step_reserving(statement, call) else {
                 return Ok(None);
             };

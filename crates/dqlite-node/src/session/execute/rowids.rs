@@ -1,10 +1,10 @@
-//! Runs an INSERT with rowids from the counter of its table.
+//! Runs an INSERT with rowids that no other transaction has reserved.
 
 use std::cell::RefMut;
 
 use dqlite_proto::{Code, Failure};
-use dqlite_store::rusqlite::Statement;
-use dqlite_store::{Reserved, RowidSupply};
+use dqlite_store::rusqlite::{self, Statement};
+use dqlite_store::{NewRows, Reserved, Use};
 
 use super::Executor;
 use super::step::Call;
@@ -21,27 +21,12 @@ impl<'a> Executor<'a> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<Observed, Failure> {
-        let may_meet_reserved = |rowids: &&RowidSupply| {
-            call.write == Write::NewRows
-                && call.sql.len() <= MAX_SQL_BYTES
-                && rowids.has_concurrent_transactions()
-                // The client's authorizer must see the client's own statement.
-                && !self.functions.has_authorizer()
-        };
-        let Some(rowids) = self.connection.rowids().filter(may_meet_reserved) else {
-            return self.step(statement, call);
-        };
-        let mut plan = self.plan(call.sql)?;
-        let Choice::Rewritten(insert) = plan.choose(call.params) else {
-            return self.step(statement, call);
-        };
-        let stepped =
-            rowids.skip_reserved(&insert.table, || self.step(&mut insert.statement, call));
-        if !self.is_outdated(insert, &stepped) {
+        if self.may_meet_reserved_ids(call)
+            && self.lock_tip_for_insert(call.sql)?
+            && let Some(stepped) = self.step_skipping(statement, call)
+        {
             return stepped;
         }
-        drop(plan);
-        self.plans.borrow_mut().clear();
         self.step(statement, call)
     }
 
@@ -57,9 +42,18 @@ impl<'a> Executor<'a> {
             Choice::Unchanged => return Some((self.step(statement, call), None)),
             Choice::Rewritten(insert) => insert,
         };
-        let step = || self.step(&mut insert.statement, call);
-        let (stepped, reserved) = self.connection.rowids()?.reserve(&insert.table, step);
-        (!self.is_outdated(insert, &stepped)).then_some((stepped, Some(reserved)))
+
+        // In this order, because the query can be the first read of the transaction.
+        let rows = self.new_rows(insert)?;
+        let state = self.connection.state_number()?;
+
+        let rewritten = self.rewritten(insert)?;
+        let step = || self.step(rewritten, call);
+        let (stepped, reserved) = self.connection.rowids()?.reserve(&rows, state, step)?;
+        if self.is_outdated(insert, &stepped) {
+            return None;
+        }
+        Some((stepped, Some(reserved)))
     }
 
     /// Steps the second run of an INSERT with the ids of its first run. `None` if one is taken.
@@ -77,7 +71,11 @@ impl<'a> Executor<'a> {
         if !insert.can_use(reserved).map_err(failures::of_sqlite)? {
             return Ok(None);
         }
-        let stepped = rowids.repeat(reserved, || self.step(&mut insert.statement, call));
+
+        let Some(rewritten) = self.rewritten(insert) else {
+            return Ok(None);
+        };
+        let stepped = rowids.repeat(reserved, || self.step(rewritten, call));
         stepped.map(Some)
     }
 
@@ -87,18 +85,89 @@ impl<'a> Executor<'a> {
         let mut plans = self.plans.borrow_mut();
         plans.follow_schema(self.feed.schema_changes());
         if plans.get(sql).is_none() {
-            let add = || (plans.add(self.connection.sqlite(), sql)).map_err(failures::of_sqlite);
-            self.functions.without_calls(|| self.guard(false, add)).0?;
+            self.on_own_behalf(|| plans.add(self.connection.sqlite(), sql))?;
         }
         RefMut::filter_map(plans, |plans| plans.get(sql))
             .map_err(|_| failure(Code::INTERNAL, "a statement has no plan"))
     }
 
+    fn may_meet_reserved_ids(&self, call: &Call<'_, '_>) -> bool {
+        let rowids = self.connection.rowids();
+        call.write == Write::NewRows
+            && call.sql.len() <= MAX_SQL_BYTES
+            && rowids.is_some_and(|it| it.has_concurrent_transactions())
+            // The client's authorizer must see the client's own statement.
+            && !self.functions.has_authorizer()
+    }
+
+    /// Takes the write lock before the ids are chosen, because the tip and the reservations change
+    /// during the wait. Returns false if the statement will not insert into the tip.
+    fn lock_tip_for_insert(&self, sql: &str) -> Result<bool, Failure> {
+        // An insert into a temporary table must not wait for the lock.
+        if !self.connection.has_only_main() {
+            let prepare = || self.connection.sqlite().prepare(sql);
+            let (_, uses) = Use::record(|| self.on_own_behalf(prepare));
+            if !uses.iter().any(|it| matches!(it, Use::Insert(_))) {
+                return Ok(false);
+            }
+        }
+        let locked = self.connection.lock_tip();
+        locked.map_err(|error| failures::of_store(error, self.replica))
+    }
+
+    /// Steps an INSERT of the holder of the write lock. `None` if the node cannot choose its ids.
+    ///
+    /// The client has not asked for concurrent transactions, so they must not fail its statement.
+    /// If the statement takes a reserved id instead, the owner of that id has a conflict.
+    fn step_skipping(
+        &self,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Option<Result<Observed, Failure>> {
+        let mut plan = self.plan(call.sql).ok()?;
+        let Choice::Rewritten(insert) = plan.choose(call.params) else {
+            return None;
+        };
+
+        let claim = self.connection.rowids()?.claim(&self.new_rows(insert)?)?;
+        if !claim.must_skip() {
+            return Some(self.step(statement, call));
+        }
+
+        let rewritten = self.rewritten(insert)?;
+        let stepped = claim.skip(|| self.step(rewritten, call));
+        if self.is_outdated(insert, &stepped) {
+            drop(plan);
+            self.plans.borrow_mut().clear();
+            return None;
+        }
+        Some(stepped)
+    }
+
+    /// `None` if the query fails, for example because the table was dropped since the plan.
+    fn new_rows(&self, insert: &mut Insert<'_>) -> Option<NewRows> {
+        self.on_own_behalf(|| insert.new_rows()).ok()
+    }
+
+    /// `None` if SQLite refuses the text. The longer statement can exceed one of its limits.
+    fn rewritten<'i>(&self, insert: &'i mut Insert<'a>) -> Option<&'i mut Statement<'a>> {
+        if insert.statement.is_none() {
+            let prepare = || self.connection.sqlite().prepare(&insert.sql);
+            insert.statement = self.on_own_behalf(prepare).ok();
+        }
+        insert.statement.as_mut()
+    }
+
     /// Returns true if the rewritten INSERT has failed because SQLite has loaded a newer schema.
     fn is_outdated(&self, insert: &Insert<'_>, stepped: &Result<Observed, Failure>) -> bool {
-        let prepare =
-            || (self.connection.sqlite().prepare(&insert.sql)).map_err(failures::of_sqlite);
+        let prepare = || self.connection.sqlite().prepare(&insert.sql);
         stepped.as_ref().is_err_and(|it| it.code == Code::ERROR)
-            && self.guard(false, prepare).0.is_err()
+            && self.on_own_behalf(prepare).is_err()
+    }
+
+    /// Prepares or reads what the client has not asked for, within the limits of its statements.
+    fn on_own_behalf<T>(&self, work: impl FnOnce() -> rusqlite::Result<T>) -> Result<T, Failure> {
+        let work = || work().map_err(failures::of_sqlite);
+        self.functions.without_calls(|| self.guard(false, work)).0
     }
 }

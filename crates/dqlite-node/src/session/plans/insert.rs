@@ -1,13 +1,16 @@
-//! Rewrites an INSERT so that it takes its rowids from the counter of its table. PURE.
+//! Rewrites an INSERT so that a function gives its rows their ids. PURE.
 //!
 //! | the client's rows | become |
 //! | --- | --- |
-//! | `(a) VALUES (1), (2)` | `(id, a) VALUES (next, 1), (next, 2)` |
-//! | `(id, a) VALUES (?, 1)` | `(id, a) VALUES (CASE WHEN ? IS NULL THEN next END, 1)` |
-//! | `(a) SELECT 1` | `(id, a) SELECT next, 1` |
-//! | `DEFAULT VALUES` | `(id) VALUES (next)` |
+//! | `(a) VALUES (7), (8)` | `(id, a) VALUES (next(0), 7), (next(1), 8)` |
+//! | `(id, a) VALUES (?, 7)` | `(id, a) VALUES (next(0, ?), 7)` |
+//! | `(a) SELECT 7` | `(id, a) SELECT next(NULL), 7` |
+//! | `DEFAULT VALUES` | `(id) VALUES (next(0))` |
 //!
-//! The new text calls no function of SQLite, because a client can replace those.
+//! The new text must differ from the client's in nothing but the ids. So it calls no function of
+//! SQLite, because a client can replace those. And it has no new subquery: if an INSERT reads its
+//! own table, SQLite computes all rows before it inserts the first, and `last_insert_rowid()` in
+//! the second row has another value.
 
 use std::ops::Range;
 
@@ -22,6 +25,8 @@ pub(super) struct Shape {
     /// The names of the rowid. There is at least one.
     pub(super) keys: Vec<String>,
     pub(super) has_autoincrement: bool,
+    /// A trigger runs before each insert. The trigger does not read the rowid.
+    pub(super) has_before_trigger: bool,
 }
 
 /// The rowid that a row has in the client's statement.
@@ -38,6 +43,8 @@ pub(super) struct Rewritten {
     /// Only valid if no row has a key.
     pub(super) sql: String,
     pub(super) keys: Vec<Key>,
+    /// `None` if the rows come from a query.
+    pub(super) row_count: Option<usize>,
 }
 
 struct Rewriter<'a> {
@@ -46,6 +53,7 @@ struct Rewriter<'a> {
     tokens: Vec<Token<'a>>,
     /// The parts of the text that are replaced, in their order.
     edits: Vec<(Range<usize>, String)>,
+    has_query: bool,
 }
 
 impl Shape {
@@ -59,22 +67,24 @@ impl Shape {
         format!("SELECT 1 FROM main.{table} WHERE {key} = ?")
     }
 
-    fn key(&self) -> String {
-        quote_identifier(&self.keys[0])
+    /// A query for the largest rowid, and for the largest one that AUTOINCREMENT remembers. Each is
+    /// NULL if there is none.
+    pub(super) fn largest_ids(&self) -> String {
+        let (table, key) = (quote_identifier(&self.name), self.key());
+        let largest = format!("SELECT {key} FROM main.{table} ORDER BY 1 DESC LIMIT 1");
+        if !self.has_autoincrement {
+            return format!("SELECT ({largest}), NULL");
+        }
+
+        // A client can store any value there, and SQLite converts it in this way.
+        let name = self.name.replace('\'', "''");
+        let sequence =
+            format!("SELECT CAST(seq AS INTEGER) FROM main.sqlite_sequence WHERE name = '{name}'");
+        format!("SELECT ({largest}), ({sequence})")
     }
 
-    /// The id of the first row. It is above all ids that the statement's own state has had.
-    fn first_id(&self) -> String {
-        let (table, key) = (quote_identifier(&self.name), self.key());
-        let name = self.name.replace('\'', "''");
-        let sequence = format!(", (SELECT seq FROM main.sqlite_sequence WHERE name = '{name}')");
-        let sequence = if self.has_autoincrement {
-            &sequence
-        } else {
-            ""
-        };
-        let largest = format!("SELECT {key} FROM main.{table} ORDER BY 1 DESC LIMIT 1");
-        format!("{ROWID_FUNCTION}(({largest}){sequence})")
+    fn key(&self) -> String {
+        quote_identifier(&self.keys[0])
     }
 }
 
@@ -91,6 +101,7 @@ pub(super) fn rewrite(
         shape,
         tokens: tokens.collect(),
         edits: Vec::new(),
+        has_query: false,
     };
     let keys = rewriter.rewrite(&number_of)?;
     let (mut text, mut copied) = (String::new(), 0);
@@ -100,6 +111,7 @@ pub(super) fn rewrite(
     }
     Some(Rewritten {
         sql: text + &sql[copied..],
+        row_count: (!rewriter.has_query).then_some(keys.len()),
         keys,
     })
 }
@@ -108,7 +120,7 @@ impl Rewriter<'_> {
     fn rewrite(&mut self, number_of: &dyn Fn(&str) -> Option<usize>) -> Option<Vec<Key>> {
         let head = self.behind_table()?;
         if self.is(head, "DEFAULT") {
-            let row = format!("({}) VALUES ({})", self.shape.key(), self.shape.first_id());
+            let row = format!("({}) VALUES ({ROWID_FUNCTION}(0))", self.shape.key());
             let range = self.tokens[head].start..self.tokens.get(head + 1)?.end();
             self.edits.push((range, row));
             return Some(vec![Key::Missing]);
@@ -117,6 +129,9 @@ impl Rewriter<'_> {
         match key {
             _ if self.is(source, "VALUES") => self.rewrite_rows(source + 1, key, number_of),
             Some(_) => Some(vec![Key::Given]),
+            // SQLite copies the records of `INSERT INTO a SELECT * FROM b`, in the order of their
+            // rowids and sometimes with them. A query could choose an index instead.
+            None if source == head && self.is_star(source + 1) => None,
             None => self.rewrite_select(source),
         }
     }
@@ -167,24 +182,27 @@ impl Rewriter<'_> {
         number_of: &dyn Fn(&str) -> Option<usize>,
     ) -> Option<Vec<Key>> {
         let (numbers, mut keys) = (self.parameter_numbers(number_of)?, Vec::new());
-        let mut id = self.shape.first_id();
         loop {
             let (items, end) = self.list(index)?;
+            let row = keys.len();
             keys.push(match key {
                 None => {
-                    self.insert(self.tokens[index].end(), format!("{id}, "));
+                    self.insert(
+                        self.tokens[index].end(),
+                        format!("{ROWID_FUNCTION}({row}), "),
+                    );
                     Key::Missing
                 }
-                Some(position) => self.rewrite_key(items.get(position)?, &id, &numbers),
+                Some(position) => self.rewrite_key(items.get(position)?, row, &numbers),
             });
             if self.kind(end) != Some(TokenKind::Comma) {
                 return self.ends_source(end).then_some(keys);
             }
-            (index, id) = (end + 1, format!("{ROWID_FUNCTION}()"));
+            index = end + 1;
         }
     }
 
-    fn rewrite_key(&mut self, item: &Range<usize>, id: &str, numbers: &[usize]) -> Key {
+    fn rewrite_key(&mut self, item: &Range<usize>, row: usize, numbers: &[usize]) -> Key {
         let token = self.tokens[item.start];
         let key = match token.kind {
             _ if item.len() != 1 => return Key::Given,
@@ -193,7 +211,7 @@ impl Rewriter<'_> {
             _ => return Key::Given,
         };
         // A parameter must stay, so that the later ones keep their numbers.
-        let new = format!("CASE WHEN {} IS NULL THEN {id} END", self.text(item.start));
+        let new = format!("{ROWID_FUNCTION}({row}, {})", self.text(item.start));
         self.edits.push((token.start..token.end(), new));
         key
     }
@@ -209,13 +227,14 @@ impl Rewriter<'_> {
             index = self.list(index).map_or(index + 1, |(_, end)| end);
         }
         let has_quantifier = self.is(source + 1, "DISTINCT") || self.is(source + 1, "ALL");
-        (self.is(source, "SELECT") && !has_quantifier).then(|| {
-            self.insert(
-                self.tokens[source].end(),
-                format!(" {},", self.shape.first_id()),
-            );
-            vec![Key::Missing]
-        })
+        if !self.is(source, "SELECT") || has_quantifier {
+            return None;
+        }
+
+        let id = format!(" {ROWID_FUNCTION}(NULL),");
+        self.insert(self.tokens[source].end(), id);
+        self.has_query = true;
+        Some(vec![Key::Missing])
     }
 
     /// The items of the list in the parentheses at `open`, and the index behind the list.
@@ -268,6 +287,10 @@ impl Rewriter<'_> {
         self.tokens.get(index).is_some_and(|it| it.is(keyword))
     }
 
+    fn is_star(&self, index: usize) -> bool {
+        self.kind(index) == Some(TokenKind::Operator) && self.text(index) == "*"
+    }
+
     fn kind(&self, index: usize) -> Option<TokenKind> {
         self.tokens.get(index).map(|it| it.kind)
     }
@@ -277,7 +300,7 @@ impl Rewriter<'_> {
     }
 }
 
-fn unquoted(name: &str) -> String {
+pub(super) fn unquoted(name: &str) -> String {
     let inside = || name.get(1..name.len() - 1).unwrap_or_default();
     match name.get(..1) {
         Some(quote @ ("\"" | "'" | "`")) => inside().replace(&quote.repeat(2), quote),
@@ -296,10 +319,10 @@ mod tests {
             columns: vec!["a".into(), "id".into()],
             keys: keys.iter().map(ToString::to_string).collect(),
             has_autoincrement: false,
+            has_before_trigger: false,
         };
         let new = rewrite(sql, &shape, |name| name[1..].parse().ok())?;
-        let sql = new.sql.replace(&shape.first_id(), "FIRST");
-        Some((sql.replace("_dqlite_rowid()", "NEXT"), new.keys))
+        Some((new.sql.replace(ROWID_FUNCTION, "NEXT"), new.keys))
     }
 
     #[test]
@@ -308,28 +331,28 @@ mod tests {
         for (sql, expected, keys) in [
             (
                 "INSERT INTO main.t AS u (a) VALUES (f(1, 2)), (')')",
-                r#"INSERT INTO main.t AS u ("id", a) VALUES (FIRST, f(1, 2)), (NEXT, ')')"#,
+                r#"INSERT INTO main.t AS u ("id", a) VALUES (NEXT(0), f(1, 2)), (NEXT(1), ')')"#,
                 &[Missing, Missing][..],
             ),
             (
                 "REPLACE INTO t VALUES (?7, ?), (?, /**/ NULL) ON CONFLICT DO NOTHING",
-                "REPLACE INTO t VALUES (?7, CASE WHEN ? IS NULL THEN FIRST END), \
-                 (?, /**/ CASE WHEN NULL IS NULL THEN NEXT END) ON CONFLICT DO NOTHING",
+                "REPLACE INTO t VALUES (?7, NEXT(0, ?)), \
+                 (?, /**/ NEXT(1, NULL)) ON CONFLICT DO NOTHING",
                 &[Parameter(8), Missing],
             ),
             (
                 "INSERT INTO t ([ROWID], a) VALUES (?2, 1)",
-                "INSERT INTO t ([ROWID], a) VALUES (CASE WHEN ?2 IS NULL THEN FIRST END, 1)",
+                "INSERT INTO t ([ROWID], a) VALUES (NEXT(0, ?2), 1)",
                 &[Parameter(2)],
             ),
             (
                 "INSERT INTO t DEFAULT VALUES;",
-                r#"INSERT INTO t ("id") VALUES (FIRST);"#,
+                r#"INSERT INTO t ("id") VALUES (NEXT(0));"#,
                 &[Missing],
             ),
             (
                 "INSERT INTO t (a) SELECT* FROM (SELECT 1 ORDER BY 1) JOIN u ON 1",
-                r#"INSERT INTO t ("id", a) SELECT FIRST,* FROM (SELECT 1 ORDER BY 1) JOIN u ON 1"#,
+                r#"INSERT INTO t ("id", a) SELECT NEXT(NULL),* FROM (SELECT 1 ORDER BY 1) JOIN u ON 1"#,
                 &[Missing],
             ),
         ] {
@@ -340,7 +363,7 @@ mod tests {
             rewritten("INSERT INTO t VALUES (1, 2)", &["oid"])
                 .unwrap()
                 .0,
-            r#"INSERT INTO t ("oid", "a", "id") VALUES (FIRST, 1, 2)"#
+            r#"INSERT INTO t ("oid", "a", "id") VALUES (NEXT(0), 1, 2)"#
         );
     }
 
@@ -366,5 +389,6 @@ mod tests {
             let sql = format!("INSERT INTO t (a) {source}");
             assert_eq!(rewritten(&sql, &["id"]), None, "{source}");
         }
+        assert_eq!(rewritten("INSERT INTO t SELECT * FROM u", &["oid"]), None);
     }
 }

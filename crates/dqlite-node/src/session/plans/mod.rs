@@ -2,6 +2,7 @@
 
 mod insert;
 mod tables;
+mod triggers;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{ParamsRef, ValueRef};
 use dqlite_store::rusqlite::{Connection, Result, Statement};
-use dqlite_store::{Reserved, Use, is_own_function};
+use dqlite_store::{NewRows, Reserved, Use, is_own_function};
 
 use self::insert::{Key, Shape};
 use self::tables::Table;
@@ -40,12 +41,18 @@ enum Method<'a> {
     NeedsLock,
 }
 
-/// An INSERT that takes its rowids from the counter of its table.
+/// An INSERT whose rowids the node can choose.
 pub(super) struct Insert<'a> {
-    pub(super) table: Arc<str>,
-    pub(super) statement: Statement<'a>,
+    table: Arc<str>,
+    has_autoincrement: bool,
+    /// `None` if the rows come from a query.
+    row_count: Option<usize>,
+    /// The rewritten text.
     pub(super) sql: String,
+    /// The rewritten statement. Most ordinary inserts never need it, so its first use prepares it.
+    pub(super) statement: Option<Statement<'a>>,
     lookup: Statement<'a>,
+    largest_ids: Statement<'a>,
 }
 
 /// How a statement runs with certain parameters.
@@ -98,7 +105,7 @@ impl<'a> Plans<'a> {
     ) -> Result<Method<'a>> {
         for one in uses {
             let is_repeatable = match one {
-                Use::Table(name) | Use::Insert(name) | Use::Update(name, _) => {
+                Use::Read(name) | Use::Delete(name) | Use::Insert(name) | Use::Update(name, _) => {
                     !matches!(self.table(sqlite, name)?, Table::NotRepeatable)
                 }
                 Use::Function(name) => is_own_function(name),
@@ -145,6 +152,24 @@ impl<'a> Plan<'a> {
 }
 
 impl Insert<'_> {
+    /// Reads where SQLite would put the new rows, in the state that the connection shows.
+    pub(super) fn new_rows(&mut self) -> Result<NewRows> {
+        let (largest, sequence): (Option<i64>, Option<i64>) = self
+            .largest_ids
+            .query_row([], |row| Ok((row.get(0)?, row.get(1)?)))?;
+
+        // Without AUTOINCREMENT, the row behind the id -5 gets the id -4.
+        let mut largest_id = largest.unwrap_or(0);
+        if self.has_autoincrement {
+            largest_id = largest_id.max(sequence.unwrap_or(0));
+        }
+        Ok(NewRows {
+            table: Arc::clone(&self.table),
+            largest_id,
+            count: self.row_count,
+        })
+    }
+
     /// Returns true if the ids are for this table, and no row has had one of them. A taken id must
     /// never reach a conflict clause, which would replace the other row or ignore the new one.
     pub(super) fn can_use(&mut self, reserved: &Reserved) -> Result<bool> {
@@ -173,34 +198,41 @@ fn plan_insert<'a>(
     if new.keys.iter().all(|key| *key == Key::Given) {
         return Method::Unchanged;
     }
-    if can_take_own_ids(shape, uses) {
+    if can_change_own_ids(shape, uses) {
         return Method::NeedsLock;
     }
-    // The longer statement can exceed a limit of SQLite.
-    let (Ok(statement), Ok(lookup)) = (sqlite.prepare(&new.sql), sqlite.prepare(&shape.lookup()))
-    else {
+
+    let lookup = sqlite.prepare(&shape.lookup());
+    let (Ok(lookup), Ok(largest_ids)) = (lookup, sqlite.prepare(&shape.largest_ids())) else {
         return Method::NeedsLock;
     };
     let insert = Insert {
         table: shape.name.as_str().into(),
-        statement,
+        has_autoincrement: shape.has_autoincrement,
+        row_count: new.row_count,
         sql: new.sql,
+        statement: None,
         lookup,
+        largest_ids,
     };
     Method::Insert(Box::new(insert), new.keys)
 }
 
-/// Returns true if a trigger or an upsert could give a row the id that the statement has reserved
-/// for another row.
-fn can_take_own_ids(shape: &Shape, uses: &[Use]) -> bool {
-    let gives_id = |it: &&Use| match it {
+/// Returns true if ids that were chosen before the statement can be wrong when it inserts.
+///
+/// A trigger or an upsert can give such an id to another row. And SQLite chooses an id after the
+/// BEFORE triggers, so it chooses a smaller one if a trigger has deleted the last row.
+fn can_change_own_ids(shape: &Shape, uses: &[Use]) -> bool {
+    let changes_ids = |it: &&Use| match it {
         Use::Insert(table) => *table == shape.name,
         Use::Update(table, column) => {
             *table == shape.name && (column == "ROWID" || shape.is_key(column))
         }
+        Use::Delete(table) => *table == shape.name && shape.has_before_trigger,
         _ => false,
     };
-    uses.iter().filter(gives_id).count() > 1
+    // One of them is the statement's own insert.
+    uses.iter().filter(changes_ids).count() > 1
 }
 
 /// The number of rows for which SQLite would choose the rowid.

@@ -2,9 +2,10 @@
 
 use dqlite_client::changes::sql::LOG;
 use dqlite_proto::sql::{Token, TokenKind, Tokens, quote_identifier};
-use dqlite_store::rusqlite::{Connection, OptionalExtension as _, Result};
+use dqlite_store::rusqlite::{Connection, OptionalExtension as _, Result, Row};
 
 use super::insert::Shape;
+use super::triggers;
 
 /// These modules keep all their state in the database, and have no other effects.
 const REPEATABLE_MODULES: [&str; 6] = ["fts3", "fts4", "fts5", "geopoly", "rtree", "rtree_i32"];
@@ -29,9 +30,12 @@ pub(super) enum Table {
 }
 
 pub(super) fn read(sqlite: &Connection, name: &str) -> Result<Table> {
-    let query = "SELECT CASE type WHEN 'table' THEN CAST(sql AS BLOB) END \
+    // SQLite returns a text as UTF-8. Cast to a blob, it would have the encoding of the database.
+    let query = "SELECT CASE type WHEN 'table' THEN sql END \
                  FROM main.sqlite_schema WHERE name = ? AND type IN ('table', 'view')";
-    let found = sqlite.query_row(query, [name], |row| row.get::<_, Option<Vec<u8>>>(0));
+    let bytes = |row: &Row<'_>| Ok(row.get_ref(0)?.as_bytes_or_null()?.map(<[u8]>::to_vec));
+    let found = sqlite.query_row(query, [name], bytes);
+
     match found.optional()? {
         // Only the second run writes the change feed.
         _ if name == LOG => Ok(Table::NotRepeatable),
@@ -61,30 +65,59 @@ fn of_definition(sqlite: &Connection, name: &str, definition: &[u8]) -> Result<T
     Ok(shape(sqlite, name, has_autoincrement)?.map_or(Table::OwnRowids, Table::WithRowids))
 }
 
-/// `None` if columns hide all names of the rowid, or if a name is not UTF-8.
+/// `None` if columns hide all names of the rowid, if a name is not UTF-8, or if a trigger could
+/// tell a given rowid from one that SQLite chooses.
 fn shape(sqlite: &Connection, name: &str, has_autoincrement: bool) -> Result<Option<Shape>> {
     let pragma = |verb| sqlite.prepare(&format!("PRAGMA main.{verb}({})", quote_identifier(name)));
     // A primary key has an index unless it is the rowid.
     let origins: Vec<String> =
         (pragma("index_list")?.query_map([], |row| row.get("origin"))?).collect::<Result<_>>()?;
     let has_key_index = origins.iter().any(|it| it == "pk");
-    let (mut all, mut columns, mut keys) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut all = Vec::new();
+    let (mut columns, mut generated, mut keys) = (Vec::new(), Vec::new(), Vec::new());
     let mut statement = pragma("table_xinfo")?;
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next()? {
         let Ok(column) = row.get::<_, String>("name") else {
             return Ok(None);
         };
-        keys.extend((row.get::<_, bool>("pk")? && !has_key_index).then(|| column.clone()));
-        columns.extend((!row.get::<_, bool>("hidden")?).then(|| column.clone()));
         all.push(column.to_ascii_lowercase());
+        if row.get::<_, bool>("pk")? && !has_key_index {
+            keys.push(column.clone());
+        }
+        if row.get::<_, bool>("hidden")? {
+            generated.push(column);
+        } else {
+            columns.push(column);
+        }
     }
+
     let aliases = ["rowid", "_rowid_", "oid"].map(String::from);
     keys.extend(aliases.into_iter().filter(|it| !all.contains(it)));
-    Ok((!keys.is_empty()).then(|| Shape {
+    if keys.is_empty() {
+        return Ok(None);
+    }
+
+    // A BEFORE trigger sees the rowid -1 if SQLite will choose it, and schemas rely on that. A
+    // generated column can depend on the rowid.
+    let before_triggers = triggers::before_insert(sqlite, name)?;
+    for trigger in &before_triggers {
+        let mut read = triggers::columns_of_new_row(trigger).into_iter();
+        let shows_rowid = |column: String| {
+            let mut names = keys.iter().chain(&generated);
+            names.any(|it| it.eq_ignore_ascii_case(&column))
+        };
+        if read.any(shows_rowid) {
+            return Ok(None);
+        }
+    }
+
+    Ok(Some(Shape {
         name: name.to_owned(),
         columns,
         keys,
         has_autoincrement,
+        has_before_trigger: !before_triggers.is_empty(),
     }))
 }

@@ -1,0 +1,326 @@
+"""The ids of concurrent transactions, and what they mean for clients that do not use the mode."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import sqlite3
+from collections.abc import Iterator
+
+import pytest
+
+import dqlite
+import dqlite.dbapi
+from dqlite.testing import free_addresses
+
+COLUMNS = "name UNIQUE, previous"
+SCHEMA = f"""
+    CREATE TABLE plain (id INTEGER PRIMARY KEY, {COLUMNS});
+    CREATE TABLE serial (id INTEGER PRIMARY KEY AUTOINCREMENT, {COLUMNS});
+    CREATE TABLE keyless ({COLUMNS});
+    CREATE TABLE watched (id INTEGER PRIMARY KEY, {COLUMNS});
+    CREATE TABLE guarded (id INTEGER PRIMARY KEY, {COLUMNS});
+    CREATE TABLE seen (v);
+    CREATE TABLE numbers (n INTEGER PRIMARY KEY);
+    INSERT INTO numbers VALUES (1), (2), (3);
+    CREATE TRIGGER before_watched BEFORE INSERT ON watched
+        BEGIN INSERT INTO seen VALUES (new.name); END;
+    CREATE TRIGGER after_watched AFTER INSERT ON watched
+        BEGIN INSERT INTO seen VALUES (new.id); END;
+    CREATE TRIGGER before_guarded INSERT ON guarded BEGIN INSERT INTO seen VALUES (new.id); END;
+"""
+RESERVABLE = ["plain", "serial", "keyless", "watched"]
+HUGE = 10**18
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dqlite.Node]:
+    """A node that refuses a second writer at once."""
+    (address,) = free_addresses(1)
+    with dqlite.Node(address, tmp_path_factory.mktemp("node"), busy_timeout_ms=0) as node:
+        yield node
+
+
+@pytest.fixture
+def connect(url):
+    with contextlib.ExitStack() as stack:
+
+        def open_one():
+            conn = dqlite.dbapi.connect(url, isolation_level=None, timeout=0)
+            return stack.enter_context(contextlib.closing(conn))
+
+        yield open_one
+
+
+@pytest.fixture
+def ordinary(connect):
+    conn = connect()
+    conn.executescript(f"BEGIN; {SCHEMA} COMMIT")
+    return conn
+
+
+@pytest.fixture
+def mine(connect, ordinary):
+    return connect()
+
+
+@pytest.fixture
+def idle(connect, ordinary):
+    """An open concurrent transaction, as a busy application always has one."""
+    conn = connect()
+    conn.executescript("BEGIN CONCURRENT; SELECT * FROM numbers")
+    return conn
+
+
+def insert(conn, table):
+    return conn.execute(f"INSERT INTO {table} DEFAULT VALUES").lastrowid
+
+
+def insert_concurrently(conn, table):
+    conn.execute("BEGIN CONCURRENT")
+    rowid = insert(conn, table)
+    conn.commit()
+    return rowid
+
+
+def reply(conn, sql):
+    """All that a client learns from a statement."""
+    try:
+        rows = conn.execute(sql).fetchall()
+    except sqlite3.IntegrityError as error:
+        rows = str(error)
+    return rows, conn.execute("SELECT last_insert_rowid()").fetchall()
+
+
+class Bystander:
+    """Keeps a concurrent transaction open that is idle, has read, or has reserved ids."""
+
+    def __init__(self, conn):
+        self.conn = conn
+        self.reserved = set()
+
+    def act(self, rng):
+        if not self.conn.in_transaction:
+            self.conn.execute("BEGIN CONCURRENT")
+            return
+
+        table = rng.choice(RESERVABLE)
+        action = rng.choice(["read", "reserve", "reserve", "reserve", "roll back"])
+        if action == "read":
+            self.conn.execute(f"SELECT * FROM {table}").fetchall()
+        elif action == "reserve":
+            self.reserved.add((table, insert(self.conn, table)))
+        else:
+            self.conn.rollback()
+            self.reserved.clear()
+
+
+def random_insert(rng, table):
+    """Returns the number of ids that the node keeps free, and the statement for a first id."""
+    verb, upsert = rng.choice([
+        ("INSERT", ""),
+        ("INSERT OR IGNORE", ""),
+        ("INSERT OR FAIL", ""),
+        ("REPLACE", ""),
+        ("INSERT", " ON CONFLICT (name) DO UPDATE SET previous = -previous"),
+    ])  # fmt: skip
+    ending = upsert + rng.choice(["", "", " RETURNING rowid, name"])
+    previous = rng.choice(["7", "last_insert_rowid()", f"(SELECT count(*) FROM {table})"])
+    names = [rng.randrange(60) for _ in range(rng.randint(1, 3))]
+    names_key, has_query = rng.random() < 0.3, rng.random() < 0.2
+
+    def text(first_id):
+        has_key = first_id is not None or (names_key and not has_query)
+        columns = "rowid, " * has_key + "name, previous"
+        first_id = "NULL" if first_id is None else first_id
+        if has_query:
+            key = f"iif(n = 1, {first_id}, NULL), " * has_key
+            source = f"SELECT {key}n + {names[0]}, {previous} FROM numbers WHERE true"
+        else:
+            keys = [f"{key}, " * has_key for key in (first_id, "NULL", "NULL")]
+            rows = [f"({key}{name}, {previous})" for key, name in zip(keys, names, strict=False)]
+            source = "VALUES " + ", ".join(rows)
+        return f"{verb} INTO {table} ({columns}) {source}{ending}"
+
+    return (100 if has_query else len(names)), text
+
+
+def id_behind_reserved(sqlite, table, count, reserved):
+    """The first of `count` free ids, or None if SQLite's own choice meets no reserved id."""
+    (largest,) = sqlite.execute(
+        f"SELECT max(coalesce((SELECT max(rowid) FROM {table}), 0), "
+        "coalesce((SELECT seq FROM sqlite_sequence WHERE name = ?), 0))",
+        [table],
+    ).fetchone()
+    first = largest + 1
+    while any((table, first + offset) in reserved for offset in range(count)):
+        first += 1
+    return first if first > largest + 1 else None
+
+
+def other_statements(rng, table, in_transaction):
+    ending = rng.choice(["COMMIT", "ROLLBACK"])
+    insert_huge_id = f"INSERT INTO {table} (rowid) VALUES ({HUGE})"
+    return rng.choice([
+        [ending if in_transaction else rng.choice(["BEGIN", "BEGIN IMMEDIATE"])],
+        [f"DELETE FROM {table} WHERE rowid = (SELECT max(rowid) FROM {table})"],
+        [f"DELETE FROM {table} WHERE name % 3 = {rng.randrange(3)}"],
+        ["SAVEPOINT s", insert_huge_id, "ROLLBACK TO s", "RELEASE s"],
+    ])  # fmt: skip
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connect, ordinary, seed):
+    rng = random.Random(seed)
+    bystanders = [Bystander(connect()) for _ in range(1 + seed % 3)]
+    skips = 0
+    with contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)) as sqlite:
+        sqlite.executescript(SCHEMA)
+        if seed % 2:
+            ordinary.execute("CREATE TEMP TABLE notes (v)")
+
+        for _ in range(400):
+            table, choice = rng.choice([*RESERVABLE, "guarded"]), rng.random()
+            if choice < 0.3:
+                rng.choice(bystanders).act(rng)
+            elif choice < 0.5:
+                for sql in other_statements(rng, table, sqlite.in_transaction):
+                    assert reply(ordinary, sql) == reply(sqlite, sql), sql
+            else:
+                count, text = random_insert(rng, table)
+                reserved = set().union(*(one.reserved for one in bystanders))
+                first_id = id_behind_reserved(sqlite, table, count, reserved)
+                skips += first_id is not None
+                assert reply(ordinary, text(None)) == reply(sqlite, text(first_id)), text(None)
+
+        for table in [*RESERVABLE, "guarded", "seen", "sqlite_sequence"]:
+            contents = f"SELECT rowid, * FROM {table}"
+            assert reply(ordinary, contents) == reply(sqlite, contents)
+    assert skips > 0
+
+
+def test_copy_of_a_table_keeps_the_order_and_the_rowids_of_sqlite(ordinary, mine):
+    script = """
+        CREATE TABLE source (name UNIQUE, previous);
+        INSERT INTO source (rowid, name) VALUES (20, 'b'), (30, 'a');
+        INSERT INTO keyless SELECT * FROM source;
+    """
+    mine.execute("BEGIN CONCURRENT")
+    insert(mine, "keyless")
+    ordinary.executescript(script)
+    assert ordinary.execute("SELECT rowid, name FROM keyless ORDER BY 1").fetchall() == [
+        (20, "b"),
+        (30, "a"),
+    ]
+
+
+@pytest.mark.parametrize(
+    "trigger",
+    [
+        "TRIGGER one BEFORE INSERT ON t WHEN new.id <> -1",
+        'TRIGGER after INSERT ON "T" WHEN "NEW"./**/[oid] <> -1',
+        "TRIGGER IF NOT EXISTS main.one BEFORE INSERT ON main.t WHEN new.double <> -2",
+        "TEMP TRIGGER one BEFORE INSERT ON t WHEN new.id <> -1",
+    ],
+)
+def test_before_trigger_sees_no_id_that_the_node_has_chosen(ordinary, mine, trigger):
+    ordinary.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, double AS (2 * id))")
+    mine.execute("BEGIN CONCURRENT")
+    insert(mine, "t")
+    ordinary.execute(f"CREATE {trigger} BEGIN SELECT RAISE(ABORT, 'an id was given'); END")
+    assert insert(ordinary, "t") == 1
+    assert insert_concurrently(ordinary, "t") == 2
+
+
+def test_before_trigger_that_deletes_the_last_row_frees_its_id(ordinary, mine):
+    insert(ordinary, "plain")
+    mine.execute("BEGIN CONCURRENT")
+    assert insert(mine, "plain") == 2
+    ordinary.execute("CREATE TRIGGER one BEFORE INSERT ON plain BEGIN DELETE FROM plain; END")
+    assert insert(ordinary, "plain") == 1
+
+
+def test_before_trigger_costs_no_id(mine):
+    assert [insert_concurrently(mine, "watched") for _ in range(3)] == [1, 2, 3]
+
+
+def test_concurrent_insert_sees_its_earlier_rows(mine):
+    rows = ", ".join(["(last_insert_rowid())"] * 3)
+    mine.executescript(f"BEGIN CONCURRENT; INSERT INTO plain (previous) VALUES {rows}; COMMIT")
+    assert mine.execute("SELECT previous FROM plain").fetchall() == [(0,), (1,), (2,)]
+
+
+def test_insert_into_a_temporary_table_waits_for_no_writer(ordinary, mine, idle):
+    ordinary.execute("CREATE TEMP TABLE notes (v)")
+    mine.execute("BEGIN IMMEDIATE")
+    assert insert(ordinary, "notes") == 1
+
+
+@pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16le", "UTF-16be"])
+def test_definitions_of_tables_are_read_in_each_encoding(connect, encoding):
+    conn, other = connect(), connect()
+    conn.executescript(f"""
+        PRAGMA encoding = '{encoding}'; {SCHEMA}
+        CREATE TABLE pairs (name PRIMARY KEY DEFAULT 1) WITHOUT ROWID;
+        INSERT INTO serial (name) VALUES (1), (2); DELETE FROM serial;
+    """)
+    conn.execute("BEGIN CONCURRENT")
+    assert insert(conn, "serial") == 3
+    insert(conn, "pairs")
+    assert insert(other, "serial") == 4
+    assert insert(conn, "guarded") == 1
+    conn.commit()
+    assert other.execute("SELECT * FROM seen").fetchall() == [(-1,)]
+
+
+@pytest.mark.parametrize("value", ["'40'", "40.5", "'40 rows'", "CAST('40' AS BLOB)"])
+def test_sequence_is_converted_as_sqlite_does(mine, value):
+    mine.execute(f"INSERT INTO sqlite_sequence VALUES ('serial', {value})")
+    assert insert_concurrently(mine, "serial") == 41
+
+
+@pytest.mark.parametrize(("table", "large"), [("plain", 1000), ("serial", HUGE)])
+@pytest.mark.parametrize(
+    "script",
+    [
+        "BEGIN; {insert}; ROLLBACK",
+        "BEGIN; INSERT INTO {table} (name) SELECT n FROM numbers; ROLLBACK",
+        "BEGIN; SAVEPOINT s; {insert}; ROLLBACK TO s; INSERT INTO seen VALUES (1); COMMIT",
+        "BEGIN CONCURRENT; {insert}; INSERT INTO {table} DEFAULT VALUES; ROLLBACK",
+        "{insert}, (1, 'a')",
+        "{insert}; DELETE FROM {table}; DELETE FROM sqlite_sequence",
+        "{insert}; DROP TABLE {table}; CREATE TABLE {table} (id INTEGER PRIMARY KEY)",
+    ],
+)
+@pytest.mark.usefixtures("idle")
+def test_undone_insert_moves_no_id(ordinary, mine, script, large, table):
+    statement = f"INSERT INTO {table} (id, name) VALUES ({large}, 'a')"
+    with contextlib.suppress(sqlite3.IntegrityError):
+        ordinary.executescript(script.format(insert=statement, table=table))
+    assert [insert_concurrently(mine, table), insert(ordinary, table)] == [1, 2]
+
+
+@pytest.mark.parametrize("begin", ["BEGIN IMMEDIATE", "BEGIN CONCURRENT"])
+def test_large_id_of_an_open_transaction_moves_no_id(ordinary, mine, begin):
+    ordinary.executescript(f"{begin}; INSERT INTO serial (id) VALUES ({HUGE})")
+    assert insert(ordinary, "serial") == HUGE + 1
+    mine.execute("BEGIN CONCURRENT")
+    assert insert(mine, "serial") == 1
+    ordinary.rollback()
+    assert insert(ordinary, "serial") == 2
+    mine.commit()
+
+
+def test_id_of_a_deleted_row_is_not_given_to_an_older_transaction(ordinary, idle):
+    ordinary.execute("INSERT INTO serial (name) SELECT n FROM numbers")
+    ordinary.execute("DELETE FROM serial")
+    assert insert(idle, "serial") == 4
+    idle.commit()
+
+
+def test_insert_that_is_rolled_back_takes_no_reserved_id(ordinary, mine):
+    mine.execute("BEGIN CONCURRENT")
+    assert insert(mine, "serial") == 1
+    ordinary.executescript("BEGIN; INSERT INTO serial (id) VALUES (1); ROLLBACK")
+    mine.commit()
+    assert ordinary.execute("SELECT id FROM serial").fetchall() == [(1,)]
