@@ -30,15 +30,19 @@ class ConnectionCalls(ConnectionBase):
         self._check_caller()
         self._check_not_nested()
         self.execute("BEGIN")
-        self._in_block = True
+        self._set_in_block(True)
         try:
             yield
         except BaseException:
             if not finish(self._abort_block()):
                 self.force_close_transport()
             raise
-        self._in_block = False
-        self.commit()
+        self._set_in_block(False)
+        try:
+            self.commit()
+        except BaseException:
+            finish(self._abort_block())
+            raise
 
     def set_session_mode(self, mode: str) -> None:
         """Change the mode of later transactions; with ``read_only`` the server rejects writes."""

@@ -292,7 +292,7 @@ class ConnectionBase(ErrorAttributes):
                 break
             except OperationalError as error:
                 until = until or monotonic() + self._busy_timeout
-                if not is_busy(error) or (left := until - monotonic()) <= 0:
+                if not is_busy(error) or core.broken or (left := until - monotonic()) <= 0:
                     raise
                 pauses = pauses or _native.Backoff(*BUSY_PAUSES_S)
                 await core.sleep(min(pauses.pause(), left))
@@ -328,12 +328,22 @@ class ConnectionBase(ErrorAttributes):
         if self._in_block:
             text = f"{verb}() cannot be called inside transaction(): the context manager ends it"
             raise InterfaceError(text)
+        if self._core is None:
+            return
+
+        self._core.check_end(verb.upper())
         try:
-            if self._core is not None and self._core.in_transaction:
+            if self._core.in_transaction:
                 await self._run(self._core, verb, verb.upper(), ())
         except OperationalError as error:
-            if not is_no_transaction_error(error):
+            if verb == "commit" or not is_no_transaction_error(error):
                 raise
+
+    def _set_in_block(self, is_inside: bool) -> None:
+        """Enter or leave `transaction`. Inside it, no statement runs after the node's rollback."""
+        self._in_block = is_inside
+        if self._core is not None:
+            self._core.is_managed = is_inside
 
     def _check_not_nested(self) -> None:
         self.check_usable()
@@ -343,7 +353,7 @@ class ConnectionBase(ErrorAttributes):
 
     async def _abort_block(self) -> bool:
         """Roll back after an exception in a block; return False if that fails."""
-        self._in_block = False
+        self._set_in_block(False)
         try:
             if not self.closed:
                 await self._end("rollback")

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import inspect
 import itertools
+import pickle
 from functools import partial
 
 import pytest
@@ -12,6 +14,8 @@ import pytest
 import dqlite
 import dqlite.aio
 import dqlite.dbapi
+import dqlitedbapi
+import dqlitedbapi.aio
 from dqlite.testing import free_addresses
 
 SCHEMA = """
@@ -132,6 +136,7 @@ async def test_block_that_ignores_errors_commits_all_or_nothing(conn, client, fa
             with pytest.raises(dqlite.OperationalError) as caught:
                 await done(block.commit())
             assert (caught.value.outcome, take_rows(conn)) == ("not_sent", []), (call, position)
+            assert isinstance(caught.value, FAULTS[fault]), (call, position)
         else:
             await done(block.commit())
             assert take_rows(conn) == [10 + n for n in range(3) if n != position], call
@@ -219,3 +224,96 @@ def test_failed_commit_inside_a_block_lets_no_statement_run_alone(conn, relay, d
             with pytest.raises(dqlite.OperationalError):
                 call()
     assert take_rows(conn) == []
+
+
+async def ignore_error(client, relay, fault):
+    """Write a row, and catch an error that ends the transaction. Return that error."""
+    await done(client.execute(INSERT, (1, "")))
+    relay.swallows = fault == "lost"
+    with pytest.raises(dqlite.Error) as caught:
+        await done(client.execute(INSERT, (2, fault)))
+    with pytest.raises(dqlite.Error):
+        await done(client.execute(INSERT, (3, "")))
+    return caught.value
+
+
+@pytest.mark.parametrize("client", ["sync", "aio"], indirect=True)
+@pytest.mark.parametrize("fault", ["raise", "lost"])
+async def test_each_block_raises_the_first_error_at_its_end(conn, client, relay, fault):
+    outer, inner = client.transaction(), client.transaction()
+    await done(outer.start())
+    await done(inner.start())
+    first = await ignore_error(client, relay, fault)
+
+    for block in (inner, outer):
+        with pytest.raises(type(first)) as caught:
+            await done(block.commit())
+        error = pickle.loads(pickle.dumps(caught.value))
+        assert isinstance(error, dqlite.OperationalError)
+        assert str(error) == f"{first} (this earlier error has rolled back the transaction)"
+        assert (error.code, error.retryable) == (first.code, fault == "lost")
+    assert take_rows(conn) == []
+
+
+def test_later_transaction_does_not_report_an_earlier_error(relay, database):
+    with dqlite.connect(relay, database=database) as client:
+        with pytest.raises(dqlite.IntegrityError), client.transaction():
+            client.execute(INSERT, (1, "raise"))
+        with pytest.raises(dqlite.OperationalError) as caught, client.transaction():
+            relay.cut()
+    assert not isinstance(caught.value, dqlite.IntegrityError)
+
+
+@pytest.mark.parametrize(("fault", "expected"), [("lost", (2, [9])), ("raise", (1, []))])
+def test_retry_treats_a_caught_error_like_an_uncaught_one(conn, relay, database, fault, expected):
+    calls = []
+
+    def work(client):
+        calls.append(client.execute(INSERT, (9, "")))
+        if len(calls) == 1:
+            relay.swallows = fault == "lost"
+            with contextlib.suppress(dqlite.Error):
+                client.execute(INSERT, (1, fault))
+
+    with (
+        dqlite.connect(relay, database=database) as client,
+        contextlib.suppress(dqlite.IntegrityError),
+    ):
+        client.run_transaction(work)
+    assert (len(calls), take_rows(conn)) == expected
+
+
+async def test_cancelled_commit_cannot_be_repeated(conn, relay, database):
+    async with await dqlite.aio.connect(relay, database=database) as client:
+        await client.begin()
+        await client.execute(INSERT, (1, ""))
+        relay.flows.clear()
+        relay.poison = b"COMMIT"
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(client.commit(), 0.05)
+        relay.flows.set()
+
+        with pytest.raises(dqlite.OperationalError, match="cannot be repeated"):
+            await client.commit()
+    assert take_rows(conn) == []
+
+
+def test_block_of_dqlitedbapi_raises_a_rollback_that_was_caught(conn, server, database):
+    with contextlib.closing(dqlitedbapi.connect(server.address, database=database)) as client:
+        with pytest.raises(dqlitedbapi.IntegrityError, match="raised"), client.transaction():
+            for row in [(1, ""), (2, "raise"), (3, "")]:
+                with contextlib.suppress(dqlitedbapi.Error):
+                    client.execute(INSERT, row)
+        client.execute(INSERT, (9, ""))
+    assert take_rows(conn) == [9]
+
+
+async def test_commit_of_dqlitedbapi_cannot_be_repeated_after_a_conflict(conn, server, database):
+    client = await dqlitedbapi.aio.aconnect(server.address, database=database)
+    await client.execute("BEGIN CONCURRENT")
+    await client.execute("DELETE FROM t")
+    conn.execute(INSERT, (1, ""))
+    for text in ("is locked", "cannot be repeated"):
+        with pytest.raises(dqlitedbapi.OperationalError, match=text):
+            await client.commit()
+    await client.close()

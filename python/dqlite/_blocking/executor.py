@@ -191,9 +191,9 @@ class BlockingExecutor(Executor):
         self._check_interrupt(None)
         try:
             session.wait_more(stream, self.seconds(...))
-        except exceptions.Error:
+        except exceptions.Error as error:
             self._end_interrupted_calls()
-            self.judge(session)
+            self.judge(session, error)
             raise
 
     def interrupt(self) -> None:

@@ -34,6 +34,12 @@ _SET_UP_TRIES: Final = 3
 _RESET_TIMEOUT_S: Final = 1.0
 
 
+def _has_ended_transaction(error: exceptions.Error) -> bool:
+    """Return whether a COMMIT that has failed and left no transaction had one to commit."""
+    was_sent = error.outcome is not exceptions.Outcome.NOT_SENT
+    return was_sent and "no transaction is active" not in error.raw_message
+
+
 class Executor(SessionState, ABC):
     """Runs one statement at a time on one session at a time; pools keep it between borrowers.
 
@@ -192,6 +198,11 @@ class Executor(SessionState, ABC):
 
     async def end_if_aborted(self, error: BaseException, timeout: Timeout) -> None:
         """Handle a transaction that the server has rolled back in `perform_sets`, if it has."""
+        if isinstance(error, exceptions.Error) and error.outcome is not exceptions.Outcome.NOT_SENT:
+            # A server that reports no status reveals the rollback only by a later error.
+            self._first_error = None
+            self._keep_if_first(error)
+
         if self.broken and self.session is not None and self.session.aborted:
             seconds = self.seconds(timeout)
             turn = await self.take_turn(seconds)
@@ -269,6 +280,11 @@ class Executor(SessionState, ABC):
         attempts: StatementAttempts | None = None,
     ) -> Any:
         """Send a statement until it succeeds or must not be retried."""
+        if self.broken and not self.closed and _native.statement_verb(sql) in {"commit", "release"}:
+            refusal = self.commit_error()
+            await self._end_if_commit(refusal, sql, deadline)
+            raise refusal
+
         begun = monotonic()
         while True:
             try:
@@ -327,7 +343,7 @@ class Executor(SessionState, ABC):
             raise error
         try:
             attempts, pause = self.failed(error, sql, attempts, begun)
-        except exceptions.OperationalError:
+        except exceptions.Error:
             await self._end_if_commit(error, sql, deadline)
             raise
         if deadline is not None and monotonic() + pause >= deadline:
@@ -425,13 +441,14 @@ class Executor(SessionState, ABC):
         """End a broken transaction with its failed COMMIT, because many callers never roll back."""
         if _native.statement_verb(sql) != "commit":
             return
-        if error.sqlite_errorname == "SQLITE_BUSY_SNAPSHOT":  # the node has ended the transaction
-            self._has_failed_commit = True
-            self.settings_changed()
-        elif self.broken and self._may_recover():
+
+        if self.broken and self._may_recover():
             self._has_failed_commit = True
             await self._end_broken(deadline)
             error.message += "; the transaction has now ended"
+        elif not self.in_transaction and _has_ended_transaction(error):
+            self._has_failed_commit = True
+            self.settings_changed()
 
     def _may_recover(self) -> bool:
         """Return whether a broken transaction may end without the caller's rollback."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Generator
+from copy import copy
 from time import monotonic
 from typing import Any, NoReturn
 
@@ -13,6 +14,7 @@ from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import Shape
 from dqlite._core.functions import Callee, FunctionKind
 from dqlite._core.statement_retry import StatementAttempts
+from dqlite._exception_bridge import reclassify
 
 
 @contextlib.contextmanager
@@ -89,6 +91,8 @@ class SessionState:
         """The SQLite version of the server, once this session has asked for it."""
         self.closed = False
         self._is_broken = False
+        self._first_error: exceptions.Error | None = None
+        """The error that has broken the transaction. A cancelled statement has none."""
         self._has_new_busy_timeout = False
         self._has_failed_commit = False
         """Whether the last statement was a COMMIT whose failure has ended the transaction."""
@@ -134,6 +138,7 @@ class SessionState:
         self.session = session
         self.session_number += 1
         self.server_version = None
+        self._first_error = None
 
     def use_text_factory(self, factory: Callable[[bytes], Any]) -> None:
         """Keep text that is not UTF-8 in later results, unless `factory` is ``str``."""
@@ -173,17 +178,46 @@ class SessionState:
         if self.closed:
             text = "connection is closed"
             raise exceptions.ClosedError(text)
-        lost = self.session is not None and self.session.closed
         if self.broken:
-            reason = "its session was lost" if lost else "a statement in it failed or was cancelled"
-            if self.session is not None and (said := self.session.close_reason):
-                reason += f" ({said})"
-            text = f"the transaction must be rolled back: {reason}"
-            raise exceptions.OperationalError(text, outcome="not_sent", retry="transaction")
-        if lost and not self.options.reconnect:
+            raise self._must_roll_back() from self._first_error
+        if self._is_lost() and not self.options.reconnect:
             said = None if self.session is None else self.session.close_reason
             text = f"the session is lost and reconnect is off{f' ({said})' if said else ''}"
             raise exceptions.ConnectionFailedError(text, stage="closed")
+
+    def commit_error(self) -> exceptions.OperationalError:
+        """Return the error of a commit of the broken transaction: its first error, once more.
+
+        The caller may never have seen that error, because a library has caught it. The result is
+        always an OperationalError as well, which is the class that callers expect of a commit.
+        """
+        if self._first_error is None:
+            return self._must_roll_back()
+
+        error = reclassify(copy(self._first_error), exceptions.OperationalError)
+        if isinstance(error, exceptions.AmbiguousCommitError):
+            return error  # an earlier COMMIT was sent, and its outcome stays unknown
+
+        error.message += " (this earlier error has rolled back the transaction)"
+        error.args = (error.message,)
+        error.outcome = exceptions.Outcome.NOT_SENT
+        if error.retry != "no" or self._is_lost():
+            error.retry = "transaction"
+        return error
+
+    def _must_roll_back(self) -> exceptions.OperationalError:
+        if self._is_lost():
+            reason = "its session was lost"
+        else:
+            reason = "a statement in it failed or was cancelled"
+        if self.session is not None and (said := self.session.close_reason):
+            reason += f" ({said})"
+
+        text = f"the transaction must be rolled back: {reason}"
+        return exceptions.OperationalError(text, outcome="not_sent", retry="transaction")
+
+    def _is_lost(self) -> bool:
+        return self.session is not None and self.session.closed
 
     def check_end(self, sql: str) -> None:
         """Raise if a failed COMMIT is repeated: a loop that retries it must not see a success."""
@@ -223,6 +257,7 @@ class SessionState:
         if session is None:
             return
         if _native.statement_kind(sql) in {"begin", "commit", "rollback"}:
+            self._has_failed_commit = _native.statement_verb(sql) == "commit"
             self.terminate()  # the server may hold the write lock for it
         elif session.in_transaction:
             self.mark(broken=True)
@@ -241,6 +276,8 @@ class SessionState:
     def mark(self, *, broken: bool) -> None:
         """Set whether the open transaction can only be rolled back."""
         self._is_broken = broken
+        if not broken:
+            self._first_error = None
         session = self.session
         if not broken and session is not None and session.closed:
             self._ended = session
@@ -269,8 +306,9 @@ class SessionState:
         self.callee.add_cause(error)
         if isinstance(error, exceptions.StatementTimeoutError):
             self.abandoned(sql)
+            self._keep_if_first(error)
         elif self.session is not None:
-            self.judge(self.session)
+            self.judge(self.session, error)
 
     def replace_pragma(self, error: exceptions.Error, sql: str) -> str | None:
         """Return the statement to run instead of a refused PRAGMA, or None; see `pragmas`."""
@@ -286,12 +324,20 @@ class SessionState:
             self.set_busy_timeout(replacement.busy_timeout)
         return replacement.sql
 
-    def judge(self, session: _native.Connection) -> None:
+    def judge(self, session: _native.Connection, error: exceptions.Error) -> None:
         """Update the state after an error of a session."""
         if session.closed and self.on_leader_lost is not None:
             self.on_leader_lost(session.address)
         if session.in_transaction and session.doubtful and not session.closed:
             self.mark(broken=True)
+        self._keep_if_first(error)
+
+    def _keep_if_first(self, error: exceptions.Error) -> None:
+        """Keep the error that has broken the transaction, for `commit_error`."""
+        was_sent = error.outcome is not exceptions.Outcome.NOT_SENT
+        if was_sent and self.broken and self._first_error is None:
+            # A copy has no traceback, whose frames would keep the connection from being collected.
+            self._first_error = copy(error)
 
 
 def confirming(

@@ -28,15 +28,19 @@ class AsyncConnectionCalls(ConnectionBase):
         self._check_caller()
         self._check_not_nested()
         await self.execute("BEGIN")
-        self._in_block = True
+        self._set_in_block(True)
         try:
             yield
         except BaseException:
             if not await self._abort_block():
                 self.force_close_transport()
             raise
-        self._in_block = False
-        await self.commit()
+        self._set_in_block(False)
+        try:
+            await self.commit()
+        except BaseException:
+            await self._abort_block()
+            raise
 
     async def set_session_mode(self, mode: str) -> None:
         """Change the mode of later transactions; with ``read_only`` the server rejects writes."""
