@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import decimal
 import os
+import sys
 from collections.abc import Iterable, Mapping
 from itertools import tee
 from typing import Any, ClassVar, Final, cast
@@ -80,8 +81,50 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     """Who answers reads outside transactions: see `dqlite.django.reads`. None for the leader."""
     _process: int | None = None
     """The process that opened the connection."""
-    _early_savepoints: frozenset[str] = frozenset()
-    """The savepoints from before the first write of the transaction. They were never sent."""
+    _early_savepoints: Mapping[str, BaseException | None] = {}
+    """The savepoints from before the first write of the transaction. They were never sent.
+
+    Each has the exception that the program was handling when it created the savepoint.
+    """
+    _needs_rollback = False
+    _is_rollback_requested = False
+    """Whether the program has called ``set_rollback(True)`` for a block that has not ended."""
+
+    @property
+    def needs_rollback(self) -> bool:
+        """Whether `atomic` rolls back on exit, which it does without an exception.
+
+        Django sets this after errors that the program may catch. If the node has ended the
+        transaction, the outermost block must try to commit instead, because the commit raises the
+        first error. That block resets `in_atomic_block` before it reads this property.
+        """
+        if not self._needs_rollback or self.in_atomic_block or self._is_rollback_requested:
+            return self._needs_rollback
+        return not self._is_broken()
+
+    @needs_rollback.setter
+    def needs_rollback(self, value: bool) -> None:  # pyright: ignore[reportIncompatibleVariableOverride]
+        self._needs_rollback = value
+
+    def set_rollback(self, rollback: bool) -> None:
+        """Let the innermost block with a savepoint roll back on exit, without an exception."""
+        super().set_rollback(rollback)
+        self._is_rollback_requested = rollback
+
+    def check_commit(self) -> None:
+        """Raise if the current block cannot commit, unless the program has asked for a rollback."""
+        if self._is_rollback_requested:
+            return
+
+        if self._is_broken():
+            wrapped: Any = self.wrap_database_errors
+            with wrapped:
+                raise self._driver._core.commit_error()  # noqa: SLF001 - of this package
+        self.validate_no_broken_transaction()
+
+    def _is_broken(self) -> bool:
+        """Return whether the node has ended the transaction, or the session is lost."""
+        return self.connection is not None and self._driver.transaction_broken
 
     def get_connection_params(self) -> dict[str, Any]:
         """Return the arguments of `get_new_connection`; ImproperlyConfigured for wrong settings."""
@@ -241,7 +284,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _start_transaction_under_autocommit(self) -> None:
         """Begin the transaction of `atomic`."""
-        self._early_savepoints = frozenset()
+        self._early_savepoints = {}
+        self._is_rollback_requested = False
         if self.transaction_mode == _FIRST_WRITE:
             self._driver.isolation_level = "IMMEDIATE"
             self._driver.autocommit = False
@@ -257,19 +301,31 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _savepoint(self, sid: str) -> None:
         """Create a savepoint. Before the first write, the beginning of the transaction is one."""
         if self._is_before_first_write():
-            self._early_savepoints |= {sid}
+            self._early_savepoints = {**self._early_savepoints, sid: sys.exc_info()[1]}
         else:
             super()._savepoint(sid)
 
     def _savepoint_rollback(self, sid: str) -> None:
-        if sid in self._early_savepoints:
+        """Roll back to a savepoint. A broken transaction has none left, and its commit raises."""
+        was_requested = self._is_rollback_requested
+        self._is_rollback_requested = False  # the request was for this block, not for outer ones
+
+        if sid not in self._early_savepoints:
+            if not self._is_broken():
+                super()._savepoint_rollback(sid)
+            return
+
+        # All writes came after this savepoint, so outer blocks can go on even after a failover.
+        # But a block that has caught the error would then lose its writes without an exception.
+        is_raising = sys.exc_info()[1] is not self._early_savepoints[sid]
+        if is_raising or was_requested or not self._is_broken():
             self._rollback()
-        else:
-            super()._savepoint_rollback(sid)
 
     def _savepoint_commit(self, sid: str) -> None:
         if sid in self._early_savepoints:
-            self._early_savepoints -= {sid}
+            self._early_savepoints = {
+                other: error for other, error in self._early_savepoints.items() if other != sid
+            }
         else:
             super()._savepoint_commit(sid)
 

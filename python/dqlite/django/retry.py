@@ -19,6 +19,7 @@ from typing import Any, TypeVar, cast
 
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db import transaction as django_transaction
+from django.db.transaction import TransactionManagementError
 
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
@@ -50,6 +51,9 @@ def run_atomic(
     lost before the COMMIT: at most `attempts` times, with no new attempt after `timeout` seconds.
     It cannot be called inside another atomic block, which would have to be repeated as a whole.
 
+    The result is returned only after a commit, unless `work` has called ``set_rollback(True)``. An
+    error that has ended the transaction counts even if `work` has caught it.
+
     If the connection breaks during the COMMIT, the transaction may have taken effect. With a
     `token`, which must be unique for the intended effect (see `dqlite.new_token`), that is checked
     and the transaction takes effect exactly once. Without one, OperationalError is raised; its
@@ -69,7 +73,7 @@ def run_atomic(
                 if state.is_retry or not connection.is_concurrent():
                     connection.take_write_lock()
                 finish(state.store_token(partial(_run, alias)))
-                result = work(*args)
+                result = _run_work(connection, work, args)
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
         except Error as error:
@@ -80,6 +84,19 @@ def run_atomic(
         else:
             return cast("T", result)
         time.sleep(pause)
+
+
+def _run_work(connection: DatabaseWrapper, work: Callable[..., T], args: tuple[Any, ...]) -> T:
+    """Return the result of `work`; raise if an error that it has caught prevents the commit."""
+    try:
+        result = work(*args)
+    except TransactionManagementError:
+        # Django refuses each query after such an error. Only that error can allow a retry.
+        connection.check_commit()
+        raise
+
+    connection.check_commit()
+    return result
 
 
 async def _run(alias: str, sql: str, params: tuple[Any, ...]) -> None:

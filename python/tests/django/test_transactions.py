@@ -68,6 +68,21 @@ def test_atomic_cannot_continue_after_a_conflict_has_rolled_it_back(check: Check
     check("ignored_rollback")
 
 
+@pytest.mark.parametrize("mode", [None, "CONCURRENT", "FIRST_WRITE"])
+def test_ended_transaction_never_ends_quietly(check: Check, mode: str | None) -> None:
+    check(
+        "caught_error_is_raised_at_the_end",
+        "caught_error_is_raised_by_commit",
+        "requested_rollback_is_quiet",
+        "run_atomic_returns_only_after_a_commit",
+        transaction_mode=mode,
+    )
+
+
+def test_first_write_mode_survives_a_failover_in_its_first_inner_block(check: Check) -> None:
+    check("first_write_fails_alone", transaction_mode="FIRST_WRITE")
+
+
 def test_first_write_mode_lets_readers_pass_a_writer(check: Check) -> None:
     check("lock_at_first_write", "update_or_create", transaction_mode="FIRST_WRITE")
 

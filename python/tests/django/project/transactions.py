@@ -7,9 +7,12 @@ import json
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import product
 from typing import Any
 
 import django
+import pytest
 from django.conf import settings
 from django.core.cache import cache
 from django.core.management import call_command
@@ -235,6 +238,130 @@ def ignored_rollback() -> None:
         with contextlib.suppress(django.db.IntegrityError), connection.cursor() as cursor:
             cursor.execute("INSERT OR ROLLBACK INTO shop_item SELECT * FROM shop_item")
         Item.objects.create(name="second")
+    assert list(Item.objects.values_list("name", "n")) == [("first", 0)]
+
+
+def end_by_conflict() -> None:
+    """Let another client change what a concurrent transaction has read, and take the lock."""
+    Item.objects.get(name="first")
+    with dqlite.connect(f"dqlite://{HOST}/{NAME}") as other:
+        other.execute("UPDATE shop_item SET n = n + 1")
+    ask("PRAGMA user_version")
+
+
+def end_by_failover() -> None:
+    """Lose the session in a statement."""
+    lose_session()
+    Item.objects.count()
+
+
+def end_by_trigger() -> None:
+    """Run a statement that rolls the transaction back."""
+    ask("INSERT OR ROLLBACK INTO shop_item SELECT * FROM shop_item")
+
+
+def endings() -> dict[Callable[[], None], str]:
+    """Return the ways to end a transaction in this mode, and a part of the text of each error."""
+    found = {end_by_failover: "was lost", end_by_trigger: "UNIQUE constraint failed"}
+    if connection.is_concurrent():
+        found[end_by_conflict] = "is locked"
+    return found
+
+
+def catchers() -> list[Any]:
+    """Return the blocks in which Django and libraries run a statement whose error they catch."""
+    return [
+        contextlib.nullcontext,
+        transaction.atomic,
+        partial(transaction.atomic, savepoint=False),
+        transaction.mark_for_rollback_on_error,
+    ]
+
+
+def write_and_ignore(end: Callable[[], None], catcher: Any) -> None:
+    """Write a row, and catch the error that ends the transaction."""
+    Item.objects.create(name="lost")
+    with contextlib.suppress(django.db.Error), catcher():
+        end()
+
+
+def names() -> list[str]:
+    """Return the names of all rows."""
+    return list(Item.objects.values_list("name", flat=True))
+
+
+def caught_error_is_raised_at_the_end() -> None:
+    """The outermost block raises the first error, wherever that error was caught."""
+    middles = [contextlib.nullcontext, transaction.atomic]
+    for (end, text), catcher, middle in product(endings().items(), catchers(), middles):
+        hooks: list[bool] = []
+        with pytest.raises(OperationalError, match=text), transaction.atomic():
+            transaction.on_commit(partial(hooks.append, True))
+            with middle():
+                write_and_ignore(end, catcher)
+        assert (names(), hooks) == (["first"], []), (end, catcher, middle)
+
+
+def caught_error_is_raised_by_commit() -> None:
+    """Without autocommit, commit() raises the first error."""
+    for (end, text), catcher in product(endings().items(), catchers()):
+        transaction.set_autocommit(False)
+        write_and_ignore(end, catcher)
+        with pytest.raises(OperationalError, match=text):
+            transaction.commit()
+        transaction.rollback()
+        transaction.set_autocommit(True)
+        assert names() == ["first"]
+
+
+def requested_rollback_is_quiet() -> None:
+    """set_rollback(True) ends its own block quietly, but no block around it."""
+    for (end, text), catcher in product(endings().items(), catchers()):
+        with transaction.atomic():
+            write_and_ignore(end, catcher)
+            transaction.set_rollback(True)
+
+        with pytest.raises(OperationalError, match=text), transaction.atomic():
+            Item.objects.create(name="outer")
+            with transaction.atomic():
+                write_and_ignore(end, catcher)
+                transaction.set_rollback(True)
+        assert names() == ["first"]
+
+
+def first_write_fails_alone() -> None:
+    """A block that had not written goes on after an inner block has raised."""
+    with transaction.atomic():
+        with pytest.raises(OperationalError), transaction.atomic():
+            Item.objects.create(name="lost")
+            end_by_failover()
+        Item.objects.create(name="second")
+    assert names() == ["first", "second"]
+
+
+def run_atomic_returns_only_after_a_commit() -> None:
+    """A failover that the work has caught is retried. Other caught errors are raised."""
+    from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
+
+    def work(failures: list[Any], goes_on: bool) -> int:
+        if failures:
+            write_and_ignore(*failures.pop())
+            if not goes_on:
+                return 0
+        return Item.objects.create(name="second").pk
+
+    for number, (catcher, goes_on) in enumerate(product(catchers(), [False, True])):
+        key = run_atomic(work, [(end_by_failover, catcher)], goes_on, token=str(number))
+        assert Item.objects.filter(pk=key).delete()[0] == 1, (catcher, goes_on)
+
+    with pytest.raises(OperationalError, match="UNIQUE"):
+        run_atomic(work, [(end_by_trigger, transaction.atomic)], False)
+
+    duplicate = partial(Item.objects.create, pk=Item.objects.get().pk)
+    with pytest.raises(transaction.TransactionManagementError):
+        run_atomic(work, [(duplicate, contextlib.nullcontext)], False)
+
+    assert run_atomic(lambda: (add_one(Item.objects), transaction.set_rollback(True)))
     assert list(Item.objects.values_list("name", "n")) == [("first", 0)]
 
 
