@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from dqlite._core.executor import Executor
 from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.dbapi._restoring import RestoringConnection
 
@@ -25,6 +26,12 @@ async def async_driver_connection(session: AsyncSession) -> async_dbapi.Connecti
     """Like `driver_connection`, for an ``AsyncSession``."""
     connection: Any = await session.run_sync(driver_connection)
     return connection  # type: ignore[no-any-return]
+
+
+def session_state(connection: Any) -> Executor:
+    """Return the state of the session behind a ``Connection`` of SQLAlchemy."""
+    core: Executor = connection.connection.driver_connection._core  # noqa: SLF001 - of this package
+    return core
 
 
 class EngineConnection(RestoringConnection):

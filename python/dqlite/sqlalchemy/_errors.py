@@ -1,35 +1,110 @@
-"""Exceptions that belong to two classes of SQLAlchemy.
+"""The errors of an engine, and of a transaction that the node has ended.
 
 SQLAlchemy wraps an error of the driver in one class, the first that has the name of a base class.
+Some of our errors belong to two.
 """
 
 from __future__ import annotations
 
-from typing import Any
+import sys
+import weakref
+from typing import Any, Final
 
 from sqlalchemy import event, exc
+from sqlalchemy.orm import Session
 
 from dqlite import exceptions
+from dqlite.sqlalchemy._connection import session_state
+
+_ENDING_ERRORS: Final[weakref.WeakSet[BaseException]] = weakref.WeakSet()
+"""The exceptions of statements whose transaction the node has ended."""
+
+_COMMIT_ERRORS: Final[weakref.WeakKeyDictionary[Any, exceptions.Error]] = (
+    weakref.WeakKeyDictionary()
+)
+"""What the commit of a ``Connection`` would raise after its last error.
+
+SQLAlchemy discards the driver's connection after a failover, and rolls back after a failed flush.
+So the driver is not asked to commit, and cannot raise this error itself.
+"""
 
 
 class ReadOnlyError(exc.ProgrammingError, exc.OperationalError):
     """A write in a session with the mode ``read_only``."""
 
 
+class EndedTransactionError(exc.OperationalError, exc.PendingRollbackError):
+    """The commit of a transaction that an earlier error has ended; ``orig`` is that error."""
+
+
 def register(engine: Any) -> None:
-    """Register the event handler for the errors of an engine."""
-    event.listen(engine, "handle_error", _compose, retval=True)
+    """Register the event handlers for the errors of an engine."""
+    event.listen(engine, "handle_error", _handle_error, retval=True)
+    if not event.contains(Session, "after_soft_rollback", _keep_block_failing):
+        event.listen(Session, "after_soft_rollback", _keep_block_failing)
 
 
-def _compose(context: Any) -> Exception | None:
+def commit_error(connection: Any) -> EndedTransactionError | None:
+    """Return the error that has ended the transaction of a ``Connection``, or None."""
+    error = _COMMIT_ERRORS.get(connection)
+    return None if error is None else EndedTransactionError(None, None, error)
+
+
+def _handle_error(context: Any) -> Exception | None:
     """Return the exception to raise instead of SQLAlchemy's, or None."""
-    wrapped = context.sqlalchemy_exception
-    if not isinstance(context.original_exception, exceptions.ReadOnlyError) or wrapped is None:
+    original, wrapped = context.original_exception, context.sqlalchemy_exception
+    if isinstance(original, exc.PendingRollbackError) and context.connection is not None:
+        return commit_error(context.connection)
+    if not isinstance(original, exceptions.Error) or wrapped is None:
         return None
-    return ReadOnlyError(
+
+    _note_error(context.connection, wrapped)
+    if isinstance(original, exceptions.ReadOnlyError):
+        return _rewrapped(wrapped, ReadOnlyError)
+    if (
+        isinstance(original, exceptions.OperationalError)
+        and type(wrapped) is not exc.OperationalError
+    ):
+        return _rewrapped(wrapped, exc.OperationalError)  # a commit repeats an IntegrityError
+    return None
+
+
+def _rewrapped(wrapped: Any, cls: type[exc.DBAPIError]) -> exc.DBAPIError:
+    return cls(
         wrapped.statement,
         wrapped.params,
         wrapped.orig,
         hide_parameters=wrapped.hide_parameters,
+        connection_invalidated=wrapped.connection_invalidated,
         ismulti=wrapped.ismulti,
     )
+
+
+def _note_error(connection: Any, error: BaseException) -> None:
+    """Record whether `error` has ended the transaction of a ``Connection``."""
+    if connection is None or connection.closed or connection.invalidated:
+        return
+
+    state = session_state(connection)
+    if state.broken:
+        _ENDING_ERRORS.add(error)
+        _COMMIT_ERRORS[connection] = state.commit_error()
+    else:
+        _COMMIT_ERRORS.pop(connection, None)
+
+
+def _keep_block_failing(session: Session, _previous: Any) -> None:
+    """Let ``with session.begin()`` raise after a flush in which the node has ended the transaction.
+
+    A failed flush makes the transaction inactive, and the block then ends without an exception if
+    the program has caught the error. No event can change that. But the block commits if it takes
+    the transaction for active, and that commit raises PendingRollbackError with the first error.
+    """
+    transaction: Any = session.get_transaction()
+    error = sys.exc_info()[1]
+    if transaction is None or transaction.is_active or not isinstance(error, exc.DBAPIError):
+        return
+
+    if error in _ENDING_ERRORS:
+        is_closed = transaction._transaction_is_closed  # noqa: SLF001 - see above
+        transaction._transaction_is_active = lambda: not is_closed()  # noqa: SLF001 - see above

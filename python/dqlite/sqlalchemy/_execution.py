@@ -11,6 +11,7 @@ from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.session_state import confirming
 from dqlite._core.transaction_control import TAKE_WRITE_LOCK
 from dqlite.sqlalchemy import _foreign_keys, _transactions
+from dqlite.sqlalchemy._connection import session_state
 
 
 class DqliteExecutionContext(SQLiteExecutionContext):
@@ -42,7 +43,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def at_level(self) -> AbstractContextManager[None]:
         """Return the block in which the statement runs, with the BEGIN that may precede it."""
-        core = self._session_state()
+        core = session_state(self.root_connection)
         core.is_managed = True
         return confirming(core, self._read_level())
 
@@ -61,9 +62,6 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         if "dqlite_max_staleness" in options:
             level = level._replace(max_staleness=options["dqlite_max_staleness"])
         return level
-
-    def _session_state(self) -> Any:
-        return self._driver._core  # noqa: SLF001 - of this package
 
     def _take_write_lock(self) -> None:
         driver = self._driver

@@ -184,9 +184,6 @@ class _ExecutionContext(DqliteExecutionContext):
     def create_server_side_cursor(self) -> Any:
         return self.answering_connection().cursor(server_side=True)
 
-    def _session_state(self) -> Any:
-        return self._driver.driver_connection._core  # noqa: SLF001 - of this package
-
 
 class AsyncioDriver(BaseDialect):
     """Makes a dialect use `dqlite.aio`."""

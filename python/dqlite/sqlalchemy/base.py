@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Any, ClassVar, get_args
 
 from sqlalchemy import exc, pool, types
@@ -20,7 +20,7 @@ from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reje
 from dqlite._discovery.leader_request import DialFunc
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
 from dqlite.sqlalchemy import _errors, _foreign_keys, _pool_events, _transactions
-from dqlite.sqlalchemy._connection import EngineConnection
+from dqlite.sqlalchemy._connection import EngineConnection, session_state
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._url import arguments, target_of
 from dqlite.sqlalchemy.compiler import DqliteCompiler, DqliteTypeCompiler
@@ -172,13 +172,32 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit, and enforce foreign keys again if a DROP TABLE has suspended that."""
-        super().do_commit(dbapi_connection)
+        try:
+            super().do_commit(dbapi_connection)
+        except exceptions.Error:
+            # SQLAlchemy takes the transaction for ended, and rolls nothing back. The next user of
+            # this connection would find the transaction still open.
+            with suppress(exceptions.Error):
+                self.do_rollback(dbapi_connection)
+            raise
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back, and enforce foreign keys again if a DROP TABLE has suspended that."""
         super().do_rollback(dbapi_connection)
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
+
+    def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
+        """Roll back to a savepoint. A broken transaction has none left, and its commit raises."""
+        if not session_state(connection).broken:
+            super().do_rollback_to_savepoint(connection, name)
+
+    def do_release_savepoint(self, connection: Any, name: str) -> None:
+        """Release a savepoint. After a failover, raise its error, as the commit does."""
+        error = _errors.commit_error(connection) if connection.invalidated else None
+        if error is not None:
+            raise error
+        super().do_release_savepoint(connection, name)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
         """Return the supported isolation levels."""

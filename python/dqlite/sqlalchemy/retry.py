@@ -19,13 +19,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
-from sqlalchemy import exc
+from sqlalchemy import Connection, exc
 from sqlalchemy.orm import Session
 
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.transaction_control import SessionMode
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
+from dqlite.sqlalchemy._errors import commit_error
 
 if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by itself
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -85,7 +86,7 @@ def run_transaction(
                     raise
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
-        except exc.DBAPIError as error:
+        except (exc.DBAPIError, exc.PendingRollbackError) as error:
             pause = state.pause_or_raise(error)
         else:
             return cast("T", result)
@@ -120,7 +121,7 @@ async def run_async_transaction(
                     raise
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
-        except exc.DBAPIError as error:
+        except (exc.DBAPIError, exc.PendingRollbackError) as error:
             pause = state.pause_or_raise(error)
         else:
             return cast("T", result)
@@ -131,20 +132,30 @@ class _Attempts(TransactionAttempts):
     """The attempts of one unit of work."""
 
     is_committing = False
+    _connection: Connection | None = None
+    """The connection of the latest attempt."""
 
     def begin(self, session: Session, mode: SessionMode) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
         self.is_committing = False
         session.begin()
         connection = session.connection(execution_options={"dqlite_session_mode": self.mode(mode)})
+        self._connection = connection
 
         async def run(sql: str, params: tuple[Any, ...]) -> None:
             connection.exec_driver_sql(sql, params)
 
         finish(self.store_token(run))
 
-    def pause_or_raise(self, error: exc.DBAPIError) -> float:
+    def pause_or_raise(self, error: exc.DBAPIError | exc.PendingRollbackError) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""
+        if not isinstance(error, exc.DBAPIError):
+            # The work has caught an error and gone on. That error decides about a retry.
+            first = None if self._connection is None else commit_error(self._connection)
+            if first is None:
+                raise error
+            error = first
+
         # A statement that fails during the commit belongs to an event handler of the session. The
         # transaction may have been committed before.
         if not isinstance(error.orig, exceptions.Error) or (self.is_committing and error.statement):

@@ -1,0 +1,129 @@
+"""A transaction that the node has ended raises its first error, also if that error was caught."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy import exc, orm
+
+from dqlite.sqlalchemy import register_node, run_transaction
+
+SCHEMA = """
+    CREATE TABLE orders (id INTEGER PRIMARY KEY, name TEXT UNIQUE);
+    CREATE TRIGGER refuse BEFORE INSERT ON orders WHEN new.name = 'trigger'
+    BEGIN SELECT RAISE(ROLLBACK, 'refused by the trigger'); END;
+"""
+TEXTS = {"trigger": "refused by the trigger", "failover": "closed by the server"}
+
+each_ending = pytest.mark.parametrize("ending", TEXTS)
+
+
+class Base(orm.DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+    name: orm.Mapped[str]
+
+
+@pytest.fixture
+def make_engine(engines: Any, conn: Any, relay: Any, database: str) -> Callable[[], sa.Engine]:
+    """Makes an engine whose connections lose their session when they store "failover"."""
+    conn.executescript(SCHEMA)
+    relay.poison = b"failover"
+    register_node(relay, "relay")
+    engines.target = f"dqlite:///{database}?node=relay"
+    return engines
+
+
+def insert(executor: Any, name: str) -> None:
+    executor.execute(sa.insert(Order).values(name=name))
+
+
+def flush(session: orm.Session, name: str) -> None:
+    session.add(Order(name=name))
+    session.flush()
+
+
+def write_and_ignore(executor: Any, write: Any, name: str, *, is_nested: bool) -> None:
+    """Write a row, and catch the error of another one."""
+    write(executor, "kept")
+    block = executor.begin_nested() if is_nested else contextlib.nullcontext()
+    with pytest.raises(exc.DBAPIError, match=TEXTS.get(name, "UNIQUE")), block:
+        write(executor, name)
+
+
+def names(conn: Any) -> list[str]:
+    return [row[0] for row in conn.fetch("SELECT name FROM orders")]
+
+
+@each_ending
+def test_commit_of_a_connection_raises_the_first_error(
+    engines: Any, make_engine: Any, conn: Any, ending: str
+) -> None:
+    engine = make_engine()
+    for is_nested in (False, True):
+        with engine.connect() as connection:
+            write_and_ignore(connection, insert, ending, is_nested=is_nested)
+            with pytest.raises(exc.OperationalError, match=TEXTS[ending]):
+                connection.commit()
+
+    with (
+        pytest.raises(exc.OperationalError, match=TEXTS[ending]),
+        engine.begin() as connection,
+        connection.begin_nested(),
+    ):
+        write_and_ignore(connection, insert, ending, is_nested=False)
+
+    with engine.begin() as connection:
+        insert(connection, "next")
+    assert names(conn) == ["next"]
+
+
+@each_ending
+def test_block_of_a_session_raises_the_first_error(
+    engines: Any, make_engine: Any, conn: Any, ending: str
+) -> None:
+    with orm.Session(make_engine()) as session:
+        for write, is_nested in [(insert, False), (insert, True), (flush, False), (flush, True)]:
+            with pytest.raises(exc.SQLAlchemyError, match=TEXTS[ending]), session.begin():
+                write_and_ignore(session, write, ending, is_nested=is_nested)
+
+        with session.begin():
+            flush(session, "next")
+    assert names(conn) == ["next"]
+
+
+def test_rollback_of_the_program_and_other_failed_flushes_stay_quiet(
+    engines: Any, make_engine: Any, conn: Any
+) -> None:
+    with orm.Session(make_engine()) as session:
+        with session.begin():
+            write_and_ignore(session, flush, "trigger", is_nested=False)
+            session.rollback()
+        with session.begin():
+            write_and_ignore(session, flush, "kept", is_nested=False)
+    assert names(conn) == []
+
+
+@pytest.mark.parametrize(("write", "goes_on"), [(insert, False), (insert, True), (flush, False)])
+def test_failover_that_the_work_has_caught_is_retried(
+    engines: Any, make_engine: Any, conn: Any, write: Any, goes_on: bool
+) -> None:
+    failures = ["failover"]
+
+    def work(session: orm.Session) -> None:
+        if failures:
+            write_and_ignore(session, write, failures.pop(), is_nested=False)
+            if not goes_on:
+                return
+        write(session, "again")
+
+    run_transaction(orm.sessionmaker(make_engine()), work, token="order 1")
+    assert names(conn) == ["again"]
