@@ -1,5 +1,7 @@
 //! Clients that read a growing number or watch it, and their checks.
 
+mod former_leader;
+
 use std::thread;
 use std::time::Duration;
 
@@ -8,21 +10,20 @@ use dqlite::{Config, Consistency, Result};
 
 use super::workloads::{PAUSE, Shared};
 
-/// A leader that is cut off steps down within two election timeouts, which are 0.6 s. The rest is
-/// for a busy machine.
-const MAX_LEADER_LAG: Duration = Duration::from_secs(2);
+/// A live query without a result looks this often whether the run is over.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A live query has the last commit within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 /// A moving client looks for a node again after so many reads.
 const READS_PER_NODE: usize = 10;
-const READ: &str = "SELECT n FROM sequence";
-const INCREMENT: &str = "UPDATE sequence SET n = n + 1 RETURNING n";
 
 /// How a client reads the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
     /// At the level `leader`.
     Leader,
+    /// At the level `leader`, from a node whose successor has just acknowledged an increment.
+    FormerLeader,
     /// At the level `local`, from one node until that is lost.
     Local,
     /// At the level `local`, from all nodes in turn.
@@ -35,9 +36,29 @@ pub enum Reader {
     Watch(Consistency),
 }
 
+/// A statement that returns the number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    Read,
+    Increment,
+}
+
+impl Call {
+    const fn sql(self) -> &'static str {
+        match self {
+            Self::Read => "SELECT n FROM sequence",
+            Self::Increment => "UPDATE sequence SET n = n + 1 RETURNING n",
+        }
+    }
+}
+
 /// A value that a call returned, with times since the start of the run.
+///
+/// All times are from one clock. `began` is taken before the request is sent, and `ended` after the
+/// reply has arrived. So a busy machine can hide the order of two calls, but cannot reverse it.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
+    call: Call,
     began: Duration,
     ended: Duration,
     value: i64,
@@ -45,8 +66,9 @@ pub struct Observation {
 
 impl Reader {
     /// All kinds.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Leader,
+        Self::FormerLeader,
         Self::Local,
         Self::LocalMoving,
         Self::LocalAfterWrite,
@@ -57,6 +79,9 @@ impl Reader {
 
     /// Reads until the run is over. Returns what the successful calls saw.
     pub fn run(self, config: &Config, shared: &Shared) -> Vec<Observation> {
+        if self == Self::FormerLeader {
+            return former_leader::run(config, shared);
+        }
         let reading = self.configs(config);
         if let Self::Watch(_) = self {
             return watch(&reading[0], config, shared);
@@ -64,21 +89,27 @@ impl Reader {
         let (mut writer, mut reader, mut seen) = (None, None, Vec::new());
         for turn in (0..usize::MAX).take_while(|_| !shared.is_over()) {
             if self == Self::LocalAfterWrite {
-                seen.extend(observe(&mut writer, config, INCREMENT, shared));
+                seen.extend(observe(&mut writer, config, Call::Increment, shared));
             }
             if self == Self::LocalMoving && turn % READS_PER_NODE == 0 {
                 reader = None;
             }
             let node = &reading[turn / READS_PER_NODE % reading.len()];
             if self == Self::LocalAfterPosition {
-                let written = observe(&mut writer, config, INCREMENT, shared);
+                let written = observe(&mut writer, config, Call::Increment, shared);
                 let is_passed = |_: &_| pass_position(&mut writer, &mut reader).is_some();
                 seen.extend(written.ok().filter(is_passed));
             }
-            seen.extend(observe(&mut reader, node, READ, shared));
+            seen.extend(observe(&mut reader, node, Call::Read, shared));
             thread::sleep(PAUSE);
         }
         seen
+    }
+
+    /// Returns true if its reads must see the writes of all clients. A live query need not: its
+    /// result may have been sent before the client asked for it.
+    const fn sees_all_writes(self) -> bool {
+        matches!(self, Self::Leader | Self::FormerLeader)
     }
 
     /// The configurations for its reads. They share what the client has seen, unless a position
@@ -86,7 +117,7 @@ impl Reader {
     fn configs(self, config: &Config) -> Vec<Config> {
         let local = || config.clone().with_consistency(Consistency::Local);
         match self {
-            Self::Leader => vec![config.clone()],
+            Self::Leader | Self::FormerLeader => vec![config.clone()],
             Self::Local | Self::LocalAfterWrite => vec![local()],
             Self::Watch(level) => vec![config.clone().with_consistency(level)],
             Self::LocalAfterPosition => {
@@ -108,12 +139,21 @@ impl Reader {
 
 /// Returns what is wrong with the observations of all readers.
 pub fn check(readers: &[(Reader, Vec<Observation>)]) -> Vec<String> {
-    let all: Vec<Observation> = readers.iter().flat_map(|(_, seen)| seen).copied().collect();
+    // What no read at the level `leader` may miss. The result of a local read is not part of that:
+    // a follower may show a commit before any client has its acknowledgement.
+    let mut acknowledged = Vec::new();
+    for (reader, seen) in readers {
+        let binds = |one: &&Observation| one.call == Call::Increment || reader.sees_all_writes();
+        acknowledged.extend(seen.iter().filter(binds).copied());
+    }
+
     let violation = |(reader, seen): &(Reader, Vec<Observation>)| {
-        let text = match reader {
-            _ if seen.is_empty() => Some("no read succeeded".to_owned()),
-            Reader::Leader => outdated(seen, &all, MAX_LEADER_LAG),
-            _ => outdated(seen, seen, Duration::ZERO),
+        let text = if !seen.iter().any(|one| one.call == Call::Read) {
+            Some("no read succeeded".to_owned())
+        } else if reader.sees_all_writes() {
+            outdated(seen, &acknowledged)
+        } else {
+            outdated(seen, seen)
         };
         text.map(|text| format!("reader {reader:?}: {text}"))
     };
@@ -131,12 +171,13 @@ fn watch(config: &Config, leader: &Config, shared: &Shared) -> Vec<Observation> 
     let mut receive = |seen: &mut Vec<Observation>| -> Result<()> {
         let watch = match &mut watch {
             Some(watch) => watch,
-            none => none.insert(Connection::open(config)?.watch(READ, ())?),
+            none => none.insert(Connection::open(config)?.watch(Call::Read.sql(), ())?),
         };
         let began = shared.now();
-        if let Some(rows) = watch.recv_timeout(MAX_LEADER_LAG)? {
+        if let Some(rows) = watch.recv_timeout(WATCH_TIMEOUT)? {
             let (ended, value) = (shared.now(), rows[0].get(0)?);
             seen.push(Observation {
+                call: Call::Read,
                 began,
                 ended,
                 value,
@@ -148,7 +189,7 @@ fn watch(config: &Config, leader: &Config, shared: &Shared) -> Vec<Observation> 
     while !shared.is_over() {
         follow(&mut seen);
     }
-    let Ok(newest) = observe(&mut None, leader, READ, shared) else {
+    let Ok(newest) = observe(&mut None, leader, Call::Read, shared) else {
         return seen;
     };
     let lags = |seen: &[Observation]| seen.last().copied().filter(|it| it.value < newest.value);
@@ -166,29 +207,33 @@ fn watch(config: &Config, leader: &Config, shared: &Shared) -> Vec<Observation> 
 fn observe(
     connection: &mut Option<Connection>,
     config: &Config,
-    sql: &str,
+    call: Call,
     shared: &Shared,
 ) -> Result<Observation> {
     let open = connection.take();
     let mut open = open.map_or_else(|| Connection::open(config), Ok)?;
     let began = shared.now();
-    let value = open.query_scalar(sql, ())?;
+    let value = open.query_scalar(call.sql(), ())?;
     *connection = Some(open);
     Ok(Observation {
+        call,
         began,
         ended: shared.now(),
         value,
     })
 }
 
-/// Describes the first of `reads` that returned less than was known `lag` before it began.
-fn outdated(reads: &[Observation], known: &[Observation], lag: Duration) -> Option<String> {
-    let mut known = known.to_vec();
+/// Describes the first of `reads` that returned less than a call that had ended before it began.
+fn outdated(reads: &[Observation], known: &[Observation]) -> Option<String> {
+    let (mut reads, mut known) = (reads.to_vec(), known.to_vec());
+    reads.sort_by_key(|one| one.began);
     known.sort_by_key(|one| one.ended);
+
     let mut known = known.into_iter().peekable();
     let mut highest = i64::MIN;
     reads.iter().find_map(|read| {
-        while let Some(earlier) = known.next_if(|one| one.ended + lag <= read.began) {
+        // Equal times do not tell which came first.
+        while let Some(earlier) = known.next_if(|one| one.ended < read.began) {
             highest = highest.max(earlier.value);
         }
         let (value, at) = (read.value, read.began.as_secs_f64());
@@ -198,32 +243,67 @@ fn outdated(reads: &[Observation], known: &[Observation], lag: Duration) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
-    fn seen(values_by_second: &[(u64, i64)]) -> Vec<Observation> {
-        let observation = |&(second, value)| Observation {
-            began: Duration::from_secs(second),
-            ended: Duration::from_secs(second) + Duration::from_millis(1),
+    const AT_LEVEL_LEADER: [Reader; 2] = [Reader::Leader, Reader::FormerLeader];
+
+    fn read(nanoseconds: Range<u64>, value: i64) -> Observation {
+        Observation {
+            call: Call::Read,
+            began: Duration::from_nanos(nanoseconds.start),
+            ended: Duration::from_nanos(nanoseconds.end),
             value,
-        };
-        values_by_second.iter().map(observation).collect()
+        }
     }
 
-    fn violations(reader: Reader, values: &[(u64, i64)]) -> usize {
-        let writer = (Reader::LocalAfterWrite, seen(&[(1, 1), (2, 2)]));
-        check(&[writer, (reader, seen(values))]).len()
+    /// Checks reads beside a client whose increment to 2 is acknowledged at 20 ns, and which reads
+    /// 3 from a follower at 50 ns.
+    fn violations(reader: Reader, reads: &[Observation]) -> usize {
+        let increment = Observation {
+            call: Call::Increment,
+            ..read(10..20, 2)
+        };
+        let writer = (Reader::LocalAfterWrite, vec![increment, read(40..50, 3)]);
+        check(&[writer, (reader, reads.to_vec())]).len()
     }
 
     #[test]
     fn local_reads_may_lag_but_not_go_back() {
-        assert_eq!(violations(Reader::Local, &[(8, 1), (9, 1)]), 0);
-        assert_eq!(violations(Reader::Local, &[(8, 2), (9, 1)]), 1);
+        let lagging = [read(80..81, 1), read(90..91, 1)];
+        assert_eq!(violations(Reader::Local, &lagging), 0);
+        let going_back = [read(80..81, 2), read(90..91, 1)];
+        assert_eq!(violations(Reader::Local, &going_back), 1);
     }
 
     #[test]
-    fn replaced_leader_answers_only_briefly() {
-        assert_eq!(violations(Reader::Leader, &[(3, 1), (5, 2)]), 0);
-        assert_eq!(violations(Reader::Leader, &[(3, 1), (5, 1)]), 1);
+    fn leader_read_must_see_a_write_that_was_acknowledged_a_nanosecond_earlier() {
+        for reader in AT_LEVEL_LEADER {
+            assert_eq!(violations(reader, &[read(21..22, 2)]), 0);
+            assert_eq!(violations(reader, &[read(21..22, 1)]), 1);
+        }
+    }
+
+    #[test]
+    fn leader_read_may_miss_a_write_that_was_not_acknowledged_when_it_began() {
+        for reader in AT_LEVEL_LEADER {
+            assert_eq!(violations(reader, &[read(19..90, 1)]), 0);
+            assert_eq!(violations(reader, &[read(20..90, 1)]), 0);
+            assert_eq!(violations(reader, &[read(60..70, 2)]), 0);
+        }
+    }
+
+    #[test]
+    fn leader_reads_do_not_go_back() {
+        let going_back = [read(60..61, 3), read(70..71, 2)];
+        assert_eq!(violations(Reader::Leader, &going_back), 1);
+    }
+
+    #[test]
+    fn reads_of_several_threads_are_checked_in_the_order_of_time() {
+        let of_two_nodes = [read(30..31, 2), read(5..6, 1)];
+        assert_eq!(violations(Reader::FormerLeader, &of_two_nodes), 0);
     }
 
     #[test]
