@@ -77,6 +77,8 @@ class ConnectionCalls(ConnectionBase):
     ) -> None:
         """Commit, or roll back after an exception. The connection stays open."""
         if self.closed:
+            if exc_type is None:
+                self._check_nothing_lost()
             return
         if exc_type is None:
             self.commit()

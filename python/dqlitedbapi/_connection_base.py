@@ -302,6 +302,7 @@ class ConnectionBase(ErrorAttributes):
         limit = self._max_total_rows
         if result is not None and limit is not None and len(result.rows) > limit:
             self._invalidated = True
+            core.mark(broken=core.in_transaction)
             core.close()
             text = f"a result of {len(result.rows)} rows exceeds max_total_rows={limit}"
             raise OperationalError(text)
@@ -338,6 +339,11 @@ class ConnectionBase(ErrorAttributes):
         except OperationalError as error:
             if verb == "commit" or not is_no_transaction_error(error):
                 raise
+
+    def _check_nothing_lost(self) -> None:
+        """Raise if a transaction was lost with the session, unless the program has closed it."""
+        if not self._closed and self._core is not None and self._core.broken:
+            raise_translated(self._core.commit_error())
 
     def _set_in_block(self, is_inside: bool) -> None:
         """Enter or leave `transaction`. Inside it, no statement runs after the node's rollback."""

@@ -317,3 +317,16 @@ async def test_commit_of_dqlitedbapi_cannot_be_repeated_after_a_conflict(conn, s
         with pytest.raises(dqlitedbapi.OperationalError, match=text):
             await client.commit()
     await client.close()
+
+
+@pytest.mark.parametrize("fault", ["lost", "too many rows"])
+def test_with_of_dqlitedbapi_raises_if_its_session_has_ended(conn, server, database, fault):
+    client = dqlitedbapi.connect(server.address, database=database, max_total_rows=1)
+    with contextlib.closing(client), pytest.raises(dqlitedbapi.OperationalError), client:
+        client.execute("BEGIN")
+        client.execute(INSERT, (1, ""))
+        with contextlib.suppress(dqlitedbapi.Error):
+            if fault == "lost":
+                client._core.session.terminate()  # noqa: SLF001 - as a failover does
+            client.execute("VALUES (1), (2)")
+    assert take_rows(conn) == []
