@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias, get_args
+from typing import Final, Literal, NoReturn, TypeAlias, get_args
 
 from dqlite import _native, exceptions
-from dqlite._sql.text import CHANGING, classify
+from dqlite._sql.text import CHANGING, classify, pragma
 
 LEGACY_TRANSACTION_CONTROL: Final = -1
 """The value of ``autocommit`` with which only writes begin a transaction."""
@@ -27,6 +27,7 @@ _READING: Final = frozenset({"select", "values", "explain"})
 _OUTSIDE: Final = frozenset(
     {"attach", "begin", "commit", "detach", "empty", "pragma", "release", "rollback", "vacuum"}
 ) | {"rollback to"}
+_STORED_SETTINGS: Final = frozenset({"application_id", "schema_version", "user_version"})
 
 
 TAKE_WRITE_LOCK: Final = "PRAGMA dqlite_write_lock"
@@ -45,6 +46,21 @@ def check_readonly(sql: str) -> None:
     if writes and verb not in _OUTSIDE | {"savepoint"}:
         text = f"the transaction is read-only: {verb.upper()} is refused"
         raise exceptions.ReadOnlyError(text)
+
+
+def _changes_file(verb: str, sql: str) -> bool:
+    """Return whether a statement that begins no transaction writes to the database."""
+    found = pragma(sql) if verb == "pragma" else None
+    if found is None:
+        return verb == "vacuum"
+    if found.name in _STORED_SETTINGS:
+        return found.value is not None
+    return found.name == "incremental_vacuum"
+
+
+def _refuse_in_read_only_mode(verb: str) -> NoReturn:
+    text = f"session_mode is read_only: {verb.upper()} is refused"
+    raise exceptions.ReadOnlyError(text)
 
 
 class TransactionControl:
@@ -118,6 +134,9 @@ class TransactionControl:
     def implicit_begin(self, sql: str, *, in_transaction: bool) -> str | None:
         """Return the BEGIN that must precede `sql`, or None; see also `check`."""
         verb, writes = classify(sql)
+        if self._session_mode == "read_only" and not self.is_legacy and _changes_file(verb, sql):
+            _refuse_in_read_only_mode(verb)
+
         if in_transaction:
             self.check(verb, writes=writes)
             return None
@@ -140,8 +159,7 @@ class TransactionControl:
             return begin_statement(level) if begins else None
         if self._session_mode == "read_only":
             if writes:
-                text = f"session_mode is read_only: {verb.upper()} is refused"
-                raise exceptions.ReadOnlyError(text)
+                _refuse_in_read_only_mode(verb)
             return "BEGIN DEFERRED"
         if self._session_mode != "auto":
             return begin_statement(self._session_mode)

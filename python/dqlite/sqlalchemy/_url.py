@@ -101,6 +101,9 @@ def arguments(given: Mapping[str, Any]) -> dict[str, Any]:
             text = f"unknown option {key!r} in connect_args; known are {known}"
             raise exc.ArgumentError(text)
         options[name] = value
+
+    if options.get("max_frame_bytes", 0) is None:  # sqlalchemy-dqlite's word for the default
+        del options["max_frame_bytes"]
     _gather_tls(options)
     return options
 
@@ -189,7 +192,7 @@ _KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
     "leader_fallback": _boolean,
     "statement_cache_size": int,
     "max_rows": _integer,
-    "max_frame_bytes": int,
+    "max_frame_bytes": _integer,
     "max_buffered_bytes": int,
     "tls": _boolean,
     "tls_ca": str,
@@ -207,6 +210,8 @@ _KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
 _RENAMED: Final = {
     "dial_timeout": "connect_timeout",
     "attempt_timeout": "connect_timeout",
+    "max_total_rows": "max_rows",
+    "max_message_size": "max_frame_bytes",
     "ca": "tls_ca",
     "cert": "tls_cert",
     "key": "tls_key",
@@ -215,9 +220,7 @@ _RENAMED: Final = {
 }
 _IGNORED: Final[Mapping[str, Callable[[str], Any]]] = {
     "close_timeout": _seconds,
-    "max_total_rows": _integer,
     "max_continuation_frames": _integer,
-    "max_message_size": _integer,
     "trust_server_heartbeat": _boolean,
     "check_same_thread": _boolean,
     "uri": _boolean,

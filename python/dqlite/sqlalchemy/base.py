@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
+import os
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from typing import Any, ClassVar, get_args
+from typing import Any, ClassVar, Final, get_args
 
 from sqlalchemy import exc, pool, types
 from sqlalchemy.dialects.sqlite import base as sqlite
@@ -33,6 +35,17 @@ _DISCONNECT_ERRORS = (
     exceptions.LeadershipLostError,
     exceptions.AmbiguousCommitError,
 )
+
+_SCHEMES_OF_SQLALCHEMY_DQLITE: Final = frozenset({"dqlite", "dqlite+aio", "dqlite+dqlitedbapi"})
+_LOST_UPDATES: Final = (
+    "This %s:// engine names no session_mode, so a transaction begins with its first write. Two "
+    "transactions that read a row and then update it can overwrite each other without an error; "
+    "sqlalchemy-dqlite prevents that. Add session_mode=immediate to the URL for its behaviour, or "
+    "session_mode=auto to keep this one without the warning."
+)
+
+# The logger "dqlite" has a NullHandler, so a program that configures no logging would see nothing.
+_log: Final = logging.getLogger("sqlalchemy.dialects.dqlite")
 
 
 class _SessionMode(ConnectionCharacteristic):
@@ -68,11 +81,19 @@ class BaseDialect(SQLiteDialect_pysqlite):
     has_built_in_functions = True
     """Whether the server of the first connection has REGEXP; upstream servers do not."""
 
-    def __init__(self, session_mode: SessionMode = "auto", **kw: Any) -> None:
+    def __init__(self, session_mode: SessionMode | None = None, **kw: Any) -> None:
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
         super().__init__(**kw)
-        self.session_mode: SessionMode = check_session_mode(session_mode)
+        self.session_mode: SessionMode = "auto"
+        self._names_session_mode = False
+        self._choose_session_mode(session_mode)
         self.read_level = ReadLevel("leader", None, leader_fallback=False)
+
+    def _choose_session_mode(self, mode: object) -> None:
+        """Use a mode that the program has named; nothing happens for None."""
+        if mode is not None:
+            self.session_mode = check_session_mode(mode)
+            self._names_session_mode = True
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -87,7 +108,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def create_connect_args(self, url: URL) -> Any:
         """Return the target and the options of a connection."""
         target, opts = target_of(url)
-        self.session_mode = opts.pop("session_mode", self.session_mode)
+        self._choose_session_mode(opts.pop("session_mode", None))
         self._take_read_level(opts)
         return [target], opts
 
@@ -111,7 +132,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
         """Open a connection; ``connect_args`` may contain ``creator_fn``."""
-        self.session_mode = check_session_mode(cparams.pop("session_mode", self.session_mode))
+        self._choose_session_mode(cparams.pop("session_mode", None))
         detect_types = cparams.pop("detect_types", None)
         connection = self._driver_connection(cargs, cparams)
         if detect_types is not None:
@@ -291,7 +312,7 @@ class DqliteDialect(BaseDialect):
     protects_child_rows = True
 
     def __init__(
-        self, ddl_types: str = "safe", session_mode: SessionMode = "auto", **kw: Any
+        self, ddl_types: str = "safe", session_mode: SessionMode | None = None, **kw: Any
     ) -> None:
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
         super().__init__(session_mode, **kw)
@@ -303,12 +324,41 @@ class DqliteDialect(BaseDialect):
         self.ddl_types = opts.pop("ddl_types", self.ddl_types)
         return targets, opts
 
+    def connect(self, *cargs: Any, **cparams: Any) -> Any:
+        """Open a connection. As in sqlalchemy-dqlite, a variable gives the default session mode."""
+        if not self._names_session_mode and "session_mode" not in cparams:
+            self._choose_session_mode(_session_mode_of_environment())
+        return super().connect(*cargs, **cparams)
 
-def check_session_mode(mode: Any) -> SessionMode:
+    def initialize(self, connection: Any) -> None:
+        """Learn what the server supports, and warn a program that may expect another default."""
+        super().initialize(connection)
+
+        scheme = connection.engine.url.drivername
+        if scheme in _SCHEMES_OF_SQLALCHEMY_DQLITE and not self._has_chosen_begin(connection):
+            _log.warning(_LOST_UPDATES, scheme)
+
+    def _has_chosen_begin(self, connection: Any) -> bool:
+        """Return whether any setting of the engine says when its transactions begin."""
+        options = connection.engine.get_execution_options()
+        if self._names_session_mode or {"dqlite_session_mode", "isolation_level"} & options.keys():
+            return True
+
+        # The arguments `isolation_level` of the engine and `autocommit` of the driver change this.
+        return connection.connection.dbapi_connection.autocommit is not self.default_autocommit
+
+
+def _session_mode_of_environment() -> SessionMode | None:
+    """Return the mode in ``DQLITE_SESSION_MODE``, or None; ArgumentError for an unknown one."""
+    given = os.environ.get("DQLITE_SESSION_MODE", "").strip()
+    return check_session_mode(given, "DQLITE_SESSION_MODE") if given else None
+
+
+def check_session_mode(mode: Any, setting: str = "session_mode") -> SessionMode:
     """Return the session mode in lower case; ArgumentError for an unknown one."""
     mode = mode.lower() if isinstance(mode, str) else mode
     if mode not in get_args(SessionMode):
-        text = f"session_mode must be one of {list(get_args(SessionMode))}, got {mode!r}"
+        text = f"{setting} must be one of {list(get_args(SessionMode))}, got {mode!r}"
         raise exc.ArgumentError(text)
     return mode  # type: ignore[no-any-return]
 
