@@ -1,0 +1,70 @@
+"""A redirected path: which names lead to it, and whether its local file was written."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from dqlite._connect_options import Target
+
+# SQLite's smallest page. A shorter file has no data: some libraries only touch the path.
+_MIN_DATABASE_BYTES: Final = 512
+
+
+class RedirectedPath:
+    """A path, and the database that stands for it."""
+
+    def __init__(self, given: str, target: Target, options: Mapping[str, Any]) -> None:
+        """Bind a relative path to the current directory."""
+        self.given = Path(given)
+        self.absolute = self.given.absolute()
+        self.resolved = resolved(given)
+        self.target = target
+        self.options = options
+        self._version = self._local_version()
+
+    def is_now(self, file: Path) -> bool:
+        """Return whether the path leads to this resolved file, by the links that exist now.
+
+        A program may create a link after the redirect, or point ``current`` to another release.
+        """
+        current = resolved(self.absolute)
+        if current == file or _is_same(current, file):
+            return True
+
+        # A file that does not exist yet, in a directory that is mounted twice.
+        return current.name == file.name and _is_same(current.parent, file.parent)
+
+    def take_local_change(self) -> bool:
+        """Return whether data was written to the local file since the last call."""
+        before, self._version = self._version, self._local_version()
+        return not self._version <= before
+
+    def _local_version(self) -> set[tuple[str, int, int]]:
+        """Describe the local file and its WAL.
+
+        This must not open them: closing a file drops the locks of SQLite in this process.
+        """
+        file = resolved(self.absolute)
+        version: set[tuple[str, int, int]] = set()
+        for suffix in ("", "-wal"):
+            with suppress(OSError):
+                status = Path(f"{file}{suffix}").stat()
+                if status.st_size >= _MIN_DATABASE_BYTES:
+                    version.add((suffix, status.st_size, status.st_mtime_ns))
+        return version
+
+
+def resolved(path: str | Path) -> Path:
+    """Return an absolute path without links. Unlike `Path.resolve`, this accepts a loop."""
+    return Path(os.path.realpath(path))
+
+
+def _is_same(one: Path, other: Path) -> bool:
+    try:
+        return one.samefile(other)
+    except OSError:
+        return False

@@ -1,0 +1,144 @@
+"""The redirected paths of this process, and what happens when a program opens one.
+
+| way to the path | result |
+|---|---|
+| the names in `entry_points` | a connection to the cluster |
+| any other call of ``sqlite3``'s C class | an audit hook refuses it |
+| ATTACH, other bindings, other processes | Python is not told; a warning follows a write |
+
+An authorizer on each local connection could refuse some ATTACH statements. But it does not see a
+bound name, and it can deadlock threads that share a connection.
+"""
+
+from __future__ import annotations
+
+import atexit
+import sys
+import threading
+import warnings
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from dqlite import exceptions
+from dqlite._redirect.entry_points import EntryPoints
+from dqlite._redirect.names import named_file
+from dqlite._redirect.paths import RedirectedPath, resolved
+from dqlite.dbapi import _standard
+
+
+class Registry:
+    """The paths of all redirections that have not ended."""
+
+    def __init__(self) -> None:
+        """Change nothing yet."""
+        self._lock = threading.RLock()
+        # The newest comes first. The tuple is replaced as a whole, so readers need no lock.
+        self._paths: tuple[RedirectedPath, ...] = ()
+        self._entry_points = EntryPoints(self._open)
+        self._has_hooks = False
+
+    def add(self, paths: Sequence[RedirectedPath]) -> None:
+        """Redirect these paths. They take precedence over earlier ones."""
+        with self._lock:
+            if not self._has_hooks:
+                self._add_hooks()
+
+            self._paths = (*reversed(paths), *self._paths)
+            self._entry_points.replace()
+
+    def remove(self, paths: Sequence[RedirectedPath]) -> None:
+        """End the redirection of these paths. Without any left, ``sqlite3`` is as it was."""
+        with self._lock:
+            ended = set(paths).intersection(self._paths)
+            self._paths = tuple(path for path in self._paths if path not in ended)
+            if not self._paths:
+                self._entry_points.restore()
+
+        # This comes last, because a filter may turn the warning into an exception.
+        _warn_of_local_changes(ended)
+
+    def _add_hooks(self) -> None:
+        """Python cannot remove an audit hook, so one hook serves all redirections."""
+
+        # Python calls this for every event, even for `id`. A bound method would be much slower.
+        def audit(event: str, args: tuple[Any, ...]) -> None:
+            if event == "sqlite3.connect" and self._paths:
+                self._check_local_opening(args[0])
+
+        sys.addaudithook(audit)
+        atexit.register(lambda: _warn_of_local_changes(self._paths))
+        self._has_hooks = True
+
+    def _open(
+        self, open_file: Callable[..., Any], /, database: Any, *args: Any, **kwargs: Any
+    ) -> Any:
+        """Connect to the cluster if the name is redirected, and call `open_file` otherwise."""
+        file = named_file(database)
+        path = file and self._find(file.path)
+        if file is None or path is None:
+            return open_file(database, *args, **kwargs)
+
+        _warn_of_local_changes([path])
+        made = _standard.connect(path.target, *args, **{**kwargs, **path.options})
+        if file.is_read_only:
+            made.execute("PRAGMA query_only = 1")
+        return made
+
+    def _check_local_opening(self, database: Any) -> None:
+        """Raise if ``sqlite3`` is about to open a redirected file."""
+        file = named_file(database)
+        if file is None:
+            return
+
+        if path := self._find(file.path):
+            text = (
+                f"{str(path.absolute)!r} is redirected to a cluster, but this call would open the "
+                "local file; nothing was opened. Call redirect_sqlite3 before the library is "
+                "imported, and connect with sqlite3.connect or sqlite3.Connection, not with a "
+                "subclass. To open the file itself, do so outside the redirection"
+            )
+            raise exceptions.NotSupportedError(text, outcome="not_sent")
+
+        self._warn_of_other_directory(Path(file.path))
+
+    def _find(self, name: str) -> RedirectedPath | None:
+        """Return the redirected path that a file's name leads to."""
+        try:
+            file = resolved(name)
+        except OSError:  # the current directory was removed; sqlite3 reports that
+            return None
+
+        # The first pass needs no system call, which matters with a path for each of many tenants.
+        paths = self._paths
+        for path in paths:
+            if path.resolved == file:
+                return path
+        return next((path for path in paths if path.is_now(file)), None)
+
+    def _warn_of_other_directory(self, name: Path) -> None:
+        """Warn if a name that opens a local file is spelled like a redirected path."""
+        for path in self._paths:
+            if path.given == name:
+                text = (
+                    f"{str(name)!r} opens a local file: the current directory has changed, and "
+                    f"only {str(path.absolute)!r} is redirected to a cluster. Give "
+                    "redirect_sqlite3 the absolute path that the library opens"
+                )
+                warnings.warn(text, RuntimeWarning, stacklevel=1)
+                return
+
+
+def _warn_of_local_changes(paths: Iterable[RedirectedPath]) -> None:
+    for path in paths:
+        if path.take_local_change():
+            text = (
+                f"the local file {str(path.absolute)!r} was written although its path is "
+                "redirected, and the cluster does not have these changes. Look for ATTACH, VACUUM "
+                "INTO, a connection from before the redirect, another binding of SQLite, or a "
+                "process that has not called redirect_sqlite3"
+            )
+            warnings.warn(text, RuntimeWarning, stacklevel=1)
+
+
+REGISTRY: Final = Registry()

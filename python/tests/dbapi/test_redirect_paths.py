@@ -1,0 +1,242 @@
+"""``redirect_sqlite3``: each way to a redirected path is served, refused, or reported."""
+
+from __future__ import annotations
+
+import _sqlite3
+import abc
+import os
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+from sqlite3 import Connection as EarlyConnection
+from sqlite3 import connect as early_connect
+
+import pytest
+
+from dqlite.redirect import redirect_sqlite3
+
+WRITE = "CREATE TABLE orders (item)"
+
+
+class EarlySubclass(sqlite3.Connection):
+    pass
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    """An empty current directory."""
+    path = tmp_path / "current"
+    path.mkdir()
+    monkeypatch.chdir(path)
+    return path
+
+
+def write(connection):
+    with closing(connection):
+        connection.execute(WRITE)
+
+
+def tables(conn):
+    return [row[0] for row in conn.fetch("SELECT name FROM sqlite_master")]
+
+
+def public_names():
+    modules = (sqlite3, sqlite3.dbapi2)
+    return [id(getattr(module, name)) for module in modules for name in ("connect", "Connection")]
+
+
+SERVED = {
+    "class": lambda: sqlite3.Connection("app.db", check_same_thread=False),
+    "class of dbapi2": lambda: sqlite3.dbapi2.Connection(database=Path("app.db")),
+    "class as factory": lambda: early_connect("app.db", factory=sqlite3.Connection),
+    "early class as factory": lambda: sqlite3.connect("app.db", factory=EarlyConnection),
+    "uri without the argument": lambda: sqlite3.connect("file:app.db?mode=rwc"),
+    "uri as bytes": lambda: sqlite3.connect(b"file:app.db"),
+}
+
+
+@pytest.mark.parametrize("way", SERVED)
+def test_way_reaches_the_cluster(url, conn, folder, way):
+    with redirect_sqlite3({"app.db": url}):
+        write(SERVED[way]())
+    assert (tables(conn), list(folder.iterdir())) == (["orders"], [])
+
+
+def test_positional_uri_keeps_its_mode(url):
+    with redirect_sqlite3({"app.db": url}), pytest.raises(sqlite3.Error, match="readonly"):
+        write(sqlite3.connect("file:app.db?mode=ro", 5, 0, "", True, EarlyConnection, 128, True))
+
+
+@pytest.mark.parametrize(
+    "uri",
+    [
+        "file:a%20b%3f%C3%BC.db?cache=shared#?mode=memory",
+        "file://localhost{folder}/app.db",
+        "file://{folder}/./app.db",
+        "file:not-utf-8-%ff.db",
+        "file:app.db%00ignored",
+        "file:with\ttab+and%.db",
+        "file:app.db?mode=memory&%6Dode=rwc",
+    ],
+)
+def test_uri_names_the_file_that_sqlite_opens(url, conn, folder, uri):
+    uri = uri.format(folder=folder)
+    write(sqlite3.connect(uri, uri=True))
+    (file,) = folder.iterdir()
+    file.unlink()
+
+    with redirect_sqlite3({file: url}):
+        write(sqlite3.connect(uri, uri=True))
+    assert (tables(conn), list(folder.iterdir())) == (["orders"], [])
+
+
+def test_redirected_path_may_be_a_uri(url, conn):
+    with redirect_sqlite3({"file:app.db?cache=shared": url}):
+        write(sqlite3.connect("file:app.db?cache=shared", uri=True))
+    assert tables(conn) == ["orders"]
+
+
+@pytest.mark.parametrize("name", ["data/app.db", "volume/app.db"])
+def test_link_that_is_made_after_the_redirect_is_followed(url, conn, name):
+    with redirect_sqlite3({"data/app.db": url}):
+        Path("volume").mkdir()
+        Path("data").symlink_to("volume")
+        write(sqlite3.connect(name))
+    assert tables(conn) == ["orders"]
+
+
+def test_hard_link_is_the_same_file(url, conn):
+    Path("app.db").touch()
+    os.link("app.db", "other.db")
+    with redirect_sqlite3({"app.db": url}):
+        write(sqlite3.connect("other.db"))
+    assert tables(conn) == ["orders"]
+
+
+def test_relative_path_stays_in_its_directory_and_its_namesake_warns(url, conn, monkeypatch):
+    Path("below").mkdir()
+    with redirect_sqlite3({"app.db": url}):
+        monkeypatch.chdir("below")
+        write(sqlite3.connect("../app.db"))
+        with pytest.warns(RuntimeWarning, match="current directory has changed"):
+            write(sqlite3.connect("app.db"))
+    assert (tables(conn), Path("app.db").exists()) == (["orders"], True)
+
+
+def connect_with_later_subclass(name):
+    class Own(sqlite3.Connection):
+        pass
+
+    return Own(name)
+
+
+REFUSED = {
+    "early connect": early_connect,
+    "early class": EarlyConnection,
+    "early subclass": EarlySubclass,
+    "later subclass": connect_with_later_subclass,
+    "private module": _sqlite3.connect,
+    "uri": lambda name: early_connect(f"file:{name}", uri=True),
+}
+
+
+@pytest.mark.parametrize("way", REFUSED)
+def test_way_is_refused_and_the_existing_file_stays(url, way):
+    write(sqlite3.connect("app.db"))
+    content = Path("app.db").read_bytes()
+
+    with redirect_sqlite3({"app.db": url, "new.db": url}):
+        for name in ("app.db", "new.db"):
+            with pytest.raises(sqlite3.NotSupportedError, match=f"{name}' is redirected"):
+                REFUSED[way](name)
+        write(REFUSED[way]("other.db"))
+
+    assert (Path("app.db").read_bytes(), Path("new.db").exists()) == (content, False)
+    with closing(REFUSED[way]("app.db")) as local:
+        assert local.execute("SELECT name FROM sqlite_master").fetchall() == [("orders",)]
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["ATTACH 'app.db' AS app; CREATE TABLE app.t (a)", f"{WRITE}; VACUUM INTO 'app.db'"],
+)
+def test_write_by_a_local_statement_is_reported_once_at_the_next_connection(url, script):
+    with redirect_sqlite3({"app.db": url}), closing(sqlite3.connect(":memory:")) as local:
+        local.executescript(script)
+        with pytest.warns(RuntimeWarning, match="cluster does not have these changes"):
+            sqlite3.connect("app.db").close()
+
+
+def test_write_to_the_wal_by_an_earlier_connection_is_reported_at_the_end(url):
+    before = public_names()
+    with closing(sqlite3.connect("app.db")) as earlier:
+        earlier.execute("PRAGMA journal_mode = WAL")
+        redirection = redirect_sqlite3({"app.db": url})
+        earlier.execute(WRITE)
+        with pytest.raises(RuntimeWarning, match=r"app\.db' was written"):  # warnings are errors
+            redirection.undo()
+    assert public_names() == before
+
+
+def test_write_by_a_child_process_is_reported_at_exit(url):
+    child = f"import sqlite3; sqlite3.connect('app.db').execute({WRITE!r})"
+    parent = f"""
+import subprocess, sys
+from pathlib import Path
+from dqlite.redirect import redirect_sqlite3
+redirect_sqlite3({{"app.db": {url!r}, "touched.db": {url!r}}})
+Path("touched.db").touch()
+subprocess.run([sys.executable, "-c", {child!r}], check=True)
+"""
+    done = subprocess.run(
+        [sys.executable, "-c", parent], capture_output=True, text=True, check=True
+    )
+    assert "app.db' was written" in done.stderr
+    assert "touched.db" not in done.stderr
+
+
+def test_class_passes_for_the_original(url):
+    with closing(sqlite3.connect(":memory:")) as earlier, redirect_sqlite3({"app.db": url}):
+
+        class Own(sqlite3.Connection, abc.ABC):
+            def __init__(self, *args, **kwargs):
+                sqlite3.Connection.__init__(self, *args, **kwargs)
+
+        with (
+            closing(sqlite3.Connection("other.db")) as local,
+            closing(sqlite3.Connection("app.db")) as served,
+            closing(sqlite3.connect("other.db", factory=Own)) as own,
+        ):
+            for connection in (earlier, local, served, own):
+                assert isinstance(connection, sqlite3.Connection)
+                assert isinstance(connection, EarlyConnection)
+                assert isinstance(connection, Own) == (connection is own)
+            assert type(local) is EarlyConnection
+            assert {sqlite3.Connection: "found"}[type(local)] == "found"
+            assert issubclass(EarlySubclass, sqlite3.Connection)
+            assert not issubclass(EarlySubclass, Own)
+
+
+def test_redirections_end_in_any_order(url, conn):
+    before = public_names()
+    first = redirect_sqlite3({"first.db": url})
+    imported_meanwhile = sqlite3.connect
+    with redirect_sqlite3({"second.db": url}):
+        first.undo()
+        write(sqlite3.connect("first.db"))
+        write(imported_meanwhile("second.db"))
+    assert public_names() == before
+    assert (tables(conn), [path.name for path in Path().iterdir()]) == (["orders"], ["first.db"])
+
+
+def test_later_redirection_of_a_path_wins_until_it_ends(url):
+    def foreign_keys():
+        with closing(sqlite3.connect("app.db")) as connection:
+            return connection.execute("PRAGMA foreign_keys").fetchone()[0]
+
+    with redirect_sqlite3({"app.db": url}):
+        with redirect_sqlite3({"app.db": url}, foreign_keys=True):
+            assert foreign_keys() == 1
+        assert foreign_keys() == 0
