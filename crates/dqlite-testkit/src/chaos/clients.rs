@@ -195,8 +195,9 @@ impl Client for BlockingClient {
     }
 }
 
-/// One of so many answers is lost for the client that repeats writes.
-const LOST_ANSWERS: u8 = 20;
+/// One of so many answers is lost for the client that repeats writes. Each write with an unknown
+/// effect can hide one repetition, and a busy machine makes few writes.
+const LOST_ANSWERS: u8 = 3;
 
 /// A mistake that the checks must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
