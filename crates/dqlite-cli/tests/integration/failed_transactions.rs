@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 
 use dqlite::blocking::Connection;
-use dqlite::{Batch, Config, Error, Outcome};
+use dqlite::{Batch, Config, Error, Outcome, Policy};
 use dqlite_proto::{Code, ParamsRef, Request};
 use dqlite_testkit::Cluster;
 use dqlite_testkit::raw_client::RawClient;
@@ -105,7 +105,14 @@ impl Case {
             let later = transaction.execute(INSERT, (10 + n, ""));
             assert_eq!(later.is_ok(), survives, "{self:?}: {later:?}");
         }
-        let outcome = transaction.commit().map_err(|error| error.outcome());
+        let committed = transaction.commit();
+        // After `execute_many`, an upstream server reports only that the savepoint is gone.
+        if let Err(error) = &committed
+            && self.call != Call::Many
+        {
+            assert_eq!(error.code().map(Code::primary), Some(self.code), "{self:?}");
+        }
+        let outcome = committed.map_err(|error| error.outcome());
         let expected = if survives {
             (Ok(()), vec![10, 11])
         } else {
@@ -162,6 +169,47 @@ fn any_error_at_any_position_commits_all_or_nothing() {
 fn any_error_at_any_position_commits_all_or_nothing_on_an_upstream_node() {
     let node = StockNode::start(&StockOptions::default()).unwrap();
     inject(&mut open(&node.address), &FAULTS);
+}
+
+#[test]
+fn ignored_error_in_a_savepoint_is_returned_by_each_commit() {
+    let cluster = Cluster::start(EXECUTABLE.as_ref(), 1).unwrap();
+    let mut connection = open(&cluster.address(0));
+    let mut outer = connection.transaction().unwrap();
+    outer.execute(INSERT, (1, "")).unwrap();
+
+    let mut inner = outer.transaction().unwrap();
+    let sets = [(2, "raise"), (3, "")];
+    let first = inner.execute_many(INSERT, sets).unwrap_err();
+    let expected = format!("{first} (this earlier error has rolled back the transaction)");
+
+    assert_eq!(inner.commit().unwrap_err().to_string(), expected);
+    assert_eq!(outer.commit().unwrap_err().to_string(), expected);
+    assert_eq!(take_rows(&mut connection), [0; 0]);
+}
+
+#[test]
+fn ignored_conflict_is_retried() {
+    let cluster = Cluster::start(EXECUTABLE.as_ref(), 1).unwrap();
+    let mut connection = open(&cluster.address(0));
+    let config = Config::parse(&cluster.address(0)).unwrap();
+    let mut other = Connection::open(&config.with_database("app")).unwrap();
+
+    let mut attempts = 0;
+    let committed = connection.with_transaction_as(&Policy::concurrent(), None, |transaction| {
+        attempts += 1;
+        transaction.query("SELECT id FROM t", ())?;
+        transaction.execute(INSERT, (2, ""))?;
+        if attempts == 1 {
+            other.execute(INSERT, (1, ""))?;
+            // A PRAGMA takes the write lock, which finds the conflict.
+            transaction.query("PRAGMA user_version", ()).unwrap_err();
+        }
+        Ok::<_, Error>(())
+    });
+
+    committed.unwrap();
+    assert_eq!((attempts, take_rows(&mut connection)), (2, vec![1, 2]));
 }
 
 #[test]

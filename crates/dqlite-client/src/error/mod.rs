@@ -228,6 +228,26 @@ impl Error {
         error.with_outcome(Outcome::Unknown, Retry::No)
     }
 
+    /// The error of a later commit, if this error has ended the transaction.
+    pub(crate) fn for_commit(&self, is_session_lost: bool) -> Self {
+        let retry = match self.retry() {
+            Retry::No if !is_session_lost => Retry::No,
+            _ => Retry::Transaction,
+        };
+
+        self.duplicate()
+            .with_suffix(" (this earlier error has rolled back the transaction)")
+            .with_outcome(Outcome::Refused, retry)
+    }
+
+    /// A copy of what describes a failed statement. The source cannot be copied.
+    pub(crate) fn duplicate(&self) -> Self {
+        let mut error = Self::new(self.kind(), self.0.text.clone());
+        error.0.address.clone_from(&self.0.address);
+        error.0.failure.clone_from(&self.0.failure);
+        error.with_outcome(self.outcome(), self.retry())
+    }
+
     /// Returns true if the server reports a missing table.
     pub(crate) fn is_no_table(&self) -> bool {
         let failure = self.failure();

@@ -100,7 +100,8 @@ impl Transaction<'_> {
         /// Commits the transaction, or releases the savepoint.
         ///
         /// After an error of kind `CommitUnknown` the transaction may have taken effect. After
-        /// other errors it has not.
+        /// other errors it has not. If an earlier error has ended the transaction, this returns
+        /// that error again.
         pub async fn commit(mut self) -> Result<()> {
             match self.number {
                 0 => self.core().commit().await,

@@ -81,7 +81,12 @@ impl<D: Driver> ConnectionCore<D> {
             self.keep(id, sql);
         }
         self.settle(call, result.as_ref().err());
-        result.map_err(|error| many.first_error(error))
+        // The last error may only say that an earlier set has rolled the transaction back.
+        let result = result.map_err(|error| many.first_error(error));
+        if let Err(error) = &result {
+            self.keep_for_commit(error);
+        }
+        result
     }
 
     /// Limits the next step to the remaining time of the call.

@@ -60,6 +60,9 @@ pub(crate) struct ConnectionCore<D> {
     limit: Option<Instant>,
     /// The last failed statement in this transaction.
     last_error: Option<(Outcome, Retry)>,
+    /// The error that has ended the transaction, or may have ended it. The caller can ignore an
+    /// error, so the commit returns this one again. A dropped call leaves none.
+    first_error: Option<Error>,
     /// True if the caller ever sent BEGIN or SAVEPOINT as SQL.
     has_begun: bool,
     /// True while a single call owns the transaction: if the call is dropped, the transaction is
@@ -123,6 +126,7 @@ impl<D: Driver> ConnectionCore<D> {
             within: None,
             limit: None,
             last_error: None,
+            first_error: None,
             has_begun: false,
             rolls_back_if_dropped: false,
             sent_rollback: None,
@@ -362,6 +366,9 @@ impl<D: Driver> ConnectionCore<D> {
         };
         if call.before != TransactionState::None {
             self.last_error = Some(self.describe_error(error, call));
+        }
+        if call.before.is_open() && call.effect != Effect::Commit {
+            self.keep_for_commit(error);
         }
         let record_crash = error.kind() == ErrorKind::Lost && error.outcome() != Outcome::NotSent;
         if let Some(statement) = call.statement.filter(|_| record_crash) {

@@ -8,7 +8,7 @@ use dqlite_proto::transaction_status::{PROBE, proves_open};
 use super::ConnectionCore;
 use crate::clock;
 use crate::connection::shared::driver::Driver;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::statement::execution::{Plan, StatementResult};
 use crate::statement::params::Params;
 use crate::transaction_state::{
@@ -28,6 +28,7 @@ impl<D: Driver> ConnectionCore<D> {
         let mut plan = self.internal_plan(begin, ())?;
         self.confirm_before(&mut plan, deadline).await?;
         (self.last_error, self.rolls_back_if_dropped) = (None, false);
+        self.first_error = None;
         let begun = self
             .send_as(plan, TransactionState::Dropped, deadline)
             .await;
@@ -39,7 +40,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Commits the transaction.
     pub(crate) async fn commit(&mut self) -> Result<()> {
         let deadline = self.deadline();
-        self.roll_back_dropped(deadline).await?;
+        self.prepare_commit(deadline).await?;
         let mut pauses = commit_backoff();
         loop {
             let plan = self.internal_plan("COMMIT", ())?;
@@ -53,6 +54,23 @@ impl<D: Driver> ConnectionCore<D> {
                     return Ok(());
                 }
             }
+        }
+    }
+
+    /// Finishes what dropped calls have left. Returns the error that has ended the transaction, if
+    /// there is one.
+    async fn prepare_commit(&mut self, deadline: Instant) -> Result<()> {
+        let finished = self.roll_back_dropped(deadline).await;
+        match &self.first_error {
+            Some(error) if self.state.check().is_err() => Err(error.for_commit(self.is_lost())),
+            _ => finished,
+        }
+    }
+
+    /// Keeps the error of a statement for the commit, unless the transaction has survived it.
+    pub(super) fn keep_for_commit(&mut self, error: &Error) {
+        if self.state != TransactionState::Open {
+            self.first_error = Some(error.duplicate());
         }
     }
 
@@ -77,7 +95,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Releases a savepoint.
     pub(crate) async fn release(&mut self, number: u32) -> Result<()> {
         let deadline = self.deadline();
-        self.roll_back_dropped(deadline).await?;
+        self.prepare_commit(deadline).await?;
         let sql = state::release(number);
         let plan = self.internal_plan(&sql, ())?;
         self.send(plan, deadline).await?;
@@ -205,6 +223,7 @@ impl<D: Driver> ConnectionCore<D> {
     async fn check_transaction(&mut self, deadline: Instant) -> Result<()> {
         if self.driver.session().aborts_transactions() {
             self.state = TransactionState::Open;
+            self.first_error = None;
             return Ok(());
         }
         let plan = self.internal_plan(PROBE, ())?;
@@ -212,6 +231,7 @@ impl<D: Driver> ConnectionCore<D> {
         self.state = match self.send_as(plan, meanwhile, deadline).await {
             Ok(_) => TransactionState::Aborted,
             Err(error) if error.failure().is_some_and(|it| proves_open(&it.message)) => {
+                self.first_error = None;
                 TransactionState::Open
             }
             Err(error) => {
