@@ -8,7 +8,7 @@
 name: dqlite
 
 x-node: &node
-  image: ${DQLITE_IMAGE:-dqlite:0.1.0}
+  image: ${DQLITE_IMAGE:-dqlite:0.2.0}
   network_mode: service:network
   restart: unless-stopped
   read_only: true
