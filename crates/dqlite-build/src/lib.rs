@@ -55,10 +55,10 @@ pub fn wrap_replaced_functions() {
     instruct("rustc-link-arg=-Wl,--wrap=dqlite_crash_trace");
 }
 
-/// Links `library` statically and returns its upstream version, such as `1.18.7`.
+/// Links `library` statically.
 ///
 /// Ends the build script with a message if the library cannot be had.
-pub fn link(library: Library) -> String {
+pub fn link(library: Library) -> Unpacked {
     let unpacked = unpack(library);
     let directory = unpacked.directory.display();
     instruct(&format!("rustc-link-search=native={directory}"));
@@ -75,7 +75,7 @@ pub fn link(library: Library) -> String {
         let name = library.name().to_uppercase();
         instruct(&format!("rustc-env=DQLITE_PACKAGE_{name}={file} {sha256}"));
     }
-    unpacked.version
+    unpacked
 }
 
 /// Puts `library` into the output directory of the build script, and does not link it.

@@ -34,6 +34,6 @@ mod time;
 mod tls;
 
 pub use config::{Complaint, NodeConfig};
-pub use dqlite_raft::{VERSION as LIBDQLITE_VERSION, exit_now};
+pub use dqlite_raft::{HEADER as LIBDQLITE_HEADER, VERSION as LIBDQLITE_VERSION, exit_now};
 pub use error::HostError;
 pub use status::in_flight;

@@ -4,10 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use dqlite_node::LIBDQLITE_VERSION;
-
-/// The header of the linked libdqlite. It is empty if the library came without one.
-const HEADER: &[u8] = include_bytes!(env!("DQLITE_HEADER"));
+use dqlite_node::{LIBDQLITE_HEADER, LIBDQLITE_VERSION};
 
 /// Options of `dqlite engine install`.
 #[derive(Debug, clap::Args)]
@@ -42,13 +39,13 @@ pub(super) fn run(options: &Install) -> Result<()> {
 
 fn write_header(directory: &Path) -> Result<()> {
     ensure!(
-        !HEADER.is_empty(),
+        !LIBDQLITE_HEADER.is_empty(),
         "this executable was built from a libdqlite.a without its header; Debian's package \
          libdqlite-dev has dqlite.h"
     );
     create(directory)?;
     let file = directory.join("dqlite.h");
-    fs::write(&file, HEADER).with_context(|| format!("write {}", file.display()))
+    fs::write(&file, LIBDQLITE_HEADER).with_context(|| format!("write {}", file.display()))
 }
 
 fn create(directory: &Path) -> Result<()> {
