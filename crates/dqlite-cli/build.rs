@@ -1,9 +1,18 @@
-//! Sets the link arguments of `dqlite-raft`, and collects the licences.
+//! Sets the link arguments of `dqlite-raft`, collects the licences, and computes the id of the
+//! build.
 
-use std::path::PathBuf;
-use std::{env, fs, io};
+use std::path::{Path, PathBuf};
+use std::{env, fs};
 
-fn main() -> io::Result<()> {
+use dqlite_build::{Result, Sources};
+
+fn main() -> Result<()> {
+    // The path is relative, because two checkouts can share a target directory. With absolute
+    // paths, cargo would watch the files of the checkout that was built first.
+    let sources = Sources::of_executable(Path::new("."))?;
+    sources.watch();
+    println!("cargo::rustc-env=DQLITE_BUILD_ID={}", sources.id()?);
+
     // The feature `embedded` of the crate `dqlite` finds the version by this heading.
     let heading = concat!(
         "Licences of dqlite ",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 import subprocess
 
 import pytest
@@ -42,3 +44,17 @@ def test_engine_install_writes_the_header(tmp_path):
     minor = dqlite.engine_info().version.split(".")[1]
     words = " ".join((tmp_path / "dqlite.h").read_text().split())
     assert f"DQLITE_VERSION_MINOR {minor} " in words
+
+
+def test_version_and_status_name_the_same_build(server):
+    printed = run("--version").stdout
+    found = re.fullmatch(r"dqlite (\S+) \(build ([0-9a-f]{12})\)\n", printed)
+    assert found, printed
+    version, build = found.groups()
+    assert version == dqlite.__version__
+
+    node = server.status()["node"]
+    (member,) = json.loads(run("cluster", "status", server.address, "--json").stdout)["members"]
+    for described in node, member:
+        assert (described["version"], described["build"]) == (version, build)
+    assert f"  {version} ({build})  " in run("cluster", "status", server.address).stdout

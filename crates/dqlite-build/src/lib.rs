@@ -1,4 +1,5 @@
-//! Finds the static libraries that dqlite links, for build scripts.
+//! Finds the static libraries that dqlite links, and the [`Sources`] of the executable, for build
+//! scripts.
 //!
 //! The libraries come from Debian's `-dev` packages. The file `packages.lock` names each package
 //! with its version and SHA-256. The first of these places that has a library is used:
@@ -17,12 +18,14 @@ mod deb;
 mod lock;
 mod mirror;
 mod search;
+mod sources;
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, process};
 
 pub use lock::{Library, Package};
 pub use search::{Search, Unpacked};
+pub use sources::Sources;
 
 /// A message that says what was tried, why it failed and what to do.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;

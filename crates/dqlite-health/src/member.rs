@@ -79,12 +79,24 @@ impl<'s> MemberHealth<'s> {
         self.report()?.process.memory_limit
     }
 
+    /// The version of its executable.
+    pub fn version(&self) -> Option<&'s str> {
+        self.report()?.node.version.as_deref()
+    }
+
+    /// The id that tells builds of one version apart.
+    pub fn build(&self) -> Option<&'s str> {
+        self.report()?.node.build.as_deref()
+    }
+
     /// The figures as fields of a member in JSON. What is unknown is null.
     pub fn figures(&self) -> Map<String, Value> {
         let report = self.report();
         let memory = |it: Memory| json!({ "rss": it.rss, "limit": it.memory_limit });
         let figures = [
             ("state", json!(report.map(|report| &report.node.state))),
+            ("version", json!(self.version())),
+            ("build", json!(self.build())),
             ("position", json!(self.position())),
             ("lag", json!(self.lag())),
             ("raft", json!(report.and_then(|report| report.raft))),

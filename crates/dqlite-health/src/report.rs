@@ -34,6 +34,9 @@ pub(super) struct Node {
     pub(super) id: String,
     pub(super) cluster_id: Option<String>,
     pub(super) address: String,
+    pub(super) version: Option<String>,
+    /// `None` for version 0.1.0.
+    pub(super) build: Option<String>,
     pub(super) state: String,
     /// How long it has been in this state.
     pub(super) since_s: f64,

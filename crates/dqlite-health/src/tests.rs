@@ -221,6 +221,23 @@ async fn what_unmodified_nodes_do_not_tell_is_unknown() {
 }
 
 #[tokio::test]
+async fn member_that_reports_no_build_is_healthy_and_has_a_version() {
+    let cluster = Cluster::new(3).set(1, ("node", "version"), "0.2.0");
+    let cluster = cluster.set(1, ("node", "build"), "0123456789ab");
+    let cluster = cluster.set(2, ("node", "version"), "0.1.0");
+    cluster.is(Verdict::Healthy, "").await;
+
+    let survey = cluster.surveyor(&["h1:1"]).look().await;
+    let members = MemberHealth::all(&survey);
+    let (new, old) = (&members[0], &members[1]);
+    assert_eq!(
+        (new.version(), new.build()),
+        (Some("0.2.0"), Some("0123456789ab"))
+    );
+    assert_eq!((old.version(), old.build()), (Some("0.1.0"), None));
+}
+
+#[tokio::test]
 async fn silence_towards_the_caller_is_no_lost_majority() {
     let two_silent = |leader, kind| {
         let cluster = Cluster::new(3).led_by(leader);

@@ -5,6 +5,8 @@
     reason = "helpers of tests fail by panicking, too"
 )]
 
+mod sources;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -48,9 +48,17 @@ Without a command, a shell starts:
   dqlite HOST:PORT/DATABASE
   dqlite -s HOST:PORT DATABASE [STATEMENT]";
 
+/// Scripts take the second word of `dqlite --version` for the version, so the build follows it.
+const VERSION: &str = concat!(
+    env!("CARGO_PKG_VERSION"),
+    " (build ",
+    env!("DQLITE_BUILD_ID"),
+    ")"
+);
+
 /// Replicated SQLite: nodes and tools of dqlite.
 #[derive(Debug, Parser)]
-#[command(name = "dqlite", version, max_term_width = 100, after_help = FORMS)]
+#[command(name = "dqlite", version = VERSION, max_term_width = 100, after_help = FORMS)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,

@@ -71,7 +71,11 @@ fn serve(parent: &Parent, started: Instant) -> i32 {
     let mut lines = BufReader::new(io::stdin());
     match prepare(&mut lines) {
         Ok(Some(config)) => {
-            let process = host::ProcessResources { started, in_flight };
+            let process = host::ProcessResources {
+                started,
+                build: env!("DQLITE_BUILD_ID"),
+                in_flight,
+            };
             run_host(config, process, lines, parent)
         }
         Ok(None) => exit::CLEAN,

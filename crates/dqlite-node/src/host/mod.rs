@@ -52,6 +52,8 @@ use crate::tls::{CertificateReloader, Security};
 pub struct ProcessResources {
     /// When the process started.
     pub started: Instant,
+    /// The id of the build of the executable.
+    pub build: &'static str,
     /// Records the running requests for the supervisor.
     pub in_flight: Option<Arc<InFlight>>,
 }
@@ -70,7 +72,8 @@ pub async fn run(
     let security = Security::load(&config)?;
     crate::archive::open(&extra)?;
     load_extensions(&extra.extensions)?;
-    let state = Arc::new(NodeState::new(events, &config.address, process.started));
+    let state = NodeState::new(events, &config.address, process.started, process.build);
+    let state = Arc::new(state);
     let handler = CommandHandler::new(&state, &security, &config, &extra);
     let (dir, plan) = open((&config, &extra), &state).await?;
     dqlite_store::set_data_directory(dir.path());

@@ -47,6 +47,7 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 3] = [
             "cluster_id",
             "address",
             "version",
+            "build",
             "state",
             "since_s",
             "refusal",

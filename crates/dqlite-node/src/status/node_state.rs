@@ -40,6 +40,8 @@ pub(crate) struct NodeState {
     started: Instant,
     /// The start in milliseconds since 1970.
     started_ms: u64,
+    /// The id of the build of the executable.
+    build: &'static str,
     fields: Mutex<StateFields>,
     history: Mutex<RecentEvents>,
     tls_failure_logged: Mutex<Option<Instant>>,
@@ -85,7 +87,12 @@ struct StateFields {
 
 impl NodeState {
     /// `started` is the start of the process.
-    pub(crate) fn new(events: mpsc::Sender<FromNode>, address: &str, started: Instant) -> Self {
+    pub(crate) fn new(
+        events: mpsc::Sender<FromNode>,
+        address: &str,
+        started: Instant,
+        build: &'static str,
+    ) -> Self {
         let fields = StateFields {
             state: State::Starting,
             why: String::new(),
@@ -115,6 +122,7 @@ impl NodeState {
             events,
             started,
             started_ms: unix_ms().saturating_sub(milliseconds(started.elapsed())),
+            build,
             fields: Mutex::new(fields),
             history: Mutex::default(),
             tls_failure_logged: Mutex::default(),
@@ -442,6 +450,7 @@ impl NodeState {
             "unix_socket": fields.unix,
             "admin": fields.admin,
             "version": env!("CARGO_PKG_VERSION"),
+            "build": self.build,
             "state": fields.state.name(),
             "since_s": fields.since.elapsed().as_secs_f64(),
             "why": fields.why,

@@ -12,8 +12,9 @@ use crate::cli::report::{print_json, print_table};
 use crate::cli::terminal_text::escaped_line;
 use crate::cluster::survey::{runtime, surveyor};
 
-const COLUMNS: [&str; 10] = [
-    "address", "role", "domain", "weight", "position", "lag", "disk", "memory", "state", "id",
+const COLUMNS: [&str; 11] = [
+    "address", "role", "domain", "weight", "position", "lag", "disk", "memory", "version", "state",
+    "id",
 ];
 const UNKNOWN: &str = "unknown";
 
@@ -75,7 +76,13 @@ fn row(member: &MemberHealth<'_>) -> Vec<String> {
         Role::Spare => Some("-".to_owned()),
         _ => number(member.lag()),
     };
-    let figures = [number(member.position()), lag, disk(member), memory(member)];
+    let figures = [
+        number(member.position()),
+        lag,
+        disk(member),
+        memory(member),
+        version(member),
+    ];
     let mut row = vec![
         info.address.clone(),
         if member.leads {
@@ -111,6 +118,14 @@ fn memory(member: &MemberHealth<'_>) -> Option<String> {
     Some(match member.memory_limit_bytes() {
         Some(limit) => format!("{used} of {}", size(limit)),
         None => used,
+    })
+}
+
+fn version(member: &MemberHealth<'_>) -> Option<String> {
+    let version = member.version()?;
+    Some(match member.build() {
+        Some(build) => format!("{version} ({build})"),
+        None => version.to_owned(),
     })
 }
 
