@@ -27,9 +27,13 @@ BUILD_EXECUTABLE := cargo build $(TESTED) --profile $(PROFILE) --bin dqlite --ex
 # Prints one line with the time of a command. Its output goes to target/logs, and is shown if it fails.
 STAGE := tools/stage
 # The last commit that counts as released.
-RELEASED := 8937a087
-# The one before it, which only `make test-all` checks. Its nodes load libdqlite at run time.
-RELEASED_BEFORE := c9ceebe
+RELEASED := a7e9b047
+# Those before it, which only `make test-all` checks.
+RELEASED_BEFORE := 8937a087 c9ceebe
+# The nodes of these commits do not know the page file.
+RELEASED_WITHOUT_PAGE_FILE := 8937a087 c9ceebe
+# The nodes of this commit load libdqlite at run time.
+RELEASED_WITH_ENGINE := c9ceebe
 # The executable and that library for the tests of upgrades. They are built unless these name them.
 export DQLITE_RELEASED_EXECUTABLE ?= $(CURDIR)/target/released/$(RELEASED)/dqlite
 export DQLITE_RELEASED_ENGINE ?= $(CURDIR)/target/released/$(RELEASED)/engine

@@ -8,7 +8,9 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 test-all: test-tools build-tests build ## every test and check of all groups, as root; test-musl only with MUSL_ROOT=
 	tools/run-tests --all $(TESTED)
 	$(MAKE) verify test-compat test-upgrade test-sqlx test-s3-mock test-s3 test-containers bench-counts
-	env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$(RELEASED_BEFORE)
+	for commit in $(RELEASED_BEFORE); do \
+	  env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$$commit; \
+	done
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications test-lowest ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 	$(MAKE) test-valgrind test-io-errors chaos drill-exact poison simulate simulate-cluster plant-faults
@@ -65,9 +67,12 @@ test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots an
 	cargo nextest run $(TESTED) --status-level pass -E 'test(/^versions::mixed::/)'
 
 .PHONY: test-upgrade
-test-upgrade: $(if $(filter $(RELEASED_BEFORE),$(RELEASED)),$(DQLITE_RELEASED_ENGINE))
+# Some tests need a released commit with the page file, and one needs a commit without it.
+UNFIT_UPGRADE_TESTS := $(if $(filter $(RELEASED_WITHOUT_PAGE_FILE),$(RELEASED)),with_page_file,without_page_file)
+test-upgrade: $(if $(filter $(RELEASED_WITH_ENGINE),$(RELEASED)),$(DQLITE_RELEASED_ENGINE))
 test-upgrade: build-tests $(DQLITE_RELEASED_EXECUTABLE) ## upgrades clusters of the released commit one node at a time, under writes
-	cargo nextest run $(TESTED) --status-level pass --run-ignored all -E 'test(/^versions::upgrade::/)'
+	cargo nextest run $(TESTED) --status-level pass --run-ignored all \
+	  -E 'test(/^versions::upgrade::/) & not test(/::$(UNFIT_UPGRADE_TESTS)::/)'
 
 $(DQLITE_RELEASED_EXECUTABLE):
 	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; \

@@ -39,6 +39,8 @@ pub(crate) enum Program {
     Paged,
     /// The last released commit, which `make test-upgrade` builds.
     Released,
+    /// That commit, with all data in the page file.
+    ReleasedPaged,
     Unmodified,
 }
 
@@ -127,6 +129,10 @@ impl Trio {
             Program::Ours => self.prepare(index, |same| same).start().unwrap(),
             Program::Paged => self.prepare(index, paged).start().unwrap(),
             Program::Released => self.prepare(index, released).start().unwrap(),
+            Program::ReleasedPaged => {
+                let options = |builder| paged(released(builder));
+                self.prepare(index, options).start().unwrap();
+            }
             Program::Unmodified => {
                 let node = StockNode::start(&StockOptions {
                     id: Some(self.founders[index].id),
