@@ -1,4 +1,4 @@
-"""Workers and holders of 8937a087 run beside ours, with the statements of that commit."""
+"""Workers and holders of 8937a087 and a7e9b047 run beside ours, with those commits' statements."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ import pytest
 
 import dqlite
 
-OLD = json.loads((Path(__file__).parent / "stored_data/8937a087-statements.json").read_text())
+STORED = Path(__file__).parent / "stored_data"
+OLD = json.loads((STORED / "8937a087-statements.json").read_text())
+PREVIOUS = json.loads((STORED / "a7e9b047-statements.json").read_text())
 HOUR_MS = 3_600_000
 
 
@@ -84,6 +86,31 @@ def test_older_schedule_ends_with_unschedule_but_not_with_delete(conn, old):
     assert queue.delete(1)
     old("UNSCHEDULE", "ended")
     assert [queue.get().payload for _ in range(2)] == ["kept"] * 2
+
+
+def test_worker_of_a7e9b047_defines_plans_and_claims_after_our_migration(conn, until):
+    def run(name, *args):
+        return conn.fetchrow(PREVIOUS[name], args)
+
+    def claim():
+        run("PROMOTE", "q")
+        return run("CLAIM", "q", 7, HOUR_MS, "old", None)
+
+    conn.executescript("; ".join(PREVIOUS["SCHEMA"]))
+    queue = conn.queue("q", backoff=0)
+    assert queue.get(timeout=0) is None  # migrates
+
+    run("SCHEDULE", "q", "tick", '"t"', None, None, "* * * * * *", "UTC")
+    plan = run("READ", "q")
+    first_ms = plan[1] // 1000 * 1000 + 1000
+    run("PLAN", *plan, first_ms)
+    assert until(claim)[3] == first_ms
+    run("POSTPONE", "q", 7, 0, "once", None, 0)
+    assert run("LOOK", "q", "old")[0] >= first_ms
+
+    retried, following = sorted([queue.get(), queue.get()], key=lambda job: job.id)
+    assert (retried.attempt, following.attempt, following.payload) == (2, 1, "t")
+    assert following.due_at > retried.due_at
 
 
 def test_both_versions_share_a_lease(conn, old, until):
