@@ -257,7 +257,7 @@ tests:
           - exp_labels: { job: db, database: app, queue: mail, severity: warning }
             exp_annotations:
               summary: "Jobs of the queue mail in app wait too long."
-              description: "The queue is paused, or has too few workers. See `dqlite jobs`."
+              description: "The queue is paused, has lost its workers, or has too few. See `dqlite jobs`."
 
   - name: a dead letter at the start
     interval: 1m

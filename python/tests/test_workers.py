@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import threading
+import urllib.request
 
 import pytest
 
@@ -132,6 +133,53 @@ def test_operator_sees_and_changes_jobs(conn, url):
     assert "no job 99" in run("jobs", "cancel", url, 99, status=1)
     assert "has no jobs" in run("jobs", "pause", url, "typo", status=1)
     assert "a number" in run("jobs", "show", url, status=64)
+
+
+def test_schedule_without_a_job_is_due_from_the_time_of_its_run(conn, url):
+    conn.queue("q").schedule("yearly", cron="0 0 1 1 *")
+    conn.execute("UPDATE _dqlite_schedules SET plan_at = plan_at - 1000")
+    (row,) = run("jobs", url, "--json")
+    assert (row["queue"], row["due"], row["oldest_due_s"]) == ("q", 0, 0)
+
+    conn.execute("UPDATE _dqlite_schedules SET plan_at = 1700000000000")
+    late_s = conn.fetchval("SELECT unixepoch() - unixepoch('2024-01-01')")
+    run("jobs", "pause", url, "q")
+    (row,) = run("jobs", url, "--json")
+    assert (row["state"], row["due"]) == ("paused", 1)
+    assert late_s <= row["oldest_due_s"] < late_s + 24 * 3600
+
+
+def test_claim_is_due_once_its_whole_ttl_has_passed(conn, url):
+    queue = conn.queue("q", ttl=4000)
+    queue.put("x")
+    job = queue.get()
+    for running, due in (1, 0), (0, 1):
+        conn.execute("UPDATE _dqlite_jobs SET due_at = due_at - 3000 * 1000")
+        (row,) = run("jobs", url, "--json")
+        assert (row["running"], row["due"]) == (running, due)
+    assert row["oldest_due_s"] >= 2000
+    job.complete()
+
+
+def test_metric_of_the_alert_rises_for_queues_without_a_worker(tmp_path, addresses, until):
+    address, admin = addresses(2)
+
+    def late_queues() -> set[str]:
+        with urllib.request.urlopen(f"http://{admin}/metrics", timeout=30) as page:
+            lines = page.read().decode().splitlines()
+        samples = [it for it in lines if it.startswith("dqlite_queue_oldest_due_seconds")]
+        return {it.split('"')[3] for it in samples if float(it.split()[-1]) > 600}
+
+    with dqlite.Node(address, tmp_path, admin_address=admin) as node, node.connect("app") as conn:
+        with conn.transaction():
+            conn.queue("schedule").schedule("tick", cron="* * * * *")
+            conn.queue("claim").put("x")
+            conn.execute("UPDATE _dqlite_schedules SET plan_at = plan_at - 3600000")
+            conn.execute(
+                "UPDATE _dqlite_jobs SET state = 'running', claim = 7, grace_ms = 15000,"
+                " due_at = due_at - 3600000"
+            )
+        assert until(late_queues) == {"schedule", "claim"}
 
 
 def test_operator_sees_the_holders_of_leases(conn, url):

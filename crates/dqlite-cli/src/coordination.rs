@@ -4,8 +4,9 @@ use anyhow::{Result, bail};
 use dqlite_client::blocking::{Admin, Connection};
 use dqlite_client::coordination::calls::Trouble;
 use dqlite_client::coordination::lease;
-use dqlite_client::coordination::queue::statements::STATISTICS;
+use dqlite_client::coordination::queue::statistics;
 use dqlite_client::{Config, Row, ToParam, params};
+use dqlite_proto::Value;
 
 use crate::cli::databases::no_such_database;
 
@@ -29,9 +30,14 @@ pub(crate) fn open(config: &Config) -> Result<Connection> {
 }
 
 pub(crate) fn queues(db: &mut Connection) -> Result<Vec<Row>> {
+    let schedules = query(db, &statistics::SCHEDULES, &[])?;
+    let schedules = schedules.iter().map(values).collect::<Result<Vec<_>>>()?;
+    let (figures, params) = statistics::query(&schedules);
+    let params: Vec<&dyn ToParam> = params.iter().map(|it| -> &dyn ToParam { it }).collect();
+
     let select = |paused: &str| {
         format!(
-            "WITH jobs AS ({STATISTICS}), paused AS ({paused}) SELECT queue, \
+            "WITH jobs AS ({figures}), paused AS ({paused}) SELECT queue, \
              iif(queue IN paused, 'paused', 'active') AS state, coalesce(due, 0) AS due, \
              coalesce(delayed, 0) AS delayed, coalesce(running, 0) AS running, \
              coalesce(retrying, 0) AS retrying, coalesce(dead, 0) AS dead, \
@@ -44,7 +50,7 @@ pub(crate) fn queues(db: &mut Connection) -> Result<Vec<Row>> {
         "SELECT queue FROM _dqlite_paused_queues",
         "SELECT '' AS queue WHERE 0",
     ];
-    query(db, &versions.map(select), &[])
+    query(db, &versions.map(select), &params)
 }
 
 pub(crate) fn jobs(db: &mut Connection, filter: &Filter<'_>) -> Result<Vec<Row>> {
@@ -82,19 +88,21 @@ pub(crate) fn job(db: &mut Connection, id: i64) -> Result<Row> {
 pub(crate) fn schedules(db: &mut Connection) -> Result<Vec<Row>> {
     let select = |schedules: &str| {
         format!(
-            "WITH schedules (queue, name, cron, zone, period_ms, error) AS ({schedules}), \
+            "WITH schedules (queue, name, cron, zone, period_ms, error, resume_at) \
+             AS ({schedules}), \
              jobs AS (SELECT queue, schedule AS name, period_ms, due_at FROM _dqlite_jobs \
              WHERE schedule IS NOT NULL) SELECT queue, name, cron, zone, \
              coalesce(jobs.period_ms, schedules.period_ms) / 1000.0 AS every_s, {} AS next_run, \
              error FROM (SELECT queue, name FROM schedules UNION SELECT queue, name FROM jobs) \
              LEFT JOIN schedules USING (queue, name) LEFT JOIN jobs USING (queue, name) \
              ORDER BY queue, name",
-            time("due_at")
+            time("coalesce(resume_at, due_at)")
         )
     };
     let versions = [
-        "SELECT queue, name, cron, zone, period_ms, error FROM _dqlite_schedules",
-        "SELECT 0, 0, 0, 0, 0, 0 WHERE 0",
+        "SELECT queue, name, cron, zone, period_ms, error, resume_at FROM _dqlite_schedules",
+        "SELECT queue, name, cron, zone, period_ms, error, NULL FROM _dqlite_schedules",
+        "SELECT 0, 0, 0, 0, 0, 0, 0 WHERE 0",
     ];
     query(db, &versions.map(select), &[])
 }
@@ -125,7 +133,10 @@ pub(crate) fn cancel(db: &mut Connection, id: i64) -> Result<String> {
 /// Refuses an unknown name, because a typing error would leave the real queue running.
 pub(crate) fn pause(db: &mut Connection, queue: &str) -> Result<String> {
     let has_jobs = "SELECT 1 FROM _dqlite_jobs WHERE queue = ?1 LIMIT 1";
-    if query(db, &[has_jobs], params![queue])?.is_empty() {
+    let has_schedules = "SELECT 1 FROM _dqlite_schedules WHERE queue = ?1 LIMIT 1";
+    if query(db, &[has_jobs], params![queue])?.is_empty()
+        && query(db, &[has_schedules], params![queue])?.is_empty()
+    {
         bail!("the queue {queue:?} has no jobs, not even in its history; see `dqlite jobs`");
     }
     db.queue(queue).pause(db)?;
@@ -144,6 +155,10 @@ const DUE_AT: &str = "iif(state = 'waiting', due_at, NULL)";
 
 fn time(column: &str) -> String {
     format!("strftime('%Y-%m-%dT%H:%M:%SZ', {column} / 1000, 'unixepoch')")
+}
+
+fn values(row: &Row) -> Result<Vec<Value>> {
+    (0..row.len()).map(|column| Ok(row.get(column)?)).collect()
 }
 
 fn queue_and_state(db: &mut Connection, id: i64) -> Result<(String, String)> {

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{MAX_TTL, MIN_TTL, renewal_interval};
+use super::{MAX_STEP_BACK, MAX_TTL, MIN_TTL, millis, renewal_interval};
 
 /// Stores the time of a renewal of the row `new`, whichever version its holder has.
 #[rustfmt::skip]
@@ -95,6 +95,13 @@ pub const WARN: &str = concat!(
      AND warned_at IS NULL AND EXISTS (SELECT 1 FROM _dqlite_leases \
      WHERE name = ?1 AND token = ?2 AND renewals = ?3)"
 );
+/// Starts the silence again if its times were stored before the clock was set back. It takes only
+/// the name.
+#[rustfmt::skip]
+pub const REWIND: &str = concat!(
+    "UPDATE _dqlite_lease_holders SET warned_at = NULL, renewed_at = ", now!(), " WHERE name = ?1 \
+     AND coalesce(warned_at, renewed_at) > ", latest_past!()
+);
 
 /// The row of a lease. The default stands for a lease that nobody has ever held.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -129,6 +136,8 @@ impl Seen {
 pub enum Silence {
     /// No time is stored.
     Unknown,
+    /// The stored time lies in the future: the clock was set back.
+    Ahead,
     /// The time since the last renewal.
     SinceRenewal(Duration),
     /// The time since a [`WARN`] that no renewal has followed.
@@ -140,6 +149,11 @@ impl Silence {
     pub fn of(row: &[Option<i64>]) -> Self {
         let time = |millis: i64| Duration::from_millis(millis.try_into().unwrap_or(0));
         match *row {
+            [_, _, _, _, _, Some(since)] | [_, _, _, _, Some(since), None]
+                if since < -millis(MAX_STEP_BACK) =>
+            {
+                Self::Ahead
+            }
             [_, _, _, _, _, Some(millis)] => Self::SinceWarning(time(millis)),
             [_, _, _, _, Some(millis), _] => Self::SinceRenewal(time(millis)),
             _ => Self::Unknown,
@@ -151,6 +165,7 @@ impl Silence {
         let interval = renewal_interval(ttl);
         let (left, then) = match self {
             Self::Unknown => return Step::Wait(longest_wait),
+            Self::Ahead => return Step::Rewind,
             Self::SinceRenewal(time) => (ttl.saturating_sub(interval + time), Step::Warn),
             Self::SinceWarning(time) => (interval.saturating_sub(time), Step::Take),
         };
@@ -173,6 +188,8 @@ pub enum Step {
     PassLock,
     /// It runs [`WARN`].
     Warn,
+    /// It runs [`REWIND`].
+    Rewind,
     /// It waits for a commit, at most for this time.
     Wait(Duration),
 }

@@ -19,10 +19,19 @@ macro_rules! now {
     };
 }
 
+/// [`MAX_STEP_BACK`] after the leader's time. A stored time of a past event that is later than
+/// this shows that the clock was set back.
+macro_rules! latest_past {
+    () => {
+        concat!("(60000 + ", now!(), ")")
+    };
+}
+
 pub mod blocking;
 pub mod calls;
 pub mod holder;
 pub mod lease;
+mod next_run;
 pub mod queue;
 pub(crate) mod record;
 pub mod schedule;
@@ -45,6 +54,9 @@ pub const REPEAT_TIMEOUT: Duration = Duration::from_secs(30);
 pub const MAX_REPEAT_PAUSE: Duration = Duration::from_millis(50);
 /// So many calls of one queue or pool try to claim a job at once, each on a connection.
 pub const MAX_CLAIMING_CALLS: usize = 16;
+/// Workers wait out a step back of the leader's clock up to this time, and so repeat no run. Each
+/// failover is such a step if the clocks of the nodes differ.
+const MAX_STEP_BACK: Duration = Duration::from_mins(1);
 /// A write gets at least this time, however short the ttl or the timeout of its call is.
 const MIN_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -99,4 +111,15 @@ pub fn check_name(what: &str, name: &str) -> Result<()> {
 pub fn millis(time: Duration) -> i64 {
     const LONGEST: i64 = 1 << 47;
     i64::try_from(time.as_millis()).map_or(LONGEST, |millis| millis.min(LONGEST))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statements_tolerate_the_same_step_back_as_workers() {
+        let start = format!("({} + ", millis(MAX_STEP_BACK));
+        assert!(latest_past!().starts_with(&start));
+    }
 }

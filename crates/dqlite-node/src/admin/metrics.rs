@@ -56,9 +56,9 @@ dqlite_member_memory_limit_bytes | /memory/limit | Memory that it may use.";
 
 /// Gauges of each job queue: name, field of the queue, description.
 const OF_QUEUES: &str = "\
-dqlite_queue_due_jobs | due | Waiting jobs whose time has come.
+dqlite_queue_due_jobs | due | Jobs whose time has come, expired claims and overdue schedules.
 dqlite_queue_delayed_jobs | delayed | Waiting jobs whose time has not come.
-dqlite_queue_running_jobs | running | Jobs that a worker has claimed.
+dqlite_queue_running_jobs | running | Jobs whose claim has not expired.
 dqlite_queue_retrying_jobs | retrying | Waiting jobs that have had a failed attempt.
 dqlite_queue_dead_jobs | dead | Dead letters that are kept.
 dqlite_queue_oldest_due_seconds | oldest_due_s | For how long the oldest due job has been due.

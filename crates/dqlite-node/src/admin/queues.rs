@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_client::coordination::queue::statements::STATISTICS;
-use dqlite_store::rusqlite::{self, Row};
+use dqlite_client::coordination::queue::statistics;
+use dqlite_proto::Value as Column;
+use dqlite_store::rusqlite::types::{Value as SqlValue, ValueRef};
+use dqlite_store::rusqlite::{self, Row, params_from_iter};
 use dqlite_store::{Access, Connection, Interrupt, Store, THREAD_STACK_BYTES};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -42,14 +44,45 @@ fn queues_of(store: &Store, database: &str) -> Option<Vec<Value>> {
     let connection = Connection::open(store, database, Access::ReadOnly, Duration::ZERO, deadline);
     let connection = connection.ok()?;
     let query = || -> rusqlite::Result<Vec<Value>> {
-        let mut statement = connection.sqlite().prepare(STATISTICS)?;
+        let (sql, params) = statistics::query(&schedules(connection.sqlite())?);
+        let params = params_from_iter(params.into_iter().map(to_sql));
+        let mut statement = connection.sqlite().prepare(&sql)?;
         statement
-            .query_map((), |row| describe(database, row))?
+            .query_map(params, |row| describe(database, row))?
             .collect()
     };
     let queues = connection.limit(false, || query().map_err(drop), |_, _| ());
     connection.finish_statement(queues.is_ok()).ok()?;
     queues.ok()
+}
+
+/// Returns the rows of [`statistics::SCHEDULES`]. The oldest tables of jobs have none.
+fn schedules(sqlite: &rusqlite::Connection) -> rusqlite::Result<Vec<Vec<Column>>> {
+    let mut versions = statistics::SCHEDULES.iter();
+    let Some(mut statement) = versions.find_map(|sql| sqlite.prepare(sql).ok()) else {
+        return Ok(Vec::new());
+    };
+
+    let count = statement.column_count();
+    let columns = |row: &Row<'_>| (0..count).map(|at| row.get_ref(at).map(from_sql)).collect();
+    statement.query_map((), columns)?.collect()
+}
+
+/// The statistics use only integers and texts.
+fn from_sql(value: ValueRef<'_>) -> Column {
+    match value {
+        ValueRef::Integer(number) => Column::Integer(number),
+        ValueRef::Text(text) => Column::Text(String::from_utf8_lossy(text).into_owned()),
+        _ => Column::Null,
+    }
+}
+
+fn to_sql(value: Column) -> SqlValue {
+    match value {
+        Column::Integer(number) => SqlValue::Integer(number),
+        Column::Text(text) => SqlValue::Text(text),
+        _ => SqlValue::Null,
+    }
 }
 
 fn describe(database: &str, row: &Row<'_>) -> rusqlite::Result<Value> {

@@ -146,7 +146,7 @@ groups:
           severity: warning
         annotations:
           summary: Jobs of the queue {{ $labels.queue }} in {{ $labels.database }} wait too long.
-          description: The queue is paused, or has too few workers. See `dqlite jobs`.
+          description: The queue is paused, has lost its workers, or has too few. See `dqlite jobs`.
 
       - alert: DqliteJobsFailing
         expr: |

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::Value::{self, Integer};
 
-use self::search::Search;
+use self::search::{LOOK_INTERVAL, Search};
 use super::calls::{Action, Call, Ending, Finish, Trouble};
 use super::lease::{self, Observation, Seen};
 use super::queue::{self, QueueOptions, attempts};
@@ -53,6 +53,8 @@ pub struct Holder {
     awaited: Awaited,
     /// The time of the last input.
     now: Instant,
+    /// The time of the last result of `LOOK`, also of a predecessor.
+    last_look: Instant,
     deadline: Instant,
     first_error_at: Option<Instant>,
     /// True if the present call has migrated the tables, and has not waited since.
@@ -89,6 +91,7 @@ enum Awaited {
     Look,
     Listen,
     Schedule,
+    NextRun,
     Claim,
     Renewal,
     Timeout,
@@ -129,6 +132,7 @@ impl Holder {
             action: Action::Finish(Finish::Done),
             awaited: Awaited::Nothing,
             now,
+            last_look: now,
             deadline: now,
             first_error_at: None,
             has_migrated: false,
@@ -144,6 +148,7 @@ impl Holder {
                 Subject::Job(search) => Subject::Job(search),
             },
             process: self.process.clone(),
+            last_look: self.last_look,
             ..Self::of_job(&self.name, self.options, id, self.now)
         }
     }
@@ -251,14 +256,18 @@ impl Holder {
                 self.number = token;
                 self.hold(sent_at)
             }
-            (Awaited::Look, Subject::Job(it), _) => self.continue_search(it.after_look(&row)),
+            (Awaited::Look, Subject::Job(it), _) => {
+                self.last_look = now;
+                self.continue_search(it.after_look(&row))
+            }
             (Awaited::Listen, Subject::Job(it), _) => self.continue_search(it.after_listen(&row)),
             (Awaited::Schedule, ..) => self.after_schedule(values),
+            (Awaited::NextRun, ..) => self.after_next_run(values),
             (Awaited::Claim, _, &[Some(job), Some(attempt), has_more, due_at]) => {
                 (self.number, self.attempt) = (job, attempt.try_into().unwrap_or(u32::MAX));
                 self.due_at_ms = due_at.unwrap_or_default();
                 self.timeout_at = self.options.timeout.map(|it| later(now, it));
-                if has_more != Some(1) {
+                if has_more != Some(1) || now >= self.last_look + LOOK_INTERVAL {
                     self.subject = Subject::Job(Search::START);
                 }
                 self.hold(sent_at)

@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use crate::coordination::queue::MAX_WAIT;
 
+/// A worker claims one job after another without a `LOOK` for at most this time. Only `LOOK` finds
+/// a step back of the clock, and a queue may never be empty.
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The statement with which the search continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Search {
@@ -11,9 +15,10 @@ pub(super) enum Search {
     /// timers up to then before its claim, so a stream of timers cannot keep it from claiming.
     Look(Option<i64>),
     Claim(Option<i64>),
-    /// The worker waits for other values than `heard`, or until this time.
+    /// The worker waits for other values than `heard`, while the time is from `since` to `until`.
     Listen {
         heard: [Option<i64>; 3],
+        since: i64,
         until: i64,
     },
 }
@@ -24,6 +29,8 @@ pub(super) enum Task {
     None,
     Promote,
     Plan,
+    Review,
+    Rewind,
     Warn(Overdue),
     Expire(Overdue),
     Wait(Duration),
@@ -52,6 +59,8 @@ impl Search {
             claim,
             attempt,
             warned,
+            needs_rewind,
+            review_at,
         ] = row
         else {
             return (Self::START, Task::Wait(MAX_WAIT));
@@ -60,6 +69,7 @@ impl Search {
         let looked_at = has_job.then(|| self.looked_at().unwrap_or(now).min(now));
         let is_due = |time: &i64| *time <= looked_at.unwrap_or(now);
         let task = match (timer.filter(is_due), claim) {
+            _ if needs_rewind == Some(1) => Task::Rewind,
             (Some(due_at), Some(claim)) => {
                 let attempt = attempt
                     .and_then(|it| it.try_into().ok())
@@ -77,15 +87,20 @@ impl Search {
             }
             (Some(_), None) => Task::Promote,
             (None, _) if plan_at.as_ref().is_some_and(is_due) => Task::Plan,
+            (None, _) if review_at.as_ref().is_some_and(is_due) => Task::Review,
             (None, _) if has_job => return (Self::Claim(looked_at), Task::None),
             (None, _) => {
                 let latest = now.saturating_add(crate::coordination::millis(MAX_WAIT));
-                let until = [timer, plan_at]
+                let until = [timer, plan_at, review_at]
                     .into_iter()
                     .flatten()
                     .fold(latest, i64::min);
-                let heard = [plan_at, is_paused, signal];
-                return (Self::Listen { heard, until }, wait(now, until));
+                let listen = Self::Listen {
+                    heard: [plan_at, is_paused, signal],
+                    since: now,
+                    until,
+                };
+                return (listen, wait(now, until));
             }
         };
         (Self::Look(looked_at), task)
@@ -94,11 +109,14 @@ impl Search {
     /// Takes the row of `LISTEN`.
     pub(super) fn after_listen(self, row: &[Option<i64>]) -> (Self, Task) {
         match (self, row) {
-            (Self::Listen { heard, until }, &[Some(now), ref values @ ..])
-                if values == heard && now < until =>
-            {
-                (self, wait(now, until))
-            }
+            (
+                Self::Listen {
+                    heard,
+                    since,
+                    until,
+                },
+                &[Some(now), ref values @ ..],
+            ) if values == heard && (since..until).contains(&now) => (self, wait(now, until)),
             _ => (Self::START, Task::None),
         }
     }
@@ -143,6 +161,8 @@ mod tests {
             None,
             None,
             None,
+            Some(0),
+            None,
         ])
     }
 
@@ -165,5 +185,12 @@ mod tests {
             (search, Task::Wait(Duration::from_millis(100)))
         );
         assert_eq!([listen(300, 8).0, listen(400, 7).0], [Search::START; 2]);
+    }
+
+    #[test]
+    fn worker_looks_again_after_a_step_back_of_the_clock() {
+        let (search, _) = look(Search::START, 100, None, 400);
+        let row = [Some(99), None, Some(0), Some(7)];
+        assert_eq!(search.after_listen(&row), (Search::START, Task::None));
     }
 }

@@ -10,7 +10,9 @@ use crate::coordination::calls::{Action, Call, Ending, Finish, Statement};
 use crate::coordination::lease::{self, Seen, Silence};
 use crate::coordination::queue::{self, attempts};
 use crate::coordination::schedule::{self, Times};
-use crate::coordination::{MIN_WRITE_TIMEOUT, keepalive_timeout, millis, renewal_timeout};
+use crate::coordination::{
+    MIN_WRITE_TIMEOUT, keepalive_timeout, millis, next_run, renewal_timeout,
+};
 
 impl Holder {
     /// The first write of the caller's own transaction: it renews the lease, or completes the job.
@@ -92,7 +94,7 @@ impl Holder {
         match search {
             Search::Look(_) => {
                 let look = Statement::new(attempts::LOOK, [Text(self.name.clone()), process]);
-                (Awaited::Look, look.reading(9))
+                (Awaited::Look, look.reading(11))
             }
             Search::Listen { .. } => (Awaited::Listen, self.by_name(attempts::LISTEN).reading(4)),
             // A claim without a reply is repeated here, and returns the same job.
@@ -144,6 +146,7 @@ impl Holder {
                 let params = [Text(self.name.clone()), token, renewals];
                 (Awaited::Nothing, Statement::new(lease::WARN, params))
             }
+            lease::Step::Rewind => (Awaited::Nothing, self.by_name(lease::REWIND)),
             lease::Step::Wait(time) => return self.wait(time),
             lease::Step::PassLock if self.is_late() => return self.wait(Duration::ZERO),
             lease::Step::PassLock => (Awaited::Nothing, Statement::new(lease::PASS_LOCK, [])),
@@ -157,6 +160,11 @@ impl Holder {
             Task::None => return self.first_step(),
             Task::Wait(time) => return self.wait(time),
             Task::Plan => return (Awaited::Schedule, self.by_name(schedule::READ).reading(6)),
+            Task::Review => {
+                let read = self.by_name(next_run::READ);
+                return (Awaited::NextRun, read.reading(next_run::READ_COLUMNS));
+            }
+            Task::Rewind => self.by_name(attempts::REWIND),
             Task::Promote => self.by_name(attempts::PROMOTE),
             Task::Warn(it) => self.statement_of(attempts::WARN, it.claim, [Integer(it.due_at)]),
             Task::Expire(it) => {
@@ -180,6 +188,13 @@ impl Holder {
         };
         let params = row.iter().cloned().chain([result]);
         (Awaited::Nothing, Action::Run(Statement::new(sql, params)))
+    }
+
+    pub(super) fn after_next_run(&self, row: &[Value]) -> Step {
+        match next_run::review(row) {
+            Some(statement) => (Awaited::Nothing, Action::Run(statement)),
+            None => self.first_step(),
+        }
     }
 
     fn wait(&self, time: Duration) -> Step {

@@ -55,6 +55,39 @@ macro_rules! plan_at {
     };
 }
 
+/// The first time at which a schedule needs a review. That is at once after a step back.
+#[rustfmt::skip]
+macro_rules! review_at {
+    () => {
+        concat!(
+            "CASE WHEN EXISTS (SELECT 1 FROM _dqlite_schedules WHERE queue = ?1 \
+             AND counted_from > ", latest_past!(), ") THEN 0 ELSE (SELECT min(resume_at) \
+             FROM _dqlite_schedules WHERE queue = ?1 AND resume_at IS NOT NULL) END"
+        )
+    };
+}
+
+/// The ids of the jobs whose claim was renewed, or whose pause began, before a step back.
+#[rustfmt::skip]
+macro_rules! timed_ahead {
+    () => {
+        concat!(
+            "SELECT id FROM _dqlite_jobs INDEXED BY _dqlite_jobs_running WHERE queue = ?1 \
+             AND state = 'running' AND due_at - grace_ms > ", latest_past!(), " UNION ALL \
+             SELECT id FROM _dqlite_jobs INDEXED BY _dqlite_jobs_returned WHERE queue = ?1 \
+             AND returned_at > ", latest_past!(), " AND ", is_returned!()
+        )
+    };
+}
+
+/// Makes a running job wait again, for a pause from now.
+#[rustfmt::skip]
+macro_rules! wait_for {
+    ($pause:literal) => {
+        concat!("state = 'waiting', returned_at = ", now!(), ", due_at = ", $pause, " + ", now!())
+    };
+}
+
 /// Changes the job of a claim, unless the claim has ended.
 macro_rules! update_held {
     ($($assignments:expr),*) => {
@@ -81,12 +114,23 @@ macro_rules! listen {
 /// page that the jobs of other queues change.
 pub const LISTEN: &str = listen!();
 /// Returns the columns of [`LISTEN`], the id of a ready job, and the first timer: its time, the
-/// claim of a running job, the attempt, and whether the worker was warned. Takes the process.
+/// claim of a running job, the attempt, and whether the worker was warned. The last columns tell
+/// whether [`REWIND`] is needed, and when a schedule needs a review. Takes the process.
 #[rustfmt::skip]
 pub const LOOK: &str = concat!(
     listen!(), ", ", next_job!("?2"), ", due_at, CASE state WHEN 'running' THEN claim END, \
-     attempt, warned FROM (SELECT 1) LEFT JOIN _dqlite_jobs \
-     ON id = (SELECT id FROM ", timers!(), " ORDER BY due_at)"
+     attempt, warned, EXISTS (", timed_ahead!(), "), ", review_at!(), " FROM (SELECT 1) \
+     LEFT JOIN _dqlite_jobs ON id = (SELECT id FROM ", timers!(), " ORDER BY due_at)"
+);
+/// Starts deadlines and pauses again that were counted before the clock was set back.
+///
+/// It clears a warning. The clock may jump forward again before the next renewal, and the claim of
+/// a live worker would then expire at once.
+#[rustfmt::skip]
+pub const REWIND: &str = concat!(
+    "UPDATE _dqlite_jobs SET warned = 0, \
+     due_at = ", now!(), " + iif(state = 'running', grace_ms, due_at - returned_at), \
+     returned_at = ", now!(), " WHERE id IN (", timed_ahead!(), " LIMIT 1000)"
 );
 /// Makes waiting jobs ready whose time has come. The limit keeps the transaction small.
 #[rustfmt::skip]
@@ -128,16 +172,12 @@ pub const WARN: &str = concat!(
     " AND due_at = ?3"
 );
 /// Puts a job back without counting the attempt. Takes the delay.
-pub const UNCLAIM: &str = update_held!(
-    "state = 'waiting', attempt = attempt - 1, due_at = ?3 + ",
-    now!()
-);
+pub const UNCLAIM: &str = update_held!(wait_for!("?3"), ", attempt = attempt - 1");
 /// The same without a delay, unless the job was interrupted as often as the third parameter says.
 pub const INTERRUPT: &str = concat!(
     update_held!(
-        "state = 'waiting', attempt = attempt - 1, ",
-        "interruptions = coalesce(interruptions, 0) + 1, due_at = ",
-        now!()
+        wait_for!("0"),
+        ", attempt = attempt - 1, interruptions = coalesce(interruptions, 0) + 1"
     ),
     " AND coalesce(interruptions, 0) < ?3"
 );
@@ -164,9 +204,8 @@ pub const HAS_COMPLETED: &str =
 /// after one before its last attempt.
 pub const POSTPONE: &str = concat!(
     update_held!(
-        "state = 'waiting', is_suspect = ?5 IS NOT NULL AND (error IS ?4 OR ?6), ",
-        "error = ?4, due_at = ?3 + ",
-        now!()
+        wait_for!("?3"),
+        ", is_suspect = ?5 IS NOT NULL AND (error IS ?4 OR ?6), error = ?4"
     ),
     " AND due_at = coalesce(?5, due_at)"
 );

@@ -11,7 +11,8 @@
 //! deadline of a running one. It is on the leader's clock, so that workers need no memory and their
 //! clocks do not matter. A claim expires in two steps of half its ttl each, `WARN` and then a
 //! failure. So after an outage, a long transaction or a jump of that clock, its holder still has
-//! half the ttl to renew it.
+//! half the ttl to renew it. After a step back of that clock, `REWIND` starts the deadlines of
+//! claims and the pauses between attempts again.
 //!
 //! A waiting job is *ready* while `ready_at` equals `due_at`; any other job that has not ended is a
 //! *timer*. One index has the ready jobs by priority, and behind them the timers by time. So each
@@ -31,6 +32,13 @@ macro_rules! is_pending {
     };
 }
 
+/// A worker has given the job back, for a pause of at most [`MAX_BACKOFF`].
+macro_rules! is_returned {
+    () => {
+        "state = 'waiting' AND due_at >= returned_at AND due_at <= returned_at + 3600000"
+    };
+}
+
 /// Gives a job its last state, and the next position in the history of that state.
 #[rustfmt::skip]
 macro_rules! end {
@@ -46,6 +54,7 @@ macro_rules! end {
 pub mod attempts;
 mod schema;
 pub mod statements;
+pub mod statistics;
 
 use std::time::Duration;
 

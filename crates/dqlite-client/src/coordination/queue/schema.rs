@@ -43,6 +43,14 @@ macro_rules! has_other_times {
     };
 }
 
+/// The first value of `counted_from` in a row of `_dqlite_schedules`.
+macro_rules! init_counted_from {
+    () => {
+        "UPDATE _dqlite_schedules SET counted_from = coalesce(plan_at, (SELECT created_at \
+         FROM _dqlite_jobs WHERE queue = _dqlite_schedules.queue AND schedule = name), 0)"
+    };
+}
+
 /// Creates or migrates the tables; see [`Action::Migrate`](crate::coordination::calls::Action).
 #[rustfmt::skip]
 pub const SCHEMA: &[&str] = &[
@@ -58,6 +66,7 @@ pub const SCHEMA: &[&str] = &[
     "ALTER TABLE _dqlite_jobs ADD COLUMN process TEXT",
     "ALTER TABLE _dqlite_jobs ADD COLUMN interruptions INTEGER",
     "ALTER TABLE _dqlite_jobs ADD COLUMN is_suspect INTEGER",
+    "ALTER TABLE _dqlite_jobs ADD COLUMN returned_at INTEGER",
     // Only older workers use this index.
     "CREATE INDEX IF NOT EXISTS _dqlite_jobs_due ON _dqlite_jobs (queue, priority, due_at) \
      WHERE ended_at IS NULL",
@@ -67,6 +76,10 @@ pub const SCHEMA: &[&str] = &[
     ),
     "CREATE INDEX IF NOT EXISTS _dqlite_jobs_running ON _dqlite_jobs (queue, claim) \
      WHERE state = 'running'",
+    concat!(
+        "CREATE INDEX IF NOT EXISTS _dqlite_jobs_returned ON _dqlite_jobs (queue, returned_at) \
+         WHERE ", is_returned!()
+    ),
     "CREATE INDEX IF NOT EXISTS _dqlite_jobs_ended ON _dqlite_jobs (queue, state, position) \
      WHERE position IS NOT NULL",
     "CREATE UNIQUE INDEX IF NOT EXISTS _dqlite_jobs_keys ON _dqlite_jobs (queue, key) \
@@ -146,4 +159,26 @@ pub const SCHEMA: &[&str] = &[
         "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_delete AFTER DELETE ON _dqlite_jobs \
          WHEN old.ended_at IS NULL BEGIN ", pass_key!(), " ", request_plan!(), "; END"
     ),
+
+    // `counted_from` is the latest time from which a next run was counted. While it lies in the
+    // future, the schedule needs a review; see `next_run`. Only a review lowers it: the clock may
+    // be corrected between the read of `plan_at` and the insert of the job.
+    "ALTER TABLE _dqlite_schedules ADD COLUMN counted_from INTEGER",
+    "ALTER TABLE _dqlite_schedules ADD COLUMN resume_at INTEGER",
+    concat!(init_counted_from!(), " WHERE counted_from IS NULL"),
+    "CREATE INDEX IF NOT EXISTS _dqlite_schedules_counted \
+     ON _dqlite_schedules (queue, counted_from)",
+    "CREATE INDEX IF NOT EXISTS _dqlite_schedules_resumes ON _dqlite_schedules (queue, resume_at) \
+     WHERE resume_at IS NOT NULL",
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_count AFTER INSERT ON _dqlite_schedules \
+         BEGIN ", init_counted_from!(), " WHERE id = new.id; END"
+    ),
+    "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_count_plan AFTER UPDATE OF plan_at \
+     ON _dqlite_schedules WHEN new.plan_at IS NOT old.plan_at AND new.plan_at > new.counted_from \
+     BEGIN UPDATE _dqlite_schedules SET counted_from = new.plan_at WHERE id = new.id; END",
+    "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_count_job AFTER INSERT ON _dqlite_jobs \
+     WHEN new.schedule IS NOT NULL BEGIN UPDATE _dqlite_schedules \
+     SET counted_from = new.created_at \
+     WHERE queue = new.queue AND name = new.schedule AND counted_from < new.created_at; END",
 ];

@@ -96,16 +96,3 @@ pub const UNSCHEDULE: &[&str] = &[
     adopt_schedule!("schedule"),
     "DELETE FROM _dqlite_schedules WHERE queue = ?1 AND name = ?2",
 ];
-
-/// Returns the figures of the first 100 queues, also from a table of an older version. It has no
-/// parameters, and reads all jobs.
-#[rustfmt::skip]
-pub const STATISTICS: &str = concat!(
-    "SELECT queue, sum(state = 'waiting' AND due_at <= now) AS due, \
-     sum(state = 'waiting' AND due_at > now) AS delayed, sum(state = 'running') AS running, \
-     sum(state = 'waiting' AND attempt > 0) AS retrying, sum(state = 'dead') AS dead, \
-     max(iif(state = 'waiting' AND due_at <= now, now - due_at, 0)) / 1000 AS oldest_due_s, \
-     max(iif(state = 'dead' AND error IS NOT 'cancelled', ended_at, NULL)) / 1000 AS last_dead_s \
-     FROM (SELECT ", now!(), " AS now LIMIT 1), _dqlite_jobs \
-     GROUP BY queue ORDER BY queue LIMIT 100"
-);
