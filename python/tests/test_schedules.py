@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
 from datetime import datetime, timedelta, timezone
+from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
 
 import dqlite
 
+STORED = Path(__file__).parent / "stored_data"
 DAY = 24 * 3600
 NEXT_JOB = "SELECT id FROM _dqlite_jobs WHERE schedule IS NOT NULL"
 
@@ -90,6 +94,70 @@ def test_schedule_that_a_worker_cannot_compute_does_not_stop_the_queue(conn):
     queue.put("x")
     assert queue.get(timeout=0).payload == "x"
     assert "no such time zone" in conn.fetchval("SELECT error FROM _dqlite_schedules")
+
+
+@pytest.fixture
+def stored(url, tmp_path) -> dict:
+    """Fill the database with the tables that a7e9b047 wrote, and return their `facts.json`.
+
+    The queue `timers` has four schedules from 5 January 2026: `hourly` and `planned` have their
+    next jobs, `unplanned` has none yet, and the next run of `skipped` was cancelled. The two
+    schedules of the queue `ahead` last ran under a clock in the year 2099.
+    """
+    unpack = ["tar", "--no-same-owner", "-xf", STORED / "a7e9b047-schedules.tar.xz"]
+    subprocess.run(unpack, cwd=tmp_path, check=True)
+    restore = [dqlite.node.EXECUTABLE, "restore", "work.db", url]
+    subprocess.run(restore, cwd=tmp_path, check=True, capture_output=True)
+    return json.loads((tmp_path / "facts.json").read_text())
+
+
+@pytest.mark.needs("xz")
+def test_stored_schedules_run(stored, conn):
+    timers = conn.queue("timers")
+    jobs = [timers.get(timeout=0) for _ in range(4)]
+    assert {job.payload: f"{job.due_at:%Y-%m-%d %H:%M}" for job in jobs} == {
+        "hourly": "2026-01-05 12:30",
+        "planned": "2026-01-06 08:00",
+        "unplanned": "2026-02-01 00:00",
+        "skipped": "2026-01-07 00:00",
+    }
+
+    ahead, counts = conn.queue("ahead"), {"period": 0, "cron": 0}
+    while min(counts.values()) < 2:
+        with ahead.get(timeout=30) as job:
+            assert job.due_at.year < 2099
+            counts[job.payload] += 1
+
+
+@pytest.mark.needs("xz")
+def test_stored_jobs_leases_and_feed_open_whole(stored, conn, url):
+    listed = subprocess.check_output([dqlite.node.EXECUTABLE, "jobs", url, "--json"])
+    assert {it["queue"]: it["due"] for it in json.loads(listed)} == {
+        "ahead": 2,
+        "mail": 2,
+        "timers": 4,
+    }
+
+    mail = conn.queue("mail", backoff=0)
+    assert mail.put("again", key="once") is None  # migrates
+    assert [(it.state, it.payload, it.result, it.error) for it in map(mail.find, range(1, 5))] == [
+        ("done", {"to": "Zoë"}, [1, None], None),
+        ("dead", b"\0\xff", None, "useless"),
+        ("running", "claimed", None, None),
+        ("waiting", "due", None, None),
+    ]
+    jobs = [mail.get(timeout=30) for _ in range(2)]
+    assert {job.payload: job.attempt for job in jobs} == {"claimed": 2, "due": 1}
+
+    assert conn.lease("held").holder().value == "h1:80"
+    with conn.lease("held", timeout=30) as held, conn.lease("released") as released:
+        assert (held.token, released.token) == (2, 3)
+
+    conn.execute("DELETE FROM items")
+    row = {"id": 1, "v": 0.1}
+    feed = [[(it.old, it.new) for it in one.changes] for one in conn.changes(stored["cursor"])]
+    assert feed == [[(None, row)], [(row, None)]]
+    assert conn.fetchval("PRAGMA integrity_check") == "ok"
 
 
 @pytest.mark.parametrize(
