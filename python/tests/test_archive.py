@@ -275,8 +275,9 @@ def assert_refused(node):
             process.kill()
 
 
-def new_timelines():
-    return len(json.loads(run("archive", "verify", "archive", "--json").stdout)["new_timelines"])
+def new_timelines(*options):
+    report = json.loads(run("archive", "verify", "archive", "--json", *options).stdout)
+    return len(report["new_timelines"])
 
 
 def test_old_copy_is_refused_until_it_is_recovered(addresses, until):
@@ -329,9 +330,12 @@ def test_archiver_adds_no_entries_to_an_idle_log(tmp_path):
 
 
 @pytest.mark.needs("xz")
-def test_archive_of_a_released_commit_is_restored_and_continued(addresses, until):
+@pytest.mark.parametrize(("commit", "recoveries"), [("8937a087", 0), ("a7e9b047", 1)])
+def test_archive_of_a_released_commit_is_restored_and_continued(
+    commit, recoveries, addresses, until
+):
     """The pack has a node, its encrypted archive with all kinds of files, and the rows by time."""
-    unpack = ["tar", "--no-same-owner", "-xf", STORED / "8937a087-archive.tar.xz"]
+    unpack = ["tar", "--no-same-owner", "-xf", STORED / f"{commit}-archive.tar.xz"]
     subprocess.run(unpack, check=True)
     history, key = json.loads(Path("facts.json").read_text()), ["--key-file", "key"]
     assert restored(*key)[1] == [1, 2, 3]
@@ -339,7 +343,7 @@ def test_archive_of_a_released_commit_is_restored_and_continued(addresses, until
         insert(node, 4)
         history[time_of(until, [1, 2, 3, 4], *key)] = [1, 2, 3, 4]
     run("archive", "compact", "archive", "--keep", "7d", *key)
-    run("archive", "verify", "archive", *key)
+    assert new_timelines(*key) == recoveries
     for time, values in history.items():
         assert restored("--at", time, *key) == (time, values)
 

@@ -12,6 +12,7 @@ import subprocess
 import sys
 from base64 import urlsafe_b64decode
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -118,6 +119,23 @@ def test_read_only_credential_changes_nothing(node, secret):
         assert [it.name for it in client.databases()] == ["app", "payroll"]
         with pytest.raises(dqlite.Error, match="the credential is read-only"):
             client.drop_database("app")
+
+
+def test_credential_of_a_released_commit_keeps_its_rights_and_its_name(node, secret, until):
+    """The library of that commit made it valid for 7,000 years; the command allows only ten."""
+    text = (Path(__file__).parent / "stored_data/a7e9b047-credential.txt").read_text().strip()
+    secret.write_text("secret-of-a-test-that-protects-nothing")
+    node.reload_tls()
+
+    with pytest.raises(dqlite.Error, match='does not cover the database "payroll"'):
+        dqlite.connect(node.address, database="payroll", secret=text)
+    with dqlite.connect(node.address, database="app", secret=text) as conn:
+        assert [tuple(row) for row in conn.fetch("SELECT * FROM t")] == [("app",)]
+        with pytest.raises(dqlite.ReadOnlyError, match="the credential is read-only"):
+            conn.execute("DELETE FROM t")
+
+        node.set(tls_revoked=["reports-0a1b2c3d"])
+        until(lambda: "revoked" in (is_refused(conn) or ""))
 
 
 def test_read_only_credential_takes_backups(node, secret, tmp_path, monkeypatch):

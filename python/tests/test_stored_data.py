@@ -4,7 +4,8 @@ Each archive in `stored_data` has the name of the commit that wrote it. `closed`
 compressed snapshots. `killed` is three nodes that were killed at once while four clients were
 writing; `facts.json` has the number of acknowledged writes of each client. Since 8937a087, the
 database `work` has jobs, leases and a change feed, and `facts.json` has a cursor of that feed.
-`format2` is that last cluster, killed after its data had moved to the page file.
+`format2` is the cluster of 8937a087, killed after its data had moved to the page file. `paged` had
+the page file from its start. The jobs are dated years back, so that they are due on any clock.
 """
 
 import hashlib
@@ -23,7 +24,14 @@ import pytest
 HERE = Path(__file__).parent / "stored_data"
 # The directories belong to their addresses, whose ports may be taken outside of such a network.
 LOOPBACK_ONLY = Path(__file__).parents[2] / "tools/loopback-only"
-FORMAT_1 = ["2f010bc-closed", "2f010bc-killed", "c9ceebe-killed", "8937a087-killed"]
+FORMAT_1 = [
+    "2f010bc-closed",
+    "2f010bc-killed",
+    "c9ceebe-killed",
+    "8937a087-killed",
+    "a7e9b047-killed",
+]
+FORMAT_2 = ["format2-killed", "a7e9b047-paged-killed"]
 
 PEOPLE = [
     (1, "Ada", -(2**63), 5e-324, b""),
@@ -97,7 +105,7 @@ def check_work(work):
 @pytest.mark.needs("ip", "xz")
 @pytest.mark.parametrize(
     ("name", "threshold_bytes"),
-    [*product(FORMAT_1, [0, 128 << 20]), ("format2-killed", 128 << 20)],
+    [*product(FORMAT_1, [0, 128 << 20]), *product(FORMAT_2, [128 << 20])],
 )
 def test_stored_directory_opens_whole(name, threshold_bytes, tmp_path):
     # The Python of `make test-musl` has no lzma.
@@ -109,7 +117,7 @@ def test_stored_directory_opens_whole(name, threshold_bytes, tmp_path):
     copies, knows_token, work = pickle.loads(printed)
 
     assert knows_token
-    assert (tmp_path / "n1/pages").exists() == (threshold_bytes == 0 or name not in FORMAT_1)
+    assert (tmp_path / "n1/pages").exists() == (threshold_bytes == 0 or name in FORMAT_2)
     if "cursor" in facts:
         check_work(work)
     assert len(copies) == len(facts["addresses"])
