@@ -34,6 +34,7 @@ from dqlite._blocking.executor import finish
 from dqlite._core.queue import schedule_times
 from dqlite._core.worker import exit_child
 from dqlite._job_record import JobRecord
+from dqlite.django import _schedules
 from dqlite.django.base import DatabaseWrapper
 from dqlite.queues import Job, Queue
 
@@ -131,18 +132,14 @@ class TaskBackend(BaseTaskBackend):
         return schedules
 
     def store_schedules(self, queue_name: str, database: Any) -> None:
-        """Make the schedules of a queue those of the settings, if these have any. For workers."""
+        """Store the schedules of the settings for a queue, and remove those that no worker has.
+
+        Settings without the option `schedules` change nothing. Workers repeat this call.
+        """
         if "schedules" not in self.options:
             return
-        queue, driver = self.queue(queue_name, database), self._driver(database)
         wanted = self.schedules().get(queue_name, {})
-        with driver.transaction():
-            for name, arguments in wanted.items():
-                queue.schedule(name, **arguments)
-            if driver.fetchval("SELECT 1 FROM sqlite_master WHERE name = '_dqlite_schedules'"):
-                stored = "SELECT name FROM _dqlite_schedules WHERE queue = ?"
-                for name in {row[0] for row in driver.fetch(stored, [queue.name])} - set(wanted):
-                    queue.unschedule(name)
+        _schedules.store(self._driver(database), self.queue(queue_name, database), wanted)
 
     def run(self, job: Job, queue_name: str) -> None:
         """Run the task of a job, and end the attempt. For workers."""
@@ -155,7 +152,7 @@ class TaskBackend(BaseTaskBackend):
             if os.getpid() != worker:  # a child that the task has forked is exiting
                 exit_child(error)
             is_unknown = result is None and isinstance(error, (ImportError, _NoTaskError))
-            if is_unknown and datetime.now().astimezone() - job.due_at < _UNKNOWN_TIMEOUT:
+            if is_unknown and self._waited(job) < _UNKNOWN_TIMEOUT:
                 _log.warning(
                     "The task id=%s:%s waits for another worker: %s", job.id, queue_name, error
                 )
@@ -170,6 +167,12 @@ class TaskBackend(BaseTaskBackend):
             self._finished(result, TaskResultStatus.FAILED, errors=errors)
         else:
             self._finished(result, TaskResultStatus.SUCCESSFUL, value=value)
+
+    def _waited(self, job: Job) -> timedelta:
+        """Return the time since a job became due. The clock of this worker may be wrong."""
+        driver = self._driver(connections[self.database])
+        leader_s = int(driver.fetchval("SELECT strftime('%s', 'now')"))
+        return timedelta(seconds=leader_s - job.due_at.timestamp())
 
     def _call(self, job: Job, result: TaskResult) -> Any:
         task, is_atomic = result.task, self.options.get("atomic", False)

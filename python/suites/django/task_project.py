@@ -1,6 +1,7 @@
 # ruff: noqa: D103
 """The tasks of `test_tasks.py`, and their settings."""
 
+import json
 import os
 import signal
 import sys
@@ -21,6 +22,10 @@ settings.configure(
     TASKS={
         "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]},
         "atomic": {"BACKEND": BACKEND, "OPTIONS": {"atomic": True, "ttl": 2, "backoff": 0}},
+        "released": {
+            "BACKEND": BACKEND,
+            "OPTIONS": {"schedules": json.loads(os.environ.get("SCHEDULES", "{}"))},
+        },
         "timed": {
             "BACKEND": BACKEND,
             "OPTIONS": {

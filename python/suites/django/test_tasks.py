@@ -2,13 +2,16 @@
 """The backend for Django's tasks framework, and its worker. `run.py` runs this with Django 6."""
 
 import io
+import json
 import os
 import signal
 import subprocess
 import sys
 import time
 import unittest
-from datetime import timedelta
+from contextlib import contextmanager
+from datetime import datetime, timedelta
+from unittest import mock
 
 from task_project import add, fork, greet, write
 
@@ -22,6 +25,85 @@ from django.utils import timezone
 MANAGE = "import task_project, django.core.management as it; it.execute_from_command_line()"
 WORKER = [sys.executable, "-c", MANAGE, "dqlite_worker", "--verbosity=0"]
 WAIT_TIMEOUT_S = 60
+
+# The same worker, but it renews its listing often.
+EAGER = "import dqlite.django._schedules as it; it.RENEWAL_INTERVAL_S = 0.1"
+EAGER_WORKER = [sys.executable, "-c", f"{EAGER}; {MANAGE}", "dqlite_worker", "--verbosity=0"]
+OLD_RELEASE = {"digest": "0 1 1 1 *", "legacy": "0 2 1 1 *"}
+NEW_RELEASE = {"digest": "0 3 1 1 *", "invoices": "0 4 1 1 *"}
+
+
+@contextmanager
+def worker_of(release, *options):
+    """Run a worker whose settings have these cron expressions by name."""
+    schedules = {name: {"task": "task_project.add", "cron": it} for name, it in release.items()}
+    environment = {**os.environ, "SCHEDULES": json.dumps(schedules)}
+    command = [*EAGER_WORKER, "--backend=released", *options]
+    with subprocess.Popen(command, env=environment) as worker:
+        try:
+            yield worker
+        finally:
+            worker.terminate()
+
+
+class Deployments(unittest.TestCase):
+    def setUp(self):
+        call_command("flush", interactive=False, verbosity=0)
+        self.driver = connection.connection
+        self.queue = task_backends["released"].queue("default", connections["default"])
+        self.queue.delete(self.queue.put("creates the tables"))
+
+    def stored(self, column="cron"):
+        query = f"SELECT name, {column} FROM _dqlite_schedules WHERE queue = ?"  # noqa: S608
+        return {row[0]: row[1] for row in self.driver.fetch(query, [self.queue.name])}
+
+    def wait_for(self, schedules):
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
+        while self.stored() != schedules and time.monotonic() < deadline:
+            time.sleep(0.05)
+        self.assertEqual(self.stored(), schedules)
+
+    def test_old_worker_that_starts_last_leaves_no_trace(self):
+        with worker_of(NEW_RELEASE):
+            self.wait_for(NEW_RELEASE)
+            self.driver.execute("UPDATE _dqlite_schedules SET id = id + 100")
+            before = self.stored("id")["invoices"]
+
+            with worker_of(OLD_RELEASE):
+                self.wait_for({**NEW_RELEASE, **OLD_RELEASE})
+            self.wait_for(NEW_RELEASE)
+            self.assertEqual(self.stored("id")["invoices"], before)
+
+    def test_running_worker_restores_what_a_worker_of_a7e9b047_removes(self):
+        with worker_of(NEW_RELEASE):
+            self.wait_for(NEW_RELEASE)
+            with self.driver.transaction():
+                self.queue.unschedule("invoices")
+                for name, cron in OLD_RELEASE.items():
+                    self.queue.schedule(name, cron=cron)
+            self.wait_for(NEW_RELEASE)
+
+    def test_schedule_of_a_killed_worker_is_removed_in_two_steps_and_logged(self):
+        with worker_of(OLD_RELEASE) as worker:
+            self.wait_for(OLD_RELEASE)
+            worker.kill()
+
+        def store_an_hour_later():
+            self.driver.execute("UPDATE _dqlite_schedule_listings SET due_at = due_at - 3600")
+            task_backends["released"].store_schedules("default", connections["default"])
+
+        store_an_hour_later()
+        self.assertEqual(self.stored(), OLD_RELEASE)
+        with self.assertLogs("django.tasks", "WARNING") as logs:
+            store_an_hour_later()
+        self.assertEqual(self.stored(), {})
+        self.assertEqual([it.args[0] for it in logs.records], sorted(OLD_RELEASE))
+
+    def test_next_worker_removes_the_schedules_of_a_stopped_one_at_once(self):
+        for release in OLD_RELEASE, NEW_RELEASE:
+            with worker_of(release, "--burst") as worker:
+                self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
+            self.assertEqual(self.stored(), release)
 
 
 class Tasks(unittest.TestCase):
@@ -45,6 +127,18 @@ class Tasks(unittest.TestCase):
         subprocess.run([*WORKER, "--burst"], check=True, capture_output=True)
         self.assertEqual((queue.find(fresh).state, queue.find(fresh).attempt), ("waiting", 0))
         self.assertEqual(queue.find(stale).state, "dead")
+
+    def test_worker_whose_clock_is_ahead_leaves_an_unknown_task_to_another(self):
+        backend = task_backends["default"]
+        queue = backend.queue("default", connections["default"])
+        job_id = queue.put({"task": "task_project.unknown"})
+        with (
+            mock.patch("dqlite.django.tasks.datetime", wraps=datetime) as clock,
+            self.assertLogs("django.tasks", "WARNING"),
+        ):
+            clock.now.return_value = timezone.now() + timedelta(days=2)
+            backend.run(queue.get(), "default")
+        self.assertEqual(queue.find(job_id).state, "waiting")
 
     def test_worker_stores_the_schedules_of_the_settings(self):
         queue, driver = (

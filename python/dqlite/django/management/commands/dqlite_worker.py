@@ -4,16 +4,23 @@
 from __future__ import annotations
 
 import logging
+import threading
+from contextlib import closing, suppress
 from functools import partial
 from importlib.util import find_spec
-from typing import Any
+from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError
-from django.db import OperationalError, close_old_connections, connections
+from django.db import Error, OperationalError, close_old_connections, connections
 
 from dqlite import exceptions
 from dqlite._blocking.worker import Source, run_threads
+from dqlite.django import _schedules
 from dqlite.queues import Job
+
+_WITHDRAW_TIMEOUT_S: Final = 3.0
+
+_log: Final = logging.getLogger("django.tasks")
 
 
 class Command(BaseCommand):
@@ -44,7 +51,8 @@ class Command(BaseCommand):
         if options["verbosity"] > 0:
             self.stdout.write(f"Running the tasks of {', '.join(names)}.")
         sources = [partial(_Tasks, backend, name) for name in names] * options["threads"]
-        run_threads(sources, logging.getLogger("django.tasks"), burst=options["burst"])
+        with closing(_ScheduleKeeper(backend, names)):
+            run_threads(sources, _log, burst=options["burst"])
 
 
 def _backend(alias: str) -> Any:
@@ -90,3 +98,47 @@ class _Tasks(Source):
     def close(self) -> None:
         self._own.close()
         connections.close_all()
+
+
+class _ScheduleKeeper(threading.Thread):
+    """Stores the schedules again and again, also while all other threads run long tasks.
+
+    It is a daemon thread, because it may wait for a leader when the worker stops.
+    """
+
+    def __init__(self, backend: Any, names: list[str]) -> None:
+        super().__init__(name="dqlite-schedules", daemon=True)
+        self._backend, self._names = backend, names
+        self._closed = threading.Event()
+        self.start()
+
+    def run(self) -> None:
+        if "schedules" not in self._backend.options:
+            return
+
+        with closing(connections.create_connection(self._backend.database)) as database:
+            # The threads of the tasks store the schedules for the first time.
+            while not self._closed.wait(_schedules.RENEWAL_INTERVAL_S):
+                for name in self._names:
+                    self._store(name, database)
+
+            # A listing that stays behind expires.
+            with suppress(Error, exceptions.Error):
+                for name in self._names:
+                    queue = self._backend.queue(name, database)
+                    _schedules.withdraw(database.connection, queue)
+
+    def close(self) -> None:
+        self._closed.set()
+        self.join(_WITHDRAW_TIMEOUT_S)
+
+    def _store(self, name: str, database: Any) -> None:
+        try:
+            self._backend.store_schedules(name, database)
+        except exceptions.BusyError:
+            pass  # a task has the write lock, so no other worker removes a schedule either
+        except (Error, exceptions.Error) as error:
+            _log.warning(
+                "Cannot store the schedules of the queue %s; trying again: %s", name, error
+            )
+            database.close()
