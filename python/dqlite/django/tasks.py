@@ -183,6 +183,10 @@ class TaskBackend(BaseTaskBackend):
                 core = self._driver(connections[self.database])._core  # noqa: SLF001 - our own
                 finish(job._core.guard_and_renew(core))  # noqa: SLF001 - as above
             value = normalize_json(task.call(*context, *result.args, **result.kwargs))
+            if is_atomic:  # the task may have caught an error after which the block rolls back
+                database: Any = connections[self.database]
+                database.check_commit()
+
             driver = self._driver(connections[self.database])
             is_alone = not is_atomic and not driver.in_transaction
             job.complete(value, connection=driver)

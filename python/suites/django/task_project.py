@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import sys
+from contextlib import suppress
 
 import django
 from django.conf import settings
@@ -38,7 +39,7 @@ settings.configure(
 )
 django.setup()
 
-from django.db import connection  # noqa: E402 - these need the settings
+from django.db import connection, transaction  # noqa: E402 - these need the settings
 from django.tasks import task  # noqa: E402
 
 
@@ -64,6 +65,9 @@ def write(context, fate):
     connection.cursor().execute("INSERT INTO log VALUES (%s, %s)", [fate, context.attempt])
     if fate == "raises":
         raise KeyError(fate)
+    if fate == "catches":  # as around a save() that violates a constraint
+        with suppress(KeyError), transaction.mark_for_rollback_on_error():
+            raise KeyError(fate)
     if fate == "frozen":
         os.kill(os.getpid(), signal.SIGSTOP)
     if fate == "killed" and context.attempt == 1:

@@ -187,6 +187,14 @@ class Tasks(unittest.TestCase):
         result.refresh()
         self.assertEqual(result.status, "SUCCESSFUL")
 
+    def test_atomic_task_that_is_rolled_back_is_not_successful(self):
+        result = write.enqueue("catches")
+        command = [*WORKER, "--backend=atomic", "--burst"]
+        subprocess.run(command, check=True, capture_output=True, timeout=WAIT_TIMEOUT_S)
+        result.refresh()
+        self.assertEqual(result.status, "FAILED")
+        self.assertIs(result.errors[0].exception_class, transaction.TransactionManagementError)
+
     def test_atomic_task_writes_once(self):
         results = [write.enqueue("raises"), write.enqueue("killed")]
         command = [*WORKER, "--backend=atomic"]
