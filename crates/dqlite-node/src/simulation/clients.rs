@@ -307,13 +307,22 @@ fn write(connection: &Connection, sql: &str, values: impl rusqlite::Params) -> W
 
 fn query<T>(
     connection: &Connection,
-    read: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T>,
+    read: impl Fn(&rusqlite::Connection) -> rusqlite::Result<T>,
 ) -> T {
-    let result = read(connection.sqlite()).expect("the table was created before");
-    let ending = connection.end_statement(true);
-    assert!(ending.is_decided(), "a read has seen uncommitted pages");
-    connection.wait(ending).expect("a read has no commit");
-    result
+    let attempt = || {
+        let result = read(connection.sqlite());
+        let ending = connection.end_statement(result.is_ok());
+        assert!(ending.is_decided(), "a read has seen uncommitted pages");
+        connection.wait(ending).map(|()| result)
+    };
+
+    // As in a session, the first read after an installed snapshot is repeated.
+    let ended = match attempt() {
+        Err(Error::SchemaForgotten) => attempt(),
+        ended => ended,
+    };
+    let result = ended.expect("a read has no commit");
+    result.expect("the table was created before")
 }
 
 fn last_row(connection: &Connection) -> Option<Row> {
