@@ -256,6 +256,30 @@ def test_insert_into_a_temporary_table_waits_for_no_writer(ordinary, mine, idle)
     assert insert(ordinary, "notes") == 1
 
 
+def test_insert_that_sqlite_refuses_waits_for_no_writer(ordinary, mine, idle):
+    ordinary.execute("PRAGMA query_only = ON")
+    mine.execute("BEGIN IMMEDIATE")
+    with pytest.raises(dqlite.ReadOnlyError):
+        insert(ordinary, "plain")
+
+
+@pytest.mark.parametrize("verb", ["INSERT", "INSERT OR FAIL"])
+def test_failed_insert_into_a_strict_table_keeps_the_same_rows(ordinary, mine, verb):
+    def kept_rows():
+        ordinary.execute("BEGIN")
+        with pytest.raises(sqlite3.IntegrityError):
+            ordinary.execute(f"{verb} INTO t (n) VALUES (1), (2), ('three')")
+        rows = ordinary.execute("SELECT n FROM t").fetchall()
+        ordinary.rollback()
+        return rows
+
+    ordinary.execute("CREATE TABLE t (n INTEGER) STRICT")
+    alone = kept_rows()
+    mine.execute("BEGIN CONCURRENT")
+    insert(mine, "t")
+    assert kept_rows() == alone
+
+
 @pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16le", "UTF-16be"])
 def test_definitions_of_tables_are_read_in_each_encoding(connect, encoding):
     conn, other = connect(), connect()

@@ -103,14 +103,23 @@ impl<'a> Executor<'a> {
     /// Takes the write lock before the ids are chosen, because the tip and the reservations change
     /// during the wait. Returns false if the statement will not insert into the tip.
     fn lock_tip_for_insert(&self, sql: &str) -> Result<bool, Failure> {
-        // An insert into a temporary table must not wait for the lock.
+        if self.has_written() {
+            return Ok(true);
+        }
+
+        // Neither an insert that SQLite will refuse nor one into a temporary table may wait.
+        let sqlite = self.connection.sqlite();
+        let query_only = || sqlite.query_row("PRAGMA query_only", [], |row| row.get(0));
+        if self.on_own_behalf(query_only) != Ok(false) {
+            return Ok(false);
+        }
         if !self.connection.has_only_main() {
-            let prepare = || self.connection.sqlite().prepare(sql);
-            let (_, uses) = Use::record(|| self.on_own_behalf(prepare));
+            let (_, uses) = Use::record(|| self.on_own_behalf(|| sqlite.prepare(sql)));
             if !uses.iter().any(|it| matches!(it, Use::Insert(_))) {
                 return Ok(false);
             }
         }
+
         let locked = self.connection.lock_tip();
         locked.map_err(|error| failures::of_store(error, self.replica))
     }
@@ -130,7 +139,7 @@ impl<'a> Executor<'a> {
         };
 
         let claim = self.connection.rowids()?.claim(&self.new_rows(insert)?)?;
-        if !claim.must_skip() {
+        if !claim.must_skip() || insert.fails_differently() {
             return Some(self.step(statement, call));
         }
 

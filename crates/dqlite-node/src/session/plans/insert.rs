@@ -25,6 +25,7 @@ pub(super) struct Shape {
     /// The names of the rowid. There is at least one.
     pub(super) keys: Vec<String>,
     pub(super) has_autoincrement: bool,
+    pub(super) is_strict: bool,
     /// A trigger runs before each insert. The trigger does not read the rowid.
     pub(super) has_before_trigger: bool,
 }
@@ -319,6 +320,7 @@ mod tests {
             columns: vec!["a".into(), "id".into()],
             keys: keys.iter().map(ToString::to_string).collect(),
             has_autoincrement: false,
+            is_strict: false,
             has_before_trigger: false,
         };
         let new = rewrite(sql, &shape, |name| name[1..].parse().ok())?;
@@ -352,7 +354,8 @@ mod tests {
             ),
             (
                 "INSERT INTO t (a) SELECT* FROM (SELECT 1 ORDER BY 1) JOIN u ON 1",
-                r#"INSERT INTO t ("id", a) SELECT NEXT(NULL),* FROM (SELECT 1 ORDER BY 1) JOIN u ON 1"#,
+                "INSERT INTO t (\"id\", a) SELECT NEXT(NULL),* \
+                 FROM (SELECT 1 ORDER BY 1) JOIN u ON 1",
                 &[Missing],
             ),
         ] {

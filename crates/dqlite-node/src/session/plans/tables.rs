@@ -47,7 +47,6 @@ pub(super) fn read(sqlite: &Connection, name: &str) -> Result<Table> {
 
 fn of_definition(sqlite: &Connection, name: &str, definition: &[u8]) -> Result<Table> {
     let tokens: Vec<_> = Tokens::new(definition).collect();
-    let is_close = |it: &Token<'_>| it.kind == TokenKind::Close;
     if tokens.get(1).is_some_and(|it| it.is("VIRTUAL")) {
         let module = tokens.iter().skip_while(|it| !it.is("USING")).nth(1);
         let is_known = module.is_some_and(|it| REPEATABLE_MODULES.iter().any(|name| it.is(name)));
@@ -57,17 +56,22 @@ fn of_definition(sqlite: &Connection, name: &str, definition: &[u8]) -> Result<T
             Table::NotRepeatable
         });
     }
-    let mut options = tokens.iter().rev().take_while(|it| !is_close(it));
-    if options.any(|it| it.is("WITHOUT")) {
+    if has_option(&tokens, "WITHOUT") {
         return Ok(Table::WithoutRowids);
     }
-    let has_autoincrement = tokens.iter().any(|it| it.is("AUTOINCREMENT"));
-    Ok(shape(sqlite, name, has_autoincrement)?.map_or(Table::OwnRowids, Table::WithRowids))
+    Ok(shape(sqlite, name, &tokens)?.map_or(Table::OwnRowids, Table::WithRowids))
+}
+
+/// Returns true if the word follows the columns in the definition of a table.
+fn has_option(definition: &[Token<'_>], word: &str) -> bool {
+    let from_end = definition.iter().rev();
+    let mut options = from_end.take_while(|it| it.kind != TokenKind::Close);
+    options.any(|it| it.is(word))
 }
 
 /// `None` if columns hide all names of the rowid, if a name is not UTF-8, or if a trigger could
 /// tell a given rowid from one that SQLite chooses.
-fn shape(sqlite: &Connection, name: &str, has_autoincrement: bool) -> Result<Option<Shape>> {
+fn shape(sqlite: &Connection, name: &str, definition: &[Token<'_>]) -> Result<Option<Shape>> {
     let pragma = |verb| sqlite.prepare(&format!("PRAGMA main.{verb}({})", quote_identifier(name)));
     // A primary key has an index unless it is the rowid.
     let origins: Vec<String> =
@@ -117,7 +121,8 @@ fn shape(sqlite: &Connection, name: &str, has_autoincrement: bool) -> Result<Opt
         name: name.to_owned(),
         columns,
         keys,
-        has_autoincrement,
+        has_autoincrement: definition.iter().any(|it| it.is("AUTOINCREMENT")),
+        is_strict: has_option(definition, "STRICT"),
         has_before_trigger: !before_triggers.is_empty(),
     }))
 }
