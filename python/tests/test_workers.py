@@ -161,6 +161,23 @@ def test_claim_is_due_once_its_whole_ttl_has_passed(conn, url):
     job.complete()
 
 
+def test_metric_of_the_last_failure_ignores_a_time_in_the_future(tmp_path, addresses, until):
+    address, admin = addresses(2)
+
+    def failures() -> list[float]:
+        with urllib.request.urlopen(f"http://{admin}/metrics", timeout=30) as page:
+            lines = page.read().decode().splitlines()
+        return [float(it.split()[-1]) for it in lines if it.startswith("dqlite_queue_last_dead")]
+
+    with dqlite.Node(address, tmp_path, admin_address=admin) as node, node.connect("app") as conn:
+        with conn.transaction():
+            for _ in range(2):
+                conn.queue("q").put("x")
+            conn.execute("UPDATE _dqlite_jobs SET state = 'dead', ended_at = 7000")
+            conn.execute("UPDATE _dqlite_jobs SET ended_at = created_at * 2 WHERE id = 2")
+        assert until(failures) == [7]
+
+
 def test_metric_of_the_alert_rises_for_queues_without_a_worker(tmp_path, addresses, until):
     address, admin = addresses(2)
 

@@ -299,3 +299,38 @@ def test_script_takes_the_lease_of_a_dead_holder_after_the_correction(conn, cloc
     conn.execute("UPDATE _dqlite_leases SET holder = 7, ttl_ms = ?", [HOUR_MS])  # never renewed
     assert not any(map(token_on, wrong_days))
     assert [token_on(day) for day in (0.5, 0.6, 0.7)] == [None, None, 2]
+
+
+def test_dead_letter_that_is_retried_under_a_wrong_clock_runs(conn, work, clock):
+    queue = conn.queue("q", attempts=1)
+    job_id = queue.put("x")
+    queue.get().fail("once")
+    clock.set(YEAR)
+    assert queue.retry(job_id)
+    assert len(work(0.5)) == 1
+
+
+def test_pause_of_an_older_worker_starts_again_after_the_correction(conn, queue, work, clock):
+    queue.put("x")
+    assert conn.fetchrow(OLD["CLAIM"], ["q", 7, HOUR_MS, "old", None])
+    clock.set(YEAR)
+    conn.execute(OLD["POSTPONE"], ["q", 7, 600_000, "once", None, 0])
+
+    assert work(0.5) == []
+    assert len(work(0.51)) == 1
+
+
+@pytest.mark.parametrize("last_step", ["put", "claim", "failure"])
+def test_operator_sees_a_job_whose_workers_went_under_a_wrong_clock(
+    conn, queue, clock, url, last_step
+):
+    clock.set(YEAR + 0.5)
+    queue.put("x")
+    if last_step == "claim":
+        assert conn.fetchrow(OLD["CLAIM"], ["q", 7, HOUR_MS, "dead", None])
+    elif last_step == "failure":
+        queue.get().fail("once")
+
+    clock.set(0.5)
+    figures = listed(url)
+    assert (figures["due"], round(figures["oldest_due_s"] / DAY_S)) == (1, YEAR)

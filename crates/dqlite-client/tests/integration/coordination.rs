@@ -235,6 +235,8 @@ fn claiming(now: Instant) -> Holder {
         Null,
         Null,
         Null,
+        Integer(0),
+        Null,
     ];
     holder.resume(false, &ready, now);
     holder

@@ -81,10 +81,9 @@ macro_rules! timed_ahead {
 }
 
 /// Makes a running job wait again, for a pause from now.
-#[rustfmt::skip]
 macro_rules! wait_for {
     ($pause:literal) => {
-        concat!("state = 'waiting', returned_at = ", now!(), ", due_at = ", $pause, " + ", now!())
+        concat!("state = 'waiting', due_at = ", $pause, " + ", now!())
     };
 }
 

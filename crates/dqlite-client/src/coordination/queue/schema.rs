@@ -96,6 +96,11 @@ pub const SCHEMA: &[&str] = &[
          WHEN old.key IS NOT NULL AND old.ended_at IS NULL AND new.ended_at IS NOT NULL BEGIN ",
         pass_key!(), " END"
     ),
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_return AFTER UPDATE OF state ON _dqlite_jobs \
+         WHEN old.state = 'running' AND new.state = 'waiting' \
+         BEGIN UPDATE _dqlite_jobs SET returned_at = ", now!(), " WHERE id = new.id; END"
+    ),
     "CREATE TABLE IF NOT EXISTS _dqlite_paused_queues (queue TEXT PRIMARY KEY) WITHOUT ROWID",
 
     // A node wakes a waiting client by page. The padding gives each signal a page of its own, so a

@@ -50,9 +50,10 @@ pub const DEAD_LETTERS: &str = concat!(
     " AND state = 'dead' AND position IS NOT NULL ORDER BY position DESC LIMIT ?2"
 );
 /// Gives the dead letter with an id new attempts, unless its key is in use.
+#[rustfmt::skip]
 pub const RETRY: &[&str] = &[concat!(
     "UPDATE OR IGNORE _dqlite_jobs SET state = 'waiting', attempt = 0, ended_at = NULL, ",
-    concat!("position = NULL, due_at = ", now!()),
+    concat!("position = NULL, ready_at = ", now!(), ", due_at = ", now!()),
     " WHERE queue = ?1 AND id = ?2 AND state = 'dead'"
 )];
 /// Removes the job with an id.

@@ -16,14 +16,28 @@ pub const SCHEDULES: [&str; 2] = next_run::READ_UNSETTLED;
 
 const MAX_QUEUES: usize = 100;
 
+/// The job has a time that was counted before the clock was set back, and a worker would take the
+/// job or start that time again. The delay of a `put` stays, and schedules have their own rule.
+macro_rules! is_timed_ahead {
+    () => {
+        "CASE state WHEN 'running' THEN due_at - grace_ms > latest_past \
+         WHEN 'waiting' THEN schedule IS NULL AND (created_at > latest_past \
+         AND due_at = created_at OR started_at > latest_past AND due_at >= started_at) END"
+    };
+}
+
 /// Each job with `overdue_ms`, which is negative until the job needs a worker. A claim has two
 /// halves of its ttl, and the second begins at `due_at` unless a warning has begun it already.
+///
+/// After a step back of the clock, `overdue_ms` is the time for which the job would stand still.
+/// A failure in the future is left out, or its alert would fire until that time.
 #[rustfmt::skip]
 const JOBS: &str = concat!(
-    "SELECT queue, state, attempt, iif(state = 'dead' AND error IS NOT 'cancelled', ended_at, \
-     NULL) AS failed_at, CASE state WHEN 'waiting' THEN now - due_at \
-     WHEN 'running' THEN now - due_at - iif(warned, 0, grace_ms) END AS overdue_ms \
-     FROM (SELECT ", now!(), " AS now LIMIT 1), _dqlite_jobs"
+    "SELECT queue, state, attempt, iif(state = 'dead' AND error IS NOT 'cancelled' \
+     AND ended_at <= latest_past, ended_at, NULL) AS failed_at, \
+     CASE WHEN ", is_timed_ahead!(), " THEN due_at - now WHEN state = 'waiting' THEN now - due_at \
+     WHEN state = 'running' THEN now - due_at - iif(warned, 0, grace_ms) END AS overdue_ms \
+     FROM (SELECT ", now!(), " AS now, ", latest_past!(), " AS latest_past LIMIT 1), _dqlite_jobs"
 );
 
 /// The figures of [`JOBS`] by queue.
