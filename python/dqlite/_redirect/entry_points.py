@@ -1,13 +1,13 @@
+# ruff: noqa: N805 - ruff cannot tell that `_SubstituteType` is a metaclass
 """Replaces ``sqlite3.connect`` and ``sqlite3.Connection``, and restores them."""
 
 from __future__ import annotations
 
 import sqlite3
 import sqlite3.dbapi2
-from abc import ABCMeta
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 Opener = Callable[..., Any]
 """Takes the replaced callable, and then the arguments of ``sqlite3.connect``."""
@@ -69,17 +69,21 @@ def _substitute_class(original: Any, opener: Opener) -> Any:
         "__module__": original.__module__,
         "__doc__": original.__doc__,
         "__slots__": (),
+        "_is_protocol": False,  # before Python 3.12, the type of protocols needs this
         "_dqlite_open": partial(opener, original),
     }
     return _SubstituteType(original.__name__, (original,), members)
 
 
-class _SubstituteType(ABCMeta):
+_ProtocolType: Final[Any] = type(Protocol)
+
+
+class _SubstituteType(_ProtocolType):
     """The type of a class that passes for its base in checks and comparisons.
 
     The class has no instances: a call gives a connection of the base, or one to a cluster. A
     program's subclasses inherit this type, and behave as ordinary classes. The type derives from
-    `ABCMeta` so that ``class Own(sqlite3.Connection, ABC)`` has no conflict of metaclasses.
+    that of protocols, so that a subclass can also have an ABC or a protocol as a base.
     """
 
     def __call__(cls, *args: Any, **kwargs: Any) -> Any:

@@ -12,12 +12,17 @@ from contextlib import closing
 from pathlib import Path
 from sqlite3 import Connection as EarlyConnection
 from sqlite3 import connect as early_connect
+from typing import Protocol
 
 import pytest
 
 from dqlite.redirect import redirect_sqlite3
 
 WRITE = "CREATE TABLE orders (item)"
+
+
+class SupportsClose(Protocol):
+    def close(self): ...
 
 
 class EarlySubclass(sqlite3.Connection):
@@ -200,7 +205,7 @@ subprocess.run([sys.executable, "-c", {child!r}], check=True)
 def test_class_passes_for_the_original(url):
     with closing(sqlite3.connect(":memory:")) as earlier, redirect_sqlite3({"app.db": url}):
 
-        class Own(sqlite3.Connection, abc.ABC):
+        class Own(sqlite3.Connection, abc.ABC, SupportsClose):
             def __init__(self, *args, **kwargs):
                 sqlite3.Connection.__init__(self, *args, **kwargs)
 
