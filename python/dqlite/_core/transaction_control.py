@@ -48,6 +48,13 @@ def check_readonly(sql: str) -> None:
         raise exceptions.ReadOnlyError(text)
 
 
+def check_read_only_mode(sql: str) -> None:
+    """Raise ReadOnlyError for a statement that the session mode ``read_only`` refuses."""
+    verb, writes = classify(sql)
+    if (writes and verb not in _OUTSIDE) or _changes_file(verb, sql):
+        _refuse_in_read_only_mode(verb)
+
+
 def _changes_file(verb: str, sql: str) -> bool:
     """Return whether a statement that begins no transaction writes to the database."""
     found = pragma(sql) if verb == "pragma" else None
@@ -133,10 +140,10 @@ class TransactionControl:
 
     def implicit_begin(self, sql: str, *, in_transaction: bool) -> str | None:
         """Return the BEGIN that must precede `sql`, or None; see also `check`."""
-        verb, writes = classify(sql)
-        if self._session_mode == "read_only" and not self.is_legacy and _changes_file(verb, sql):
-            _refuse_in_read_only_mode(verb)
+        if self._session_mode == "read_only" and not self.is_legacy:
+            check_read_only_mode(sql)
 
+        verb, writes = classify(sql)
         if in_transaction:
             self.check(verb, writes=writes)
             return None

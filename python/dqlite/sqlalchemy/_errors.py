@@ -6,7 +6,6 @@ Some of our errors belong to two.
 
 from __future__ import annotations
 
-import sys
 import weakref
 from typing import Any, Final
 
@@ -16,8 +15,8 @@ from sqlalchemy.orm import Session
 from dqlite import exceptions
 from dqlite.sqlalchemy._connection import session_state
 
-_ENDING_ERRORS: Final[weakref.WeakSet[BaseException]] = weakref.WeakSet()
-"""The exceptions of statements whose transaction the node has ended."""
+_ENDED_TRANSACTIONS: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+"""The transactions of a ``Connection`` that the node has ended."""
 
 _COMMIT_ERRORS: Final[weakref.WeakKeyDictionary[Any, exceptions.Error]] = (
     weakref.WeakKeyDictionary()
@@ -58,7 +57,7 @@ def _handle_error(context: Any) -> Exception | None:
     if not isinstance(original, exceptions.Error) or wrapped is None:
         return None
 
-    _note_error(context.connection, wrapped)
+    _note_error(context.connection)
     if isinstance(original, exceptions.ReadOnlyError):
         return _rewrapped(wrapped, ReadOnlyError)
     if (
@@ -80,15 +79,16 @@ def _rewrapped(wrapped: Any, cls: type[exc.DBAPIError]) -> exc.DBAPIError:
     )
 
 
-def _note_error(connection: Any, error: BaseException) -> None:
-    """Record whether `error` has ended the transaction of a ``Connection``."""
+def _note_error(connection: Any) -> None:
+    """Record whether the last error has ended the transaction of a ``Connection``."""
     if connection is None or connection.closed or connection.invalidated:
         return
 
     state = session_state(connection)
     if state.broken:
-        _ENDING_ERRORS.add(error)
         _COMMIT_ERRORS[connection] = state.commit_error()
+        if (transaction := connection.get_transaction()) is not None:
+            _ENDED_TRANSACTIONS.add(transaction)
     else:
         _COMMIT_ERRORS.pop(connection, None)
 
@@ -101,10 +101,24 @@ def _keep_block_failing(session: Session, _previous: Any) -> None:
     the transaction for active, and that commit raises PendingRollbackError with the first error.
     """
     transaction: Any = session.get_transaction()
-    error = sys.exc_info()[1]
-    if transaction is None or transaction.is_active or not isinstance(error, exc.DBAPIError):
+    if transaction is None or transaction.is_active:
         return
 
-    if error in _ENDING_ERRORS:
+    for connection, inner, is_own, _ in set(transaction._connections.values()):  # noqa: SLF001
+        if inner not in _ENDED_TRANSACTIONS:
+            continue
+
         is_closed = transaction._transaction_is_closed  # noqa: SLF001 - see above
-        transaction._transaction_is_active = lambda: not is_closed()  # noqa: SLF001 - see above
+        transaction._transaction_is_active = lambda is_closed=is_closed: not is_closed()  # noqa: SLF001
+        if not is_own:
+            _keep_joined_block_failing(connection, inner)
+
+
+def _keep_joined_block_failing(connection: Any, transaction: Any) -> None:
+    """Do the same for ``with engine.begin()``, if the flush has rolled back its transaction.
+
+    The commit of an active transaction on an invalidated connection raises the first error.
+    """
+    if connection._trans_context_manager is transaction:  # noqa: SLF001 - no public way
+        connection.invalidate()
+        connection._transaction, transaction.is_active = transaction, True  # noqa: SLF001 - as above

@@ -9,7 +9,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.session_state import confirming
-from dqlite._core.transaction_control import TAKE_WRITE_LOCK
+from dqlite._core.transaction_control import TAKE_WRITE_LOCK, check_read_only_mode
 from dqlite.sqlalchemy import _foreign_keys, _transactions
 from dqlite.sqlalchemy._connection import session_state
 
@@ -35,6 +35,10 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def prepare_connection(self) -> None:
         """Run before each statement, where SQLAlchemy handles the errors of the driver."""
+        # In autocommit mode, the driver does not look at its session mode.
+        if self._driver.autocommit is True and self._driver.session_mode == "read_only":
+            check_read_only_mode(self.unicode_statement or "")
+
         dialect: Any = self.dialect
         if getattr(self.compiled, "is_for_update", False):
             self._take_write_lock()

@@ -100,6 +100,39 @@ def test_block_of_a_session_raises_the_first_error(
     assert names(conn) == ["next"]
 
 
+@each_ending
+def test_block_of_an_engine_raises_the_error_of_a_joined_session(
+    engines: Any, make_engine: Any, conn: Any, ending: str
+) -> None:
+    engine = make_engine()
+    with (
+        pytest.raises(exc.SQLAlchemyError, match=TEXTS[ending]),
+        engine.begin() as connection,
+        orm.Session(connection) as session,
+    ):
+        insert(connection, "outer")
+        write_and_ignore(session, flush, ending, is_nested=False)
+
+    with engine.begin() as connection:
+        insert(connection, "next")
+    assert names(conn) == ["next"]
+
+
+def test_block_raises_although_a_listener_translates_errors(engines: Any, make_engine: Any) -> None:
+    def translate(context: Any) -> None:
+        raise LookupError(str(context.original_exception))
+
+    engine = make_engine()
+    sa.event.listen(engine, "handle_error", translate)
+    with (
+        pytest.raises(exc.PendingRollbackError, match=TEXTS["trigger"]),
+        orm.Session(engine) as session,
+        session.begin(),
+        contextlib.suppress(LookupError),
+    ):
+        flush(session, "trigger")
+
+
 def test_rollback_of_the_program_and_other_failed_flushes_stay_quiet(
     engines: Any, make_engine: Any, conn: Any
 ) -> None:

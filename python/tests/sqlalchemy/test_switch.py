@@ -75,9 +75,11 @@ def test_variable_gives_the_default_mode(
         run(engines(), delete)
 
 
-def test_read_only_mode_refuses_writes_outside_transactions(engines: Any) -> None:
-    engine = engines("session_mode=read_only")
-    for sql in ("PRAGMA main.user_version = 3", "PRAGMA incremental_vacuum", "VACUUM"):
+@pytest.mark.parametrize("level", [None, "AUTOCOMMIT"])
+def test_read_only_mode_refuses_writes_outside_transactions(engines: Any, level: Any) -> None:
+    engine = engines("session_mode=read_only", isolation_level=level)
+    pragmas = ("PRAGMA main.user_version = 3", "PRAGMA incremental_vacuum")
+    for sql in (*pragmas, "VACUUM", "CREATE TABLE more (v)"):
         with pytest.raises(exc.OperationalError, match="read_only"):
             run(engine, sql)
     assert run(engine, "PRAGMA user_version") == [(0,)]
