@@ -18,7 +18,7 @@ from dqlite._blocking.worker import Source, run_threads
 from dqlite.django import _schedules
 from dqlite.queues import Job
 
-_WITHDRAW_TIMEOUT_S: Final = 3.0
+_STOP_TIMEOUT_S: Final = 3.0
 
 _log: Final = logging.getLogger("django.tasks")
 
@@ -122,19 +122,19 @@ class _ScheduleKeeper(threading.Thread):
                 for name in self._names:
                     self._store(name, database)
 
-            # A listing that stays behind expires.
+            # Without the mark, the listing only expires later.
             with suppress(Error, exceptions.Error):
                 for name in self._names:
                     queue = self._backend.queue(name, database)
-                    _schedules.withdraw(database.connection, queue)
+                    _schedules.mark_stopped(database.connection, queue)
 
     def close(self) -> None:
         self._closed.set()
-        self.join(_WITHDRAW_TIMEOUT_S)
+        self.join(_STOP_TIMEOUT_S)
 
     def _store(self, name: str, database: Any) -> None:
         try:
-            self._backend.store_schedules(name, database)
+            self._backend.store_schedules(name, database, is_start=False)
         except exceptions.BusyError:
             pass  # a task has the write lock, so no other worker removes a schedule either
         except (Error, exceptions.Error) as error:
