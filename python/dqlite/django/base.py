@@ -6,12 +6,14 @@ from __future__ import annotations
 import decimal
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import contextmanager
 from itertools import tee
 from typing import Any, ClassVar, Final, cast
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base as sqlite
+from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from dqlite import dbapi
@@ -87,8 +89,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     Each has the exception that the program was handling when it created the savepoint.
     """
     _needs_rollback = False
-    _is_rollback_requested = False
-    """Whether the program has called ``set_rollback(True)`` for a block that has not ended."""
+    _requested_rollback: int | None = None
+    """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
 
     @property
     def needs_rollback(self) -> bool:
@@ -98,22 +100,43 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         transaction, the outermost block must try to commit instead, because the commit raises the
         first error. That block resets `in_atomic_block` before it reads this property.
         """
-        if not self._needs_rollback or self.in_atomic_block or self._is_rollback_requested:
+        if not self._needs_rollback or self.in_atomic_block or self._requested_rollback == 0:
             return self._needs_rollback
         return not self._is_broken()
 
     @needs_rollback.setter
-    def needs_rollback(self, value: bool) -> None:  # pyright: ignore[reportIncompatibleVariableOverride]
+    def needs_rollback(  # pyright: ignore[reportIncompatibleVariableOverride]
+        self, value: bool
+    ) -> None:
         self._needs_rollback = value
 
     def set_rollback(self, rollback: bool) -> None:
         """Let the innermost block with a savepoint roll back on exit, without an exception."""
         super().set_rollback(rollback)
-        self._is_rollback_requested = rollback
+        if not rollback:
+            self._requested_rollback = None
+            return
 
-    def check_commit(self) -> None:
-        """Raise if the current block cannot commit, unless the program has asked for a rollback."""
-        if self._is_rollback_requested:
+        # After an error, Django creates no savepoint for an inner block. The request of that block
+        # must not pass for one of the outermost block, which would then end without an exception.
+        blocks: list[Any] = self.atomic_blocks
+        depth = max((depth for depth, block in enumerate(blocks) if block.savepoint), default=0)
+        if self._requested_rollback is None or depth < self._requested_rollback:
+            self._requested_rollback = depth
+
+    @contextmanager
+    def raising_first_error(self) -> Generator[None]:
+        """Raise after the body of the outermost block if a caught error prevents its commit."""
+        try:
+            yield
+        except TransactionManagementError:
+            # Django refuses each query after such an error. Only that error can allow a retry.
+            self._check_commit()
+            raise
+        self._check_commit()
+
+    def _check_commit(self) -> None:
+        if self._requested_rollback == 0:
             return
 
         if self._is_broken():
@@ -285,7 +308,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _start_transaction_under_autocommit(self) -> None:
         """Begin the transaction of `atomic`."""
         self._early_savepoints = {}
-        self._is_rollback_requested = False
+        self._requested_rollback = None
         if self.transaction_mode == _FIRST_WRITE:
             self._driver.isolation_level = "IMMEDIATE"
             self._driver.autocommit = False
@@ -307,8 +330,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _savepoint_rollback(self, sid: str) -> None:
         """Roll back to a savepoint. A broken transaction has none left, and its commit raises."""
-        was_requested = self._is_rollback_requested
-        self._is_rollback_requested = False  # the request was for this block, not for outer ones
+        was_requested = self._requested_rollback is not None
+        self._requested_rollback = None  # the request was for this block, not for outer ones
 
         if sid not in self._early_savepoints:
             if not self._is_broken():

@@ -19,7 +19,6 @@ from typing import Any, TypeVar, cast
 
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db import transaction as django_transaction
-from django.db.transaction import TransactionManagementError
 
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
@@ -73,7 +72,8 @@ def run_atomic(
                 if state.is_retry or not connection.is_concurrent():
                     connection.take_write_lock()
                 finish(state.store_token(partial(_run, alias)))
-                result = _run_work(connection, work, args)
+                with connection.raising_first_error():
+                    result = work(*args)
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
         except Error as error:
@@ -84,19 +84,6 @@ def run_atomic(
         else:
             return cast("T", result)
         time.sleep(pause)
-
-
-def _run_work(connection: DatabaseWrapper, work: Callable[..., T], args: tuple[Any, ...]) -> T:
-    """Return the result of `work`; raise if an error that it has caught prevents the commit."""
-    try:
-        result = work(*args)
-    except TransactionManagementError:
-        # Django refuses each query after such an error. Only that error can allow a retry.
-        connection.check_commit()
-        raise
-
-    connection.check_commit()
-    return result
 
 
 async def _run(alias: str, sql: str, params: tuple[Any, ...]) -> None:

@@ -131,15 +131,17 @@ class TaskBackend(BaseTaskBackend):
             schedules.setdefault(queue_name, {})[name] = arguments
         return schedules
 
-    def store_schedules(self, queue_name: str, database: Any) -> None:
+    def store_schedules(self, queue_name: str, database: Any, *, is_start: bool = True) -> None:
         """Store the schedules of the settings for a queue, and remove those that no worker has.
 
-        Settings without the option `schedules` change nothing. Workers repeat this call.
+        Settings without the option `schedules` change nothing. Workers call this at their
+        start, and then regularly with ``is_start=False``.
         """
         if "schedules" not in self.options:
             return
         wanted = self.schedules().get(queue_name, {})
-        _schedules.store(self._driver(database), self.queue(queue_name, database), wanted)
+        queue = self.queue(queue_name, database)
+        _schedules.store(self._driver(database), queue, wanted, is_start=is_start)
 
     def run(self, job: Job, queue_name: str) -> None:
         """Run the task of a job, and end the attempt. For workers."""
@@ -178,16 +180,16 @@ class TaskBackend(BaseTaskBackend):
         task, is_atomic = result.task, self.options.get("atomic", False)
         context = [TaskContext(task_result=result)] if task.takes_context else []
         block: Any = transaction.atomic(self.database) if is_atomic else nullcontext()
+        database: Any = connections[self.database]
         with block:
             if is_atomic:  # the node ends the transaction if this worker freezes
-                core = self._driver(connections[self.database])._core  # noqa: SLF001 - our own
+                core = self._driver(database)._core  # noqa: SLF001 - our own
                 finish(job._core.guard_and_renew(core))  # noqa: SLF001 - as above
-            value = normalize_json(task.call(*context, *result.args, **result.kwargs))
-            if is_atomic:  # the task may have caught an error after which the block rolls back
-                database: Any = connections[self.database]
-                database.check_commit()
 
-            driver = self._driver(connections[self.database])
+            with database.raising_first_error() if is_atomic else nullcontext():
+                value = normalize_json(task.call(*context, *result.args, **result.kwargs))
+
+            driver = self._driver(database)
             is_alone = not is_atomic and not driver.in_transaction
             job.complete(value, connection=driver)
             if is_alone:  # without AUTOCOMMIT, the completion has begun a transaction

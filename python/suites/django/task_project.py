@@ -39,7 +39,7 @@ settings.configure(
 )
 django.setup()
 
-from django.db import connection, transaction  # noqa: E402 - these need the settings
+from django.db import OperationalError, connection, transaction  # noqa: E402 - after the settings
 from django.tasks import task  # noqa: E402
 
 
@@ -68,6 +68,11 @@ def write(context, fate):
     if fate == "catches":  # as around a save() that violates a constraint
         with suppress(KeyError), transaction.mark_for_rollback_on_error():
             raise KeyError(fate)
+    if fate == "fails over" and context.attempt == 1:
+        connection.connection._core.session.terminate()  # noqa: SLF001 - nothing public does
+        with suppress(OperationalError), transaction.mark_for_rollback_on_error():
+            connection.cursor().execute("SELECT 1")
+        connection.cursor().execute("SELECT 1")
     if fate == "frozen":
         os.kill(os.getpid(), signal.SIGSTOP)
     if fate == "killed" and context.attempt == 1:

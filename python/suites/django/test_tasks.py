@@ -57,9 +57,14 @@ class Deployments(unittest.TestCase):
         query = f"SELECT name, {column} FROM _dqlite_schedules WHERE queue = ?"  # noqa: S608
         return {row[0]: row[1] for row in self.driver.fetch(query, [self.queue.name])}
 
-    def wait_for(self, schedules):
+    def age_listings(self, condition):
+        self.driver.execute(f"UPDATE _dqlite_schedule_listings SET due_at = 0 WHERE {condition}")  # noqa: S608
+
+    def wait_for(self, schedules, *, while_listings_age=False):
         deadline = time.monotonic() + WAIT_TIMEOUT_S
         while self.stored() != schedules and time.monotonic() < deadline:
+            if while_listings_age:
+                self.age_listings("is_stopped")
             time.sleep(0.05)
         self.assertEqual(self.stored(), schedules)
 
@@ -71,7 +76,7 @@ class Deployments(unittest.TestCase):
 
             with worker_of(OLD_RELEASE):
                 self.wait_for({**NEW_RELEASE, **OLD_RELEASE})
-            self.wait_for(NEW_RELEASE)
+            self.wait_for(NEW_RELEASE, while_listings_age=True)
             self.assertEqual(self.stored("id")["invoices"], before)
 
     def test_running_worker_restores_what_a_worker_of_a7e9b047_removes(self):
@@ -81,7 +86,9 @@ class Deployments(unittest.TestCase):
                 self.queue.unschedule("invoices")
                 for name, cron in OLD_RELEASE.items():
                     self.queue.schedule(name, cron=cron)
-            self.wait_for(NEW_RELEASE)
+
+            # That worker may still run, and would not store its own schedule again.
+            self.wait_for({**OLD_RELEASE, **NEW_RELEASE})
 
     def test_schedule_of_a_killed_worker_is_removed_in_two_steps_and_logged(self):
         with worker_of(OLD_RELEASE) as worker:
@@ -89,8 +96,10 @@ class Deployments(unittest.TestCase):
             worker.kill()
 
         def store_an_hour_later():
-            self.driver.execute("UPDATE _dqlite_schedule_listings SET due_at = due_at - 3600")
-            task_backends["released"].store_schedules("default", connections["default"])
+            self.age_listings("true")
+            task_backends["released"].store_schedules(
+                "default", connections["default"], is_start=False
+            )
 
         store_an_hour_later()
         self.assertEqual(self.stored(), OLD_RELEASE)
@@ -98,6 +107,29 @@ class Deployments(unittest.TestCase):
             store_an_hour_later()
         self.assertEqual(self.stored(), {})
         self.assertEqual([it.args[0] for it in logs.records], sorted(OLD_RELEASE))
+
+    def test_running_worker_keeps_the_schedules_of_one_that_restarts(self):
+        with worker_of(NEW_RELEASE, "--burst") as worker:
+            self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
+        backend = task_backends["released"]
+        backend.store_schedules("default", connections["default"], is_start=False)
+        self.assertEqual(self.stored(), NEW_RELEASE)
+
+    def test_frozen_worker_does_not_return_as_the_newest(self):
+        def listings():
+            return self.driver.fetchval("SELECT count(*) FROM _dqlite_schedule_listings")
+
+        with worker_of(OLD_RELEASE):
+            self.wait_for(OLD_RELEASE)
+            with worker_of(NEW_RELEASE):
+                self.wait_for({**OLD_RELEASE, **NEW_RELEASE})
+                self.driver.execute(
+                    "DELETE FROM _dqlite_schedule_listings WHERE names LIKE '%legacy%'"
+                )
+                deadline = time.monotonic() + WAIT_TIMEOUT_S
+                while listings() == 1 and time.monotonic() < deadline:
+                    time.sleep(0.05)
+                self.assertEqual(self.stored(), {**OLD_RELEASE, **NEW_RELEASE})
 
     def test_next_worker_removes_the_schedules_of_a_stopped_one_at_once(self):
         for release in OLD_RELEASE, NEW_RELEASE:
@@ -110,6 +142,7 @@ class Tasks(unittest.TestCase):
     def setUp(self):
         call_command("flush", interactive=False, verbosity=0)
         connection.cursor().execute("CREATE TABLE IF NOT EXISTS log (fate, attempt)")
+        connection.cursor().execute("DELETE FROM log")
 
     def test_flush_and_inspectdb_know_our_tables(self):
         result, own = add.enqueue(1, 2), connection.connection.queue("own")
@@ -194,6 +227,15 @@ class Tasks(unittest.TestCase):
         result.refresh()
         self.assertEqual(result.status, "FAILED")
         self.assertIs(result.errors[0].exception_class, transaction.TransactionManagementError)
+
+    def test_atomic_task_that_has_caught_a_failover_runs_again(self):
+        result = write.enqueue("fails over")
+        command = [*WORKER, "--backend=atomic", "--burst"]
+        subprocess.run(command, check=True, capture_output=True, timeout=WAIT_TIMEOUT_S)
+        result.refresh()
+        self.assertEqual(result.status, "SUCCESSFUL")
+        rows = connection.cursor().execute("SELECT * FROM log").fetchall()
+        self.assertEqual(rows, [("fails over", 2)])
 
     def test_atomic_task_writes_once(self):
         results = [write.enqueue("raises"), write.enqueue("killed")]

@@ -326,6 +326,10 @@ def requested_rollback_is_quiet() -> None:
             with transaction.atomic():
                 write_and_ignore(end, catcher)
                 transaction.set_rollback(True)
+
+            # After the error, Django creates no savepoint for this block.
+            with transaction.atomic():
+                transaction.set_rollback(True)
         assert names() == ["first"]
 
 
