@@ -334,3 +334,24 @@ def test_operator_sees_a_job_whose_workers_went_under_a_wrong_clock(
     clock.set(0.5)
     figures = listed(url)
     assert (figures["due"], round(figures["oldest_due_s"] / DAY_S)) == (1, YEAR)
+
+
+def test_pause_from_before_the_migration_starts_again(conn, queue, work, clock):
+    for statement in OLD["SCHEMA"]:
+        conn.execute(statement)
+    clock.set(YEAR)
+    queue.put("x")
+    assert conn.fetchrow(OLD["CLAIM"], ["q", 7, HOUR_MS, "old", None])
+    conn.execute(OLD["POSTPONE"], ["q", 7, 600_000, "once", None, 0])
+
+    assert work(0.5) == []
+    assert len(work(0.51)) == 1
+
+
+@pytest.mark.parametrize("pause_s", [3000, DAY_S])
+def test_pause_that_a_worker_has_seen_is_not_due(queue, work, clock, url, pause_s):
+    clock.set(0.52)
+    queue.put("x")
+    queue.get().release(pause_s)
+    assert work(0.5) == []
+    assert listed(url)["due"] == 0

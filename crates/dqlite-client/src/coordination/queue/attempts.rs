@@ -129,7 +129,8 @@ pub const LOOK: &str = concat!(
 pub const REWIND: &str = concat!(
     "UPDATE _dqlite_jobs SET warned = 0, \
      due_at = ", now!(), " + iif(state = 'running', grace_ms, due_at - returned_at), \
-     returned_at = ", now!(), " WHERE id IN (", timed_ahead!(), " LIMIT 1000)"
+     returned_at = ", now!(), ", started_at = min(started_at, ", now!(), ") \
+     WHERE id IN (", timed_ahead!(), " LIMIT 1000)"
 );
 /// Makes waiting jobs ready whose time has come. The limit keeps the transaction small.
 #[rustfmt::skip]

@@ -67,6 +67,9 @@ pub const SCHEMA: &[&str] = &[
     "ALTER TABLE _dqlite_jobs ADD COLUMN interruptions INTEGER",
     "ALTER TABLE _dqlite_jobs ADD COLUMN is_suspect INTEGER",
     "ALTER TABLE _dqlite_jobs ADD COLUMN returned_at INTEGER",
+    // Older tables do not tell when a pause has begun. The start of the attempt is near enough.
+    "UPDATE _dqlite_jobs SET returned_at = started_at \
+     WHERE state = 'waiting' AND started_at IS NOT NULL AND returned_at IS NULL",
     // Only older workers use this index.
     "CREATE INDEX IF NOT EXISTS _dqlite_jobs_due ON _dqlite_jobs (queue, priority, due_at) \
      WHERE ended_at IS NULL",

@@ -17,12 +17,13 @@ pub const SCHEDULES: [&str; 2] = next_run::READ_UNSETTLED;
 const MAX_QUEUES: usize = 100;
 
 /// The job has a time that was counted before the clock was set back, and a worker would take the
-/// job or start that time again. The delay of a `put` stays, and schedules have their own rule.
+/// job or start that time again. Delays and long pauses stay, and schedules have their own rule.
 macro_rules! is_timed_ahead {
     () => {
         "CASE state WHEN 'running' THEN due_at - grace_ms > latest_past \
          WHEN 'waiting' THEN schedule IS NULL AND (created_at > latest_past \
-         AND due_at = created_at OR started_at > latest_past AND due_at >= started_at) END"
+         AND due_at = created_at OR started_at > latest_past \
+         AND due_at BETWEEN started_at AND started_at + 3600000) END"
     };
 }
 
