@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 import logging
 import os
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 from dqlite._core.queue import schedule_times
@@ -31,7 +31,7 @@ _TABLE: Final = "_dqlite_schedule_listings"
 _CREATE: Final = (
     f"CREATE TABLE IF NOT EXISTS {_TABLE} (queue TEXT NOT NULL, worker TEXT NOT NULL,"
     " start INTEGER NOT NULL, names TEXT NOT NULL, due_at INTEGER NOT NULL,"
-    " warned INTEGER NOT NULL DEFAULT 0, is_stopped INTEGER NOT NULL DEFAULT 0,"
+    " missed INTEGER NOT NULL DEFAULT 0, is_stopped INTEGER NOT NULL DEFAULT 0,"
     " PRIMARY KEY (queue, worker)) WITHOUT ROWID"
 )
 _NEXT_START: Final = f"SELECT max({_NOW}, coalesce(max(start), 0) + 1) FROM {_TABLE}"
@@ -39,13 +39,16 @@ _RENEW: Final = (
     f"REPLACE INTO {_TABLE} (queue, worker, start, names, due_at)"
     f" VALUES (?, ?, ?, ?, {_NOW} + {_GRACE_S})"
 )
-_EXPIRE: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND warned AND due_at < {_NOW}"
-_WARN: Final = (
-    f"UPDATE {_TABLE} SET warned = due_at < {_NOW}, due_at = {_NOW} + {_GRACE_S}"
-    f" WHERE queue = ? AND due_at NOT BETWEEN {_NOW} AND {_NOW} + {_GRACE_S}"
+_IS_EXPIRED: Final = "missed >= 2"
+_AGE: Final = (
+    f"UPDATE {_TABLE} SET missed = (missed + 1) * (due_at < {_NOW}), due_at = {_NOW} + {_GRACE_S}"
+    f" WHERE queue = ? AND NOT {_IS_EXPIRED} AND due_at NOT BETWEEN {_NOW} AND {_NOW} + {_GRACE_S}"
 )
-"""Also starts a deadline again that was set before the clock went back."""
-_LISTINGS: Final = f"SELECT worker, names FROM {_TABLE} WHERE queue = ? ORDER BY start"
+"""Counts a missed deadline, or starts one again that was set before the clock went back."""
+_LISTINGS: Final = (
+    f"SELECT worker, names, {_IS_EXPIRED} FROM {_TABLE} WHERE queue = ? ORDER BY start"
+)
+_FORGET_EXPIRED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND {_IS_EXPIRED}"
 _STOP: Final = f"UPDATE {_TABLE} SET is_stopped = 1 WHERE queue = ? AND worker = ?"
 _FORGET_STOPPED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND is_stopped"
 _DEFINITIONS: Final = (
@@ -60,39 +63,40 @@ until its listing expired returns with the same place, and not as the newest."""
 _log: Final = logging.getLogger("django.tasks")
 
 
-def store(
-    conn: Connection, queue: Queue, wanted: dict[str, dict[str, Any]], *, is_start: bool
-) -> None:
-    """Renew the listing of this process, store its schedules, and remove those of other settings.
+Wanted = dict[str, dict[str, Any]]
+"""The arguments of `Queue.schedule`, by the name of the schedule."""
 
-    `wanted` has the arguments of `Queue.schedule` by name.
-    """
+
+class _Changes(NamedTuple):
+    """How the stored schedules differ from the listings."""
+
+    to_store: list[str]
+    to_remove: list[str]
+    has_expired_listing: bool
+
+
+def store(conn: Connection, queue: Queue, wanted: Wanted) -> None:
+    """List and store the schedules of a starting worker, and remove all that nobody lists."""
     with conn.transaction():
-        conn.execute(_CREATE)
-        if is_start:
-            conn.execute(_FORGET_STOPPED, [queue.name])
+        _renew_listing(conn, queue, wanted)
+        conn.execute(_FORGET_STOPPED, [queue.name])
+        removed = _apply_changes(conn, queue, wanted, is_start=True)
+    _log_removals(queue, removed)
 
-        former_owners = _owners(conn, queue)
-        _renew_listing(conn, queue, sorted(wanted))
-        owners = _owners(conn, queue)
-        stored = _stored_definitions(conn, queue)
 
-        for name, arguments in wanted.items():
-            is_outdated = owners[name] == _worker_id() and stored.get(name) != _columns(arguments)
-            if is_outdated or name not in stored:
-                queue.schedule(name, **arguments)
+def renew(conn: Connection, queue: Queue, wanted: Wanted) -> None:
+    """Renew the listing of a running worker, and mend the schedules. `conn` is in autocommit mode.
 
-        removable = stored.keys() if is_start else stored.keys() & former_owners.keys()
-        unlisted = sorted(removable - owners.keys())
-        for name in unlisted:
-            queue.unschedule(name)
+    A transaction begins only if there is a change. A task may keep the GIL for seconds, and this
+    thread would hold the write lock meanwhile.
+    """
+    _renew_listing(conn, queue, wanted)
+    if not any(_changes(conn, queue, wanted, is_start=False)):
+        return
 
-    for name in unlisted:
-        _log.warning(
-            "Removed the schedule %r of the queue %s: no running worker has it in its settings",
-            name,
-            queue.name,
-        )
+    with conn.transaction():
+        removed = _apply_changes(conn, queue, wanted, is_start=False)
+    _log_removals(queue, removed)
 
 
 def mark_stopped(conn: Connection, queue: Queue) -> None:
@@ -105,23 +109,56 @@ def mark_stopped(conn: Connection, queue: Queue) -> None:
         conn.execute(_STOP, [queue.name, _worker_id()])
 
 
-def _renew_listing(conn: Connection, queue: Queue, names: list[str]) -> None:
+def _renew_listing(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     """Renew the listing of this process, and let overdue ones expire."""
-    if names:  # without a listing, an idle worker commits nothing
+    conn.execute(_CREATE)
+    if wanted:  # without a listing, an idle worker commits nothing
         worker = _worker_id()
         start = _starts.setdefault((worker, queue.name), conn.fetchval(_NEXT_START))
-        conn.execute(_RENEW, [queue.name, worker, start, json.dumps(names)])
+        conn.execute(_RENEW, [queue.name, worker, start, json.dumps(sorted(wanted))])
 
-    conn.execute(_EXPIRE, [queue.name])
-    conn.execute(_WARN, [queue.name])
+    conn.execute(_AGE, [queue.name])
 
 
-def _owners(conn: Connection, queue: Queue) -> dict[str, str]:
-    """Return each listed name with the id of the last worker that has listed it."""
+def _changes(conn: Connection, queue: Queue, wanted: Wanted, *, is_start: bool) -> _Changes:
     owners: dict[str, str] = {}
-    for worker, listed in conn.fetch(_LISTINGS, [queue.name]):
-        owners.update(dict.fromkeys(json.loads(listed), worker))
-    return owners
+    expired: set[str] = set()
+    for worker, names, is_expired in conn.fetch(_LISTINGS, [queue.name]):
+        if is_expired:
+            expired.update(json.loads(names))
+        else:
+            owners.update(dict.fromkeys(json.loads(names), worker))
+
+    stored = _stored_definitions(conn, queue)
+    to_store: list[str] = []
+    for name, arguments in wanted.items():
+        is_own = owners.get(name) == _worker_id()
+        if name not in stored or (is_own and stored[name] != _columns(arguments)):
+            to_store.append(name)
+
+    removable = stored.keys() if is_start else stored.keys() & expired
+    return _Changes(to_store, sorted(removable - owners.keys()), bool(expired))
+
+
+def _apply_changes(conn: Connection, queue: Queue, wanted: Wanted, *, is_start: bool) -> list[str]:
+    """Change the schedules inside a transaction, and return the names of the removed ones."""
+    changes = _changes(conn, queue, wanted, is_start=is_start)
+    for name in changes.to_store:
+        queue.schedule(name, **wanted[name])
+    for name in changes.to_remove:
+        queue.unschedule(name)
+
+    conn.execute(_FORGET_EXPIRED, [queue.name])
+    return changes.to_remove
+
+
+def _log_removals(queue: Queue, names: list[str]) -> None:
+    for name in names:
+        _log.warning(
+            "Removed the schedule %r of the queue %s: no running worker has it in its settings",
+            name,
+            queue.name,
+        )
 
 
 def _stored_definitions(conn: Connection, queue: Queue) -> dict[str, tuple[Any, ...]]:

@@ -131,17 +131,15 @@ class TaskBackend(BaseTaskBackend):
             schedules.setdefault(queue_name, {})[name] = arguments
         return schedules
 
-    def store_schedules(self, queue_name: str, database: Any, *, is_start: bool = True) -> None:
+    def store_schedules(self, queue_name: str, database: Any) -> None:
         """Store the schedules of the settings for a queue, and remove those that no worker has.
 
-        Settings without the option `schedules` change nothing. Workers call this at their
-        start, and then regularly with ``is_start=False``.
+        Settings without the option `schedules` change nothing. For workers that start.
         """
         if "schedules" not in self.options:
             return
         wanted = self.schedules().get(queue_name, {})
-        queue = self.queue(queue_name, database)
-        _schedules.store(self._driver(database), queue, wanted, is_start=is_start)
+        _schedules.store(self._driver(database), self.queue(queue_name, database), wanted)
 
     def run(self, job: Job, queue_name: str) -> None:
         """Run the task of a job, and end the attempt. For workers."""

@@ -17,6 +17,7 @@ settings.configure(
             "ENGINE": "dqlite.django",
             "NAME": "tasks",
             "HOST": os.environ["DQLITE_SUITE_HOST"],
+            "AUTOCOMMIT": os.environ.get("AUTOCOMMIT") != "off",
         }
     },
     INSTALLED_APPS=["dqlite.django"],

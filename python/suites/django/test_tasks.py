@@ -9,8 +9,9 @@ import subprocess
 import sys
 import time
 import unittest
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import datetime, timedelta
+from itertools import product
 from unittest import mock
 
 from task_project import add, fork, greet, write
@@ -21,6 +22,10 @@ from django.db import connection, connections, transaction
 from django.tasks import task_backends
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.utils import timezone
+
+import dqlite
+from dqlite.django import _schedules
+from dqlite.django.management.commands.dqlite_worker import _ScheduleKeeper
 
 MANAGE = "import task_project, django.core.management as it; it.execute_from_command_line()"
 WORKER = [sys.executable, "-c", MANAGE, "dqlite_worker", "--verbosity=0"]
@@ -58,7 +63,8 @@ class Deployments(unittest.TestCase):
         return {row[0]: row[1] for row in self.driver.fetch(query, [self.queue.name])}
 
     def age_listings(self, condition):
-        self.driver.execute(f"UPDATE _dqlite_schedule_listings SET due_at = 0 WHERE {condition}")  # noqa: S608
+        update = "UPDATE _dqlite_schedule_listings SET due_at = 0 WHERE "
+        self.driver.execute(update + condition)
 
     def wait_for(self, schedules, *, while_listings_age=False):
         deadline = time.monotonic() + WAIT_TIMEOUT_S
@@ -97,9 +103,7 @@ class Deployments(unittest.TestCase):
 
         def store_an_hour_later():
             self.age_listings("true")
-            task_backends["released"].store_schedules(
-                "default", connections["default"], is_start=False
-            )
+            _schedules.renew(self.driver, self.queue, {})
 
         store_an_hour_later()
         self.assertEqual(self.stored(), OLD_RELEASE)
@@ -111,9 +115,25 @@ class Deployments(unittest.TestCase):
     def test_running_worker_keeps_the_schedules_of_one_that_restarts(self):
         with worker_of(NEW_RELEASE, "--burst") as worker:
             self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
-        backend = task_backends["released"]
-        backend.store_schedules("default", connections["default"], is_start=False)
+        _schedules.renew(self.driver, self.queue, {})
         self.assertEqual(self.stored(), NEW_RELEASE)
+
+    def test_renewal_without_a_change_begins_no_transaction(self):
+        wanted = task_backends["timed"].schedules()["default"]
+        _schedules.store(self.driver, self.queue, wanted)
+        with mock.patch.object(type(self.driver), "transaction") as begin:
+            _schedules.renew(self.driver, self.queue, wanted)
+        begin.assert_not_called()
+
+    def test_renewal_stays_in_the_queue_of_the_write_lock(self):
+        busy = dqlite.BusyError("database is locked")
+        backend = task_backends["released"]
+        with (
+            closing(_ScheduleKeeper(backend, [])) as keeper,
+            mock.patch.object(_schedules, "renew", side_effect=[busy, busy, None]) as renew,
+        ):
+            keeper._renew("default", connections["default"])  # noqa: SLF001 - the subject
+        self.assertEqual(renew.call_count, 3)
 
     def test_frozen_worker_does_not_return_as_the_newest(self):
         def listings():
@@ -132,8 +152,11 @@ class Deployments(unittest.TestCase):
                 self.assertEqual(self.stored(), {**OLD_RELEASE, **NEW_RELEASE})
 
     def test_next_worker_removes_the_schedules_of_a_stopped_one_at_once(self):
-        for release in OLD_RELEASE, NEW_RELEASE:
-            with worker_of(release, "--burst") as worker:
+        for autocommit, release in product(["on", "off"], [OLD_RELEASE, NEW_RELEASE]):
+            with (
+                mock.patch.dict(os.environ, AUTOCOMMIT=autocommit),
+                worker_of(release, "--burst") as worker,
+            ):
                 self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
             self.assertEqual(self.stored(), release)
 

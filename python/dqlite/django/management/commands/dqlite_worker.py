@@ -19,6 +19,7 @@ from dqlite.django import _schedules
 from dqlite.queues import Job
 
 _STOP_TIMEOUT_S: Final = 3.0
+_BUSY_PAUSE_S: Final = 0.05
 
 _log: Final = logging.getLogger("django.tasks")
 
@@ -120,10 +121,11 @@ class _ScheduleKeeper(threading.Thread):
             # The threads of the tasks store the schedules for the first time.
             while not self._closed.wait(_schedules.RENEWAL_INTERVAL_S):
                 for name in self._names:
-                    self._store(name, database)
+                    self._renew(name, database)
 
             # Without the mark, the listing only expires later.
             with suppress(Error, exceptions.Error):
+                database.set_autocommit(True)
                 for name in self._names:
                     queue = self._backend.queue(name, database)
                     _schedules.mark_stopped(database.connection, queue)
@@ -132,13 +134,20 @@ class _ScheduleKeeper(threading.Thread):
         self._closed.set()
         self.join(_STOP_TIMEOUT_S)
 
-    def _store(self, name: str, database: Any) -> None:
-        try:
-            self._backend.store_schedules(name, database, is_start=False)
-        except exceptions.BusyError:
-            pass  # a task has the write lock, so no other worker removes a schedule either
-        except (Error, exceptions.Error) as error:
-            _log.warning(
-                "Cannot store the schedules of the queue %s; trying again: %s", name, error
-            )
-            database.close()
+    def _renew(self, name: str, database: Any) -> None:
+        wanted = self._backend.schedules().get(name, {})
+        while not self._closed.is_set():
+            try:
+                database.set_autocommit(True)
+                _schedules.renew(database.connection, self._backend.queue(name, database), wanted)
+            except exceptions.BusyError:
+                # A long pause could miss each gap between long transactions. Other workers would
+                # use the gaps, and let this listing expire.
+                self._closed.wait(_BUSY_PAUSE_S)
+                continue
+            except (Error, exceptions.Error) as error:
+                _log.warning(
+                    "Cannot store the schedules of the queue %s; trying again: %s", name, error
+                )
+                database.close()
+            return
