@@ -126,17 +126,18 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     @contextmanager
     def raising_first_error(self) -> Generator[None]:
-        """Raise after the body of the outermost block if a caught error prevents its commit."""
+        """Raise after the body of the current block if a caught error prevents its commit."""
+        depth = len(self.atomic_blocks) - 1  # a TestCase has blocks around it
         try:
             yield
         except TransactionManagementError:
             # Django refuses each query after such an error. Only that error can allow a retry.
-            self._check_commit()
+            self._check_commit(depth)
             raise
-        self._check_commit()
+        self._check_commit(depth)
 
-    def _check_commit(self) -> None:
-        if self._requested_rollback == 0:
+    def _check_commit(self, depth: int) -> None:
+        if self._requested_rollback == depth:
             return
 
         if self._is_broken():
@@ -330,7 +331,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _savepoint_rollback(self, sid: str) -> None:
         """Roll back to a savepoint. A broken transaction has none left, and its commit raises."""
-        was_requested = self._requested_rollback is not None
+        # Django has removed the block of this savepoint from the list.
+        was_requested = self._requested_rollback == len(self.atomic_blocks)
         self._requested_rollback = None  # the request was for this block, not for outer ones
 
         if sid not in self._early_savepoints:

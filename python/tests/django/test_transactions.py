@@ -74,6 +74,8 @@ def test_ended_transaction_never_ends_quietly(check: Check, mode: str | None) ->
         "caught_error_is_raised_at_the_end",
         "caught_error_is_raised_by_commit",
         "requested_rollback_is_quiet",
+        "middle_block_keeps_its_error",
+        "run_atomic_may_roll_back_in_a_test_case",
         "run_atomic_returns_only_after_a_commit",
         transaction_mode=mode,
     )

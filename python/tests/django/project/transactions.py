@@ -343,6 +343,34 @@ def first_write_fails_alone() -> None:
     assert names() == ["first", "second"]
 
 
+def middle_block_keeps_its_error() -> None:
+    """The requests of inner blocks do not roll the block around them back quietly."""
+    with (
+        pytest.raises(OperationalError, match="was lost"),
+        transaction.atomic(),
+        transaction.atomic(),
+    ):
+        Item.objects.create(name="lost")
+        for step in (end_by_failover, Item.objects.count):
+            with transaction.atomic():
+                try:
+                    step()
+                except django.db.Error:
+                    transaction.set_rollback(True)
+    assert names() == ["first"]
+
+
+def run_atomic_may_roll_back_in_a_test_case() -> None:
+    """A TestCase has blocks of its own around the call."""
+    from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
+
+    block = transaction.atomic()
+    block._from_testcase = True  # noqa: SLF001 - as a TestCase does
+    with block:
+        assert run_atomic(lambda: (add_one(Item.objects), transaction.set_rollback(True)))
+        assert Item.objects.get().n == 0
+
+
 def run_atomic_returns_only_after_a_commit() -> None:
     """A failover that the work has caught is retried. Other caught errors are raised."""
     from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
