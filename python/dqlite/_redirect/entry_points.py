@@ -7,7 +7,7 @@ import sqlite3
 import sqlite3.dbapi2
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 Opener = Callable[..., Any]
 """Takes the replaced callable, and then the arguments of ``sqlite3.connect``."""
@@ -75,7 +75,10 @@ def _substitute_class(original: Any, opener: Opener) -> Any:
     return _SubstituteType(original.__name__, (original,), members)
 
 
-_ProtocolType: Final[Any] = type(Protocol)
+if TYPE_CHECKING:  # the class has no public name
+    from abc import ABCMeta as _ProtocolType
+else:
+    _ProtocolType = type(Protocol)
 
 
 class _SubstituteType(_ProtocolType):
