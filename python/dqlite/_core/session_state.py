@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Generator
 from copy import copy
 from time import monotonic
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Types
@@ -71,6 +71,9 @@ class Projections:
         if column == 0:
             return self._first_cell
         return _native.Projection("value", types=self._types, column=column)
+
+
+_REPEATED: Final = " (this earlier error has rolled back the transaction)"
 
 
 class SessionState:
@@ -198,7 +201,7 @@ class SessionState:
         if isinstance(error, exceptions.AmbiguousCommitError):
             return error  # an earlier COMMIT was sent, and its outcome stays unknown
 
-        error.message += " (this earlier error has rolled back the transaction)"
+        error.message += _REPEATED
         error.args = (error.message,)
         error.outcome = exceptions.Outcome.NOT_SENT
         if error.retry != "no" or self._is_lost():
@@ -338,6 +341,11 @@ class SessionState:
         if was_sent and self.broken and self._first_error is None:
             # A copy has no traceback, whose frames would keep the connection from being collected.
             self._first_error = copy(error)
+
+
+def is_repeated_by_commit(error: exceptions.Error) -> bool:
+    """Return whether `SessionState.commit_error` has made this error from an earlier one."""
+    return _REPEATED in error.message
 
 
 def confirming(

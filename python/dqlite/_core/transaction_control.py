@@ -51,7 +51,8 @@ def check_readonly(sql: str) -> None:
 def check_read_only_mode(sql: str) -> None:
     """Raise ReadOnlyError for a statement that the session mode ``read_only`` refuses."""
     verb, writes = classify(sql)
-    if (writes and verb not in _OUTSIDE) or _changes_file(verb, sql):
+    changes_rows = writes and verb != "savepoint" and verb not in _OUTSIDE
+    if changes_rows or _changes_file(verb, sql):
         _refuse_in_read_only_mode(verb)
 
 

@@ -1,3 +1,4 @@
+# ruff: noqa: SLF001 - no event of SQLAlchemy can keep a block from ending quietly
 """The errors of an engine, and of a transaction that the node has ended.
 
 SQLAlchemy wraps an error of the driver in one class, the first that has the name of a base class.
@@ -13,6 +14,7 @@ from sqlalchemy import event, exc
 from sqlalchemy.orm import Session
 
 from dqlite import exceptions
+from dqlite._core.session_state import is_repeated_by_commit
 from dqlite.sqlalchemy._connection import session_state
 
 _ENDED_TRANSACTIONS: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
@@ -57,13 +59,10 @@ def _handle_error(context: Any) -> Exception | None:
     if not isinstance(original, exceptions.Error) or wrapped is None:
         return None
 
-    _note_error(context.connection)
+    note_error(context.connection)
     if isinstance(original, exceptions.ReadOnlyError):
         return _rewrapped(wrapped, ReadOnlyError)
-    if (
-        isinstance(original, exceptions.OperationalError)
-        and type(wrapped) is not exc.OperationalError
-    ):
+    if is_repeated_by_commit(original) and type(wrapped) is not exc.OperationalError:
         return _rewrapped(wrapped, exc.OperationalError)  # a commit repeats an IntegrityError
     return None
 
@@ -79,7 +78,7 @@ def _rewrapped(wrapped: Any, cls: type[exc.DBAPIError]) -> exc.DBAPIError:
     )
 
 
-def _note_error(connection: Any) -> None:
+def note_error(connection: Any) -> None:
     """Record whether the last error has ended the transaction of a ``Connection``."""
     if connection is None or connection.closed or connection.invalidated:
         return
@@ -104,12 +103,12 @@ def _keep_block_failing(session: Session, _previous: Any) -> None:
     if transaction is None or transaction.is_active:
         return
 
-    for connection, inner, is_own, _ in set(transaction._connections.values()):  # noqa: SLF001
+    for connection, inner, is_own, _ in set(transaction._connections.values()):
         if inner not in _ENDED_TRANSACTIONS:
             continue
 
-        is_closed = transaction._transaction_is_closed  # noqa: SLF001 - see above
-        transaction._transaction_is_active = lambda is_closed=is_closed: not is_closed()  # noqa: SLF001
+        is_closed = transaction._transaction_is_closed
+        transaction._transaction_is_active = lambda is_closed=is_closed: not is_closed()
         if not is_own:
             _keep_joined_block_failing(connection, inner)
 
@@ -119,6 +118,6 @@ def _keep_joined_block_failing(connection: Any, transaction: Any) -> None:
 
     The commit of an active transaction on an invalidated connection raises the first error.
     """
-    if connection._trans_context_manager is transaction:  # noqa: SLF001 - no public way
+    if connection._trans_context_manager is transaction:
         connection.invalidate()
-        connection._transaction, transaction.is_active = transaction, True  # noqa: SLF001 - as above
+        connection._transaction, transaction.is_active = transaction, True

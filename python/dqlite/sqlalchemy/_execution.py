@@ -10,7 +10,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.session_state import confirming
 from dqlite._core.transaction_control import TAKE_WRITE_LOCK, check_read_only_mode
-from dqlite.sqlalchemy import _foreign_keys, _transactions
+from dqlite.sqlalchemy import _errors, _foreign_keys, _transactions
 from dqlite.sqlalchemy._connection import session_state
 
 
@@ -56,6 +56,10 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         super().post_exec()
         if self._drops_table and not self._driver.in_transaction:  # in autocommit mode
             _foreign_keys.resume(self._driver, "transaction")
+
+    def handle_dbapi_exception(self, e: BaseException) -> None:
+        """Run after a failed statement, also if a listener has hidden the error from ours."""
+        _errors.note_error(self.root_connection)
 
     def _read_level(self) -> ReadLevel:
         dialect: Any = self.dialect

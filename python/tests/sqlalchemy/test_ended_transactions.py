@@ -118,12 +118,16 @@ def test_block_of_an_engine_raises_the_error_of_a_joined_session(
     assert names(conn) == ["next"]
 
 
-def test_block_raises_although_a_listener_translates_errors(engines: Any, make_engine: Any) -> None:
+def test_block_raises_although_a_listener_translates_errors(
+    engines: Any, make_engine: Any, request: pytest.FixtureRequest
+) -> None:
     def translate(context: Any) -> None:
         raise LookupError(str(context.original_exception))
 
     engine = make_engine()
-    sa.event.listen(engine, "handle_error", translate)
+    # A listener of the class runs before those of the engine.
+    sa.event.listen(sa.Engine, "handle_error", translate)
+    request.addfinalizer(lambda: sa.event.remove(sa.Engine, "handle_error", translate))
     with (
         pytest.raises(exc.PendingRollbackError, match=TEXTS["trigger"]),
         orm.Session(engine) as session,
@@ -131,6 +135,11 @@ def test_block_raises_although_a_listener_translates_errors(engines: Any, make_e
         contextlib.suppress(LookupError),
     ):
         flush(session, "trigger")
+
+
+def test_error_of_two_classes_stays_a_programming_error(engines: Any, make_engine: Any) -> None:
+    with make_engine().connect() as connection, pytest.raises(exc.ProgrammingError):
+        connection.execute(sa.select(Order).where(Order.id.in_(range(300_000))))
 
 
 def test_rollback_of_the_program_and_other_failed_flushes_stay_quiet(
