@@ -44,8 +44,8 @@ impl Write {
     }
 }
 
-/// Returns true for the PRAGMA by which a concurrent transaction asks for the write lock. Django
-/// and SQLAlchemy send it before a query `FOR UPDATE`. SQLite ignores it.
+/// Returns true for the PRAGMA by which a concurrent transaction asks for the write lock. The
+/// drivers send it before a query `FOR UPDATE`. SQLite ignores it.
 pub(super) fn is_lock_request(text: &str) -> bool {
     let pragma = sql::statements(text).next().and_then(|it| it.pragma);
     pragma.is_some_and(|it| it.is("dqlite_write_lock"))

@@ -4,7 +4,7 @@ use std::cell::RefMut;
 
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::{self, Statement};
-use dqlite_store::{NewRows, Use};
+use dqlite_store::{NewRows, RowidSupply, Use};
 
 use super::Executor;
 use super::step::Call;
@@ -104,7 +104,7 @@ impl<'a> Executor<'a> {
         let rowids = self.connection.rowids();
         call.write == Write::NewRows
             && call.sql.len() <= MAX_SQL_BYTES
-            && rowids.is_some_and(|it| it.has_concurrent_transactions())
+            && rowids.is_some_and(RowidSupply::has_concurrent_transactions)
             // The client's authorizer must see the client's own statement.
             && !self.functions.has_authorizer()
     }
