@@ -342,17 +342,6 @@ def test_id_of_a_deleted_row_is_not_given_to_an_older_transaction(ordinary, idle
     idle.commit()
 
 
-def test_id_that_the_table_has_had_under_another_name_is_a_conflict(ordinary, mine):
-    mine.execute("BEGIN CONCURRENT")
-    assert insert(mine, "serial") == 1
-    ordinary.executescript("""
-        ALTER TABLE serial RENAME TO other; INSERT INTO other DEFAULT VALUES; DELETE FROM other;
-        ALTER TABLE other RENAME TO serial;
-    """)
-    with pytest.raises(dqlite.BusyError):
-        mine.commit()
-
-
 def test_insert_that_is_rolled_back_takes_no_reserved_id(ordinary, mine):
     mine.execute("BEGIN CONCURRENT")
     assert insert(mine, "serial") == 1

@@ -33,7 +33,7 @@ pub(super) struct Step {
     pub(super) params: Params,
     pub(super) is_query: bool,
     pub(super) inputs: Inputs,
-    pub(super) rowids: Option<Rowids>,
+    pub(super) rowids: Option<Reserved>,
     pub(super) reply: Reply,
 }
 
@@ -44,15 +44,8 @@ pub(super) struct Run<'a> {
     pub(super) params: ParamsRef<'a>,
     pub(super) is_query: bool,
     pub(super) inputs: Inputs,
-    pub(super) rowids: Option<Rowids>,
+    pub(super) rowids: Option<Reserved>,
     pub(super) instructions: u32,
-}
-
-/// The ids of an INSERT.
-pub(super) struct Rowids {
-    pub(super) reserved: Reserved,
-    /// The session's count of schema changes at their reservation.
-    pub(super) schema_changes: u64,
 }
 
 /// What a client has learnt from a statement.
@@ -172,10 +165,7 @@ impl History {
 
 impl Cost {
     fn with(mut self, run: &Run<'_>, reply: &Reply) -> Self {
-        let rowids = run
-            .rowids
-            .as_ref()
-            .map_or(0, |it| size_of_val(it.reserved.ids()));
+        let rowids = run.rowids.as_ref().map_or(0, |it| size_of_val(it.ids()));
         self.instructions += u64::from(run.instructions);
         self.kept_bytes += run.sql.len() + run.params.size(1) + run.inputs.bytes() + rowids;
         match reply {

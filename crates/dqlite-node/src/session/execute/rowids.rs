@@ -4,12 +4,12 @@ use std::cell::RefMut;
 
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::{self, Statement};
-use dqlite_store::{NewRows, RowidSupply, Use};
+use dqlite_store::{NewRows, Reserved, RowidSupply, Use};
 
 use super::Executor;
 use super::step::Call;
 use crate::session::failures::{self, failure};
-use crate::session::history::{Observed, Rowids};
+use crate::session::history::Observed;
 use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Plan};
 use crate::session::verbs::Write;
 
@@ -35,7 +35,7 @@ impl<'a> Executor<'a> {
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
-    ) -> Option<(Result<Observed, Failure>, Option<Rowids>)> {
+    ) -> Option<(Result<Observed, Failure>, Option<Reserved>)> {
         let mut plan = self.plan(call.sql).ok()?;
         let insert = match plan.choose(call.params) {
             Choice::NeedsLock => return None,
@@ -53,18 +53,13 @@ impl<'a> Executor<'a> {
         if self.is_outdated(insert, &stepped) {
             return None;
         }
-
-        let rowids = Rowids {
-            reserved,
-            schema_changes: self.feed.schema_changes(),
-        };
-        Some((stepped, Some(rowids)))
+        Some((stepped, Some(reserved)))
     }
 
     /// Steps the second run of an INSERT with the ids of its first run. `None` if one is taken.
     pub(super) fn step_reserved(
         &self,
-        first_run: &Rowids,
+        reserved: &Reserved,
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Observed>, Failure> {
         let mut plan = self.plan(call.sql)?;
@@ -73,11 +68,7 @@ impl<'a> Executor<'a> {
         else {
             return Ok(None);
         };
-
-        let reserved = &first_run.reserved;
-        let has_new_schema = first_run.schema_changes != self.feed.schema_changes();
-        let can_use = insert.can_use(reserved, has_new_schema);
-        if !can_use.map_err(failures::of_sqlite)? {
+        if !insert.can_use(reserved).map_err(failures::of_sqlite)? {
             return Ok(None);
         }
 

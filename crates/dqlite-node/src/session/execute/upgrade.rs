@@ -155,8 +155,8 @@ impl Executor<'_> {
         step: &Step,
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Observed>, Failure> {
-        if let Some(rowids) = &step.rowids {
-            return self.step_reserved(rowids, call);
+        if let Some(reserved) = &step.rowids {
+            return self.step_reserved(reserved, call);
         }
         if let Some(plan) = self.plans.borrow_mut().get(&step.sql) {
             return self.step(&mut plan.statement, call).map(Some);

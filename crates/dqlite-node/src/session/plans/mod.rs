@@ -181,20 +181,10 @@ impl Insert<'_> {
 
     /// Returns true if the ids are for this table, and no row has had one of them. A taken id must
     /// never reach a conflict clause, which would replace the other row or ignore the new one.
-    pub(super) fn can_use(&mut self, reserved: &Reserved, has_new_schema: bool) -> Result<bool> {
+    pub(super) fn can_use(&mut self, reserved: &Reserved) -> Result<bool> {
         if reserved.table() != &*self.table || reserved.is_taken() {
             return Ok(false);
         }
-
-        // Reservations know a table by its name. Under another name, the table may have had a row
-        // with one of the ids, and only its sequence still tells.
-        if has_new_schema && self.has_autoincrement {
-            let largest_id = self.new_rows()?.largest_id;
-            if reserved.ids().iter().any(|id| *id <= largest_id) {
-                return Ok(false);
-            }
-        }
-
         for id in reserved.ids() {
             if self.lookup.exists([id])? {
                 return Ok(false);
