@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import time
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
@@ -50,7 +51,9 @@ _LISTINGS: Final = (
 )
 _FORGET_EXPIRED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND {_IS_EXPIRED}"
 _STOP: Final = f"UPDATE {_TABLE} SET is_stopped = 1 WHERE queue = ? AND worker = ?"
-_FORGET_STOPPED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND is_stopped"
+_IS_OVERDUE: Final = f"(missed > 0 OR due_at < {_NOW})"
+_OVERDUE: Final = f"SELECT names FROM {_TABLE} WHERE queue = ? AND {_IS_OVERDUE} AND NOT is_stopped"
+_FORGET_GONE: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND (is_stopped OR {_IS_OVERDUE})"
 _DEFINITIONS: Final = (
     "SELECT name, payload, period_ms, offset_ms, cron, zone FROM _dqlite_schedules WHERE queue = ?"
 )
@@ -77,9 +80,15 @@ class _Changes(NamedTuple):
 
 def store(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     """List and store the schedules of a starting worker, and remove all that nobody lists."""
+    # Listings age only while a worker runs, so an overdue one may be days old. This worker must not
+    # run the jobs of its schedules. But after an outage, the owner is about to renew the listing.
+    if _overdue_names(conn, queue) - wanted.keys():
+        time.sleep(2 * RENEWAL_INTERVAL_S)
+
     with conn.transaction():
+        conn.execute(_CREATE)
+        conn.execute(_FORGET_GONE, [queue.name])
         _renew_listing(conn, queue, wanted)
-        conn.execute(_FORGET_STOPPED, [queue.name])
         removed = _apply_changes(conn, queue, wanted, is_start=True)
     _log_removals(queue, removed)
 
@@ -107,6 +116,13 @@ def mark_stopped(conn: Connection, queue: Queue) -> None:
     """
     if _has_table(conn, _TABLE):
         conn.execute(_STOP, [queue.name, _worker_id()])
+
+
+def _overdue_names(conn: Connection, queue: Queue) -> set[str]:
+    """Return the names in the listings of workers that were killed, or could not renew them."""
+    if not _has_table(conn, _TABLE):
+        return set()
+    return {name for (names,) in conn.fetch(_OVERDUE, [queue.name]) for name in json.loads(names)}
 
 
 def _renew_listing(conn: Connection, queue: Queue, wanted: Wanted) -> None:

@@ -112,6 +112,16 @@ class Deployments(unittest.TestCase):
         self.assertEqual(self.stored(), {})
         self.assertEqual([it.args[0] for it in logs.records], sorted(OLD_RELEASE))
 
+    def test_starting_worker_removes_the_schedules_of_one_that_was_killed_long_ago(self):
+        with worker_of(OLD_RELEASE) as worker:
+            self.wait_for(OLD_RELEASE)
+            worker.kill()
+        self.age_listings("true")
+
+        with worker_of(NEW_RELEASE, "--burst") as worker:
+            self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
+        self.assertEqual(self.stored(), NEW_RELEASE)
+
     def test_running_worker_keeps_the_schedules_of_one_that_restarts(self):
         with worker_of(NEW_RELEASE, "--burst") as worker:
             self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
