@@ -114,10 +114,15 @@ def _keep_block_failing(session: Session, _previous: Any) -> None:
 
 
 def _keep_joined_block_failing(connection: Any, transaction: Any) -> None:
-    """Do the same for ``with engine.begin()``, if the flush has rolled back its transaction.
+    """Do the same for ``with engine.begin()``, if the flush has rolled back its transaction."""
+    error = commit_error(connection)
+    if connection._trans_context_manager is not transaction or error is None:
+        return
 
-    The commit of an active transaction on an invalidated connection raises the first error.
-    """
-    if connection._trans_context_manager is transaction:
-        connection.invalidate()
-        connection._transaction, transaction.is_active = transaction, True
+    def refuse_commit(_connection: Any) -> None:
+        # The block may have ended with an exception, and a later transaction may commit.
+        if connection.get_transaction() is transaction:
+            raise error
+
+    connection._transaction, transaction.is_active = transaction, True
+    event.listen(connection, "commit", refuse_commit, once=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
@@ -18,6 +19,11 @@ class DqliteExecutionContext(SQLiteExecutionContext):
     """Prepares the connection for SELECT ... FOR UPDATE and for DROP TABLE."""
 
     _drops_table = False
+
+    def create_cursor(self) -> Any:
+        """Return the cursor for this statement."""
+        self._restore_options()
+        return super().create_cursor()
 
     def create_default_cursor(self) -> Any:
         """Return a cursor of the connection that answers this statement."""
@@ -60,6 +66,31 @@ class DqliteExecutionContext(SQLiteExecutionContext):
     def handle_dbapi_exception(self, e: BaseException) -> None:
         """Run after a failed statement, also if a listener has hidden the error from ours."""
         _errors.note_error(self.root_connection)
+
+    def _restore_options(self) -> None:
+        """Apply the options of the ``Connection`` to a driver's connection that lacks them.
+
+        After a failover, SQLAlchemy takes another connection from the pool without them. A
+        connection with the mode ``read_only`` would then write.
+        """
+        dialect: Any = self.dialect
+        options = self.root_connection.get_execution_options()
+        names = [name for name in dialect.connection_characteristics if name in options]
+        if not names:
+            return
+
+        # SQLAlchemy adds a callback whenever it applies such options. The pool resets them by it.
+        pooled: Any = self.root_connection.connection
+        record = pooled._connection_record  # noqa: SLF001 - no public way
+        if record is None or record.finalize_callback:  # a detached connection has no record
+            return
+
+        for name in names:
+            characteristic = dialect.connection_characteristics[name]
+            if characteristic.transactional:
+                characteristic.set_characteristic(dialect, pooled.dbapi_connection, options[name])
+                reset = partial(characteristic.reset_characteristic, dialect)
+                record.finalize_callback.append(reset)
 
     def _read_level(self) -> ReadLevel:
         dialect: Any = self.dialect

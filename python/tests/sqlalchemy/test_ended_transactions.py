@@ -118,6 +118,45 @@ def test_block_of_an_engine_raises_the_error_of_a_joined_session(
     assert names(conn) == ["next"]
 
 
+def test_error_of_a_joined_session_leaves_the_connection_as_it_is(
+    engines: Any, make_engine: Any, conn: Any
+) -> None:
+    with make_engine().connect() as connection:
+        with connection.begin():
+            connection.exec_driver_sql("CREATE TEMP TABLE notes (v)")
+        with pytest.raises(exc.IntegrityError), connection.begin():
+            flush(orm.Session(connection), "trigger")
+
+        with connection.begin():
+            connection.exec_driver_sql("INSERT INTO notes VALUES (1)")
+            insert(connection, "next")
+    assert names(conn) == ["next"]
+
+
+def test_options_of_a_connection_hold_after_a_failover(
+    engines: Any, make_engine: Any, conn: Any
+) -> None:
+    def lose_session(connection: sa.Connection) -> None:
+        with pytest.raises(exc.OperationalError):
+            connection.exec_driver_sql("UPDATE orders SET name = 'failover'")
+        connection.rollback()
+
+    engine = make_engine()
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        lose_session(connection)
+        insert(connection, "committed")
+
+    with engine.connect().execution_options(dqlite_session_mode="read_only") as connection:
+        connection.invalidate()
+        with pytest.raises(exc.OperationalError, match="read_only"):
+            insert(connection, "refused")
+
+    # The pool has reset both options.
+    with engine.connect() as connection:
+        insert(connection, "rolled back")
+    assert names(conn) == ["committed"]
+
+
 def test_block_raises_although_a_listener_translates_errors(
     engines: Any, make_engine: Any, request: pytest.FixtureRequest
 ) -> None:
