@@ -119,10 +119,12 @@ def _keep_joined_block_failing(connection: Any, transaction: Any) -> None:
     if connection._trans_context_manager is not transaction or error is None:
         return
 
-    def refuse_commit(_connection: Any) -> None:
-        # The block may have ended with an exception, and a later transaction may commit.
+    def refuse(*_arguments: Any) -> None:
+        # The block may have ended with an exception, and a later transaction may have begun.
         if connection.get_transaction() is transaction:
             raise error
 
     connection._transaction, transaction.is_active = transaction, True
-    event.listen(connection, "commit", refuse_commit, once=True)
+    event.listen(connection, "commit", refuse)
+    # A statement would begin a transaction of the driver, which the next block would commit.
+    event.listen(connection, "before_cursor_execute", refuse)

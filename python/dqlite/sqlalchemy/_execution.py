@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from functools import partial
 from typing import Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
@@ -11,7 +10,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.session_state import confirming
 from dqlite._core.transaction_control import TAKE_WRITE_LOCK, check_read_only_mode
-from dqlite.sqlalchemy import _errors, _foreign_keys, _transactions
+from dqlite.sqlalchemy import _errors, _foreign_keys, _options, _transactions
 from dqlite.sqlalchemy._connection import session_state
 
 
@@ -22,7 +21,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def create_cursor(self) -> Any:
         """Return the cursor for this statement."""
-        self._restore_options()
+        _options.restore(self.root_connection)
         return super().create_cursor()
 
     def create_default_cursor(self) -> Any:
@@ -41,10 +40,6 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def prepare_connection(self) -> None:
         """Run before each statement, where SQLAlchemy handles the errors of the driver."""
-        # In autocommit mode, the driver does not look at its session mode.
-        if self._driver.autocommit is True and self._driver.session_mode == "read_only":
-            check_read_only_mode(self.unicode_statement or "")
-
         dialect: Any = self.dialect
         if getattr(self.compiled, "is_for_update", False):
             self._take_write_lock()
@@ -53,6 +48,10 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def at_level(self) -> AbstractContextManager[None]:
         """Return the block in which the statement runs, with the BEGIN that may precede it."""
+        # In autocommit mode, the driver does not look at its session mode.
+        if self._driver.autocommit is True and self._driver.session_mode == "read_only":
+            check_read_only_mode(self.unicode_statement or "")
+
         core = session_state(self.root_connection)
         core.is_managed = True
         return confirming(core, self._read_level())
@@ -66,31 +65,6 @@ class DqliteExecutionContext(SQLiteExecutionContext):
     def handle_dbapi_exception(self, e: BaseException) -> None:
         """Run after a failed statement, also if a listener has hidden the error from ours."""
         _errors.note_error(self.root_connection)
-
-    def _restore_options(self) -> None:
-        """Apply the options of the ``Connection`` to a driver's connection that lacks them.
-
-        After a failover, SQLAlchemy takes another connection from the pool without them. A
-        connection with the mode ``read_only`` would then write.
-        """
-        dialect: Any = self.dialect
-        options = self.root_connection.get_execution_options()
-        names = [name for name in dialect.connection_characteristics if name in options]
-        if not names:
-            return
-
-        # SQLAlchemy adds a callback whenever it applies such options. The pool resets them by it.
-        pooled: Any = self.root_connection.connection
-        record = pooled._connection_record  # noqa: SLF001 - no public way
-        if record is None or record.finalize_callback:  # a detached connection has no record
-            return
-
-        for name in names:
-            characteristic = dialect.connection_characteristics[name]
-            if characteristic.transactional:
-                characteristic.set_characteristic(dialect, pooled.dbapi_connection, options[name])
-                reset = partial(characteristic.reset_characteristic, dialect)
-                record.finalize_callback.append(reset)
 
     def _read_level(self) -> ReadLevel:
         dialect: Any = self.dialect

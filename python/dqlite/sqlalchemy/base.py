@@ -21,7 +21,7 @@ from dqlite._core.transaction_control import SessionMode
 from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
-from dqlite.sqlalchemy import _errors, _foreign_keys, _pool_events, _transactions
+from dqlite.sqlalchemy import _errors, _foreign_keys, _options, _pool_events, _transactions
 from dqlite.sqlalchemy._connection import EngineConnection, session_state
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._url import arguments, target_of
@@ -169,6 +169,12 @@ class BaseDialect(SQLiteDialect_pysqlite):
         """Leave out the views of the change feed."""
         base: Any = super()
         return _without_own(base.get_view_names(connection, *args, **kw))
+
+    def _set_connection_characteristics(self, connection: Any, characteristics: Any) -> None:
+        _options.restore(connection)
+        base: Any = super()
+        base._set_connection_characteristics(connection, characteristics)  # noqa: SLF001 - our base
+        _options.note_applied(connection, characteristics)
 
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
         """Execute a statement with parameters."""

@@ -133,6 +133,29 @@ def test_error_of_a_joined_session_leaves_the_connection_as_it_is(
     assert names(conn) == ["next"]
 
 
+def test_no_statement_follows_the_error_of_a_joined_session(
+    engines: Any, make_engine: Any, conn: Any
+) -> None:
+    with make_engine().connect() as connection:
+        with pytest.raises(exc.PendingRollbackError), connection.begin():
+            write_and_ignore(orm.Session(connection), flush, "trigger", is_nested=False)
+            insert(connection, "second half")
+
+        with connection.begin():
+            insert(connection, "next")
+    assert names(conn) == ["next"]
+
+
+def test_option_that_was_refused_has_no_effect(engines: Any, make_engine: Any, conn: Any) -> None:
+    with make_engine().connect() as connection:
+        insert(connection, "first")
+        with pytest.raises(exc.InvalidRequestError):
+            connection.execution_options(isolation_level="AUTOCOMMIT")
+        insert(connection, "second")
+        connection.rollback()
+    assert names(conn) == []
+
+
 def test_options_of_a_connection_hold_after_a_failover(
     engines: Any, make_engine: Any, conn: Any
 ) -> None:
@@ -148,8 +171,10 @@ def test_options_of_a_connection_hold_after_a_failover(
 
     with engine.connect().execution_options(dqlite_session_mode="read_only") as connection:
         connection.invalidate()
-        with pytest.raises(exc.OperationalError, match="read_only"):
-            insert(connection, "refused")
+        connection.execution_options(isolation_level="AUTOCOMMIT")
+        for rows in ([{"name": "one"}], [{"name": "two"}, {"name": "three"}]):
+            with pytest.raises(exc.OperationalError, match="read_only"):
+                connection.execute(sa.insert(Order), rows)
 
     # The pool has reset both options.
     with engine.connect() as connection:
