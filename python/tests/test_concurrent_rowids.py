@@ -342,6 +342,14 @@ def test_id_of_a_deleted_row_is_not_given_to_an_older_transaction(ordinary, idle
     idle.commit()
 
 
+def test_insert_takes_no_lock_after_another_client_has_renamed_the_key(ordinary, mine):
+    insert_concurrently(mine, "plain")
+    ordinary.execute("ALTER TABLE plain RENAME COLUMN id TO number")
+    mine.execute("BEGIN CONCURRENT")
+    assert [insert(mine, "plain"), insert(ordinary, "plain")] == [2, 3]
+    mine.commit()
+
+
 def test_insert_that_is_rolled_back_takes_no_reserved_id(ordinary, mine):
     mine.execute("BEGIN CONCURRENT")
     assert insert(mine, "serial") == 1

@@ -13,6 +13,13 @@ use crate::session::history::Observed;
 use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Plan};
 use crate::session::verbs::Write;
 
+/// What a private INSERT does if its plan does not fit the schema.
+#[derive(Clone, Copy)]
+enum IfOutdated {
+    PlanAgain,
+    TakeLock,
+}
+
 impl<'a> Executor<'a> {
     /// Steps a statement whose writes hold the lock. An INSERT skips the rowids that concurrent
     /// transactions have reserved.
@@ -36,6 +43,15 @@ impl<'a> Executor<'a> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Option<(Result<Observed, Failure>, Option<Reserved>)> {
+        self.step_by_plan(statement, call, IfOutdated::PlanAgain)
+    }
+
+    fn step_by_plan(
+        &self,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+        if_outdated: IfOutdated,
+    ) -> Option<(Result<Observed, Failure>, Option<Reserved>)> {
         let mut plan = self.plan(call.sql).ok()?;
         let insert = match plan.choose(call.params) {
             Choice::NeedsLock => return None,
@@ -43,8 +59,17 @@ impl<'a> Executor<'a> {
             Choice::Rewritten(insert) => insert,
         };
 
-        // In this order, because the query can be the first read of the transaction.
-        let rows = self.new_rows(insert)?;
+        // The store tells of a new schema only at a write. This query comes before that, and fails
+        // if another client has renamed the key.
+        let Some(rows) = self.new_rows(insert) else {
+            drop(plan);
+            self.plans.borrow_mut().clear();
+            return match if_outdated {
+                IfOutdated::PlanAgain => self.step_by_plan(statement, call, IfOutdated::TakeLock),
+                IfOutdated::TakeLock => None,
+            };
+        };
+        // The query can be the first read of the transaction, which has no state before it.
         let state = self.connection.state_number()?;
 
         let rewritten = self.rewritten(insert)?;
