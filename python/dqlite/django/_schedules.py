@@ -26,6 +26,8 @@ RENEWAL_INTERVAL_S: Final = 5.0
 _GRACE_S: Final = 20
 """A listing expires in two steps of this time, like the claim of a job. So it survives an outage
 and a jump of the leader's clock, after which all listings are overdue at once."""
+_LOOKS: Final = 4
+"""A starting worker looks so often at an overdue listing, twice in each interval of renewals."""
 
 _NOW: Final = "CAST(strftime('%s', 'now') AS INTEGER)"
 _TABLE: Final = "_dqlite_schedule_listings"
@@ -51,9 +53,11 @@ _LISTINGS: Final = (
 )
 _FORGET_EXPIRED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND {_IS_EXPIRED}"
 _STOP: Final = f"UPDATE {_TABLE} SET is_stopped = 1 WHERE queue = ? AND worker = ?"
-_IS_OVERDUE: Final = f"(missed > 0 OR due_at < {_NOW})"
-_OVERDUE: Final = f"SELECT names FROM {_TABLE} WHERE queue = ? AND {_IS_OVERDUE} AND NOT is_stopped"
-_FORGET_GONE: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND (is_stopped OR {_IS_OVERDUE})"
+_FORGET_STOPPED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND is_stopped"
+_OVERDUE: Final = (
+    f"SELECT worker, names FROM {_TABLE} WHERE queue = ? AND (missed > 0 OR due_at < {_NOW})"
+)
+_FORGET: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND worker = ?"
 _DEFINITIONS: Final = (
     "SELECT name, payload, period_ms, offset_ms, cron, zone FROM _dqlite_schedules WHERE queue = ?"
 )
@@ -81,15 +85,24 @@ class _Changes(NamedTuple):
 def store(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     """List and store the schedules of a starting worker, and remove all that nobody lists."""
     # Listings age only while a worker runs, so an overdue one may be days old. This worker must not
-    # run the jobs of its schedules. But after an outage, the owner is about to renew the listing.
-    if _overdue_names(conn, queue) - wanted.keys():
-        time.sleep(2 * RENEWAL_INTERVAL_S)
+    # run the jobs of its schedules. But after an outage or a long transaction, the owner is about
+    # to renew it. So the owner gets several turns of the write lock, and not only some time.
+    silent: set[str] | None = None
+    removed: list[str] = []
+    for looks_left in reversed(range(_LOOKS)):
+        with conn.transaction():
+            conn.execute(_CREATE)
+            conn.execute(_FORGET_STOPPED, [queue.name])
+            overdue = _overdue_workers(conn, queue, wanted)
+            silent = overdue if silent is None else silent & overdue
 
-    with conn.transaction():
-        conn.execute(_CREATE)
-        conn.execute(_FORGET_GONE, [queue.name])
-        _renew_listing(conn, queue, wanted)
-        removed = _apply_changes(conn, queue, wanted, is_start=True)
+            if not silent or looks_left == 0:
+                for worker in silent:
+                    conn.execute(_FORGET, [queue.name, worker])
+                _renew_listing(conn, queue, wanted)
+                removed = _apply_changes(conn, queue, wanted, is_start=True)
+                break
+        time.sleep(RENEWAL_INTERVAL_S / 2)
     _log_removals(queue, removed)
 
 
@@ -118,11 +131,10 @@ def mark_stopped(conn: Connection, queue: Queue) -> None:
         conn.execute(_STOP, [queue.name, _worker_id()])
 
 
-def _overdue_names(conn: Connection, queue: Queue) -> set[str]:
-    """Return the names in the listings of workers that were killed, or could not renew them."""
-    if not _has_table(conn, _TABLE):
-        return set()
-    return {name for (names,) in conn.fetch(_OVERDUE, [queue.name]) for name in json.loads(names)}
+def _overdue_workers(conn: Connection, queue: Queue, wanted: Wanted) -> set[str]:
+    """Return the workers that have not renewed their listing, and have other schedules."""
+    listings = conn.fetch(_OVERDUE, [queue.name])
+    return {worker for worker, names in listings if set(json.loads(names)) - wanted.keys()}
 
 
 def _renew_listing(conn: Connection, queue: Queue, wanted: Wanted) -> None:

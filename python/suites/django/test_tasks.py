@@ -122,6 +122,20 @@ class Deployments(unittest.TestCase):
             self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
         self.assertEqual(self.stored(), NEW_RELEASE)
 
+    def test_starting_worker_keeps_a_listing_that_is_renewed_before_its_last_look(self):
+        with worker_of(OLD_RELEASE) as worker:
+            self.wait_for(OLD_RELEASE)
+            worker.kill()
+        self.age_listings("true")
+
+        # The starting worker gets the write lock twice before the owner of the listing does.
+        renewal = "UPDATE _dqlite_schedule_listings SET due_at = unixepoch() + 20"
+        pauses = iter(["SELECT 1", renewal])
+        with mock.patch.object(_schedules, "time") as clock:
+            clock.sleep.side_effect = lambda _: self.driver.execute(next(pauses))
+            _schedules.store(self.driver, self.queue, {})
+        self.assertEqual(self.stored(), OLD_RELEASE)
+
     def test_running_worker_keeps_the_schedules_of_one_that_restarts(self):
         with worker_of(NEW_RELEASE, "--burst") as worker:
             self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
