@@ -31,7 +31,7 @@ ALSO_IN_RUST = {"conn", "connection", "node", "pool"}
 FOREIGN = {"delete_rows", "enable_counts", "execute_if", "non_atomic_requests", "register_function"}
 FOREIGN |= {"ca_file", "max_over_time", "rule_files"}  # Prometheus
 FOREIGN |= {"include_name"}  # Alembic
-FOREIGN |= {"create_savepoint", "join_transaction_mode"}  # SQLAlchemy
+FOREIGN |= {"control_fully", "create_savepoint", "join_transaction_mode"}  # SQLAlchemy
 
 
 def spans(page):

@@ -30,7 +30,9 @@ async def async_driver_connection(session: AsyncSession) -> async_dbapi.Connecti
 
 def session_state(connection: Any) -> Executor:
     """Return the state of the session behind a ``Connection`` of SQLAlchemy."""
-    core: Executor = connection.connection.driver_connection._core  # noqa: SLF001 - of this package
+    # The pool's own `driver_connection` is None after `detach`.
+    driver = connection.dialect.get_driver_connection(connection.connection.dbapi_connection)
+    core: Executor = driver._core  # noqa: SLF001 - of this package
     return core
 
 

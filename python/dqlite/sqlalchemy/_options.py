@@ -37,11 +37,13 @@ def restore(connection: Any) -> None:
         return
 
     dialect, pooled = connection.dialect, connection.connection
-    resets = pooled._connection_record.finalize_callback  # noqa: SLF001 - no public way
+    record = pooled._connection_record  # noqa: SLF001 - no public way
     for name, value in applied.options.items():
         characteristic = dialect.connection_characteristics[name]
         if characteristic.transactional:
             characteristic.set_characteristic(dialect, pooled.dbapi_connection, value)
-            resets.append(partial(characteristic.reset_characteristic, dialect))
+            if record is not None:  # a detached connection does not return to the pool
+                reset = partial(characteristic.reset_characteristic, dialect)
+                record.finalize_callback.append(reset)
 
     _APPLIED[connection] = applied._replace(pooled=pooled)

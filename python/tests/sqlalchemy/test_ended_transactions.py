@@ -146,6 +146,19 @@ def test_no_statement_follows_the_error_of_a_joined_session(
     assert names(conn) == ["next"]
 
 
+def test_detached_connection_works_with_its_options(
+    engines: Any, make_engine: Any, conn: Any
+) -> None:
+    with make_engine().connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        connection.invalidate()
+        assert connection.connection.is_valid
+        connection.detach()
+        insert(connection, "committed")
+        with pytest.raises(exc.IntegrityError):
+            insert(connection, "committed")
+    assert names(conn) == ["committed"]
+
+
 def test_option_that_was_refused_has_no_effect(engines: Any, make_engine: Any, conn: Any) -> None:
     with make_engine().connect() as connection:
         insert(connection, "first")
