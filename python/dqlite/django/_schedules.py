@@ -55,7 +55,8 @@ _FORGET_EXPIRED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND {_IS_EXPIRED
 _STOP: Final = f"UPDATE {_TABLE} SET is_stopped = 1 WHERE queue = ? AND worker = ?"
 _FORGET_STOPPED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND is_stopped"
 _OVERDUE: Final = (
-    f"SELECT worker, names FROM {_TABLE} WHERE queue = ? AND (missed > 0 OR due_at < {_NOW})"
+    f"SELECT worker, names FROM {_TABLE} WHERE queue = ? AND NOT is_stopped"
+    f" AND (missed > 0 OR due_at < {_NOW})"
 )
 _FORGET: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND worker = ?"
 _DEFINITIONS: Final = (
@@ -92,11 +93,12 @@ def store(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     for looks_left in reversed(range(_LOOKS)):
         with conn.transaction():
             conn.execute(_CREATE)
-            conn.execute(_FORGET_STOPPED, [queue.name])
             overdue = _overdue_workers(conn, queue, wanted)
             silent = overdue if silent is None else silent & overdue
 
             if not silent or looks_left == 0:
+                # A listing goes only together with its schedules, or nobody would remove them.
+                conn.execute(_FORGET_STOPPED, [queue.name])
                 for worker in silent:
                     conn.execute(_FORGET, [queue.name, worker])
                 _renew_listing(conn, queue, wanted)

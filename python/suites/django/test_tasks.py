@@ -136,6 +136,24 @@ class Deployments(unittest.TestCase):
             _schedules.store(self.driver, self.queue, {})
         self.assertEqual(self.stored(), OLD_RELEASE)
 
+    def test_start_that_is_interrupted_forgets_no_listing(self):
+        with worker_of(OLD_RELEASE) as killed:
+            self.wait_for(OLD_RELEASE)
+            with worker_of(NEW_RELEASE, "--burst") as stopped:
+                self.assertEqual(stopped.wait(WAIT_TIMEOUT_S), 0)
+            killed.kill()
+        self.age_listings("true")
+
+        with mock.patch.object(_schedules, "time") as clock, self.assertRaises(SystemExit):
+            clock.sleep.side_effect = SystemExit
+            _schedules.store(self.driver, self.queue, {})
+
+        with self.assertLogs("django.tasks", "WARNING"):
+            for _ in range(2):
+                self.age_listings("true")
+                _schedules.renew(self.driver, self.queue, {})
+        self.assertEqual(self.stored(), {})
+
     def test_running_worker_keeps_the_schedules_of_one_that_restarts(self):
         with worker_of(NEW_RELEASE, "--burst") as worker:
             self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
