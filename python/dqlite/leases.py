@@ -74,8 +74,10 @@ class Lease:
                 with connection.transaction("deferred"):
                     finish(self._core.guard(connection._core))
                     yield connection
-                    # A session that was lost during a pause would make COMMIT ambiguous.
-                    finish(self._core.guard(connection._core))
+                    # A session that was lost during a pause would make COMMIT ambiguous. The commit
+                    # of a broken transaction is not sent, and raises the first error.
+                    if not connection._core.broken:
+                        finish(self._core.guard(connection._core))
             except exceptions.OperationalError as error:
                 finish(self._core.explain(error, connection._core))
                 raise

@@ -145,6 +145,17 @@ def test_renewals_use_the_custom_stream(conn, database, until):
     assert len(streams) > before
 
 
+def test_transaction_raises_the_caught_error_that_has_ended_it(conn):
+    conn.execute("CREATE TABLE t (v UNIQUE ON CONFLICT ROLLBACK)")
+    with (
+        conn.lease("a", ttl=HOUR) as lease,
+        pytest.raises(dqlite.IntegrityError, match="this earlier error"),
+        lease.transaction(),
+        pytest.raises(dqlite.IntegrityError),
+    ):
+        conn.execute("INSERT INTO t VALUES (1), (1)")
+
+
 def test_transaction_longer_than_the_ttl_keeps_the_lease(conn, relay, database, until):
     with dqlite.connect(relay, database=database) as other, ThreadPoolExecutor() as threads:
 

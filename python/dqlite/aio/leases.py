@@ -72,8 +72,10 @@ class Lease:
                 async with connection.transaction("deferred"):
                     await self._core.guard(connection._core)
                     yield connection
-                    # A session that was lost during a pause would make COMMIT ambiguous.
-                    await self._core.guard(connection._core)
+                    # A session that was lost during a pause would make COMMIT ambiguous. The commit
+                    # of a broken transaction is not sent, and raises the first error.
+                    if not connection._core.broken:
+                        await self._core.guard(connection._core)
             except exceptions.OperationalError as error:
                 await self._core.explain(error, connection._core)
                 raise
