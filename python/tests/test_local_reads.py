@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
@@ -115,14 +116,25 @@ def test_local_query_reads_its_own_table_after_a_snapshot_that_hides_a_drop(
                 conn.execute(f"create table {table} as select '{table}' as v")
 
     def shorten_log():
+        # The node writes snapshots in the background. The first new one may be under way already.
+        seen = set((tmp_path / "1").glob("snapshot-*.meta"))
+        wanted = len(seen) + 3
         with leader.connect("other") as conn:
-            for version in range(1, 41):
-                conn.execute(f"pragma user_version = {version}")
+
+            def write():
+                conn.execute(f"pragma user_version = {next(versions)}")
+                seen.update((tmp_path / "1").glob("snapshot-*.meta"))
+                return len(seen) >= wanted
+
+            until(write)
 
     def has_arrived(table):
         with dqlite.connect(node, database="app", consistency="local") as new:
-            return new.fetchval("select name from sqlite_schema order by rowid desc") == table
+            newest = new.fetchval("select name from sqlite_schema order by rowid desc")
+            # The leader answers while the node has not caught up.
+            return (newest, new.address) == (table, second)
 
+    versions = itertools.count(1)
     first, second = addresses(2)
     options = {"snapshot_threshold": 16, "snapshot_trailing": 16, "manage_roles": False}
     with (
@@ -134,7 +146,7 @@ def test_local_query_reads_its_own_table_after_a_snapshot_that_hides_a_drop(
         create("a", "b", "c")
         until(lambda: has_arrived("c"))
         with dqlite.connect(node, database="app", consistency="local") as local:
-            assert local.fetchval("select v from a") == "a"
+            assert (local.fetchval("select v from a"), local.address) == ("a", second)
 
             # A spare gets no entries, so it catches up by a snapshot.
             client.assign(node.id, dqlite.Role.SPARE)
@@ -148,8 +160,7 @@ def test_local_query_reads_its_own_table_after_a_snapshot_that_hides_a_drop(
             # Now the new database has the schema version that the connection remembers.
             create("c")
             until(lambda: has_arrived("c"))
-            assert local.fetchval("select v from a") == "a"
-            assert local.address == second
+            assert (local.fetchval("select v from a"), local.address) == ("a", second)
 
 
 INSERT = "insert into t(a) values (?)"
