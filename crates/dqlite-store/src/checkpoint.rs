@@ -60,16 +60,19 @@ impl Store {
         Ok(root)
     }
 
-    /// Frees the slots that no state and no root reaches.
-    pub fn sweep(&self) -> io::Result<()> {
+    /// Frees the slots that no state and no root reaches. Returns the size of the pages that stay,
+    /// which includes deleted data that a reader or an older root still needs.
+    pub fn sweep(&self) -> io::Result<u64> {
+        let kept = self.page_file.sweep()?;
+
         let bytes = |root: Root| root.databases.iter().map(entry_bytes).sum::<u64>();
-        let roots = self.page_file.sweep()?.into_iter().rev();
+        let roots = kept.roots.into_iter().rev();
         let mut sizes = roots.map(|root| root.map(bytes));
         let newest = sizes.next().flatten();
         // A third root exists until a checkpoint has removed it, and also keeps deleted data.
         let older = sizes.reduce(|one, other| Some(one?.max(other?)));
         *lock(&self.root_bytes) = [older.unwrap_or(newest), newest];
-        Ok(())
+        Ok(kept.pages * PAGE_BYTES as u64)
     }
 
     /// Reads a snapshot of format 1. Large data goes to the page file as it arrives.
@@ -82,7 +85,7 @@ impl Store {
             let swept = if self.page_file.is_used() {
                 Ok(())
             } else {
-                self.sweep()
+                self.sweep().map(drop)
             };
             match swept.and_then(|()| self.write_pages(snapshot)) {
                 // A node whose disk has no room for the migration starts if its memory has.

@@ -17,6 +17,7 @@ pub(crate) mod page_maintenance;
 pub(crate) mod page_transfer;
 pub(crate) mod sizes;
 pub(crate) mod snapshot_transfer;
+mod sweep_schedule;
 pub(crate) mod thread_activity;
 pub(crate) mod traffic;
 

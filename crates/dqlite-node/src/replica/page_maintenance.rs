@@ -10,6 +10,7 @@ use dqlite_proto::Role;
 use dqlite_raft::Peer;
 use dqlite_store::{BlockRequest, CheckPosition, Damage};
 
+use super::sweep_schedule::SweepSchedule;
 use super::{Replica, page_transfer};
 use crate::config::OnDamage;
 use crate::status::node_state::NodeState;
@@ -24,11 +25,6 @@ const UNUSED_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKED_PAGES: u32 = 256;
 /// A check of all pages begins at each start, and so long after the last one has ended.
 const CHECK_PAUSE: Duration = Duration::from_hours(24);
-/// Sweeps that no writes have made due take at most this part of the time.
-const SWEEP_PARTS: u32 = 100;
-/// A sweep is also due when the deleted data exceeds this part of the remaining data.
-const SHRINK_PARTS: u64 = 8;
-const MIN_SWEEP_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after damage that could not be repaired.
 const REPAIR_PAUSE: Duration = Duration::from_secs(2);
 const MAX_REPORTED: usize = 100;
@@ -42,10 +38,7 @@ pub(crate) struct Maintenance {
 
 /// When each job runs next.
 struct Schedule {
-    sweep: Instant,
-    has_sweep_failed: bool,
-    /// The largest size of the data since a sweep has freed all deleted data.
-    peak_bytes: u64,
+    sweep: SweepSchedule,
     check: Instant,
     position: CheckPosition,
     repair: Instant,
@@ -81,9 +74,7 @@ impl Maintenance {
     fn work(&self, ended: &mpsc::Receiver<()>) {
         let now = Instant::now();
         let mut schedule = Schedule {
-            sweep: now,
-            has_sweep_failed: false,
-            peak_bytes: 0,
+            sweep: SweepSchedule::new(now),
             check: now,
             position: CheckPosition::default(),
             repair: now,
@@ -98,29 +89,27 @@ impl Maintenance {
 
     fn sweep(&self, schedule: &mut Schedule) {
         let (store, begun) = (&self.replica.store, Instant::now());
-        let bytes = store.bytes();
-        schedule.peak_bytes = schedule.peak_bytes.max(bytes);
-        let is_urgent = store.page_file().is_sweep_due()
-            || schedule.peak_bytes - bytes > bytes / SHRINK_PARTS
-            || self.replica.resources.lacks_disk_space();
-        let is_due = begun >= schedule.sweep || (is_urgent && !schedule.has_sweep_failed);
-        if !is_due || !store.page_file().has_garbage().unwrap_or(false) {
+        let page_file = store.page_file();
+        let needs_space = page_file.is_sweep_due() || self.replica.resources.lacks_disk_space();
+        let is_due = schedule.sweep.is_due(begun, store.bytes(), needs_space);
+        if !is_due || !page_file.has_garbage().unwrap_or(false) {
             return;
         }
+
         let swept = store.sweep();
-        tracing::debug!("swept the page file in {:?}: {swept:?}", begun.elapsed());
-        // A single failure is normal: a checkpoint can remove a root that the sweep was to read.
-        if let (Err(reason), true) = (&swept, schedule.has_sweep_failed) {
-            let text = format!("no space in the page file can be freed: {reason}");
-            if schedule.is_new(&text) {
-                tracing::warn!("{text}");
+        let (now, took) = (Instant::now(), begun.elapsed());
+        tracing::debug!("swept the page file in {took:?}: {swept:?}");
+
+        match swept {
+            Ok(kept_bytes) => schedule.sweep.succeeded(now, took, kept_bytes),
+            Err(reason) => {
+                schedule.sweep.failed(now, took);
+                let text = format!("no space in the page file can be freed: {reason}");
+                if schedule.is_new(&text) {
+                    tracing::warn!("{text}");
+                }
             }
         }
-        if swept.is_ok() && !store.wants_checkpoint() {
-            schedule.peak_bytes = bytes;
-        }
-        schedule.has_sweep_failed = swept.is_err();
-        schedule.sweep = Instant::now() + (begun.elapsed() * SWEEP_PARTS).max(MIN_SWEEP_PAUSE);
     }
 
     /// Each read notes its damage for [`Self::repair`].

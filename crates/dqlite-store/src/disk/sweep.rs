@@ -23,9 +23,18 @@ const HOLES_PER_TURN: usize = 64;
 
 type Snapshots = BTreeSet<SnapshotName>;
 
+/// What a sweep has kept.
+pub(crate) struct Kept {
+    /// The root of each snapshot in the directory; `None` for a snapshot of format 1.
+    pub(crate) roots: Vec<Option<Root>>,
+    /// The slots with pages of databases.
+    pub(crate) pages: u64,
+}
+
 struct Marker<'a> {
     blocks: &'a Blocks,
     garbage: Slots,
+    kept_pages: u64,
     /// Trees share most tables, and each table is read once.
     seen: HashSet<Block>,
 }
@@ -45,8 +54,7 @@ impl PageFile {
         self.sweep_budget.load(Ordering::Relaxed) == 0
     }
 
-    /// Returns the root of each snapshot in the directory; `None` for any other snapshot.
-    pub(crate) fn sweep(&self) -> io::Result<Vec<Option<Root>>> {
+    pub(crate) fn sweep(&self) -> io::Result<Kept> {
         let mut swept = lock(&self.swept);
         let (blocks, garbage, trees) = self.with_output(|output, blocks| {
             blocks.has_garbage.store(false, Ordering::Relaxed);
@@ -57,6 +65,7 @@ impl PageFile {
         let mut marker = Marker {
             blocks: &blocks,
             garbage,
+            kept_pages: 0,
             seen: HashSet::new(),
         };
         // The trees come first. A root that is being written has its trees in memory.
@@ -68,13 +77,21 @@ impl PageFile {
         let budget = space::sweep_budget(allocated - marker.garbage.count());
         self.sweep_budget.store(budget, Ordering::Relaxed);
         self.release(&marker.garbage, budget)?;
-        Ok(roots)
+        Ok(Kept {
+            roots,
+            pages: marker.kept_pages,
+        })
     }
 
     fn mark_roots(&self, marker: &mut Marker<'_>) -> io::Result<(Snapshots, Vec<Option<Root>>)> {
         let (snapshots, mut roots) = (names::snapshots(&self.directory.list()?), Vec::new());
         for name in &snapshots {
-            let read = snapshot::read(&*self.directory, *name, &|input, _| Root::read(input))?;
+            let read = match snapshot::read(&*self.directory, *name, &|it, _| Root::read(it)) {
+                Ok(read) => read,
+                // A checkpoint has removed this root since the listing, so nothing needs its tree.
+                Err(_) if !names::snapshots(&self.directory.list()?).contains(name) => continue,
+                Err(reason) => return Err(reason),
+            };
             let root = read.ok().map(|(_, root)| root);
             for database in root.iter().flat_map(|root| &root.databases) {
                 let (place, link) = (Place::top(database.page_count), database.top);
@@ -112,7 +129,10 @@ impl Marker<'_> {
     /// Reads no page, and adds nothing to the cache.
     fn mark(&mut self, block: Block, page_count: u32) -> io::Result<()> {
         for slot in block.link.slots() {
-            self.garbage.remove(slot);
+            let is_first_visit = self.garbage.remove(slot);
+            if is_first_visit && block.place.level == 0 {
+                self.kept_pages += 1;
+            }
         }
         if block.place.level > 0 && self.seen.insert(block) {
             let cached = self.blocks.cache.with(&block.link, Clone::clone);

@@ -5,8 +5,8 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use dqlite_log::SimulatedDirectory;
 use dqlite_log::snapshot::Content as _;
+use dqlite_log::{Directory, SimulatedDirectory};
 use dqlite_store::rusqlite::types::Value;
 use dqlite_store::{
     Access, Connection, Entry, Error, Host, Interrupt, PageFile, Settings, Snapshot, State, Store,
@@ -71,7 +71,7 @@ impl Node {
     }
 
     /// A follower whose checkpoints go to a page file, and whose cache has 16 blocks.
-    pub(crate) fn paged(directory: &SimulatedDirectory) -> Self {
+    pub(crate) fn paged(directory: &(impl Directory + Clone + 'static)) -> Self {
         let settings = Settings {
             page_file_threshold_bytes: 0,
             ..SETTINGS
@@ -79,7 +79,7 @@ impl Node {
         Self::on(settings, directory)
     }
 
-    fn on(settings: Settings, directory: &SimulatedDirectory) -> Self {
+    fn on(settings: Settings, directory: &(impl Directory + Clone + 'static)) -> Self {
         let page_file = Arc::new(PageFile::new(Arc::new(directory.clone()), 0));
         let raft = Arc::new(Raft {
             room_bytes: u64::MAX.into(),

@@ -1,10 +1,13 @@
 //! Checkpoints, sweeps, damage and catching up, on a simulated directory.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dqlite_log::names::PAGES;
 use dqlite_log::snapshot::{self, Description};
-use dqlite_log::{Directory, Member, Metadata, Position, Role, SimulatedDirectory};
+use dqlite_log::{Directory, File, Member, Metadata, Position, Role, SimulatedDirectory};
 use dqlite_store::{BlockRequest, CheckPosition, Error, PAGE_BYTES, Snapshot};
 use fastrand::Rng;
 
@@ -201,10 +204,12 @@ fn space_comes_back_when_neither_roots_nor_readers_need_it() {
         assert!(settle(index) > 6000);
     }
     assert!(!node.store.wants_checkpoint());
+    assert!(node.store.sweep().unwrap() > 6000 * PAGE_BYTES as u64);
     assert_eq!(reader.value("SELECT count(*) FROM t"), "6000");
     reader.script("COMMIT");
     assert!(node.store.page_file().has_garbage().unwrap());
     assert!(settle(4) < 1100);
+    assert!(node.store.sweep().unwrap() < 10 * PAGE_BYTES as u64);
 
     let size = slots(&directory).len();
     node.writer().script(&insert_pages(5000));
@@ -233,6 +238,75 @@ fn sweep_during_a_checkpoint_sees_that_the_oldest_root_keeps_deleted_data() {
     snapshot::remove_old_files(&directory, 3).unwrap();
     node.store.sweep().unwrap();
     assert!(used_slots(&directory) < 1100 && !node.store.wants_checkpoint());
+}
+
+/// A directory in which a checkpoint removes the oldest root right after the next listing.
+#[derive(Clone, Debug)]
+struct Overtaken {
+    directory: SimulatedDirectory,
+    removes_root: Arc<AtomicBool>,
+}
+
+impl Directory for Overtaken {
+    fn list(&self) -> io::Result<BTreeSet<String>> {
+        let names = self.directory.list()?;
+        if self.removes_root.swap(false, Ordering::SeqCst) {
+            snapshot::remove_old_files(&self.directory, 1)?;
+        }
+        Ok(names)
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.directory.open(name)
+    }
+
+    fn edit(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.directory.edit(name)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.directory.create(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.directory.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.directory.remove(name)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.directory.sync()
+    }
+
+    fn block_bytes(&self) -> usize {
+        self.directory.block_bytes()
+    }
+}
+
+#[test]
+fn sweep_frees_the_data_of_a_root_that_a_checkpoint_removes_meanwhile() {
+    let directory = SimulatedDirectory::new(0);
+    let overtaken = Overtaken {
+        directory: directory.clone(),
+        removes_root: Arc::default(),
+    };
+    let node = Node::paged(&overtaken);
+    node.store.lead();
+    node.writer()
+        .script(&format!("CREATE TABLE t (a); {}", insert_pages(3000)));
+    checkpoint(&node, &directory, 1).unwrap();
+    node.writer().script("DELETE FROM t; VACUUM");
+    checkpoint(&node, &directory, 2).unwrap();
+    write_root(&node, &directory, 3).unwrap();
+
+    overtaken.removes_root.store(true, Ordering::SeqCst);
+    node.store.sweep().unwrap();
+    assert!(used_slots(&directory) < 1100);
+
+    directory.lose_power();
+    assert!(restart(&directory).0.file() == node.file());
 }
 
 #[test]
