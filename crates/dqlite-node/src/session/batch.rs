@@ -17,17 +17,28 @@ impl<'a> Batch<'a> {
     /// `None` unless the request has only single queries and statements that change rows, and at
     /// least one of the latter.
     pub(super) fn of(tuple: ParamsRef<'a>) -> Option<Self> {
-        let (mut statements, mut writes) = (Vec::new(), false);
+        use StatementKind::{Select, Values};
+
+        let mut statements = Vec::new();
+        let mut writes = false;
         for one in batch::statements(tuple)? {
             let mut all = sql::statements(one.sql);
-            let kind = all.next().filter(|_| all.next().is_none())?.kind;
-            if !kind.counts_rows() && !matches!(kind, StatementKind::Select | StatementKind::Values)
-            {
+            let (Some(first), None) = (all.next(), all.next()) else {
+                return None;
+            };
+
+            // A COMMIT among the statements, for example, would end the transaction half-way.
+            if first.kind.counts_rows() {
+                writes = true;
+            } else if !matches!(first.kind, Select | Values) {
                 return None;
             }
-            writes |= kind.counts_rows();
-            statements.push((str::from_utf8(one.sql).ok()?, one.params));
+
+            let text = str::from_utf8(one.sql).ok()?;
+            statements.push((text, one.params));
         }
+
+        // Queries alone need no write lock, and a batch would take it.
         writes.then_some(Self(statements))
     }
 
@@ -51,19 +62,22 @@ impl<'a> Batch<'a> {
             Ok(replies) => return Ok(batch::reply(&replies)),
             Err(failure) => failure,
         };
+
+        let rolled_back = executor.abandon_transaction();
+
+        // A second attempt would wait as long again, or could repeat a commit.
         let is_final = [
             Code::NOT_LEADER,
             Code::LEADERSHIP_LOST,
             Code::BUSY,
             Code::INTERRUPT,
         ];
-        let rolled_back = executor.roll_back();
-        // The client has sent nothing else for this transaction.
-        executor.transaction.end();
         if is_final.contains(&failure.code) {
             return Err(failure);
         }
         rolled_back?;
+
+        // The client's own run must not see the ids of rows that were rolled back.
         executor.connection.set_last_insert_rowid(last_insert_id);
         Ok(Response::Empty)
     }
@@ -74,30 +88,46 @@ impl<'a> Batch<'a> {
         statements: &mut Statements<'c>,
     ) -> Result<Vec<StatementReply>, Failure> {
         let mut room = MAX_ROW_BYTES;
-        let mut run = |sql: &str, params: ParamsRef<'_>| {
-            let mut message = Vec::new();
-            statements.with_first(executor, sql, |statement, _| {
-                let has_rows = statement.0.column_count() > 0;
-                let output = if has_rows {
-                    Output::Message(&mut message, room)
-                } else {
-                    Output::None
-                };
-                executor.run(statement, params, output)
-            })?;
-            room = room.saturating_sub(message.len());
-            let sqlite = executor.connection.sqlite();
-            Ok(StatementReply {
-                last_insert_id: sqlite.last_insert_rowid(),
-                rows_affected: executor.rows_affected().cast_signed(),
-                // The reply contains only the body of the message.
-                rows: (!message.is_empty()).then(|| message.split_off(WORD).into()),
-            })
-        };
+        let mut run = |sql, params| run_statement(executor, statements, sql, params, &mut room);
+
         run("BEGIN IMMEDIATE", ParamsRef::NONE)?;
-        let replies = self.0.iter().map(|(sql, params)| run(sql, *params));
-        let replies = replies.collect::<Result<_, Failure>>()?;
+        let mut replies = Vec::with_capacity(self.0.len());
+        for (sql, params) in &self.0 {
+            replies.push(run(sql, *params)?);
+        }
         run("COMMIT", ParamsRef::NONE)?;
         Ok(replies)
     }
+}
+
+/// Runs one statement of a batch. Its rows may take `room` bytes, and reduce that number.
+fn run_statement<'c>(
+    executor: &Executor<'c>,
+    statements: &mut Statements<'c>,
+    sql: &str,
+    params: ParamsRef<'_>,
+    room: &mut usize,
+) -> Result<StatementReply, Failure> {
+    let mut message = Vec::new();
+    statements.with_first(executor, sql, |prepared, _| {
+        let output = if prepared.statement.column_count() > 0 {
+            Output::Message(&mut message, *room)
+        } else {
+            Output::None
+        };
+        executor.run(prepared, params, output)
+    })?;
+    *room = room.saturating_sub(message.len());
+
+    // The reply contains only the body of the message.
+    let rows = if message.is_empty() {
+        None
+    } else {
+        Some(message.split_off(WORD).into())
+    };
+    Ok(StatementReply {
+        last_insert_id: executor.connection.sqlite().last_insert_rowid(),
+        rows_affected: executor.rows_affected().cast_signed(),
+        rows,
+    })
 }

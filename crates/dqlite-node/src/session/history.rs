@@ -12,18 +12,34 @@ use super::verbs::Write;
 const MAX_STEPS: usize = 1000;
 const MAX_INSTRUCTIONS: u64 = 1_000_000;
 const MAX_RESULT_BYTES: usize = 16 << 20;
-/// The most SQL, parameters and inputs that are kept, for the steps and for the other statements.
+/// The most SQL, parameters and inputs that are kept, for the steps and for the opening each.
 const MAX_KEPT_BYTES: usize = 256 << 10;
 
-/// The statements of the open transaction, until it has the write lock.
+/// What is known of a transaction that has only read. The knowledge only shrinks.
+pub(super) enum Reads {
+    /// A second run can prove that the client would have seen the same in another state.
+    Repeatable(History),
+    /// The transaction has read something that cannot be compared, or too much. Only unchanged
+    /// pages prove that its reads are still valid.
+    Unrepeatable(Opening),
+    /// Not even its savepoints are known, so the transaction cannot move to another state.
+    Unknown,
+}
+
+/// All statements of a transaction that does not have the write lock.
+#[derive(Default)]
 pub(super) struct History {
-    /// BEGIN, and the statements about savepoints before the first write. `None` if there were too
-    /// many.
-    control: Option<Vec<Box<str>>>,
-    control_bytes: usize,
-    /// `None` if the transaction has read something that cannot be compared, or too much.
-    steps: Option<Vec<Step>>,
+    opening: Opening,
+    steps: Vec<Step>,
     cost: Cost,
+}
+
+/// The statements that open a transaction again: its BEGIN, and its statements about savepoints
+/// before the first write.
+#[derive(Default)]
+pub(super) struct Opening {
+    statements: Vec<Box<str>>,
+    bytes: usize,
 }
 
 /// A statement with all that its second run needs.
@@ -81,58 +97,83 @@ struct Cost {
     result_bytes: usize,
 }
 
-impl History {
-    pub(super) fn new() -> Self {
-        Self {
-            control: Some(Vec::new()),
-            control_bytes: 0,
-            steps: Some(Vec::new()),
-            cost: Cost::default(),
-        }
-    }
-
-    /// The statements that open the transaction again; `None` if it cannot be upgraded.
-    pub(super) fn control(&self) -> Option<&[Box<str>]> {
-        self.control.as_deref()
-    }
-
-    /// All that the client has seen; `None` if a second run would not prove it unchanged.
-    pub(super) fn steps(&self) -> Option<&[Step]> {
-        self.steps.as_deref()
-    }
-
-    /// Records a statement before the first write. `rows` is `None` if they cannot be compared.
-    pub(super) fn record_read(&mut self, kind: StatementKind, run: Run<'_>, rows: Option<Reply>) {
+impl Reads {
+    /// Adds a statement. `rows` is `None` if its result cannot be compared.
+    pub(super) fn with(self, kind: StatementKind, run: Run<'_>, rows: Option<Reply>) -> Self {
         use StatementKind::{Begin, Other, Pragma, Release, RollbackTo, Savepoint, Select, Values};
+
         match (kind, rows) {
             (Begin | Savepoint | Release | RollbackTo, Some(Reply::Nothing)) => {
-                self.record_control(run.sql);
+                self.with_opening(run.sql)
             }
-            (Pragma, Some(Reply::Nothing)) => {}
-            (Select | Values, Some(rows @ Reply::Rows { .. })) => {
-                if !self.record_step(run, rows) {
-                    self.forget_steps();
-                }
-            }
-            // SQLite may have seen a savepoint in it.
-            (Other, Some(Reply::Nothing)) => (self.control, self.steps) = (None, None),
-            _ => self.forget_steps(),
+            // The setting outlives a rollback, and the client has learnt nothing.
+            (Pragma, Some(Reply::Nothing)) => self,
+            (Select | Values, Some(rows @ Reply::Rows { .. })) => self.with_query(run, rows),
+            // Our lexer does not know the statement, but SQLite may have seen a savepoint in it.
+            (Other, Some(Reply::Nothing)) => Self::Unknown,
+            _ => self.without_steps(),
         }
+    }
+
+    pub(super) fn without_steps(self) -> Self {
+        match self {
+            Self::Repeatable(history) => Self::Unrepeatable(history.opening),
+            Self::Unrepeatable(_) | Self::Unknown => self,
+        }
+    }
+
+    fn with_opening(mut self, sql: &str) -> Self {
+        let opening = match &mut self {
+            Self::Repeatable(history) => &mut history.opening,
+            Self::Unrepeatable(opening) => opening,
+            Self::Unknown => return self,
+        };
+
+        opening.bytes += sql.len();
+        if opening.bytes > MAX_KEPT_BYTES {
+            return Self::Unknown;
+        }
+        opening.statements.push(sql.into());
+        self
+    }
+
+    fn with_query(mut self, run: Run<'_>, rows: Reply) -> Self {
+        if let Self::Repeatable(history) = &mut self
+            && !history.record_step(run, rows)
+        {
+            return self.without_steps();
+        }
+        self
+    }
+}
+
+impl History {
+    pub(super) const fn opening(&self) -> &Opening {
+        &self.opening
+    }
+
+    /// All that the client has seen, in its order.
+    pub(super) fn steps(&self) -> &[Step] {
+        &self.steps
     }
 
     /// Returns false, and changes nothing, if the history has no room for the statement.
     pub(super) fn record_step(&mut self, run: Run<'_>, reply: Reply) -> bool {
         let cost = self.cost.with(&run, &reply);
-        let has_room = |steps: &&mut Vec<Step>| cost.is_bounded() && steps.len() < MAX_STEPS;
-        let Some(steps) = self.steps.as_mut().filter(has_room) else {
-            return false;
-        };
-        let mut params = Params::new();
-        if run.params.values().any(|it| params.push_any(it).is_err()) {
+        if !cost.is_bounded() || self.steps.len() >= MAX_STEPS {
             return false;
         }
+
+        // The parameters lie in the buffer of the request, which the next request overwrites.
+        let mut params = Params::new();
+        for value in run.params.values() {
+            if params.push_any(value).is_err() {
+                return false;
+            }
+        }
+
         self.cost = cost;
-        steps.push(Step {
+        self.steps.push(Step {
             sql: run.sql.into(),
             write: run.write,
             params,
@@ -148,18 +189,11 @@ impl History {
     pub(super) fn has_room_for(&self, sql: &str, params: ParamsRef<'_>) -> bool {
         self.cost.kept_bytes + sql.len() + params.size(1) <= MAX_KEPT_BYTES
     }
+}
 
-    /// From now on, only unchanged pages prove that the reads are still valid.
-    pub(super) fn forget_steps(&mut self) {
-        self.steps = None;
-    }
-
-    fn record_control(&mut self, sql: &str) {
-        self.control_bytes += sql.len();
-        match &mut self.control {
-            Some(control) if self.control_bytes <= MAX_KEPT_BYTES => control.push(sql.into()),
-            _ => (self.control, self.steps) = (None, None),
-        }
+impl Opening {
+    pub(super) fn statements(&self) -> &[Box<str>] {
+        &self.statements
     }
 }
 
@@ -168,6 +202,7 @@ impl Cost {
         let rowids = run.rowids.as_ref().map_or(0, |it| size_of_val(it.ids()));
         self.instructions += u64::from(run.instructions);
         self.kept_bytes += run.sql.len() + run.params.size(1) + run.inputs.bytes() + rowids;
+
         match reply {
             Reply::Rows { bytes, .. } => self.result_bytes += bytes,
             Reply::Failure(failure) => self.kept_bytes += failure.message.len(),

@@ -86,15 +86,18 @@ impl SessionSettings {
         name: &str,
         access: Access,
     ) -> Result<Connection, Failure> {
-        let local_timeout = matches!(access, Access::ReadOnly).then_some(LOCAL_QUERY_TIMEOUT);
-        if local_timeout.is_none() {
+        if access == Access::ReadOnly {
+            channel.limit_statements(Some(LOCAL_QUERY_TIMEOUT));
+        } else {
             wait_until_leading(replica).map_err(|it| failures::blame_disk(it, replica))?;
+            channel.limit_statements(None);
         }
-        channel.limit_statements(local_timeout);
+
         let interrupt = Arc::clone(channel);
-        Connection::open(&replica.store, name, access, self.busy_timeout, interrupt)
-            .and_then(|connection| Ok(feed::prepare(&connection).map(|()| connection)?))
-            .map_err(|error| failures::of_store(error, replica))
+        let opened = Connection::open(&replica.store, name, access, self.busy_timeout, interrupt);
+        let connection = opened.map_err(|error| failures::of_store(error, replica))?;
+        feed::prepare(&connection).map_err(failures::of_sqlite)?;
+        Ok(connection)
     }
 }
 
@@ -152,7 +155,7 @@ impl<'a> Session<'a> {
     }
 
     pub(crate) fn client_state(&self) -> ClientState {
-        if self.executor.transaction.status() == TransactionStatus::Idle {
+        if self.executor.transaction_status() == TransactionStatus::Idle {
             ClientState::Database
         } else if self.executor.connection.is_writing() {
             ClientState::Writer
@@ -170,26 +173,30 @@ impl<'a> Session<'a> {
             result = self.dispatch(request);
         }
 
-        let figures = self.executor.take_figures(result.is_err());
-        let counters = &self.settings.channels.counters;
-        if figures.took_lock_early {
-            add(&counters.early_locks, 1);
-        }
-        if figures.conflict.is_some() {
-            add(&counters.conflicts, 1);
-        }
-        self.log.end(
-            &figures,
-            self.executor.transaction.status() != TransactionStatus::Idle,
-        );
+        let status = self.executor.transaction_status();
+        self.record_statistics(result.is_err(), status);
+
+        // A request that succeeds has sent its own reply.
         let Err(failure) = result else { return true };
         let is_over = failures::ends_session(&failure);
         let failure = failures::blame_disk(failure, self.executor.replica);
-        let status = self.executor.transaction.status();
         self.executor
             .channel
             .reply_with_status(&Response::Failure(failure), status);
         !is_over
+    }
+
+    fn record_statistics(&mut self, has_failed: bool, status: TransactionStatus) {
+        let statistics = self.executor.take_statistics(has_failed);
+        let counters = &self.settings.channels.counters;
+        if statistics.took_lock_early {
+            add(&counters.early_locks, 1);
+        }
+        if statistics.conflict.is_some() {
+            add(&counters.conflicts, 1);
+        }
+
+        self.log.end(&statistics, status != TransactionStatus::Idle);
     }
 
     fn dispatch(&mut self, request: &Request) -> Result<(), Failure> {
@@ -199,14 +206,19 @@ impl<'a> Session<'a> {
             return self.position(&mut body);
         }
         check_schema(request)?;
-        let (database, id) = self.checked(body.u32().and_then(|it| Ok((it, body.u32()?))))?;
-        let has_id = matches!(
+
+        // The first word has the ids of the database and of the statement. A session has one
+        // database, whose id is 0. Requests without a statement use the whole word for that id.
+        let database = self.checked(body.u32())?;
+        let id = self.checked(body.u32())?;
+        let has_statement = matches!(
             kind,
             RequestKind::EXEC | RequestKind::QUERY | RequestKind::FINALIZE
         );
-        if database != 0 || id != 0 && !has_id {
+        if database != 0 || (id != 0 && !has_statement) {
             return Err(failure(Code::NOTFOUND, outcome::NO_DATABASE));
         }
+
         match kind {
             RequestKind::BARRIER => self.barrier(),
             RequestKind::WAIT => self.wait(&mut body),
@@ -234,6 +246,7 @@ impl<'a> Session<'a> {
         } = self.executor;
         self.consistency
             .require(needs, replica, &self.settings.runtime)?;
+
         // A broken connection shows at the next request.
         let _ = channel.send(&position(replica).to_message());
         Ok(())
@@ -250,9 +263,9 @@ impl<'a> Session<'a> {
     }
 
     fn finalize(&mut self, id: u32) -> Result<(), Failure> {
-        self.statements
-            .remove(id)
-            .ok_or_else(|| self.no_statement())?;
+        if !self.statements.remove(id) {
+            return Err(self.no_statement());
+        }
         self.reply(&Response::Empty)
     }
 
@@ -261,15 +274,18 @@ impl<'a> Session<'a> {
         if self.statements.is_full() {
             return Err(self.refusal(RefusalReason::Sql, refused("too many prepared statements")));
         }
+        // Preparing reads the schema. A deposed leader could say "no such table" of a new table.
         self.confirm()?;
+
         let (first, tail) = first_statement(sql);
-        let statement = self
-            .executor
-            .prepare(first)?
-            .ok_or_else(failures::empty_statement)?;
+        let Some(statement) = self.executor.prepare(first)? else {
+            return Err(failures::empty_statement());
+        };
+        // Only version 1 of the reply can tell the client where the tail begins.
         if schema == 0 && !is_blank(tail) {
             return Err(failure(Code::ERROR, outcome::TAIL));
         }
+
         let params = statement.parameter_count() as u64;
         let id = self.statements.insert(statement, first);
         self.reply(&Response::Stmt {
@@ -289,17 +305,20 @@ impl<'a> Session<'a> {
             self.refuse_if_local()?;
         }
         self.confirm()?;
-        let Some((statement, sql)) = self.statements.get(id) else {
+
+        let Some(prepared) = self.statements.get(id) else {
             return Err(self.no_statement());
         };
-        self.log.begin(kind, sql);
+        self.log.begin(kind, prepared.sql);
+
         if kind == RequestKind::QUERY {
-            self.executor
-                .run((statement, sql), params, Output::Client)?;
-            return self.count_query();
+            self.executor.run(prepared, params, Output::Client)?;
+            self.count_query();
+            Ok(())
+        } else {
+            self.executor.run(prepared, params, Output::None)?;
+            self.reply(&self.executor.result())
         }
-        self.executor.run((statement, sql), params, Output::None)?;
-        self.reply(&self.executor.result())
     }
 
     /// Runs each statement of a text, with as many of the parameters as it has.
@@ -307,46 +326,60 @@ impl<'a> Session<'a> {
         self.refuse_if_local()?;
         self.log.begin(RequestKind::EXEC_SQL, sql);
         self.confirm()?;
+
+        // Each statement is prepared after the one before it has run, which may create its table.
+        let executor = &self.executor;
         while !sql.is_empty() {
-            sql = self
-                .statements
-                .with_first(&self.executor, sql, |statement, _| {
-                    let split = params.split_at(statement.0.parameter_count());
-                    let (own, rest) = split.unwrap_or((params, ParamsRef::NONE));
-                    params = rest;
-                    self.executor.run(statement, own, Output::None)
-                })?
-                .unwrap_or_default();
+            let tail = self.statements.with_first(executor, sql, |prepared, _| {
+                let split = params.split_at(prepared.statement.parameter_count());
+                let (own, rest) = split.unwrap_or((params, ParamsRef::NONE));
+                params = rest;
+                executor.run(prepared, own, Output::None)
+            })?;
+            sql = tail.unwrap_or_default();
         }
+
         self.reply(&self.executor.result())
     }
 
     fn query_sql(&mut self, sql: &str, params: ParamsRef<'_>) -> Result<(), Failure> {
         self.log.begin(RequestKind::QUERY_SQL, sql);
         self.confirm()?;
-        let ran = self
+
+        let executor = &self.executor;
+        let tail = self
             .statements
-            .with_first(&self.executor, sql, |statement, tail| {
+            .with_first(executor, sql, |prepared, tail| {
                 if !is_blank(tail) {
                     return Err(failure(Code::ERROR, outcome::TAIL));
                 }
-                self.executor.run(statement, params, Output::Client)
+                executor.run(prepared, params, Output::Client)
             })?;
-        ran.ok_or_else(failures::empty_statement)?;
-        self.count_query()
+        if tail.is_none() {
+            return Err(failures::empty_statement());
+        }
+
+        self.count_query();
+        Ok(())
     }
 
     fn batch(&mut self, tuple: ParamsRef<'_>) -> Result<(), Failure> {
         self.refuse_if_local()?;
         self.confirm()?;
-        if self.executor.transaction.is_aborted() {
+        // The BEGIN of the batch would end the aborted transaction, and the batch would commit.
+        if self.executor.transaction_status() == TransactionStatus::Aborted {
             return Err(failures::aborted());
         }
+
+        // After an empty reply, the client sends the statements one by one.
         let functions = &self.executor.functions;
-        let may_run = !self.executor.in_transaction() && !functions.has_authorizer();
-        let Some(batch) = batch::Batch::of(tuple).filter(|_| may_run) else {
+        if self.executor.in_transaction() || functions.has_authorizer() {
+            return self.reply(&Response::Empty);
+        }
+        let Some(batch) = batch::Batch::of(tuple) else {
             return self.reply(&Response::Empty);
         };
+
         self.log.begin(RequestKind::BATCH, &batch.text());
         // The client runs a failed batch again, which must not call a function twice.
         let reply = functions.without_calls(|| batch.run(&self.executor, &mut self.statements))?;
@@ -372,13 +405,10 @@ impl<'a> Session<'a> {
         }
     }
 
-    #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]
-    fn count_query(&self) -> Result<(), Failure> {
-        add(
-            &self.settings.channels.counters.local_reads,
-            usize::from(self.executor.is_local()),
-        );
-        Ok(())
+    fn count_query(&self) {
+        if self.executor.is_local() {
+            add(&self.settings.channels.counters.local_reads, 1);
+        }
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]

@@ -11,7 +11,7 @@ use tracing::Level;
 use crate::config::runtime::RuntimeOptions;
 use crate::status::in_flight::{InFlight, Recorded};
 use crate::status::sessions::Listed;
-use crate::status::statement_totals::Figures;
+use crate::status::statement_totals::RequestStatistics;
 
 /// Longer texts are cut.
 const SHOWN_BYTES: usize = 500;
@@ -47,43 +47,54 @@ impl<'a> StatementLog<'a> {
     }
 
     pub(super) fn begin(&mut self, kind: RequestKind, sql: &str) {
+        // The record is for a crash report, so it comes before anything that could crash.
         self.recorded = self
             .in_flight
             .map(|all| all.record(&Note::new(kind, sql.as_bytes())));
+
         let since = Instant::now();
         self.listed.begin_statement(sql, since);
         let text = self.live.logs_statements().then(|| shown(sql));
         self.running = Some(Running { text, kind, since });
     }
 
-    pub(super) fn end(&mut self, figures: &Figures, in_transaction: bool) {
+    pub(super) fn end(&mut self, statistics: &RequestStatistics, in_transaction: bool) {
         self.recorded = None;
         let Some(Running { text, kind, since }) = self.running.take() else {
             return;
         };
-        let (now, has_run) = (Instant::now(), kind != RequestKind::PREPARE);
+
+        let now = Instant::now();
+        let has_run = kind != RequestKind::PREPARE;
         self.listed
-            .end_statement(figures, has_run, in_transaction, now);
-        if let Some(times) = self.live.statement_times().filter(|_| has_run) {
-            times.record(
-                matches!(kind, RequestKind::QUERY | RequestKind::QUERY_SQL),
-                now - since,
-            );
+            .end_statement(statistics, has_run, in_transaction, now);
+        if !has_run {
+            return;
         }
-        if let Some(text) = text.filter(|_| has_run) {
-            self.log(&text, now - since);
+
+        let took = now - since;
+        if let Some(times) = self.live.statement_times() {
+            let is_query = matches!(kind, RequestKind::QUERY | RequestKind::QUERY_SQL);
+            times.record(is_query, took);
+        }
+        if let Some(text) = text {
+            self.log(&text, took);
         }
     }
 
     fn log(&self, text: &str, took: Duration) {
-        let (ms, database) = (
-            took.as_secs_f64() * 1000.0,
-            self.listed.database().escape_debug(),
-        );
-        if let Some(limit) = self.live.slow_statement().filter(|limit| took >= *limit) {
+        let ms = took.as_secs_f64() * 1000.0;
+        // A name with a line break could forge a line of the log.
+        let database = self.listed.database().escape_debug();
+
+        if let Some(limit) = self.live.slow_statement()
+            && took >= limit
+        {
             let limit = limit.as_millis();
             tracing::warn!("statement_slow: {ms:.3} ms (limit {limit}) in {database}: {text}");
         }
+
+        // The macros of `tracing` need a constant level.
         let line = format_args!("statement: {ms:.3} ms in {database}: {text}");
         match self.live.trace_level() {
             Some(Level::ERROR) => tracing::error!("{line}"),

@@ -6,7 +6,7 @@ use dqlite_proto::Failure;
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_store::rusqlite::Statement;
 
-use super::execute::Executor;
+use super::execute::{Executor, Prepared};
 
 const MAX_PREPARED: usize = 1024;
 /// Clients that send texts mostly repeat them. So many stay prepared, if they are not long.
@@ -27,19 +27,24 @@ impl<'a> Statements<'a> {
 
     pub(super) fn insert(&mut self, statement: Statement<'a>, sql: &str) -> u32 {
         let id = self.free_id();
-        self.prepared
-            .resize_with(self.prepared.len().max(id + 1), || None);
+        if id == self.prepared.len() {
+            self.prepared.push(None);
+        }
         self.prepared[id] = Some((statement, sql.into()));
         u32::try_from(id).expect("the number of statements is limited")
     }
 
-    pub(super) fn get(&mut self, id: u32) -> Option<(&mut Statement<'a>, &str)> {
+    pub(super) fn get(&mut self, id: u32) -> Option<Prepared<'_, 'a>> {
         let (statement, sql) = self.prepared.get_mut(id as usize)?.as_mut()?;
-        Some((statement, sql))
+        Some(Prepared { statement, sql })
     }
 
-    pub(super) fn remove(&mut self, id: u32) -> Option<()> {
-        self.prepared.get_mut(id as usize)?.take().map(drop)
+    /// Returns false if no statement has this id.
+    pub(super) fn remove(&mut self, id: u32) -> bool {
+        match self.prepared.get_mut(id as usize) {
+            Some(place) => place.take().is_some(),
+            None => false,
+        }
     }
 
     /// Lets `run` use the first statement of a text with its SQL, and the rest of the text. Returns
@@ -48,17 +53,25 @@ impl<'a> Statements<'a> {
         &mut self,
         executor: &Executor<'a>,
         sql: &'s str,
-        run: impl FnOnce((&mut Statement<'a>, &str), &str) -> Result<(), Failure>,
+        run: impl FnOnce(Prepared<'_, 'a>, &str) -> Result<(), Failure>,
     ) -> Result<Option<&'s str>, Failure> {
         let may_be_cached = sql.len() <= MAX_CACHED_BYTES;
         if may_be_cached && let Some(statement) = self.cached.get_mut(sql) {
-            return run((statement, sql), "").map(|()| Some(""));
+            run(Prepared { statement, sql }, "")?;
+            return Ok(Some(""));
         }
+
         let (first, tail) = first_statement(sql);
         let Some(mut statement) = executor.prepare(first)? else {
             return Ok(None);
         };
-        run((&mut statement, first), tail)?;
+        let prepared = Prepared {
+            statement: &mut statement,
+            sql: first,
+        };
+        run(prepared, tail)?;
+
+        // A hit in the cache has no tail, so only a text of one statement may enter the cache.
         if may_be_cached && tail.is_empty() && is_repeatable(first) {
             if self.cached.len() >= MAX_CACHED {
                 self.cached.clear();
@@ -78,14 +91,14 @@ impl<'a> Statements<'a> {
 
 /// Splits a text behind its first statement, as SQLite does.
 pub(super) fn first_statement(text: &str) -> (&str, &str) {
-    let first = text
-        .contains(';')
-        .then(|| sql::statements(text).next())
-        .flatten();
-    let end = first
-        .filter(|first| first.terminated)
-        .map(|first| first.end());
-    text.split_at(end.unwrap_or(text.len()))
+    // Most texts have no semicolon, and need no lexer.
+    if text.contains(';')
+        && let Some(first) = sql::statements(text).next()
+        && first.terminated
+    {
+        return text.split_at(first.end());
+    }
+    (text, "")
 }
 
 pub(super) fn is_blank(text: &str) -> bool {

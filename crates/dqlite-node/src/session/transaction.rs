@@ -1,29 +1,97 @@
-//! The transaction of a session, as its client sees it. PURE.
+//! The state of a session's transaction. PURE.
 //!
-//! SQLite returns to autocommit when a failure rolls a transaction back. The client may have sent
-//! more statements by then, or may not notice the rollback. Those statements must not commit on
-//! their own, so the transaction stays *aborted* until the client ends it, as in PostgreSQL.
+//! ```text
+//!        BEGIN                       first write
+//!      ┌──────────────────► Deferred ─────────────────────────────────────┐
+//!      │ BEGIN CONCURRENT            COMMIT, or a statement that runs once ▼
+//! Idle ┼──────────────────► Concurrent ────────────────────────────────► Locked
+//!      │                        │ a read that cannot be compared          ▲ ▲
+//!      │                        └────────► Unrepeatable ── first write ───┘ │
+//!      └──────────────────────────── BEGIN IMMEDIATE ───────────────────────┘
+//! ```
+//!
+//! COMMIT and ROLLBACK lead back to `Idle`. A failure that rolls the transaction back leads to
+//! `Aborted`.
 
-use std::cell::Cell;
+use std::mem;
 
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::{Code, Failure, TransactionStatus};
+use dqlite_store::{Counts, Registration};
 
 use super::failures::{aborted, failure};
+use super::history::{History, Reads, Reply, Run};
 
-pub(super) struct Transaction(Cell<TransactionStatus>);
+#[derive(Default)]
+pub(super) enum Transaction {
+    /// No transaction is open, so each statement commits on its own.
+    #[default]
+    Idle,
+    /// The transaction has only read. Its first write takes the write lock.
+    Deferred(Reads),
+    /// The transaction has begun with `BEGIN CONCURRENT`, and can run a second time.
+    Concurrent(Concurrent),
+    /// The transaction has begun with `BEGIN CONCURRENT`, has only read, and cannot run a second
+    /// time. It goes on as a deferred one. But a failed upgrade is a conflict, and rolls it back.
+    Unrepeatable {
+        reads: Reads,
+        registration: Registration,
+    },
+    /// The transaction has the write lock.
+    Locked,
+    /// A failure has rolled the transaction back, and the client has not ended it yet.
+    ///
+    /// SQLite is in autocommit mode by now. The client may have sent more statements, or may not
+    /// have noticed the rollback. Of `BEGIN; debit; credit; COMMIT`, the credit would then commit
+    /// alone. So the session refuses statements until the client ends the transaction, as
+    /// PostgreSQL does.
+    Aborted,
+}
+
+pub(super) struct Concurrent {
+    pub(super) phase: Phase,
+    pub(super) history: History,
+    pub(super) at_begin: SessionValues,
+    /// Keeps the reserved rowids until the second run has inserted their rows.
+    registration: Registration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The transaction has not written.
+    Reading,
+    /// The private pages have exactly the writes of the history.
+    Private,
+    /// The private pages may have the writes of a statement that is not in the history. That
+    /// statement has not got the lock in time, and no other statement may see those writes.
+    NeedsLock,
+}
+
+/// What statements can read from the session, and a rollback does not restore.
+#[derive(Clone, Copy)]
+pub(super) struct SessionValues {
+    pub(super) last_insert_rowid: i64,
+    pub(super) counts: Counts,
+}
 
 impl Transaction {
-    pub(super) const fn new() -> Self {
-        Self(Cell::new(TransactionStatus::Idle))
-    }
-
+    /// The state as the client knows it.
     pub(super) const fn status(&self) -> TransactionStatus {
-        self.0.get()
+        match self {
+            Self::Idle => TransactionStatus::Idle,
+            Self::Aborted => TransactionStatus::Aborted,
+            Self::Deferred(_) | Self::Concurrent(_) | Self::Unrepeatable { .. } | Self::Locked => {
+                TransactionStatus::Open
+            }
+        }
     }
 
-    pub(super) fn is_aborted(&self) -> bool {
-        self.status() == TransactionStatus::Aborted
+    /// Returns true if a second run will compare the rows of the next query.
+    pub(super) const fn has_history(&self) -> bool {
+        matches!(
+            self,
+            Self::Deferred(Reads::Repeatable(_)) | Self::Concurrent(_)
+        )
     }
 
     /// Refuses a statement of an aborted transaction, unless the statement ends the transaction.
@@ -31,7 +99,10 @@ impl Transaction {
     /// BEGIN is such a statement: a client that has noticed the rollback need not send ROLLBACK.
     pub(super) fn admit(&self, sql: &str) -> Result<(), Failure> {
         use StatementKind::{Begin, Commit, Rollback};
-        if self.is_aborted() && !matches!(kind(sql), None | Some(Begin | Commit | Rollback)) {
+
+        if matches!(self, Self::Aborted)
+            && !matches!(kind(sql), None | Some(Begin | Commit | Rollback))
+        {
             return Err(aborted());
         }
         Ok(())
@@ -39,47 +110,143 @@ impl Transaction {
 
     /// Returns true if the statement is the ROLLBACK of an aborted transaction, which SQLite must
     /// not run. The COMMIT of an aborted transaction fails. Both end the transaction.
-    pub(super) fn end_aborted(&self, sql: &str) -> Result<bool, Failure> {
-        let ended = match self.is_aborted().then(|| kind(sql)).flatten() {
-            Some(StatementKind::Rollback) => Ok(true),
-            // Clients recognize SQLite's text.
-            Some(StatementKind::Commit) => Err(failure(
-                Code::ERROR,
-                "cannot commit - no transaction is active",
-            )),
-            _ => return Ok(false),
-        };
-        self.end();
-        ended
-    }
+    pub(super) fn end_aborted(&mut self, sql: &str) -> Result<bool, Failure> {
+        if !matches!(self, Self::Aborted) {
+            return Ok(false);
+        }
 
-    pub(super) fn end(&self) {
-        self.0.set(TransactionStatus::Idle);
-    }
-
-    /// Records a successful statement. `is_open` tells whether SQLite has a transaction now.
-    pub(super) fn succeeded(&self, is_open: bool) {
-        if is_open {
-            self.0.set(TransactionStatus::Open);
-        } else if !self.is_aborted() {
-            self.end();
+        match kind(sql) {
+            Some(StatementKind::Rollback) => {
+                *self = Self::Idle;
+                Ok(true)
+            }
+            Some(StatementKind::Commit) => {
+                *self = Self::Idle;
+                // Clients recognize SQLite's text.
+                let text = "cannot commit - no transaction is active";
+                Err(failure(Code::ERROR, text))
+            }
+            _ => Ok(false),
         }
     }
 
-    /// Records a failed statement. `is_open` tells whether SQLite has a transaction now.
-    pub(super) fn failed(&self, sql: &str, is_open: bool) {
-        use StatementKind::{Commit, Rollback};
-        self.0.set(match (self.status(), kind(sql)) {
-            _ if is_open => TransactionStatus::Open,
-            // No statement of the transaction can follow its end.
-            (TransactionStatus::Idle, _) | (TransactionStatus::Open, Some(Commit | Rollback)) => {
-                TransactionStatus::Idle
-            }
-            _ => TransactionStatus::Aborted,
-        });
+    /// Records a statement after which a transaction is open that has not written. The first such
+    /// statement is the BEGIN or SAVEPOINT that opens the transaction.
+    pub(super) fn record_read(&mut self, kind: StatementKind, run: Run<'_>, rows: Option<Reply>) {
+        if self.status() != TransactionStatus::Open {
+            *self = Self::Deferred(Reads::Repeatable(History::default()));
+        }
+        self.change_reads(|reads| reads.with(kind, run, rows));
+    }
+
+    /// Records that the client has learnt something that no second run can compare.
+    pub(super) fn forget_steps(&mut self) {
+        self.change_reads(Reads::without_steps);
+    }
+
+    /// Makes the transaction that `BEGIN CONCURRENT` has just opened a concurrent one.
+    pub(super) fn make_concurrent(&mut self, at_begin: SessionValues, registration: Registration) {
+        if let Self::Deferred(Reads::Repeatable(history)) = self {
+            *self = Self::Concurrent(Concurrent {
+                phase: Phase::Reading,
+                history: mem::take(history),
+                at_begin,
+                registration,
+            });
+        }
+    }
+
+    /// Follows SQLite at the end of a statement. `before` is the status at the start of the
+    /// statement, and `is_open` tells whether SQLite has a transaction now.
+    pub(super) fn end_statement(
+        &mut self,
+        before: TransactionStatus,
+        sql: &str,
+        has_succeeded: bool,
+        is_open: bool,
+    ) {
+        if !is_open {
+            *self = if is_aborted_after(before, sql, has_succeeded) {
+                Self::Aborted
+            } else {
+                Self::Idle
+            };
+        } else if self.status() != TransactionStatus::Open {
+            // A failed statement has left a transaction open, and no history has its BEGIN.
+            *self = Self::Deferred(Reads::Unknown);
+        }
+    }
+
+    fn change_reads(&mut self, change: impl FnOnce(Reads) -> Reads) {
+        *self = match mem::take(self) {
+            Self::Deferred(reads) => Self::Deferred(change(reads)),
+            Self::Concurrent(concurrent) => concurrent.change_reads(change),
+            Self::Unrepeatable {
+                reads,
+                registration,
+            } => Self::Unrepeatable {
+                reads: change(reads),
+                registration,
+            },
+            without_reads @ (Self::Idle | Self::Locked | Self::Aborted) => without_reads,
+        };
+    }
+}
+
+impl Concurrent {
+    fn change_reads(self, change: impl FnOnce(Reads) -> Reads) -> Transaction {
+        // Only the history can turn private writes into real ones, so the history must stay then.
+        debug_assert_eq!(self.phase, Phase::Reading, "the transaction has written");
+
+        match change(Reads::Repeatable(self.history)) {
+            Reads::Repeatable(history) => Transaction::Concurrent(Self { history, ..self }),
+            reads => Transaction::Unrepeatable {
+                reads,
+                registration: self.registration,
+            },
+        }
+    }
+}
+
+/// Decides whether the client must still end a transaction, after a statement that has left SQLite
+/// in autocommit mode.
+fn is_aborted_after(before: TransactionStatus, sql: &str, has_succeeded: bool) -> bool {
+    use StatementKind::{Commit, Rollback};
+
+    match before {
+        TransactionStatus::Idle => false,
+        TransactionStatus::Open if has_succeeded => false,
+        // No statement of the transaction can follow its end, even if the end has failed.
+        TransactionStatus::Open => !matches!(kind(sql), Some(Commit | Rollback)),
+        TransactionStatus::Aborted => true,
     }
 }
 
 fn kind(sql: &str) -> Option<StatementKind> {
     sql::statements(sql).next().map(|first| first.kind)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_failure_inside_a_transaction_aborts_it() {
+        use TransactionStatus::{Aborted, Idle, Open};
+
+        for (before, sql, has_succeeded, expected) in [
+            (Idle, "INSERT INTO t VALUES (1)", false, Idle),
+            (Idle, "BEGIN IMMEDIATE", false, Idle),
+            (Open, "INSERT OR ROLLBACK INTO t VALUES (1)", false, Aborted),
+            (Open, "RELEASE outermost", true, Idle),
+            (Open, "COMMIT", true, Idle),
+            (Open, "COMMIT", false, Idle),
+            (Aborted, "BEGIN IMMEDIATE", false, Aborted),
+            (Aborted, "COMMIT nonsense", false, Aborted),
+        ] {
+            let mut transaction = Transaction::Locked;
+            transaction.end_statement(before, sql, has_succeeded, false);
+            assert_eq!(transaction.status(), expected, "{before:?}, {sql}");
+        }
+    }
 }

@@ -22,6 +22,7 @@ impl Write {
         if is_read_only {
             return Self::Nothing;
         }
+
         let first = Tokens::new(text.as_bytes())
             .find(|it| !matches!(it.kind, TokenKind::Comment | TokenKind::Semicolon));
         match first {
@@ -49,6 +50,15 @@ impl Write {
 pub(super) fn is_lock_request(text: &str) -> bool {
     let pragma = sql::statements(text).next().and_then(|it| it.pragma);
     pragma.is_some_and(|it| it.is("dqlite_write_lock"))
+}
+
+/// The text that SQLite gets. For SQLite, a concurrent transaction is a deferred one.
+pub(super) fn for_sqlite(text: &str) -> &str {
+    if sql::is_begin_concurrent(text) {
+        "BEGIN"
+    } else {
+        text
+    }
 }
 
 /// The kind of the first statement; `Other` if the text has none.

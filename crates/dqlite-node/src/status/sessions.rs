@@ -11,7 +11,7 @@ use dqlite_proto::activity::SessionInfo;
 use dqlite_store::LockProbe;
 use parking_lot::{Condvar, Mutex};
 
-use super::statement_totals::{Figures, Known, StatementTotals, Totals};
+use super::statement_totals::{Known, RequestStatistics, StatementTotals, Totals};
 
 /// Ids are random, so that they differ between nodes and restarts, and fit a number of JSON.
 const IDS: Range<u64> = 100_000_000_000..1_000_000_000_000;
@@ -214,19 +214,19 @@ impl Listed<'_> {
     /// `has_run` is false if the request has only prepared its statement.
     pub(crate) fn end_statement(
         &mut self,
-        figures: &Figures,
+        statistics: &RequestStatistics,
         has_run: bool,
         in_transaction: bool,
         now: Instant,
     ) {
         let find = |sql| (self.sessions.statements).find(&mut self.known, &self.database, sql);
-        let changed = (figures.conflict.as_ref()).map(|it| it.sql.as_deref().map(find));
+        let changed = (statistics.conflict.as_ref()).map(|it| it.sql.as_deref().map(find));
         let mut work = self.session.work.lock();
         if let Some(totals) = &work.statement {
             if has_run {
-                totals.count(figures, now - work.since);
+                totals.count(statistics, now - work.since);
             }
-            if figures.took_lock_early {
+            if statistics.took_lock_early {
                 totals.early_locks.fetch_add(1, Ordering::Relaxed);
             }
             if let Some(changed) = changed {

@@ -40,9 +40,9 @@ pub(super) struct Totals {
     is_forgotten: AtomicBool,
 }
 
-/// The figures of one call.
+/// The statistics of one request.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct RequestStatistics {
     pub(crate) has_failed: bool,
     pub(crate) rows: u64,
     pub(crate) lock_wait: Duration,
@@ -117,17 +117,17 @@ impl StatementTotals {
 }
 
 impl Totals {
-    pub(super) fn count(&self, call: &Figures, time: Duration) {
+    pub(super) fn count(&self, call: &RequestStatistics, time: Duration) {
         let nanos = |time: Duration| time.as_nanos().try_into().unwrap_or(u64::MAX);
-        let figures = [
+        let statistics = [
             (&self.calls, 1),
             (&self.errors, call.has_failed.into()),
             (&self.rows, call.rows),
             (&self.time_ns, nanos(time)),
             (&self.lock_wait_ns, nanos(call.lock_wait)),
         ];
-        for (total, figure) in figures.into_iter().filter(|it| it.1 > 0) {
-            total.fetch_add(figure, Relaxed);
+        for (total, amount) in statistics.into_iter().filter(|it| it.1 > 0) {
+            total.fetch_add(amount, Relaxed);
         }
     }
 }
@@ -140,9 +140,9 @@ mod tests {
     fn full_table_keeps_the_statements_with_the_most_time() {
         let (table, mut known, database) =
             (StatementTotals::default(), Known::default(), "a".into());
-        let call = Figures {
+        let call = RequestStatistics {
             rows: 2,
-            ..Figures::default()
+            ..RequestStatistics::default()
         };
         let mut run = |sql: &str, ms| {
             table

@@ -2,12 +2,23 @@
 //!
 //! ```text
 //!            first write             COMMIT, or a statement that must run only once
-//! Reading ───────────────► Private ───────────────────────────────────────────────► ordinary
+//! Reading ───────────────► Private ───────────────────────────────────────────────► locked
 //!         no lock, no wait           the write lock, and a second run of the history
 //! ```
 //!
 //! What commits is an ordinary transaction under the lock, and its client has seen exactly its
 //! replies. So it is serializable, and constraints, triggers and the feed need no change.
+//!
+//! The transaction takes the write lock at the first of these:
+//!
+//! 1. A statement of a kind that cannot run on private pages: COMMIT, a change of the schema, or
+//!    the request for the lock. See [`route`].
+//! 2. A PRAGMA, an EXPLAIN or invalid SQL, as soon as it is prepared. See
+//!    [`Executor::leave_history`].
+//! 3. A statement that a second run could not repeat or compare. Each such case returns
+//!    [`Attempt::NeedsLock`], here or in `rowids`.
+//! 4. The first write, if a query before it could not be recorded. See
+//!    [`Transaction::Unrepeatable`].
 
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Code, Failure, ParamsRef, keepalive};
@@ -15,29 +26,33 @@ use dqlite_store::Inputs;
 use dqlite_store::rusqlite::Statement;
 
 use super::step::Call;
-use super::upgrade::{Concurrent, Phase, Unlocked};
-use super::{Executor, Output};
+use super::{Attempt, Executor, Output};
 use crate::session::failures;
-use crate::session::history::{History, Observed, Run};
+use crate::session::history::{Observed, Run};
 use crate::session::plans::Choice;
+use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
 use crate::session::verbs::{Write, is_lock_request, kind};
 
 /// What happens to a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
     /// The statement runs as in a deferred transaction.
-    Deferred,
+    Read,
     /// The statement ends the transaction without a commit, or fails without an effect.
     Unrecorded,
+    /// The statement runs on private pages, unless the attempt shows that it needs the lock.
     Private,
     Lock,
 }
 
-/// PURE. `is_repeatable` is false if the history cannot run a second time.
-const fn route(phase: Phase, kind: StatementKind, may_write: bool, is_repeatable: bool) -> Route {
+/// PURE. SQLite counts COMMIT among the statements that do not write.
+const fn route(phase: Phase, kind: StatementKind, may_write: bool) -> Route {
     use StatementKind::{Begin, Release, Rollback, RollbackTo, Savepoint, Select, Values};
+
     match (phase, kind) {
-        (Phase::Reading, _) if !may_write || !is_repeatable => Route::Deferred,
+        // A transaction that has only read also commits without the lock.
+        (Phase::Reading, _) if !may_write => Route::Read,
+        // A nested BEGIN IMMEDIATE takes the lock before it fails.
         (Phase::Reading, Begin) => Route::Lock,
         (_, Begin | Rollback) => Route::Unrecorded,
         (Phase::NeedsLock, _) => Route::Lock,
@@ -48,202 +63,277 @@ const fn route(phase: Phase, kind: StatementKind, may_write: bool, is_repeatable
 }
 
 impl Executor<'_> {
-    /// Call this when `BEGIN CONCURRENT` has succeeded. A connection that only reads keeps its
-    /// deferred transaction.
-    pub(super) fn begin_concurrent(&self) {
-        if let Some(unlocked) = &mut *self.unlocked.borrow_mut() {
-            unlocked.concurrent = self.connection.register_concurrent().map(|it| Concurrent {
-                phase: Phase::Reading,
-                last_insert_rowid: self.connection.sqlite().last_insert_rowid(),
-                counts: self.feed.counts(),
-                _registration: it,
-            });
-        }
-    }
+    /// Call this when `BEGIN CONCURRENT` has succeeded.
+    pub(super) fn begin_concurrent(&self, transaction: &mut Transaction) {
+        // A connection that only reads keeps its deferred transaction.
+        let Some(registration) = self.connection.register_concurrent() else {
+            return;
+        };
 
-    /// `None` unless a concurrent transaction is open that does not have the write lock.
-    pub(super) fn phase(&self) -> Option<Phase> {
-        Some(self.unlocked.borrow().as_ref()?.concurrent.as_ref()?.phase)
+        let at_begin = SessionValues {
+            last_insert_rowid: self.connection.sqlite().last_insert_rowid(),
+            counts: self.feed.counts(),
+        };
+        transaction.make_concurrent(at_begin, registration);
     }
 
     pub(super) fn run_concurrent(
         &self,
-        phase: Phase,
+        transaction: &mut Transaction,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
-        let kind = kind(call.sql);
-        if kind == StatementKind::Pragma && is_lock_request(call.sql) {
-            if !self.leave_history()? {
-                self.lock_by_pages()?;
-            }
-            return self.run_ordinary(statement, call).map(drop);
-        }
+        let Transaction::Concurrent(concurrent) = transaction else {
+            return self.run_unrepeatable(transaction, statement, call);
+        };
 
-        match route(phase, kind, !statement.readonly(), self.is_repeatable()) {
-            Route::Deferred => return self.run_read(kind, statement, call),
+        let kind = kind(call.sql);
+        let route = if kind == StatementKind::Pragma && is_lock_request(call.sql) {
+            Route::Lock
+        } else {
+            route(concurrent.phase, kind, !statement.readonly())
+        };
+        match route {
+            Route::Read => return self.run_read(transaction, kind, statement, call),
             Route::Unrecorded => return self.step(statement, call).map(drop),
-            Route::Private => {
-                if let Some(result) = self.try_privately(kind, statement, call) {
-                    return result;
-                }
-            }
+            Route::Private => match self.try_privately(concurrent, kind, statement, call) {
+                Attempt::Done(result) => return result,
+                Attempt::NeedsLock => {}
+            },
             Route::Lock => {}
         }
-        self.take_write_lock()?;
-        self.took_lock_early.set(kind != StatementKind::Commit);
-        self.run_ordinary(statement, call).map(drop)
+
+        let locked = self.take_write_lock(concurrent);
+        self.record_lock(transaction, locked)?;
+        if kind != StatementKind::Commit {
+            self.counters.count_early_lock();
+        }
+
+        self.run_ordinary(transaction, statement, call).map(drop)
     }
 
-    /// Call this before SQLite prepares a PRAGMA, which acts at once, and after a failed prepare.
-    /// No second run can compare either. Returns true if the transaction has taken the lock.
-    pub(super) fn leave_history(&self) -> Result<bool, Failure> {
-        if self.phase().is_none() || !self.is_repeatable() {
-            self.with_history(History::forget_steps);
+    /// Call this before the client learns or changes something that no history has. A concurrent
+    /// transaction takes the lock, and the result is true then. A deferred transaction can only
+    /// prove its reads by unchanged pages from now on.
+    pub(super) fn leave_history(&self, transaction: &mut Transaction) -> Result<bool, Failure> {
+        let Transaction::Concurrent(concurrent) = transaction else {
+            transaction.forget_steps();
             return Ok(false);
-        }
-        self.take_write_lock()?;
-        self.took_lock_early.set(true);
+        };
+
+        let locked = self.take_write_lock(concurrent);
+        self.record_lock(transaction, locked)?;
+        self.counters.count_early_lock();
         Ok(true)
+    }
+
+    /// Moves a concurrent transaction to its state after [`Self::take_write_lock`].
+    fn record_lock(
+        &self,
+        transaction: &mut Transaction,
+        locked: Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if locked.is_ok() {
+            debug_assert!(self.connection.is_writing(), "the second run has no lock");
+            *transaction = Transaction::Locked;
+        } else if !self.in_transaction() {
+            // The history must go at once. Another call would open the transaction again from it.
+            *transaction = Transaction::Aborted;
+        }
+        locked
+    }
+
+    fn run_unrepeatable(
+        &self,
+        transaction: &mut Transaction,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<(), Failure> {
+        if is_lock_request(call.sql) {
+            self.lock_by_pages(transaction)?;
+        }
+
+        let result = self.run_recorded(transaction, statement, call);
+        if self.has_written() {
+            self.counters.count_early_lock();
+        }
+        result
     }
 
     /// Takes the write lock for a transaction whose history cannot run a second time. The
     /// transaction has a conflict if a page has changed that it has read, as at its first write.
-    fn lock_by_pages(&self) -> Result<(), Failure> {
+    fn lock_by_pages(&self, transaction: &mut Transaction) -> Result<(), Failure> {
         // Inside a transaction, this statement begins to write and then fails. SQLite has no other
         // statement that takes the lock and changes nothing, not even the result of `changes()`.
         let sql = "BEGIN IMMEDIATE";
-        let mut call = Call {
+        let mut no_rows = Vec::new();
+        let mut call = Call::new(
             sql,
-            write: Write::Lock,
-            params: ParamsRef::NONE,
-            output: Output::None,
-            buffer: &mut Vec::new(),
-            has_called: false,
-        };
+            Write::Lock,
+            ParamsRef::NONE,
+            Output::None,
+            &mut no_rows,
+        );
         let begun = self.functions.without_calls(|| {
             let prepared = self.connection.sqlite().prepare(sql);
-            self.run_ordinary(&mut prepared.map_err(failures::of_sqlite)?, &mut call)
+            let mut statement = prepared.map_err(failures::of_sqlite)?;
+            self.run_ordinary(transaction, &mut statement, &mut call)
         });
-        let failure = begun.err().expect("a transaction is open");
-        if !self.has_written() {
-            return Err(failure);
-        }
 
-        self.unlocked.take();
-        self.took_lock_early.set(true);
-        Ok(())
+        match begun {
+            Err(failure) if !self.has_written() => Err(failure),
+            _ => {
+                *transaction = Transaction::Locked;
+                Ok(())
+            }
+        }
     }
 
     /// Runs a statement before the first private write, with the inputs that a second run needs.
     fn run_read(
         &self,
+        transaction: &mut Transaction,
         kind: StatementKind,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
-        let is_repeatable = match kind {
-            // An authorizer can hide columns, and the second run does not ask it.
-            StatementKind::Select | StatementKind::Values if !self.functions.has_authorizer() => {
-                let plan = self.plan(call.sql);
-                let mut plan =
-                    plan.inspect_err(|_| _ = self.with_history(History::forget_steps))?;
-                matches!(plan.choose(call.params), Choice::Unchanged)
+        let is_repeatable = match self.is_repeatable_read(kind, call) {
+            Ok(is_repeatable) => is_repeatable,
+            Err(failure) => {
+                transaction.forget_steps();
+                return Err(failure);
             }
-            _ => kind.controls_transaction(),
         };
-        let (stepped, inputs) = Inputs::record(|| self.run_ordinary(statement, call));
-        self.took_lock_early.set(self.has_written());
-        if !is_repeatable || inputs.is_none() {
-            self.with_history(History::forget_steps);
+
+        let (stepped, inputs) = Inputs::record(|| self.run_ordinary(transaction, statement, call));
+        // SQLite calls `PRAGMA optimize` read-only, although it can write.
+        if self.has_written() {
+            self.counters.count_early_lock();
         }
-        self.record(call, stepped, inputs.unwrap_or_default())
+
+        // A query need not take the lock: the transaction may never write.
+        if !is_repeatable || inputs.is_none() {
+            transaction.forget_steps();
+        }
+        self.record(transaction, call, stepped, inputs.unwrap_or_default())
     }
 
-    /// Returns `None` if the statement must run under the lock. The client has seen nothing of the
-    /// attempt then, and the rollback before the second run undoes it.
+    fn is_repeatable_read(
+        &self,
+        kind: StatementKind,
+        call: &Call<'_, '_>,
+    ) -> Result<bool, Failure> {
+        match kind {
+            // An authorizer can hide columns, and the second run does not ask it.
+            StatementKind::Select | StatementKind::Values if !self.functions.has_authorizer() => {
+                let mut plan = self.plan(call.sql)?;
+                Ok(matches!(plan.choose(call.params), Choice::Unchanged))
+            }
+            _ => Ok(kind.controls_transaction()),
+        }
+    }
+
+    /// Runs a statement on private pages, and adds it to the history.
     fn try_privately(
         &self,
+        concurrent: &mut Concurrent,
         kind: StatementKind,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
-    ) -> Option<Result<(), Failure>> {
-        // The guard of a lease relies on the write lock.
-        let needs_lock = self.functions.has_authorizer()
+    ) -> Attempt<Result<(), Failure>> {
+        // The guard of a lease relies on the write lock: nobody may take the lease over between the
+        // guard and the commit.
+        if self.functions.has_authorizer()
             || keepalive::guard(call.sql, call.params).is_some()
-            || !self.with_history(|it| it.has_room_for(call.sql, call.params))?;
-        if needs_lock {
-            return None;
+            || !concurrent.history.has_room_for(call.sql, call.params)
+        {
+            return Attempt::NeedsLock;
         }
-        self.set_phase(Phase::NeedsLock);
+
+        // From here on, the private pages can be ahead of the history. The phase stays so if this
+        // function gives up, and the lock is then not free in time.
+        concurrent.phase = Phase::NeedsLock;
+
+        // The rows are held back. A statement that runs again under the lock would send them twice.
         let is_query = call.is_query();
-        let mut attempt = Call {
-            output: if is_query { Output::Held } else { Output::None },
-            buffer: call.buffer,
-            ..*call
+        let output = if is_query { Output::Held } else { Output::None };
+        let mut attempt = Call::new(call.sql, call.write, call.params, output, call.buffer);
+        let Attempt::Done((stepped, run)) = self.step_privately(kind, statement, &mut attempt)
+        else {
+            return Attempt::NeedsLock;
         };
-        let (stepped, run) = self.step_privately(kind, statement, &mut attempt)?;
-        let result = stepped.as_ref().map(drop).map_err(Failure::clone);
-        // The statement has no effect, or has rolled the transaction back.
-        let tells_nothing = |it: &Failure| [Code::INTERRUPT, Code::READONLY].contains(&it.code);
-        if !result.as_ref().is_err_and(tells_nothing) {
-            let reply = self.reply(is_query, stepped)?;
-            self.with_history(|it| it.record_step(run, reply))?
-                .then_some(())?;
+
+        let result = match &stepped {
+            Ok(_) => Ok(()),
+            // The statement has no effect, or has rolled the transaction back.
+            Err(failure) if [Code::INTERRUPT, Code::READONLY].contains(&failure.code) => {
+                concurrent.phase = Phase::Private;
+                return Attempt::Done(Err(failure.clone()));
+            }
+            Err(failure) => Err(failure.clone()),
+        };
+
+        // A limit on private pages or held rows has ended the statement, for example.
+        let Some(reply) = self.comparable_reply(is_query, stepped) else {
+            return Attempt::NeedsLock;
+        };
+        let has_room = concurrent.history.record_step(run, reply);
+        if !has_room {
+            return Attempt::NeedsLock;
         }
-        self.set_phase(Phase::Private);
-        Some(result)
+
+        concurrent.phase = Phase::Private;
+        Attempt::Done(result)
     }
 
-    /// `None` if the statement needs the lock, or a function of the client, or too many inputs.
+    /// Steps a statement on private pages. Returns its result, and what its second run needs.
     fn step_privately<'c>(
         &self,
         kind: StatementKind,
         statement: &mut Statement<'_>,
         call: &mut Call<'c, '_>,
-    ) -> Option<(Result<Observed, Failure>, Run<'c>)> {
-        let (sql, mut rowids) = (call.sql, None);
+    ) -> Attempt<(Result<Observed, Failure>, Run<'c>)> {
+        let sql = call.sql;
+        let mut rowids = None;
         let step = || {
             if kind.controls_transaction() {
-                return self.step(statement, call).map(Some);
+                return self.step(statement, call).map(Attempt::Done);
             }
+
             // The feed repeats a statement that the store has refused. The repetition gets its ids.
             rowids = None;
-            let Some((stepped, reserved)) = self.step_reserving(statement, call) else {
-                return Ok(None);
-            };
-            rowids = reserved;
-            stepped.map(Some)
+            match self.step_reserving(statement, call) {
+                Attempt::Done((stepped, reserved)) => {
+                    rowids = reserved;
+                    stepped.map(Attempt::Done)
+                }
+                Attempt::NeedsLock => Ok(Attempt::NeedsLock),
+            }
         };
-        let run = || self.feed.run(&self.functions, sql, step);
-        let privately = || self.connection.write_privately(|| Inputs::record(run));
-        let (stepped, inputs) = self.functions.without_calls(privately);
-        let stepped = stepped.transpose().filter(|_| !call.has_called)?;
+
+        let with_feed = || self.feed.run(&self.functions, sql, step);
+        let with_inputs = || Inputs::record(with_feed);
+        let privately = || self.connection.write_privately(with_inputs);
+        let (attempt, inputs) = self.functions.without_calls(privately);
+
+        let stepped = match attempt {
+            Ok(Attempt::Done(observed)) => Ok(observed),
+            Ok(Attempt::NeedsLock) => return Attempt::NeedsLock,
+            Err(failure) => Err(failure),
+        };
+        // A function of the client may have effects, so the call has failed instead of running.
+        if call.has_called {
+            return Attempt::NeedsLock;
+        }
+        // The statement has used more random bytes or times than a history keeps.
+        let Some(inputs) = inputs else {
+            return Attempt::NeedsLock;
+        };
+
         let run = Run {
             rowids,
-            ..call.run(&stepped, inputs?)
+            ..call.run(&stepped, inputs)
         };
-        Some((stepped, run))
-    }
-
-    fn is_repeatable(&self) -> bool {
-        self.with_history(|it| it.steps().is_some()) == Some(true)
-    }
-
-    fn with_history<T>(&self, work: impl FnOnce(&mut History) -> T) -> Option<T> {
-        self.unlocked
-            .borrow_mut()
-            .as_mut()
-            .map(|it| work(&mut it.history))
-    }
-
-    fn set_phase(&self, phase: Phase) {
-        if let Some(Unlocked {
-            concurrent: Some(concurrent),
-            ..
-        }) = &mut *self.unlocked.borrow_mut()
-        {
-            concurrent.phase = phase;
-        }
+        Attempt::Done((stepped, run))
     }
 }

@@ -1,34 +1,47 @@
 //! Runs one statement, from its parameters to the end of its commit.
+//!
+//! Each layer wraps the next one:
+//!
+//! | function | adds |
+//! | --- | --- |
+//! | [`Executor::run`] | the state of the [`Transaction`], and the wait for the commit |
+//! | `run_recorded`, or `concurrent` | the history, until the transaction has the write lock |
+//! | `run_ordinary` | a second attempt on the tip, after an `upgrade` |
+//! | `run_with_feed` | the change feed, and the check of the schema |
+//! | `rowids` | ids that no concurrent transaction has reserved |
+//! | `step` | parameters, limits and rows |
 
 mod concurrent;
+mod counters;
+mod prepare;
 mod rowids;
 mod step;
 mod upgrade;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::hash::RandomState;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use dqlite_proto::sql::{self, StatementKind};
+use dqlite_proto::sql;
 use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
 use dqlite_store::{Access, Connection, Inputs};
 
+use self::counters::Counters;
 use self::step::Call;
-use self::upgrade::Unlocked;
 use super::failures;
 use super::feed::Feed;
 use super::functions::Functions;
-use super::history::{History, Observed, Reply, Run};
+use super::history::{Observed, Reply, Run};
 use super::plans::Plans;
 use super::rows::RowFormat;
 use super::transaction::Transaction;
 use super::vacuum;
-use super::verbs::{Write, kind};
+use super::verbs::{Write, for_sqlite, kind};
 use crate::channel::Channel;
 use crate::replica::Replica;
-use crate::status::statement_totals::{Conflict, Figures};
+use crate::status::statement_totals::RequestStatistics;
 
 /// A larger buffer for rows is freed after its statement.
 const KEPT_BYTES: usize = 8 << 10;
@@ -46,25 +59,33 @@ pub(super) enum Output<'a> {
     Message(&'a mut Vec<u8>, usize),
 }
 
+/// A prepared statement, and the client's text of it.
+pub(super) struct Prepared<'s, 'c> {
+    pub(super) statement: &'s mut Statement<'c>,
+    pub(super) sql: &'s str,
+}
+
+/// The result of trying a statement of a concurrent transaction without the write lock.
+enum Attempt<T> {
+    Done(T),
+    /// The statement must run under the lock. The client has seen nothing of the attempt, and the
+    /// rollback before the second run undoes the attempt.
+    NeedsLock,
+}
+
 pub(super) struct Executor<'a> {
     pub(super) replica: &'a Replica,
     pub(super) channel: &'a Channel,
     pub(super) connection: &'a Connection,
     pub(super) functions: Functions<'a>,
-    pub(super) transaction: Transaction,
+    /// Borrowed for the whole of a statement, and passed down to what may change it.
+    transaction: RefCell<Transaction>,
     feed: Feed<'a>,
+    plans: RefCell<Plans<'a>>,
     format: RowFormat,
     buffer: RefCell<Vec<u8>>,
-    unlocked: RefCell<Option<Unlocked>>,
     digest_key: RandomState,
-    plans: RefCell<Plans<'a>>,
-    /// The rows that statements have returned since the last figures.
-    returned_rows: Cell<u64>,
-    /// The total of changes at the last figures.
-    counted_changes: Cell<u64>,
-    /// What has happened to a concurrent transaction since the last figures.
-    took_lock_early: Cell<bool>,
-    conflict: Cell<Option<Conflict>>,
+    counters: Counters,
 }
 
 impl<'a> Executor<'a> {
@@ -79,23 +100,24 @@ impl<'a> Executor<'a> {
             channel,
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
-            transaction: Transaction::new(),
+            transaction: RefCell::default(),
             feed: Feed::new(connection, SystemTime::now),
+            plans: RefCell::default(),
             format: RowFormat {
                 max_bytes: max_reply_bytes,
                 has_sized_text: channel.has_sized_text(),
             },
             buffer: RefCell::default(),
-            unlocked: RefCell::default(),
             digest_key: RandomState::new(),
-            plans: RefCell::default(),
-            returned_rows: Cell::new(0),
-            counted_changes: Cell::new(0),
-            took_lock_early: Cell::new(false),
-            conflict: Cell::new(None),
+            counters: Counters::default(),
         }
     }
 
+    pub(super) fn transaction_status(&self) -> TransactionStatus {
+        self.transaction.borrow().status()
+    }
+
+    /// Returns true if SQLite has an open transaction. An aborted transaction is not open.
     pub(super) fn in_transaction(&self) -> bool {
         !self.connection.sqlite().is_autocommit()
     }
@@ -116,129 +138,72 @@ impl<'a> Executor<'a> {
         self.feed.counts().last
     }
 
-    /// The figures of the statements since the last call.
-    pub(super) fn take_figures(&self, has_failed: bool) -> Figures {
-        let changes = self.feed.counts().total;
-        let changed_rows = changes.saturating_sub(self.counted_changes.replace(changes));
-        let returned_rows = self.returned_rows.take();
-        Figures {
-            has_failed,
-            rows: if returned_rows > 0 {
-                returned_rows
-            } else {
-                changed_rows
-            },
-            lock_wait: self.channel.take_lock_wait(),
-            took_lock_early: self.took_lock_early.take(),
-            conflict: self.conflict.take(),
-        }
-    }
-
-    /// Prepares a text of one statement; `None` if it has none.
-    pub(super) fn prepare(&self, sql: &str) -> Result<Option<Statement<'a>>, Failure> {
-        // A PRAGMA acts when it is prepared.
-        self.admit(sql)?;
-        if mentions_data_version(sql) {
-            self.connection.keep_data_version();
-        }
-        let acts_at_once = || matches!(kind(sql), StatementKind::Pragma | StatementKind::Explain);
-        let left = (self.phase().is_some() && acts_at_once()).then(|| self.leave_history());
-        let mut prepared = left.transpose().and_then(|_| self.prepare_admitted(sql));
-        let needs_substitute = match &prepared {
-            // SQLite names the answer of the store's file system after its value.
-            Ok(statement) => statement
-                .as_ref()
-                .is_some_and(|it| is_journal_mode(sql, it)),
-            Err(failure) => failure.code == Code::AUTH,
-        };
-        if needs_substitute && let Some(substitute) = sql::pragma_substitute(sql) {
-            drop(prepared);
-            return self.prepare(substitute);
-        }
-        if prepared.as_ref().is_err_and(|it| it.code != Code::BUSY) {
-            match self.leave_history() {
-                Ok(false) => {}
-                Ok(true) => prepared = self.prepare_admitted(sql),
-                Err(failure) => prepared = Err(failure),
-            }
-        }
-        // SQLite cannot tell whether a statement that it has not understood would write.
-        self.finish(prepared, true)
-            .inspect_err(|_| self.transaction.failed(sql, self.in_transaction()))
-    }
-
-    fn prepare_admitted(&self, sql: &str) -> Result<Option<Statement<'a>>, Failure> {
-        let sql = for_sqlite(sql);
-        let prepare = || match self.connection.sqlite().prepare(&self.functions.mark(sql)?) {
-            Err(rusqlite::Error::Empty) => Ok(None),
-            prepared => prepared.map(Some).map_err(failures::of_sqlite),
-        };
-        match self.guard(false, prepare).0 {
-            Ok(Some(statement)) if self.is_local() && !statement.readonly() => {
-                Err(failures::read_only())
-            }
-            prepared => prepared,
-        }
+    /// The statistics of the statements since the last call.
+    pub(super) fn take_statistics(&self, has_failed: bool) -> RequestStatistics {
+        let total_changes = self.feed.counts().total;
+        let lock_wait = self.channel.take_lock_wait();
+        self.counters.take(total_changes, lock_wait, has_failed)
     }
 
     /// Runs a statement. If this returns an error other than a lost leadership, the statement has
     /// committed nothing, except for the rows that `OR FAIL` keeps.
     pub(super) fn run(
         &self,
-        (statement, sql): (&mut Statement<'_>, &str),
+        prepared: Prepared<'_, '_>,
         params: ParamsRef<'_>,
         output: Output<'_>,
     ) -> Result<(), Failure> {
-        self.admit(sql)?;
-        if self.transaction.end_aborted(sql)? && matches!(output, Output::None) {
+        let sql = prepared.sql;
+        let transaction = &mut *self.transaction.borrow_mut();
+        self.admit(transaction, sql)?;
+        if transaction.end_aborted(sql)? && matches!(output, Output::None) {
             return Ok(());
         }
+
+        let before = transaction.status();
         self.channel.note_renewal(sql, params);
-        self.run_admitted((statement, sql), params, output)
-            .inspect(|()| self.channel.note_guard(sql, params))
-            .inspect(|()| self.transaction.succeeded(self.in_transaction()))
-            .inspect_err(|_| self.transaction.failed(sql, self.in_transaction()))
+        let result = self.run_admitted(transaction, prepared, params, output);
+        if result.is_ok() {
+            self.channel.note_guard(sql, params);
+        }
+
+        transaction.end_statement(before, sql, result.is_ok(), self.in_transaction());
+        result
+    }
+
+    /// Rolls back a transaction of which the client knows nothing, so that none stays aborted.
+    pub(super) fn abandon_transaction(&self) -> Result<(), Failure> {
+        self.transaction.replace(Transaction::Idle);
+        self.roll_back()
     }
 
     /// Refuses a statement of an aborted transaction. A cancelled one fails as cancelled.
-    fn admit(&self, sql: &str) -> Result<(), Failure> {
-        self.transaction.admit(sql).map_err(|aborted| {
-            let cancellation = self.channel.cancellation();
-            cancellation.map_or(aborted, failures::cancelled)
-        })
+    fn admit(&self, transaction: &Transaction, sql: &str) -> Result<(), Failure> {
+        let Err(aborted) = transaction.admit(sql) else {
+            return Ok(());
+        };
+        match self.channel.cancellation() {
+            Some(why) => Err(failures::cancelled(why)),
+            None => Err(aborted),
+        }
     }
 
     fn run_admitted(
         &self,
-        (statement, sql): (&mut Statement<'_>, &str),
+        transaction: &mut Transaction,
+        Prepared { statement, sql }: Prepared<'_, '_>,
         params: ParamsRef<'_>,
         output: Output<'_>,
     ) -> Result<(), Failure> {
+        let may_write = !statement.readonly();
         let mut buffer = self.buffer.borrow_mut();
-        let mut call = Call {
-            sql,
-            write: Write::of(sql, statement.readonly()),
-            params,
-            output,
-            buffer: &mut buffer,
-            has_called: false,
-        };
-        let admitted = match self.channel.cancellation() {
-            Some(why) => Err(failures::cancelled(why)),
-            None if statement.readonly() => Ok(()),
-            None => failures::check_disks(self.replica),
-        };
-        let stepped = admitted.and_then(|()| {
-            if let Some(phase) = self.phase() {
-                return self.run_concurrent(phase, statement, &mut call);
-            }
-            let stepped = self.run_ordinary(statement, &mut call);
-            self.record(&call, stepped, Inputs::default())
-        });
-        if stepped.is_ok() && self.has_just_begun() && sql::is_begin_concurrent(sql) {
-            self.begin_concurrent();
-        }
-        let finished = self.finish(stepped, !statement.readonly());
+        let mut call = Call::new(sql, Write::of(sql, !may_write), params, output, &mut buffer);
+
+        let stepped = self.run_in(transaction, statement, &mut call);
+        let finished = self.finish(stepped, may_write);
+
+        // The last rows are sent only now. `INSERT ... RETURNING id` must not show its id before
+        // the commit, which can still fail.
         if finished.is_ok() && !buffer.is_empty() {
             // A broken connection shows at the next request.
             let _ = self.channel.send(&buffer);
@@ -248,33 +213,186 @@ impl<'a> Executor<'a> {
         finished
     }
 
+    /// Runs a statement as the state of the transaction demands.
+    fn run_in(
+        &self,
+        transaction: &mut Transaction,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<(), Failure> {
+        if let Some(why) = self.channel.cancellation() {
+            return Err(failures::cancelled(why));
+        }
+        if !statement.readonly() {
+            failures::check_disks(self.replica)?;
+        }
+
+        match transaction {
+            Transaction::Idle | Transaction::Aborted => {
+                self.run_recorded(transaction, statement, call)?;
+                if self.in_transaction() && sql::is_begin_concurrent(call.sql) {
+                    self.begin_concurrent(transaction);
+                }
+                Ok(())
+            }
+            Transaction::Deferred(_) => self.run_recorded(transaction, statement, call),
+            Transaction::Concurrent(_) | Transaction::Unrepeatable { .. } => {
+                self.run_concurrent(transaction, statement, call)
+            }
+            Transaction::Locked => self.run_ordinary(transaction, statement, call).map(drop),
+        }
+    }
+
+    /// Runs a statement, and keeps what an upgrade of its transaction will need.
+    fn run_recorded(
+        &self,
+        transaction: &mut Transaction,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<(), Failure> {
+        let stepped = self.run_ordinary(transaction, statement, call);
+        self.record(transaction, call, stepped, Inputs::default())
+    }
+
     /// Runs a statement that takes the write lock if it writes.
     fn run_ordinary(
         &self,
+        transaction: &Transaction,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<Observed, Failure> {
+        call.needs_digest = transaction.has_history();
         if call.write.always_locks() {
             self.connection.expect_write();
         }
-        match self.step_with_feed(statement, call) {
+
+        match self.run_with_feed(statement, call) {
+            // Others have committed since the transaction has begun to read. One more attempt is
+            // enough: the connection has the lock after the move, so the tip stays where it is.
             Err(failure) if failure.code == Code::BUSY_SNAPSHOT => {
-                self.move_to_tip(statement)?;
-                self.step_with_feed(statement, call)
+                self.move_to_tip(transaction, statement)?;
+                self.run_with_feed(statement, call)
             }
             stepped => stepped,
         }
     }
 
-    /// Ends the open transaction, if there is one, whatever the client has asked for meanwhile.
-    pub(super) fn roll_back(&self) -> Result<(), Failure> {
-        self.unlocked.take();
+    fn run_with_feed(
+        &self,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<Observed, Failure> {
+        let sql = call.sql;
+        let may_write = !statement.readonly();
+        let stepped = self.feed.run(&self.functions, sql, || {
+            let observed = self.step_under_lock(statement, call)?;
+            if !may_write && observed.rows == Some(Reply::Nothing) {
+                let vacuum = || vacuum::apply_auto_vacuum(self.connection.sqlite(), sql);
+                let vacuumed = self.functions.without_calls(vacuum);
+                vacuumed.map_err(failures::of_sqlite)?;
+            }
+            Ok(observed)
+        });
+
+        // A CREATE may have made the file of the temporary tables, and a write may have filled it.
+        let needs_trim = match &stepped {
+            Ok(_) => call.write == Write::Other,
+            Err(failure) => failure.code == Code::FULL,
+        };
+        if needs_trim {
+            self.functions
+                .without_calls(|| self.connection.trim_temporary_database());
+        }
+        stepped
+    }
+
+    /// Moves a transaction without the write lock to its state after a statement. Returns the
+    /// result of the statement.
+    fn record(
+        &self,
+        transaction: &mut Transaction,
+        call: &Call<'_, '_>,
+        stepped: Result<Observed, Failure>,
+        inputs: Inputs,
+    ) -> Result<(), Failure> {
+        // `Transaction::end_statement` decides between idle and aborted.
+        if !self.in_transaction() {
+            return stepped.map(drop);
+        }
+        if self.has_written() {
+            *transaction = Transaction::Locked;
+            return stepped.map(drop);
+        }
+
+        let run = Run {
+            sql: for_sqlite(call.sql),
+            ..call.run(&stepped, inputs)
+        };
+        let (rows, result) = match stepped {
+            // A function may have effects, so a query that has called one must not run again.
+            Ok(_) if call.has_called => (None, Ok(())),
+            Ok(observed) => (observed.rows, Ok(())),
+            // The client has learnt nothing about the data, and may try the write again.
+            Err(failure) if [Code::BUSY, Code::BUSY_SNAPSHOT].contains(&failure.code) => {
+                return Err(failure);
+            }
+            // An error can depend on the data, as an integer overflow in `sum()` does.
+            Err(failure) => (None, Err(failure)),
+        };
+
+        transaction.record_read(kind(call.sql), run, rows);
+        result
+    }
+
+    /// Ends a statement in the store, which waits for its commit, and explains its failure.
+    fn finish<T>(&self, result: Result<T, Failure>, may_write: bool) -> Result<T, Failure> {
+        let keeps_changes = match &result {
+            Ok(_) => true,
+            // After a violated constraint, SQLite commits only what `OR FAIL` keeps.
+            Err(failure) => failure.code.primary() == Code::CONSTRAINT,
+        };
+
+        // The store's error comes first. SQLite knows only that a call on its file has failed,
+        // while the store knows why, and whether the commit may have happened.
+        let finished = self.connection.finish_statement(keeps_changes);
+        finished.map_err(|error| failures::of_store(error, self.replica))?;
+        let failure = match result {
+            Ok(value) => return Ok(value),
+            Err(failure) => failure,
+        };
+
+        // An interrupt during the wait for the write lock shows as `SQLITE_BUSY`.
+        match (failure.code, self.channel.cancellation()) {
+            (Code::INTERRUPT | Code::BUSY, Some(why)) => {
+                // A cancelled write always ends its transaction. SQLite itself rolls back only if
+                // the statement has begun to run, and the client cannot know whether it has.
+                if may_write {
+                    self.roll_back()?;
+                }
+                Err(failures::cancelled(why))
+            }
+            (Code::INTERRUPT | Code::BUSY, None) if self.connection.is_over() => {
+                Err(failures::not_leader())
+            }
+            (Code::AUTH, _) if self.is_local() => Err(failures::read_only()),
+            (Code::READONLY, _) if self.connection.access() == Access::LeaderReadOnly => {
+                Err(failures::read_only_credential())
+            }
+            _ => Err(failure),
+        }
+    }
+
+    /// Ends SQLite's transaction, if there is one, whatever the client has asked for meanwhile.
+    fn roll_back(&self) -> Result<(), Failure> {
         if !self.in_transaction() {
             return Ok(());
         }
+
         // ROLLBACK ends before the interrupt check runs.
         let roll_back = || self.connection.sqlite().execute_batch("ROLLBACK");
         let rolled_back = self.functions.without_calls(roll_back);
+
+        // Only the end of a statement passes the write lock on, so it also follows a failure.
         let finished = self.connection.finish_statement(rolled_back.is_ok());
         finished.map_err(|error| failures::of_store(error, self.replica))?;
         rolled_back.map_err(failures::of_sqlite)
@@ -294,75 +412,10 @@ impl<'a> Executor<'a> {
         self.functions.watch(may_write, limited)
     }
 
-    fn step_with_feed(
-        &self,
-        statement: &mut Statement<'_>,
-        call: &mut Call<'_, '_>,
-    ) -> Result<Observed, Failure> {
-        let (sql, may_write) = (call.sql, !statement.readonly());
-        let vacuum = || vacuum::apply_auto_vacuum(self.connection.sqlite(), sql);
-        let stepped = self.feed.run(&self.functions, sql, || {
-            let observed = self.step_locked(statement, call)?;
-            if !may_write && observed.rows == Some(Reply::Nothing) {
-                (self.functions.without_calls(vacuum)).map_err(failures::of_sqlite)?;
-            }
-            Ok(observed)
-        });
-        let needs_trim = match &stepped {
-            Ok(_) => call.write == Write::Other,
-            Err(failure) => failure.code == Code::FULL,
-        };
-        if needs_trim {
-            self.functions
-                .without_calls(|| self.connection.trim_temporary_database());
-        }
-        stepped
-    }
-
-    /// Adds a statement to the history of a transaction that has not written.
-    fn record(
-        &self,
-        call: &Call<'_, '_>,
-        stepped: Result<Observed, Failure>,
-        inputs: Inputs,
-    ) -> Result<(), Failure> {
-        let mut unlocked = self.unlocked.borrow_mut();
-        if !self.in_transaction() || self.has_written() {
-            *unlocked = None;
-            return stepped.map(drop);
-        }
-        let run = Run {
-            sql: for_sqlite(call.sql),
-            ..call.run(&stepped, inputs)
-        };
-        let (rows, result) = match stepped {
-            // A function may have effects, so a query that has called one must not run again.
-            Ok(observed) => (observed.rows.filter(|_| !call.has_called), Ok(())),
-            Err(failure) if [Code::BUSY, Code::BUSY_SNAPSHOT].contains(&failure.code) => {
-                return Err(failure);
-            }
-            Err(failure) => (None, Err(failure)),
-        };
-        let deferred = || Unlocked {
-            history: History::new(),
-            concurrent: None,
-        };
-        let history = &mut unlocked.get_or_insert_with(deferred).history;
-        history.record_read(kind(call.sql), run, rows);
-        result
-    }
-
-    /// Returns true at the end of the statement that opens a transaction.
-    fn has_just_begun(&self) -> bool {
-        self.transaction.status() != TransactionStatus::Open && self.in_transaction()
-    }
-
     /// Returns true if the open transaction has begun to write to the database.
     fn has_written(&self) -> bool {
-        let state = self
-            .connection
-            .sqlite()
-            .transaction_state(Some(rusqlite::MAIN_DB));
+        let sqlite = self.connection.sqlite();
+        let state = sqlite.transaction_state(Some(rusqlite::MAIN_DB));
         state.is_ok_and(|state| state == TransactionState::Write)
     }
 
@@ -370,58 +423,4 @@ impl<'a> Executor<'a> {
     fn will_commit(&self) -> bool {
         self.connection.is_writing() && !self.in_transaction()
     }
-
-    /// Ends a statement in the store, and explains its failure.
-    fn finish<T>(&self, result: Result<T, Failure>, may_write: bool) -> Result<T, Failure> {
-        if !self.in_transaction() {
-            self.unlocked.take();
-        }
-        // After a violated constraint, SQLite commits only what `OR FAIL` keeps.
-        let is_constraint = |it: &Failure| it.code.primary() == Code::CONSTRAINT;
-        let keeps_changes = result.as_ref().err().is_none_or(is_constraint);
-        let finished = self.connection.finish_statement(keeps_changes);
-        finished.map_err(|error| failures::of_store(error, self.replica))?;
-        let failure = match result {
-            Ok(value) => return Ok(value),
-            Err(failure) => failure,
-        };
-        match (failure.code, self.channel.cancellation()) {
-            (Code::INTERRUPT | Code::BUSY, Some(why)) => {
-                // SQLite does this only if the statement has begun to run.
-                if may_write {
-                    self.roll_back()?;
-                }
-                Err(failures::cancelled(why))
-            }
-            (Code::INTERRUPT | Code::BUSY, None) if self.connection.is_over() => {
-                Err(failures::not_leader())
-            }
-            (Code::AUTH, _) if self.is_local() => Err(failures::read_only()),
-            (Code::READONLY, _) if self.connection.access() == Access::LeaderReadOnly => {
-                Err(failures::read_only_credential())
-            }
-            _ => Err(failure),
-        }
-    }
-}
-
-/// For SQLite, a concurrent transaction is a deferred one.
-fn for_sqlite(sql: &str) -> &str {
-    if sql::is_begin_concurrent(sql) {
-        "BEGIN"
-    } else {
-        sql
-    }
-}
-
-fn is_journal_mode(sql: &str, statement: &Statement<'_>) -> bool {
-    let pragma = || sql::statements(sql).next()?.pragma;
-    statement.column_count() == 1 && pragma().is_some_and(|pragma| pragma.is("journal_mode"))
-}
-
-/// `data_version` can appear as a PRAGMA or as `pragma_data_version`. A false alarm costs little.
-fn mentions_data_version(sql: &str) -> bool {
-    const NAME: &[u8] = b"data_version";
-    let mut parts = sql.as_bytes().windows(NAME.len());
-    parts.any(|part| part.eq_ignore_ascii_case(NAME))
 }

@@ -6,8 +6,8 @@ use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::{self, Statement};
 use dqlite_store::{NewRows, Reserved, RowidSupply, Use};
 
-use super::Executor;
 use super::step::Call;
+use super::{Attempt, Executor};
 use crate::session::failures::{self, failure};
 use crate::session::history::Observed;
 use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Plan};
@@ -20,42 +20,48 @@ enum IfOutdated {
     TakeLock,
 }
 
+/// The result of a statement on private pages, and the ids that it has reserved.
+type PrivateRun = (Result<Observed, Failure>, Option<Reserved>);
+
 impl<'a> Executor<'a> {
     /// Steps a statement whose writes hold the lock. An INSERT skips the rowids that concurrent
     /// transactions have reserved.
-    pub(super) fn step_locked(
+    pub(super) fn step_under_lock(
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<Observed, Failure> {
         if self.may_meet_reserved_ids(call)
             && self.lock_tip_for_insert(call.sql)?
-            && let Some(stepped) = self.step_skipping(statement, call)
+            && let Some(stepped) = self.insert_skipping(statement, call)
         {
             return stepped;
         }
         self.step(statement, call)
     }
 
-    /// Steps a statement on private pages. `None` if the statement needs the write lock.
+    /// Steps a statement on private pages. An INSERT reserves its rowids.
     pub(super) fn step_reserving(
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
-    ) -> Option<(Result<Observed, Failure>, Option<Reserved>)> {
-        self.step_by_plan(statement, call, IfOutdated::PlanAgain)
+    ) -> Attempt<PrivateRun> {
+        self.follow_plan(statement, call, IfOutdated::PlanAgain)
     }
 
-    fn step_by_plan(
+    fn follow_plan(
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
         if_outdated: IfOutdated,
-    ) -> Option<(Result<Observed, Failure>, Option<Reserved>)> {
-        let mut plan = self.plan(call.sql).ok()?;
+    ) -> Attempt<PrivateRun> {
+        // Under the lock, the client gets the error of its own statement, if there is one.
+        let Ok(mut plan) = self.plan(call.sql) else {
+            return Attempt::NeedsLock;
+        };
         let insert = match plan.choose(call.params) {
-            Choice::NeedsLock => return None,
-            Choice::Unchanged => return Some((self.step(statement, call), None)),
+            Choice::NeedsLock => return Attempt::NeedsLock,
+            Choice::Unchanged => return Attempt::Done((self.step(statement, call), None)),
             Choice::Rewritten(insert) => insert,
         };
 
@@ -65,24 +71,46 @@ impl<'a> Executor<'a> {
             drop(plan);
             self.plans.borrow_mut().clear();
             return match if_outdated {
-                IfOutdated::PlanAgain => self.step_by_plan(statement, call, IfOutdated::TakeLock),
-                IfOutdated::TakeLock => None,
+                IfOutdated::PlanAgain => self.follow_plan(statement, call, IfOutdated::TakeLock),
+                IfOutdated::TakeLock => Attempt::NeedsLock,
             };
         };
-        // The query can be the first read of the transaction, which has no state before it.
-        let state = self.connection.state_number()?;
 
-        let rewritten = self.rewritten(insert)?;
+        self.insert_reserving(insert, &rows, call)
+    }
+
+    fn insert_reserving(
+        &self,
+        insert: &mut Insert<'a>,
+        rows: &NewRows,
+        call: &mut Call<'_, '_>,
+    ) -> Attempt<PrivateRun> {
+        // The query for `rows` can be the first read of the transaction, which has no state before.
+        let (Some(state), Some(rowids)) =
+            (self.connection.state_number(), self.connection.rowids())
+        else {
+            return Attempt::NeedsLock;
+        };
+        let Some(rewritten) = self.rewritten(insert) else {
+            return Attempt::NeedsLock;
+        };
+
+        // The store cannot tell which ids are free, for example while another client inserts the
+        // rows of a query.
         let step = || self.step(rewritten, call);
-        let (stepped, reserved) = self.connection.rowids()?.reserve(&rows, state, step)?;
+        let Some((stepped, reserved)) = rowids.reserve(rows, state, step) else {
+            return Attempt::NeedsLock;
+        };
+
+        // The error would name a column or a function that the client's statement does not have.
         if self.is_outdated(insert, &stepped) {
-            return None;
+            return Attempt::NeedsLock;
         }
-        Some((stepped, Some(reserved)))
+        Attempt::Done((stepped, Some(reserved)))
     }
 
     /// Steps the second run of an INSERT with the ids of its first run. `None` if one is taken.
-    pub(super) fn step_reserved(
+    pub(super) fn repeat_insert(
         &self,
         reserved: &Reserved,
         call: &mut Call<'_, '_>,
@@ -112,6 +140,7 @@ impl<'a> Executor<'a> {
         if plans.get(sql).is_none() {
             self.on_own_behalf(|| plans.add(self.connection.sqlite(), sql))?;
         }
+
         RefMut::filter_map(plans, |plans| plans.get(sql))
             .map_err(|_| failure(Code::INTERNAL, "a statement has no plan"))
     }
@@ -153,7 +182,7 @@ impl<'a> Executor<'a> {
     ///
     /// The client has not asked for concurrent transactions, so they must not fail its statement.
     /// If the statement takes a reserved id instead, the owner of that id has a conflict.
-    fn step_skipping(
+    fn insert_skipping(
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
@@ -163,7 +192,10 @@ impl<'a> Executor<'a> {
             return None;
         };
 
-        let claim = self.connection.rowids()?.claim(&self.new_rows(insert)?)?;
+        // The claim keeps new reservations away from these ids while the statement runs.
+        let rowids = self.connection.rowids()?;
+        let rows = self.new_rows(insert)?;
+        let claim = rowids.claim(&rows)?;
         if !claim.must_skip() || insert.fails_differently() {
             return Some(self.step(statement, call));
         }

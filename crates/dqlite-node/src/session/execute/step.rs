@@ -25,11 +25,31 @@ pub(super) struct Call<'c, 'o> {
     pub(super) output: Output<'o>,
     /// Has the rows that were not sent yet.
     pub(super) buffer: &'c mut Vec<u8>,
+    /// True if a history will keep the digest of the rows that go to the client.
+    pub(super) needs_digest: bool,
     /// True once the statement has needed a function of the client.
     pub(super) has_called: bool,
 }
 
-impl<'c> Call<'c, '_> {
+impl<'c, 'o> Call<'c, 'o> {
+    pub(super) const fn new(
+        sql: &'c str,
+        write: Write,
+        params: ParamsRef<'c>,
+        output: Output<'o>,
+        buffer: &'c mut Vec<u8>,
+    ) -> Self {
+        Self {
+            sql,
+            write,
+            params,
+            output,
+            buffer,
+            needs_digest: false,
+            has_called: false,
+        }
+    }
+
     /// Describes the statement for the history.
     pub(super) fn run(&self, stepped: &Result<Observed, Failure>, inputs: Inputs) -> Run<'c> {
         Run {
@@ -55,51 +75,67 @@ impl Executor<'_> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<Observed, Failure> {
+        // SQLite counts the instructions of all runs of a statement, in 32 bits that wrap.
         let before = statement.get_status(StatementStatus::VmStep);
         let may_write = !statement.readonly();
+
         let (stepped, has_called) = match bind(statement, call.params, call.is_query()) {
-            Ok(()) => self.guard(may_write, || self.step_bound(statement, call)),
+            Ok(()) => self.guard(may_write, || self.fetch_rows(statement, call)),
             Err(failure) => (Err(failure), false),
         };
+
+        // A cached statement would keep its copy of a large parameter. And the next run may bind
+        // fewer values, whose places must then be NULL.
         statement.clear_bindings();
         call.has_called |= has_called;
         if call.write.counts_rows() {
             self.connection.change_counts().show_last();
         }
+
         let after = statement.get_status(StatementStatus::VmStep);
-        stepped.map(|rows| Observed {
-            rows,
+        Ok(Observed {
+            rows: stepped?,
             instructions: after.wrapping_sub(before).cast_unsigned(),
         })
     }
 
-    fn step_bound(
+    /// Steps a bound statement, and gives its rows to the output. Returns [`Observed::rows`].
+    fn fetch_rows(
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Reply>, Failure> {
+        // An earlier attempt of the same statement may have left rows.
         call.buffer.clear();
+
         if !statement.readonly() && vacuum::run_if_large(self.replica, self.connection, call.sql)? {
             // The statement itself has no rows, so an empty one gives the same reply.
             let empty = self.connection.sqlite().prepare("PRAGMA shrink_memory");
-            return self.step_bound(&mut empty.map_err(failures::of_sqlite)?, call);
+            return self.fetch_rows(&mut empty.map_err(failures::of_sqlite)?, call);
         }
+
         let digest = match &mut call.output {
-            Output::None => self.step_without_rows(statement, call.sql).map(|()| None)?,
-            Output::Message(message, max_bytes) => {
-                let rows = encode_rows(statement, message, self.format(*max_bytes), |_| Ok(()))?;
-                self.returned_rows.update(|it| it + rows);
+            Output::None => {
+                self.discard_rows(statement, call.sql)?;
                 None
             }
-            Output::Client | Output::Held | Output::Digest => self.step_query(statement, call)?,
+            Output::Message(message, max_bytes) => {
+                let rows = encode_rows(statement, message, self.format(*max_bytes), |_| Ok(()))?;
+                self.counters.count_rows(rows);
+                None
+            }
+            Output::Client | Output::Held | Output::Digest => self.send_rows(statement, call)?,
         };
-        Ok(match statement.column_count() {
-            0 => Some(Reply::Nothing),
-            _ => digest.map(Digest::finish),
-        })
+
+        if statement.column_count() == 0 {
+            return Ok(Some(Reply::Nothing));
+        }
+        Ok(digest.map(Digest::finish))
     }
 
-    fn step_without_rows(&self, statement: &mut Statement<'_>, sql: &str) -> Result<(), Failure> {
+    /// A statement that writes must run to its end, whatever it returns. The first row of any other
+    /// statement is an error, as on an upstream server.
+    fn discard_rows(&self, statement: &mut Statement<'_>, sql: &str) -> Result<(), Failure> {
         let may_write = !statement.readonly();
         let mut rows = statement.raw_query();
         while rows.next().map_err(failures::of_sqlite)?.is_some() {
@@ -114,40 +150,43 @@ impl Executor<'_> {
         Ok(())
     }
 
-    /// Sends full messages at once, unless the client must not see them yet. Returns the digest of
-    /// all messages if the transaction may be repeated.
-    fn step_query(
+    /// Sends full messages at once, unless the client must not see them yet. The last message stays
+    /// in the buffer. Returns the digest of all messages if a second run needs it.
+    fn send_rows(
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Digest>, Failure> {
-        let (is_held, is_repeated) = match call.output {
-            Output::Held => (true, false),
-            Output::Digest => (false, true),
-            _ => (false, false),
-        };
-        let needs_digest = is_repeated || self.unlocked.borrow().is_some();
+        let is_held = matches!(call.output, Output::Held);
+        let is_second_run = matches!(call.output, Output::Digest);
+        let needs_digest = call.needs_digest || is_held || is_second_run;
         let mut digest = needs_digest.then(|| Digest::new(&self.digest_key));
         let format = self.format(if is_held { MAX_HELD_BYTES } else { usize::MAX });
+
         let rows = encode_rows(statement, call.buffer, format, |writer| {
+            // Messages end at the same rows in both runs, so that the digests can be equal.
             writer.end_part();
+
+            // A write of its own sends nothing before its commit. And a slow client would keep
+            // the write lock from all others.
             if is_held || self.will_commit() {
                 return Ok(());
             }
-            let sent = writer.drain(|messages| {
+
+            writer.drain(|messages| {
                 if let Some(digest) = &mut digest {
                     digest.add(messages);
                 }
-                if is_repeated {
-                    Ok(())
-                } else {
-                    self.channel.send(messages)
+                if is_second_run {
+                    return Ok(());
                 }
-            });
-            sent.map_err(|_| failures::cancelled(Cancellation::ClientGone))
+                let sent = self.channel.send(messages);
+                sent.map_err(|_| failures::cancelled(Cancellation::ClientGone))
+            })
         })?;
-        if !is_repeated {
-            self.returned_rows.update(|it| it + rows);
+
+        if !is_second_run {
+            self.counters.count_rows(rows);
         }
         if let Some(digest) = &mut digest {
             digest.add(call.buffer);

@@ -2,107 +2,82 @@
 //!
 //! A deferred transaction is upgraded at its first write, and a concurrent one at its COMMIT. Both
 //! are rolled back and opened again, and the steps of their [`History`] run a second time.
+//!
+//! For example, A reads a balance of 100, B commits a balance of 50, and A then writes 100 - 10.
+//! The second run of A's query returns 50, so A's write is refused. Had B changed another account,
+//! the query would return 100 again. A could then have begun after B, and goes on.
 
-use std::cell::Cell;
+use std::iter;
 
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
-use dqlite_store::{Counts, Error, Registration};
+use dqlite_store::{Error, Restart};
 
 use super::step::Call;
 use super::{Executor, Output};
 use crate::session::failures;
-use crate::session::history::{History, Observed, Reply, Step};
-use crate::status::statement_totals::Conflict;
-
-/// An open transaction that does not have the write lock.
-pub(super) struct Unlocked {
-    pub(super) history: History,
-    /// `None` in a deferred transaction.
-    pub(super) concurrent: Option<Concurrent>,
-}
-
-pub(super) struct Concurrent {
-    pub(super) phase: Phase,
-    /// What the session showed at BEGIN. A rollback restores neither.
-    pub(super) last_insert_rowid: i64,
-    pub(super) counts: Counts,
-    pub(super) _registration: Registration,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
-    /// The transaction has not written, and behaves as a deferred one.
-    Reading,
-    Private,
-    /// The private pages may have the writes of a statement that is not in the history.
-    NeedsLock,
-}
+use crate::session::history::{History, Observed, Reads, Reply, Step};
+use crate::session::transaction::{Concurrent, Transaction};
 
 impl Executor<'_> {
     /// Prepares the second attempt of a statement that has not seen the newest state.
-    pub(super) fn move_to_tip(&self, statement: &Statement<'_>) -> Result<(), Failure> {
+    pub(super) fn move_to_tip(
+        &self,
+        transaction: &Transaction,
+        statement: &Statement<'_>,
+    ) -> Result<(), Failure> {
         // `PRAGMA optimize` reads before it asks for the write lock. Now it has the lock.
         if self.will_commit() {
             return Ok(());
         }
-        let unlocked = self.unlocked.borrow();
-        // A query that writes may have sent rows already.
-        let history = unlocked.as_ref().filter(|_| !statement.readonly());
-        let upgraded = history.map_or(Err(Error::BusySnapshot), |it| self.upgrade(&it.history));
-        drop(unlocked);
+
+        let upgraded = match transaction {
+            // A query that writes may have sent rows already.
+            _ if statement.readonly() => Err(Error::BusySnapshot),
+            Transaction::Deferred(reads) | Transaction::Unrepeatable { reads, .. } => {
+                self.upgrade(reads)
+            }
+            _ => Err(Error::BusySnapshot),
+        };
+
+        // A deferred transaction stays open on its former state, as in SQLite.
+        let has_begun_concurrent = matches!(
+            transaction,
+            Transaction::Concurrent(_) | Transaction::Unrepeatable { .. }
+        );
         match upgraded {
-            Err(Error::BusySnapshot) if self.phase().is_some() => Err(self.conflict(None)),
-            other => other.map_err(|error| failures::of_store(error, self.replica)),
+            Ok(()) => Ok(()),
+            Err(Error::BusySnapshot) if has_begun_concurrent => Err(self.conflict(None)),
+            Err(error) => Err(failures::of_store(error, self.replica)),
         }
     }
 
     /// Ends the concurrent part of a transaction, which is an ordinary one from then on. If the
     /// lock is not free in time, the transaction stays as it is. Any other failure rolls it back.
-    pub(super) fn take_write_lock(&self) -> Result<(), Failure> {
-        let of_store = |error| failures::of_store(error, self.replica);
+    pub(super) fn take_write_lock(&self, concurrent: &Concurrent) -> Result<(), Failure> {
+        // The lock comes before the rollback. So a client can send its COMMIT again after a
+        // timeout, and still has its private pages.
         let restart = self.functions.without_calls(|| self.connection.restart());
-        let restart = restart.map_err(of_store)?;
-        let Unlocked {
-            history,
-            concurrent,
-        } = self.unlocked.take().expect("a transaction is open");
-        let (Some(control), Some(steps), Some(concurrent)) =
-            (history.control(), history.steps(), concurrent)
-        else {
-            panic!("only a concurrent transaction with a history is repeated");
+        let restart = restart.map_err(|error| failures::of_store(error, self.replica))?;
+
+        let second_run = || {
+            self.open_again(&restart, concurrent)?;
+            self.first_changed_step(&concurrent.history)
         };
-        let changed = Cell::new(None);
-        let repeated = self.functions.without_calls(|| {
-            let begin = "BEGIN IMMEDIATE";
-            let control = || {
-                [begin]
-                    .into_iter()
-                    .chain(control[1..].iter().map(AsRef::as_ref))
-            };
-            let open = || restart.open(control()).map_err(of_store);
-            self.feed.run(&self.functions, begin, open)?;
-            self.connection
-                .set_last_insert_rowid(concurrent.last_insert_rowid);
-            (self.connection.change_counts()).set(self.connection.sqlite(), concurrent.counts);
-            for step in steps {
-                if !self.repeat(step)? {
-                    changed.set(Some(step));
-                    break;
-                }
+        match self.functions.without_calls(second_run) {
+            Ok(None) => Ok(()),
+            Ok(Some(changed)) => Err(self.conflict(Some(&changed.sql))),
+            Err(failure) => {
+                // The client must not commit the steps that have run so far.
+                self.roll_back()?;
+                Err(failure)
             }
-            Ok(())
-        });
-        match (repeated, changed.get()) {
-            (Err(failure), _) => self.roll_back().and(Err(failure)),
-            (Ok(()), Some(step)) => Err(self.conflict(Some(&step.sql))),
-            (Ok(()), None) => Ok(()),
         }
     }
 
     /// What the client learns from a statement that has ended. `None` if a second run could fail in
     /// the same way only by chance, or if the rows have no digest.
-    pub(super) fn reply(
+    pub(super) fn comparable_reply(
         &self,
         is_query: bool,
         stepped: Result<Observed, Failure>,
@@ -110,43 +85,90 @@ impl Executor<'_> {
         match stepped {
             Ok(observed) if is_query => observed.rows,
             Ok(_) => Some(Reply::Result(self.result())),
-            Err(failure) => is_about_data(&failure).then_some(Reply::Failure(failure)),
+            Err(failure) if is_about_data(&failure) => Some(Reply::Failure(failure)),
+            Err(_) => None,
         }
     }
 
     /// See [`Connection::upgrade`](dqlite_store::Connection::upgrade).
-    fn upgrade(&self, history: &History) -> Result<(), Error> {
-        let is_unchanged = |step| self.repeat(step) == Ok(true);
-        let repeat = history
-            .steps()
-            .map(|all| move || all.iter().all(is_unchanged));
-        let control = history.control().ok_or(Error::BusySnapshot)?;
-        self.functions
-            .without_calls(|| self.connection.upgrade(control, repeat))
+    fn upgrade(&self, reads: &Reads) -> Result<(), Error> {
+        let (opening, history) = match reads {
+            Reads::Repeatable(history) => (history.opening(), Some(history)),
+            Reads::Unrepeatable(opening) => (opening, None),
+            Reads::Unknown => return Err(Error::BusySnapshot),
+        };
+
+        // The store runs the queries again only if a page has changed that they have read.
+        let is_unchanged = |history| matches!(self.first_changed_step(history), Ok(None));
+        let repeat_queries = history.map(|history| move || is_unchanged(history));
+        let upgrade = || {
+            self.connection
+                .upgrade(opening.statements(), repeat_queries)
+        };
+        self.functions.without_calls(upgrade)
+    }
+
+    /// Opens a concurrent transaction on the tip, with the session as it was at BEGIN.
+    fn open_again(&self, restart: &Restart<'_>, concurrent: &Concurrent) -> Result<(), Failure> {
+        // IMMEDIATE replaces the client's BEGIN. A transaction whose steps write nothing would
+        // otherwise lose the lock at the end of its next statement.
+        let begin = "BEGIN IMMEDIATE";
+        let opening = concurrent.history.opening().statements();
+        self.feed.run(&self.functions, begin, || {
+            let savepoints = opening.iter().skip(1).map(AsRef::as_ref);
+            let opened = restart.open(iter::once(begin).chain(savepoints));
+            opened.map_err(|error| failures::of_store(error, self.replica))
+        })?;
+
+        // The first step can read `last_insert_rowid()` or `changes()`. Without this, it would see
+        // the values of the last step of the first run.
+        let at_begin = concurrent.at_begin;
+        let connection = self.connection;
+        connection.set_last_insert_rowid(at_begin.last_insert_rowid);
+        connection
+            .change_counts()
+            .set(connection.sqlite(), at_begin.counts);
+        Ok(())
+    }
+
+    /// Runs the steps again, until one has another reply than in its first run.
+    fn first_changed_step<'h>(&self, history: &'h History) -> Result<Option<&'h Step>, Failure> {
+        for step in history.steps() {
+            if !self.repeat(step)? {
+                return Ok(Some(step));
+            }
+        }
+        Ok(None)
     }
 
     /// Runs a step again, and returns true if its reply is the same.
     fn repeat(&self, step: &Step) -> Result<bool, Failure> {
-        let mut call = Call {
-            sql: &step.sql,
-            write: step.write,
-            params: step.params.as_ref(),
-            output: if step.is_query {
-                Output::Digest
-            } else {
-                Output::None
-            },
-            buffer: &mut Vec::new(),
-            has_called: false,
+        let output = if step.is_query {
+            Output::Digest
+        } else {
+            Output::None
         };
-        let run = || step.inputs.repeat(|| self.step_again(step, &mut call));
-        match self.feed.run(&self.functions, &step.sql, run).transpose() {
-            Some(Err(failure)) if !is_about_data(&failure) => Err(failure),
-            Some(stepped) if self.in_transaction() && !call.has_called => {
-                Ok(self.reply(step.is_query, stepped).as_ref() == Some(&step.reply))
-            }
-            _ => Ok(false),
+        let mut buffer = Vec::new();
+        let params = step.params.as_ref();
+        let mut call = Call::new(&step.sql, step.write, params, output, &mut buffer);
+
+        let with_inputs = || step.inputs.repeat(|| self.step_again(step, &mut call));
+        let stepped = match self.feed.run(&self.functions, &step.sql, with_inputs) {
+            Ok(Some(observed)) => Ok(observed),
+            // A reserved rowid is taken.
+            Ok(None) => return Ok(false),
+            // A violated constraint is a reply like any other, and may have been the first one.
+            Err(failure) if is_about_data(&failure) => Err(failure),
+            Err(failure) => return Err(failure),
+        };
+
+        // `OR ROLLBACK` can end the transaction only now, and the later steps would commit one by
+        // one. And with other data, a statement can reach a function of the client.
+        if !self.in_transaction() || call.has_called {
+            return Ok(false);
         }
+        let reply = self.comparable_reply(step.is_query, stepped);
+        Ok(reply.as_ref() == Some(&step.reply))
     }
 
     /// `None` if a reserved rowid is taken.
@@ -156,14 +178,19 @@ impl Executor<'_> {
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Observed>, Failure> {
         if let Some(reserved) = &step.rowids {
-            return self.step_reserved(reserved, call);
+            return self.repeat_insert(reserved, call);
         }
+
+        // Other writers wait meanwhile, so a statement that is still prepared saves them time.
         if let Some(plan) = self.plans.borrow_mut().get(&step.sql) {
             return self.step(&mut plan.statement, call).map(Some);
         }
-        let prepare = || (self.connection.sqlite().prepare(&step.sql)).map_err(failures::of_sqlite);
-        self.step(&mut self.guard(false, prepare).0?, call)
-            .map(Some)
+
+        let (prepared, _) = self.guard(false, || {
+            let prepared = self.connection.sqlite().prepare(&step.sql);
+            prepared.map_err(failures::of_sqlite)
+        });
+        self.step(&mut prepared?, call).map(Some)
     }
 
     /// Rolls back a concurrent transaction, because this statement now has another result.
@@ -171,9 +198,8 @@ impl Executor<'_> {
         if let Err(failure) = self.roll_back() {
             return failure;
         }
-        self.conflict.set(Some(Conflict {
-            sql: sql.map(Box::from),
-        }));
+
+        self.counters.count_conflict(sql);
         failures::conflict(sql)
     }
 }

@@ -1,0 +1,129 @@
+//! Prepares a statement of the client.
+//!
+//! Preparing has effects. A PRAGMA acts when it is prepared, and an error tells the client
+//! something about the schema. So preparing can change the state of the transaction.
+
+use dqlite_proto::sql::{self, StatementKind};
+use dqlite_proto::{Code, Failure};
+use dqlite_store::rusqlite::{self, Statement};
+
+use super::Executor;
+use crate::session::failures;
+use crate::session::transaction::Transaction;
+use crate::session::verbs::{for_sqlite, kind};
+
+/// `Ok(None)` if the text has no statement.
+type Preparation<'a> = Result<Option<Statement<'a>>, Failure>;
+
+impl<'a> Executor<'a> {
+    /// Prepares a text of one statement; `None` if it has none.
+    pub(in crate::session) fn prepare(&self, sql: &str) -> Preparation<'a> {
+        self.prepare_in(&mut self.transaction.borrow_mut(), sql)
+    }
+
+    fn prepare_in(&self, transaction: &mut Transaction, sql: &str) -> Preparation<'a> {
+        // An aborted transaction must refuse a PRAGMA before the PRAGMA acts.
+        self.admit(transaction, sql)?;
+        let before = transaction.status();
+        if mentions_data_version(sql) {
+            self.connection.keep_data_version();
+        }
+
+        let mut prepared = self.prepare_with_effects(transaction, sql);
+
+        if needs_substitute(sql, &prepared)
+            && let Some(substitute) = sql::pragma_substitute(sql)
+        {
+            drop(prepared);
+            return self.prepare_in(transaction, substitute);
+        }
+
+        // `SQLITE_BUSY` says nothing about the schema, and the lock has just been waited for.
+        if let Err(failure) = prepared {
+            prepared = if failure.code == Code::BUSY {
+                Err(failure)
+            } else {
+                self.prepare_after_failure(transaction, sql, failure)
+            };
+        }
+
+        // SQLite cannot tell whether a statement that it has not understood would write.
+        let finished = self.finish(prepared, true);
+        if finished.is_err() {
+            transaction.end_statement(before, sql, false, self.in_transaction());
+        }
+        finished
+    }
+
+    /// A concurrent transaction takes the lock before a statement that acts when it is prepared.
+    /// Otherwise `PRAGMA case_sensitive_like = ON` would change the second run of earlier queries.
+    fn prepare_with_effects(&self, transaction: &mut Transaction, sql: &str) -> Preparation<'a> {
+        if matches!(transaction, Transaction::Concurrent(_))
+            && matches!(kind(sql), StatementKind::Pragma | StatementKind::Explain)
+        {
+            self.leave_history(transaction)?;
+        }
+        self.prepare_in_sqlite(sql)
+    }
+
+    /// No second run can compare a failed prepare. After "no such table", for example, another
+    /// client may create that table. So a concurrent transaction takes the lock, and its client
+    /// gets the result on the tip.
+    fn prepare_after_failure(
+        &self,
+        transaction: &mut Transaction,
+        sql: &str,
+        failure: Failure,
+    ) -> Preparation<'a> {
+        let has_moved_to_tip = self.leave_history(transaction)?;
+        if has_moved_to_tip {
+            self.prepare_in_sqlite(sql)
+        } else {
+            Err(failure)
+        }
+    }
+
+    fn prepare_in_sqlite(&self, sql: &str) -> Preparation<'a> {
+        let (prepared, _) = self.guard(false, || {
+            let marked = self.functions.mark(for_sqlite(sql))?;
+            match self.connection.sqlite().prepare(&marked) {
+                Ok(statement) => Ok(Some(statement)),
+                Err(rusqlite::Error::Empty) => Ok(None),
+                Err(error) => Err(failures::of_sqlite(error)),
+            }
+        });
+
+        match prepared {
+            Ok(Some(statement)) if self.is_local() && !statement.readonly() => {
+                Err(failures::read_only())
+            }
+            prepared => prepared,
+        }
+    }
+}
+
+/// Returns true if SQLite cannot give the answer that a program for a local file expects.
+fn needs_substitute(sql: &str, prepared: &Preparation<'_>) -> bool {
+    match prepared {
+        // SQLite names the answer of the store's file system after its value.
+        Ok(Some(statement)) => is_journal_mode(sql, statement),
+        Ok(None) => false,
+        // The store forbids the PRAGMAs that would change its files.
+        Err(failure) => failure.code == Code::AUTH,
+    }
+}
+
+fn is_journal_mode(sql: &str, statement: &Statement<'_>) -> bool {
+    if statement.column_count() != 1 {
+        return false;
+    }
+    let pragma = sql::statements(sql).next().and_then(|first| first.pragma);
+    pragma.is_some_and(|pragma| pragma.is("journal_mode"))
+}
+
+/// `data_version` can appear as a PRAGMA or as `pragma_data_version`. A false alarm costs little.
+fn mentions_data_version(sql: &str) -> bool {
+    const NAME: &[u8] = b"data_version";
+    let mut parts = sql.as_bytes().windows(NAME.len());
+    parts.any(|part| part.eq_ignore_ascii_case(NAME))
+}
