@@ -15,6 +15,7 @@ pub(super) fn bind(
     if params.len() > count && is_query {
         return Err(bad_parameters());
     }
+
     for (number, value) in (1..=count).zip(params.values()) {
         let value = to_sqlite(value).ok_or_else(bad_parameters)?;
         let bound = statement.raw_bind_parameter(number, value);

@@ -49,6 +49,7 @@ impl Consistency {
         connection: &Connection,
         runtime: &Handle,
     ) -> Result<(), Failure> {
+        // A node that may belong to another cluster than its peers must not show its data.
         if !replica.affiliation.is_sound()
             && let Some(why) = runtime.block_on(replica.affiliation.checked()).refusal()
         {
@@ -60,19 +61,10 @@ impl Consistency {
         if connection.is_dropped() {
             return Err(dropped());
         }
-        if let Self::Local(needs) = self {
-            return needs.meet(replica, runtime);
-        }
-        // A transaction keeps the state that it has begun with.
-        let has_state = || {
-            let state = connection.sqlite().transaction_state(None::<&str>);
-            state.is_ok_and(|state| state != TransactionState::None)
-        };
-        let is_confirmed = replica.has_lease() || has_state() || replica.wait_for_lease();
-        if is_confirmed && !connection.is_over() {
-            Ok(())
-        } else {
-            Err(not_leader())
+
+        match self {
+            Self::Leader => confirm_leader(replica, connection),
+            Self::Local(needs) => needs.meet(replica, runtime),
         }
     }
 
@@ -89,8 +81,11 @@ impl Consistency {
         if new == Needs::default() {
             return Ok(());
         }
+
+        // The needs stay even if they are not met now. They also hold for the later statements.
         *needs = new;
         new.meet(replica, runtime)?;
+
         // A node that was just asked for the first time soon knows its age.
         let deadline = Instant::now() + new.timeout.min(FIRST_AGE_TIMEOUT);
         wait_until_fresh(replica, runtime, Duration::MAX, deadline);
@@ -117,14 +112,17 @@ impl Needs {
                 "the node has no data: it is a spare, or still joins; ask another node".into(),
             );
         }
+
         let deadline = Instant::now() + self.timeout;
         let is_applied = |status: &Status| status.has_applied(self.index);
         if !is_applied(&status) {
+            // A follower would otherwise learn of the commit only with the next heartbeat.
             replica.raft.want_commits();
         }
         if replica.raft.wait_for(deadline, is_applied).is_none() {
             return stale(self.not_applied(&replica.raft.status()));
         }
+
         match self.max_age {
             Some(max_age) if !wait_until_fresh(replica, runtime, max_age, deadline) => {
                 stale(too_old(max_age, replica.freshness.age()))
@@ -146,6 +144,27 @@ impl Needs {
             self.timeout.as_millis(),
             status.applied
         )
+    }
+}
+
+/// Stops the reads of a deposed leader.
+///
+/// A leader that is cut off does not know that it is deposed. The others elect B, a client commits
+/// on B, and then reads on A, which still believes that it leads. A would miss that commit. So A
+/// answers only while it has its lease, during which a majority votes for no other node.
+fn confirm_leader(replica: &Replica, connection: &Connection) -> Result<(), Failure> {
+    // A transaction keeps the state that it has begun with, and the lease held at that time.
+    let has_state = || {
+        let state = connection.sqlite().transaction_state(None::<&str>);
+        state.is_ok_and(|state| state != TransactionState::None)
+    };
+    let is_confirmed = replica.has_lease() || has_state() || replica.wait_for_lease();
+
+    // The node may have lost its leadership and won it again. That lease is not the connection's.
+    if is_confirmed && !connection.is_over() {
+        Ok(())
+    } else {
+        Err(not_leader())
     }
 }
 
@@ -186,10 +205,10 @@ fn wait_until_fresh(
 }
 
 fn too_old(max_age: Duration, age: Option<Duration>) -> String {
-    let age = age.map_or_else(
-        || "it does not know how old its data is".to_owned(),
-        |age| format!("its data may be {} ms old", age.as_millis()),
-    );
+    let age = match age {
+        Some(age) => format!("its data may be {} ms old", age.as_millis()),
+        None => "it does not know how old its data is".to_owned(),
+    };
     format!(
         "the node cannot answer with data of the last {} ms: {age}; ask another node, or accept \
          older data",

@@ -61,22 +61,26 @@ pub(crate) fn check_disks(replica: &Replica) -> Result<(), Failure> {
             format!("refused: the disk of {address} {problem}"),
         ));
     }
-    match replica.raft.disk_writes().blocking_voters.join(", ") {
-        voters if voters.is_empty() => Ok(()),
-        voters => Err(failure(
-            Code::FULL,
-            format!(
-                "refused: no majority can store a write, because the disk is full or has failed \
-                 on {voters}; free some space there"
-            ),
-        )),
+
+    let voters = replica.raft.disk_writes().blocking_voters.join(", ");
+    if voters.is_empty() {
+        return Ok(());
     }
+    let message = format!(
+        "refused: no majority can store a write, because the disk is full or has failed on \
+         {voters}; free some space there"
+    );
+    Err(failure(Code::FULL, message))
 }
 
 /// Fails unless each member that gets the log can apply a reference to another database.
 pub(crate) fn check_members(replica: &Replica) -> Result<(), Failure> {
-    let members = replica.members().into_iter();
-    for member in members.filter(|it| it.role != Role::Spare && it.id != replica.own.id) {
+    for member in replica.members() {
+        // A spare gets no entries.
+        if member.role == Role::Spare || member.id == replica.own.id {
+            continue;
+        }
+
         let address = &member.address;
         let why = match replica.peer_supports(address, RequestKind::COPY_DATABASE) {
             Ok(true) => continue,
@@ -104,10 +108,10 @@ pub(super) fn aborted() -> Failure {
 
 /// `sql` is the statement whose result has changed, if the node knows it.
 pub(super) fn conflict(sql: Option<&str>) -> Failure {
-    let changed = sql.map_or_else(
-        || "pages that this transaction has read".to_owned(),
-        |sql| format!("the result of `{}`", shown(sql.trim())),
-    );
+    let changed = match sql {
+        Some(sql) => format!("the result of `{}`", shown(sql.trim())),
+        None => "pages that this transaction has read".to_owned(),
+    };
     let message = format!(
         "database is locked: another transaction has changed {changed}; this transaction was \
          rolled back, so run it again"
@@ -168,6 +172,7 @@ pub(super) fn of_violation(violation: Violation, reported: Option<Failure>) -> F
         );
         failure(Code::FULL, message)
     };
+
     match (violation, reported) {
         // SQLite has done without what was refused. `OR FAIL` keeps rows after this error.
         (_, Some(other)) if other.code.primary() == Code::CONSTRAINT => other,
@@ -200,6 +205,7 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
         );
         failure(Code::FULL, message)
     };
+
     match error {
         Error::NotLeader => not_leader(),
         Error::LeadershipLost => failure(Code::LEADERSHIP_LOST, "leadership lost"),

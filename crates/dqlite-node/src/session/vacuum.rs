@@ -17,16 +17,19 @@ pub(super) fn run_if_large(
         && connection.access() == Access::ReadWrite
         && connection.sqlite().is_autocommit()
         && replica.store.page_file().is_used();
-    if !is_candidate
-        || Transfer::choose(connection.bytes(), || failures::check_members(replica))?
-            == Transfer::Entry
-    {
+    if !is_candidate {
         return Ok(false);
     }
-    let vacuumed = connection.vacuum_by_restore(&replica.store);
-    vacuumed
-        .map(|()| true)
-        .map_err(|error| failures::of_store(error, replica))
+
+    let transfer = Transfer::choose(connection.bytes(), || failures::check_members(replica))?;
+    if transfer == Transfer::Entry {
+        return Ok(false);
+    }
+
+    match connection.vacuum_by_restore(&replica.store) {
+        Ok(()) => Ok(true),
+        Err(error) => Err(failures::of_store(error, replica)),
+    }
 }
 
 fn is_vacuum_of_main(sql: &str) -> bool {
@@ -55,8 +58,12 @@ pub(super) fn apply_auto_vacuum(sqlite: &Connection, sql: &str) -> Result<()> {
 }
 
 fn is_set_by(sql: &str) -> bool {
+    // This runs after each statement without rows, so the first word decides where it can.
     let first = sql::Tokens::new(sql.as_bytes()).find(|it| it.kind != sql::TokenKind::Comment);
-    let pragma = || sql::statements(sql).next()?.pragma;
-    first.is_some_and(|it| it.is("pragma"))
-        && pragma().is_some_and(|it| it.is("auto_vacuum") && it.has_value)
+    if !first.is_some_and(|it| it.is("pragma")) {
+        return false;
+    }
+
+    let pragma = sql::statements(sql).next().and_then(|first| first.pragma);
+    pragma.is_some_and(|it| it.is("auto_vacuum") && it.has_value)
 }

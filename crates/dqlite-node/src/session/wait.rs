@@ -14,33 +14,47 @@ use crate::channel::Wakeup;
 
 impl Session<'_> {
     pub(super) fn wait(&self, body: &mut Reader<'_>) -> Result<(), Failure> {
-        let (index, timeout_ms) = self.checked(body.u64().and_then(|it| Ok((it, body.u64()?))))?;
+        let index = self.checked(body.u64())?;
+        let timeout_ms = self.checked(body.u64())?;
+        // A transaction would not see the commit, and may have the lock that the commit needs.
         if self.executor.in_transaction() {
             return Err(refused(IN_TRANSACTION));
         }
         self.confirm()?;
+
+        // A follower would otherwise learn of a commit only with the next heartbeat.
         let raft = &self.executor.replica.raft;
         raft.want_commits();
+
         let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_WAIT);
         let has_happened = match (index, timeout_ms) {
             (0, 0) => false,
             (0, _) => self.wait_for_commit(deadline)?,
-            _ => (raft.wait_for(deadline, |status| status.has_applied(index))).is_some(),
+            _ => {
+                let applied = raft.wait_for(deadline, |status| status.has_applied(index));
+                applied.is_some()
+            }
         };
         self.reply(&Waited::reply(has_happened, raft.status().committed))
     }
 
+    /// Waits for a commit that changes a page which the last statement has read.
     fn wait_for_commit(&self, deadline: Instant) -> Result<bool, Failure> {
-        let wakeup = Wakeup::new().map(Arc::new);
-        let wakeup = wakeup.map_err(|why| refused(format!("the node cannot wait: {why}")))?;
+        let wakeup = match Wakeup::new() {
+            Ok(wakeup) => Arc::new(wakeup),
+            Err(why) => return Err(refused(format!("the node cannot wait: {why}"))),
+        };
+
         let connection = self.executor.connection;
         let Some(watch) = connection.watch(Waker::from(Arc::clone(&wakeup))) else {
+            // The commit has come between the statement and this request.
             return Ok(true);
         };
-        // Leadership may have ended before the watch began.
+        // Leadership may have ended before the watch began, and nothing would wake the thread then.
         if connection.is_over() {
             return Ok(true);
         }
+
         self.executor.channel.sleep(&wakeup, deadline);
         Ok(watch.has_ended())
     }

@@ -59,7 +59,10 @@ struct Image {
 impl Collector {
     /// `None` if no table is tracked.
     pub(super) fn of(tracking: &Tracking) -> Option<Self> {
-        tracking.tables.first_key_value().map(|_| Self {
+        if tracking.tables.is_empty() {
+            return None;
+        }
+        Some(Self {
             tables: tracking.tables.values().flatten().cloned().collect(),
             dropped: Dropped::Nothing,
             rows: Ok(ChangedRows::default()),
@@ -80,10 +83,18 @@ impl Collector {
         if matches!(self.dropped, Dropped::Unknown) && !change.table.starts_with(b"sqlite_") {
             self.dropped = Dropped::Table(change.table.to_owned());
         }
+        if matches!(&self.dropped, Dropped::Table(name) if name == change.table) {
+            return;
+        }
+
         let is_changed = |table: &&Arc<Table>| table.name.as_bytes() == change.table;
-        if !matches!(&self.dropped, Dropped::Table(name) if name == change.table)
-            && let Some(table) = self.tables.iter().find(is_changed)
-            && let Ok(rows) = &mut self.rows
+        let Some(table) = self.tables.iter().find(is_changed) else {
+            return;
+        };
+
+        // A hook cannot fail its statement. So the failure waits for the end of the statement, and
+        // the rows are freed at once.
+        if let Ok(rows) = &mut self.rows
             && let Err(failure) = rows.add(table, change)
         {
             self.rows = Err(failure);
@@ -108,6 +119,8 @@ impl ChangedRows {
     /// `OR FAIL`. SQLite keeps all or none, and does not say which. So this looks for one version
     /// of a row that the statement has added or removed.
     pub(super) fn are_kept(&self, sqlite: &Connection) -> Result<bool, Failure> {
+        // A version that the statement has added and removed again has the balance 0, and proves
+        // nothing. An update from 1 to 2 and back leaves the same table whether it is kept or not.
         let mut balances = HashMap::new();
         for run in &self.runs {
             for image in &self.images[run.images.clone()] {
@@ -120,11 +133,15 @@ impl ChangedRows {
                 *balance += if image.is_new { 1 } else { -1 };
             }
         }
+
         let witness = balances.into_iter().find(|(_, (_, balance))| *balance != 0);
         let Some(((_, rowid, row), (table, balance))) = witness else {
             return Ok(false);
         };
-        Ok(exists(sqlite, table, rowid, row).map_err(of_sqlite)? == (balance > 0))
+
+        let was_added = balance > 0;
+        let is_there = exists(sqlite, table, rowid, row).map_err(of_sqlite)?;
+        Ok(is_there == was_added)
     }
 
     fn add(&mut self, table: &Arc<Table>, change: &Preupdate<'_>) -> Result<(), Failure> {
@@ -134,6 +151,8 @@ impl ChangedRows {
                 self.add_image(table, image, is_new)?;
             }
         }
+
+        // A change continues the last run if that run is of the same table.
         let last = self.runs.pop_if(|run| Arc::ptr_eq(&run.table, table));
         let mut run = last.unwrap_or_else(|| Run {
             table: Arc::clone(table),
@@ -141,17 +160,20 @@ impl ChangedRows {
             images: images..images,
             bytes: bytes..bytes,
         });
+
         run.operations.push(match (&change.old, &change.new) {
             (None, _) => Operation::Insert,
             (_, None) => Operation::Delete,
             _ => Operation::Update,
         });
-        (run.images.end, run.bytes.end) = (self.images.len(), self.bytes.len());
+        run.images.end = self.images.len();
+        run.bytes.end = self.bytes.len();
         self.runs.push(run);
         Ok(())
     }
 
     fn add_image(&mut self, table: &Table, image: &RowImage, is_new: bool) -> Result<(), Failure> {
+        // SQLite stores 2.0 in a REAL column as the integer 2, and the hook can show that integer.
         let start = self.bytes.len();
         let values = table.columns.iter().map(|column| {
             Ok(match image.get(column.number)? {
@@ -168,6 +190,7 @@ impl ChangedRows {
             bytes: start..self.bytes.len(),
             is_new,
         });
+
         if self.bytes.len() <= MAX_STATEMENT_BYTES {
             return Ok(());
         }
@@ -189,6 +212,7 @@ fn exists(sqlite: &Connection, table: &Table, rowid: i64, row: &[u8]) -> rusqlit
             .map(|name| (name, image.get_ref(name).ok().and_then(to_sqlite)))
             .collect(),
     };
+
     let columns = table.names.names().iter().map(|it| quote_identifier(it));
     let conditions = key.iter().map(|(it, _)| quote_identifier(it) + " IS ?");
     let mut query = sqlite.prepare(&format!(
@@ -197,6 +221,8 @@ fn exists(sqlite: &Connection, table: &Table, rowid: i64, row: &[u8]) -> rusqlit
         quote_identifier(&table.name),
         conditions.collect::<Vec<_>>().join(" AND "),
     ))?;
+
+    // SQL compares by collation and affinity, so 'a' may find 'A'. Only equal bytes count here.
     let key = key.iter().map(|(_, value)| value);
     let mut candidates = query.query(params_from_iter(key))?;
     while let Some(candidate) = candidates.next()? {

@@ -45,23 +45,32 @@ impl<'a> Log<'a> {
         };
         let now = (self.clock)().duration_since(UNIX_EPOCH);
         let time_ms = i64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
+
+        // SQLite has already committed a statement outside a transaction. The store still
+        // publishes that commit and this one as one.
         let is_outside = self.sqlite.is_autocommit();
         if is_outside {
             run(&mut statements.begin, ())?;
         }
+
+        // An id is the number of bytes up to the end of its row. So the retention needs no sum.
         let newest = statements.newest.query_row((), |row| row.get(0));
         let mut id: i64 = newest.optional()?.unwrap_or_default();
-        if let Some(bytes) = retention.filter(|bytes| id > *bytes) {
+        if let Some(bytes) = retention
+            && id > bytes
+        {
             let limit = id - bytes;
             let step = (bytes / PRUNING_STEPS).max(1);
             run(&mut statements.prune, (limit - limit % step,))?;
         }
+
         for part in data.chunks(MAX_ROW_BYTES) {
             id = id.saturating_add_unsigned((part.len() + ROW_OVERHEAD_BYTES) as u64);
             run(&mut statements.insert, (id, tag, time_ms, part))?;
         }
         // SQLite holds a copy of the data until then.
         statements.insert.clear_bindings();
+
         if is_outside {
             run(&mut statements.commit, ())?;
         }

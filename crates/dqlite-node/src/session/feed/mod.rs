@@ -26,7 +26,7 @@ use dqlite_store::rusqlite::functions::FunctionFlags;
 use dqlite_store::{ChangeCounts, Connection, Counts, PreupdateHook, rusqlite};
 use parking_lot::Mutex;
 
-use self::changed_rows::Collector;
+use self::changed_rows::{ChangedRows, Collector};
 use self::log::Log;
 use self::tracking::Tracking;
 use super::failures::of_sqlite;
@@ -106,8 +106,10 @@ impl<'a> Feed<'a> {
         sql: &str,
         mut step: impl FnMut() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let (verb, counts) = (Verb::of(sql), self.counts());
+        let verb = Verb::of(sql);
+        let counts = self.counts();
         self.begin_statement(verb);
+
         let mut step = || {
             if let Some(changed) = &*self.changed.borrow() {
                 changed.lock().begin(verb == Verb::Drop);
@@ -115,6 +117,9 @@ impl<'a> Feed<'a> {
             step()
         };
         let mut result = step();
+
+        // Another client may have begun to track the table that this statement writes. So the store
+        // refuses the first write under a new schema, before the write changes anything.
         if result.is_err()
             && let Some(version) = self.connection.take_refused_schema()
         {
@@ -123,6 +128,8 @@ impl<'a> Feed<'a> {
             self.connection.expect_schema(Some(version));
             result = self.with_counts(counts, step);
         }
+
+        // A failed statement is logged too, because `OR FAIL` keeps its earlier rows.
         if verb != Verb::Other || self.changed.borrow().is_some() {
             let logged = || self.log(verb, result.is_ok()).map_err(|it| self.abort(it));
             functions.without_calls(logged)?;
@@ -134,10 +141,13 @@ impl<'a> Feed<'a> {
         let mut transaction = self.transaction.get();
         let is_new = self.connection.sqlite().is_autocommit();
         let defines = matches!(verb, Verb::CreateOrAlter | Verb::Drop);
+
         // A rollback undoes definitions, and a failure can end the transaction with one.
-        if defines || transaction.has_defined && (is_new || verb == Verb::Rollback) {
+        let may_have_undone = transaction.has_defined && (is_new || verb == Verb::Rollback);
+        if defines || may_have_undone {
             self.schema_changes.update(|it| it + 1);
         }
+
         if is_new {
             transaction = Transaction::default();
         }
@@ -164,22 +174,30 @@ impl<'a> Feed<'a> {
     /// Writes what the last statement has changed into the log.
     fn log(&self, verb: Verb, has_succeeded: bool) -> Result<(), Failure> {
         let sqlite = self.connection.sqlite();
-        let changed = self.changed.borrow().clone();
-        let collected = changed.map(|changed| changed.lock().take());
+
+        // The rows leave the collector in any case, or the next statement would log them.
+        let collected = match &*self.changed.borrow() {
+            Some(changed) => changed.lock().take(),
+            None => Ok(ChangedRows::default()),
+        };
+        // The statement has only read, has written to private pages, or was rolled back.
         if !self.connection.has_unpublished_writes() {
             return Ok(());
         }
+
+        // A failed statement outside a transaction has unpublished writes only if SQLite kept them.
+        let rows = collected?;
         let mut data = Vec::new();
-        if let Some(rows) = collected.transpose()?
-            && (has_succeeded || sqlite.is_autocommit() || rows.are_kept(sqlite)?)
-        {
+        if has_succeeded || sqlite.is_autocommit() || rows.are_kept(sqlite)? {
             rows.encode(&mut data);
         }
         self.follow_schema(verb, &mut data).map_err(of_sqlite)?;
+
+        // The statement may have dropped the log, so the retention is read after the schema.
         let retention_bytes = self.tracking.borrow().retention_bytes;
-        match retention_bytes.filter(|_| !data.is_empty()) {
-            Some(retention_bytes) => self.append(&data, retention_bytes).map_err(of_sqlite),
-            None => Ok(()),
+        match retention_bytes {
+            Some(bytes) if !data.is_empty() => self.append(&data, bytes).map_err(of_sqlite),
+            _ => Ok(()),
         }
     }
 
@@ -190,8 +208,10 @@ impl<'a> Feed<'a> {
             Verb::CreateOrAlter | Verb::Drop => {
                 transaction.has_changed_schema = true;
                 self.transaction.set(transaction);
+
                 // After a rollback, the same version can come back with another meaning.
                 self.connection.expect_schema(None);
+
                 let before = self.read_schema()?;
                 for table in before.altered_in(&self.tracking.borrow()) {
                     format::put_altered(data, table);
@@ -213,6 +233,7 @@ impl<'a> Feed<'a> {
         if data.is_empty() {
             return Ok(());
         }
+
         // Nothing is pruned: an import may create the view of the retention after the view of a
         // tracked table.
         self.append(&data, i64::MAX)
@@ -223,25 +244,33 @@ impl<'a> Feed<'a> {
         self.schema_changes.update(|it| it + 1);
         let tracking = Tracking::read(self.connection.sqlite())?;
         let changed = Collector::of(&tracking).map(|changed| Arc::new(Mutex::new(changed)));
+
+        // A new hook makes SQLite prepare all statements again, so none is set without need.
         if changed.is_some() || self.changed.borrow().is_some() {
             let hook = changed.clone().map(|changed| -> PreupdateHook {
                 Box::new(move |change| changed.lock().add(change))
             });
             self.connection.set_preupdate_hook(hook)?;
         }
+
         self.changed.replace(changed);
         Ok(self.tracking.replace(tracking))
     }
 
     fn append(&self, data: &[u8], retention_bytes: i64) -> rusqlite::Result<()> {
         let sqlite = self.connection.sqlite();
-        let (counts, rowid) = (self.counts(), sqlite.last_insert_rowid());
-        let mut transaction = self.transaction.get();
+        let counts = self.counts();
+        let rowid = sqlite.last_insert_rowid();
+
         // Only the first write prunes, so that a transaction never removes its own rows.
+        let mut transaction = self.transaction.get();
         let retention_bytes = transaction.tag.is_none().then_some(retention_bytes);
         let tag = *transaction.tag.get_or_insert_with(|| fastrand::i64(..));
         self.transaction.set(transaction);
+
         let appended = self.log.borrow_mut().append(tag, data, retention_bytes);
+
+        // The client must get the id and the count of its own statement, not those of the log.
         self.connection.set_last_insert_rowid(rowid);
         self.counts.set(sqlite, counts);
         appended
@@ -255,6 +284,8 @@ impl<'a> Feed<'a> {
         if is_rolled_back && [Code::FULL, Code::INTERRUPT].contains(&failure.code) {
             return failure;
         }
+
+        // The end of the session rolls back for certain, and no client can overlook it.
         let why = failure.message;
         Failure::ending_session(format_args!("the change feed cannot be written: {why}"))
     }

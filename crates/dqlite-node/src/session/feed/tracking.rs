@@ -45,6 +45,7 @@ pub(super) enum Key {
 
 impl Tracking {
     pub(super) fn read(sqlite: &Connection) -> Result<Self> {
+        // A backtick follows the underscore in ASCII, so this finds the names with our prefix.
         let own = "SELECT name, sql FROM main.sqlite_schema \
                    WHERE name >= '_dqlite_' AND name < '_dqlite`' AND type IN ('table', 'view')";
         let own = rows(sqlite, own, |row| Ok((text(row, 0)?, text(row, 1)?)))?;
@@ -52,16 +53,22 @@ impl Tracking {
         if definition(LOG).is_none() {
             return Ok(Self::default());
         }
+
+        // The definition of the view ends with the number.
         let retention_bytes = definition(RETENTION_VIEW)
             .and_then(|(_, sql)| sql.rsplit(' ').next()?.parse::<u64>().ok())
             .unwrap_or(DEFAULT_RETENTION_BYTES);
-        let names = own
-            .iter()
-            .filter_map(|it| it.0.strip_prefix(TRACKED_PREFIX));
-        let tables = names.map(|name| Ok((name.to_owned(), Table::read(sqlite, name)?)));
+
+        let mut tables = BTreeMap::new();
+        for (view, _) in &own {
+            if let Some(name) = view.strip_prefix(TRACKED_PREFIX) {
+                tables.insert(name.to_owned(), Table::read(sqlite, name)?);
+            }
+        }
+
         Ok(Self {
             retention_bytes: Some(retention_bytes.try_into().unwrap_or(i64::MAX)),
-            tables: tables.collect::<Result<_>>()?,
+            tables,
         })
     }
 
@@ -103,13 +110,17 @@ impl Tracking {
 
 impl Table {
     fn read(sqlite: &Connection, name: &str) -> Result<Option<Arc<Self>>> {
+        // A virtual table has no root page, and the hook does not see its changes.
         let find = "SELECT name FROM main.sqlite_schema \
                     WHERE type = 'table' AND rootpage > 0 AND name = ? COLLATE NOCASE";
         let mut find = sqlite.prepare(find)?;
         let found = find.query_map([name], |row| text(row, 0))?.next();
-        let Some(name) = found.transpose()?.filter(|name| name != LOG) else {
-            return Ok(None);
+        let name = match found.transpose()? {
+            // A tracked log would log its own rows.
+            Some(name) if name != LOG => name,
+            _ => return Ok(None),
         };
+
         let pragma = |pragma: &str| format!("PRAGMA main.{pragma}({})", quote_identifier(&name));
         let all = rows(sqlite, &pragma("table_xinfo"), |row| {
             let column = Column {
@@ -119,20 +130,29 @@ impl Table {
             let is_stored = row.get::<_, i32>(6)? != VIRTUAL_COLUMN;
             Ok((text(row, 1)?, is_stored.then_some(column)))
         })?;
+
         // Only a table without rowid is an index.
         let primary_key = rows(sqlite, &pragma("index_info"), |row| text(row, 2))?;
         let is_free = |alias: &&str| !all.iter().any(|(it, _)| it.eq_ignore_ascii_case(alias));
         let rowid = ["_rowid_", "rowid", "oid"].into_iter().find(is_free);
-        let stored = all.into_iter().filter_map(|(name, it)| Some((name, it?)));
-        let (names, columns): (Vec<_>, _) = stored.unzip();
+
+        let (mut names, mut columns) = (Vec::new(), Vec::new());
+        for (name, stored) in all {
+            if let Some(column) = stored {
+                names.push(name);
+                columns.push(column);
+            }
+        }
+
         Ok(Some(Arc::new(Self {
             name,
             columns,
             names: Columns::new(&names),
             key: match rowid {
-                Some(alias) if primary_key.is_empty() => Key::Rowid(alias),
-                None if primary_key.is_empty() => Key::Columns(names),
-                _ => Key::Columns(primary_key),
+                _ if !primary_key.is_empty() => Key::Columns(primary_key),
+                Some(alias) => Key::Rowid(alias),
+                // Columns hide all names of the rowid, so only the whole row identifies a row.
+                None => Key::Columns(names),
             },
         })))
     }

@@ -121,11 +121,13 @@ impl Function {
         if !own.is_enabled || own.report.fault.is_some() {
             return Err(failure(Code::ERROR, "the client cannot be called"));
         }
+
         let mut tuple = Params::new();
         let pushed = arguments.into_iter().try_for_each(|it| tuple.push_any(it));
         if pushed.is_err() || tuple.values_size() > caller.max_call_bytes {
             return Err(failure(Code::TOOBIG, "string or blob too big"));
         }
+
         let message = |number| {
             Call::message(number, (self.id, method, state), tuple.as_ref())
                 .expect("the size of a call is limited")
@@ -134,6 +136,9 @@ impl Function {
             Ok(body) => return Returned(body).checked(),
             Err(why) => self.explain(&why),
         };
+
+        // SQLite can drop the error, as it does for an authorizer. The fault ends the statement all
+        // the same.
         own.report.fault = Some(Fault::NoResult(failure.clone()));
         Err(failure)
     }

@@ -52,12 +52,15 @@ impl<'a> Functions<'a> {
             let channel = Arc::clone(self.channel);
             Arc::new(Caller::new(channel, interrupt, self.max_call_bytes))
         });
+
+        // A definition without an id removes the function.
         for (id, signature) in changes {
-            match id {
+            let registered = match id {
                 Some(id) => register::add(self.connection, caller, id, &signature),
                 None => register::remove(self.connection, &signature),
-            }
-            .map_err(of_sqlite)?;
+            };
+            registered.map_err(of_sqlite)?;
+
             if signature.kind == FunctionKind::Authorizer {
                 self.has_authorizer.set(id.is_some());
             } else if signature.kind != FunctionKind::Collation
@@ -65,7 +68,9 @@ impl<'a> Functions<'a> {
             {
                 let mut replaced = self.replaced.borrow_mut();
                 replaced.retain(|it| *it != name);
-                replaced.extend(id.map(|_| name));
+                if id.is_some() {
+                    replaced.push(name);
+                }
             }
         }
         Ok(())
@@ -101,9 +106,12 @@ impl<'a> Functions<'a> {
             return (work(), false);
         };
         let writes_in_transaction = may_write && !self.connection.sqlite().is_autocommit();
+
+        // The node's own statements run outside this function, and may have left a report.
         caller.take_report();
         let result = work();
         let report = caller.take_report();
+
         let result = match report.fault {
             None => result,
             // Only a rollback surely removes what was written in a wrong order. Requests of the

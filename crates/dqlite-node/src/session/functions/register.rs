@@ -30,10 +30,12 @@ pub(super) fn add(
             _ => format!("{name}()"),
         },
     };
+
     let mut flags = FunctionFlags::SQLITE_UTF8;
     if signature.kind == FunctionKind::Deterministic {
         flags |= FunctionFlags::SQLITE_DETERMINISTIC;
     }
+
     match signature.kind {
         FunctionKind::Scalar | FunctionKind::Deterministic => {
             sqlite.create_scalar_function(name, count, flags, move |context| {
@@ -75,6 +77,7 @@ impl Function {
             },
             Err(failure) => failure.message,
         };
+
         self.caller.fail_collation(why);
         Ordering::Equal
     }
@@ -83,10 +86,13 @@ impl Function {
         if !self.caller.is_enabled() {
             return ffi::SQLITE_OK;
         }
+
         let names = [action.first, action.second, action.database, action.inside];
         let names = names.map(|name| name.map_or(ValueRef::Null, ValueRef::Text));
         let arguments = [ValueRef::Integer(action.code.into())].into_iter();
         let returned = self.ask(Method::Call, 0, arguments.chain(names));
+
+        // An authorizer that fails, or returns nonsense, must not allow anything.
         match returned.as_ref().map(Returned::value) {
             Ok(ValueRef::Integer(verdict)) => verdict.try_into().unwrap_or(ffi::SQLITE_DENY),
             _ => ffi::SQLITE_DENY,

@@ -33,37 +33,38 @@ pub(super) fn add<'a>(sql: &'a str, replaced: &[&str]) -> Result<Cow<'a, str>, F
     let mut tokens = Tokens::new(sql.as_bytes())
         .filter(|it| !matches!(it.kind, TokenKind::Comment | TokenKind::Semicolon));
     let mut result = Cow::from(sql);
-    if !tokens
-        .next()
-        .is_some_and(|it| it.is("create") || it.is("alter"))
-    {
+    let first = tokens.next();
+    if !first.is_some_and(|it| it.is("create") || it.is("alter")) {
         return Ok(result);
     }
+
+    // A definition from a dump has its marks already, and the built-in function must not fill it.
     if let Some(name) = marked(sql).find(|name| !replaced.contains(name)) {
         return Err(refused(format_args!(
             "this definition needs a client's own {name}(); define the function first"
         )));
     }
-    for token in stored_calls(&tokens.collect::<Vec<_>>()).iter().rev() {
+
+    // The last call comes first, so that a new mark does not move the places of the others.
+    let tokens: Vec<_> = tokens.collect();
+    for token in stored_calls(&tokens).iter().rev() {
         let name = sql[token.start..token.end()].trim_matches(['"', '`', '[', ']']);
-        if let Some(name) = replaced.iter().find(|it| it.eq_ignore_ascii_case(name))
-            && !sql[token.end()..].starts_with(PREFIX)
-        {
-            result
-                .to_mut()
-                .insert_str(token.end(), &format!("{PREFIX}{name}*/"));
+        let has_mark = sql[token.end()..].starts_with(PREFIX);
+        if !has_mark && let Some(name) = replaced.iter().find(|it| it.eq_ignore_ascii_case(name)) {
+            let mark = format!("{PREFIX}{name}*/");
+            result.to_mut().insert_str(token.end(), &mark);
         }
     }
     Ok(result)
 }
 
+/// The names of the functions that have a mark in this definition.
 fn marked(sql: &str) -> impl Iterator<Item = &str> {
-    let tokens = sql.contains(PREFIX).then(|| Tokens::new(sql.as_bytes()));
-    (tokens.into_iter().flatten()).filter_map(|it| {
-        str::from_utf8(it.text)
-            .ok()?
-            .strip_prefix(PREFIX)?
-            .strip_suffix("*/")
+    // Almost no definition has a mark, and the search is cheaper than the lexer.
+    let searched = if sql.contains(PREFIX) { sql } else { "" };
+    Tokens::new(searched.as_bytes()).filter_map(|token| {
+        let text = str::from_utf8(token.text).ok()?;
+        text.strip_prefix(PREFIX)?.strip_suffix("*/")
     })
 }
 
@@ -71,22 +72,32 @@ fn marked(sql: &str) -> impl Iterator<Item = &str> {
 /// behind CREATE or ALTER.
 fn stored_calls<'a>(tokens: &[Token<'a>]) -> Vec<Token<'a>> {
     let starts_with = |word| tokens.first().is_some_and(|it| it.is(word));
-    let (is_index, is_table) = (
-        starts_with("index") || starts_with("unique"),
-        starts_with("table"),
-    );
-    let (mut calls, mut depth) = (Vec::new(), 0_u32);
+    let is_index = starts_with("index") || starts_with("unique");
+    let is_table = starts_with("table");
+
+    // The depth is 0 outside an expression whose value is stored.
+    let mut depth = 0_u32;
+    let mut calls = Vec::new();
     for [token, next] in tokens.array_windows() {
         let opens = next.kind == TokenKind::Open;
         if depth == 0 {
-            depth = u32::from(opens && (is_index || is_table && token.is("as")));
+            if opens && (is_index || (is_table && token.is("as"))) {
+                depth = 1;
+            }
             continue;
         }
-        if token.kind != TokenKind::Operator && opens || token.is("regexp") {
+
+        // The operator REGEXP calls the function of that name.
+        if (opens && token.kind != TokenKind::Operator) || token.is("regexp") {
             calls.push(*token);
         }
-        // The condition of a partial index stands behind the parentheses.
-        depth = depth + u32::from(opens) - u32::from(is_table && next.kind == TokenKind::Close);
+
+        // The depth of an index never falls: a partial index has its condition behind the columns.
+        if opens {
+            depth += 1;
+        } else if is_table && next.kind == TokenKind::Close {
+            depth -= 1;
+        }
     }
     calls
 }

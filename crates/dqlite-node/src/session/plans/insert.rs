@@ -105,13 +105,17 @@ pub(super) fn rewrite(
         has_query: false,
     };
     let keys = rewriter.rewrite(&number_of)?;
-    let (mut text, mut copied) = (String::new(), 0);
+
+    let mut text = String::new();
+    let mut copied = 0;
     for (range, new) in rewriter.edits {
         text.extend([&sql[copied..range.start], &new]);
         copied = range.end;
     }
+    text.push_str(&sql[copied..]);
+
     Some(Rewritten {
-        sql: text + &sql[copied..],
+        sql: text,
         row_count: (!rewriter.has_query).then_some(keys.len()),
         keys,
     })
@@ -126,6 +130,7 @@ impl Rewriter<'_> {
             self.edits.push((range, row));
             return Some(vec![Key::Missing]);
         }
+
         let (source, key) = self.rewrite_columns(head)?;
         match key {
             _ if self.is(source, "VALUES") => self.rewrite_rows(source + 1, key, number_of),
@@ -143,7 +148,10 @@ impl Rewriter<'_> {
         if self.kind(index) == Some(TokenKind::Dot) {
             index += 2;
         }
-        Some(index + if self.is(index, "AS") { 2 } else { 0 })
+        if self.is(index, "AS") {
+            index += 2;
+        }
+        Some(index)
     }
 
     /// Adds the key to the columns if they lack it. Returns the index behind the columns, and the
@@ -163,17 +171,19 @@ impl Rewriter<'_> {
             }
             return Some((head, position));
         };
+
         let is_key = |item: &Range<usize>| shape.is_key(&unquoted(self.text(item.start)));
-        match (
-            items.iter().position(is_key),
-            items.iter().rposition(is_key),
-        ) {
-            (None, _) => {
-                self.insert(self.tokens[head].end(), format!("{key}, "));
-                Some((end, None))
-            }
-            (first, last) => (first == last).then_some((end, first)),
+        let first = items.iter().position(is_key);
+        let last = items.iter().rposition(is_key);
+
+        // `(id, rowid)` names the key twice, and the node would have to know which value wins.
+        if first != last {
+            return None;
         }
+        if first.is_none() {
+            self.insert(self.tokens[head].end(), format!("{key}, "));
+        }
+        Some((end, first))
     }
 
     fn rewrite_rows(
@@ -182,20 +192,20 @@ impl Rewriter<'_> {
         key: Option<usize>,
         number_of: &dyn Fn(&str) -> Option<usize>,
     ) -> Option<Vec<Key>> {
-        let (numbers, mut keys) = (self.parameter_numbers(number_of)?, Vec::new());
+        let numbers = self.parameter_numbers(number_of)?;
+        let mut keys = Vec::new();
         loop {
             let (items, end) = self.list(index)?;
             let row = keys.len();
-            keys.push(match key {
-                None => {
-                    self.insert(
-                        self.tokens[index].end(),
-                        format!("{ROWID_FUNCTION}({row}), "),
-                    );
-                    Key::Missing
-                }
-                Some(position) => self.rewrite_key(items.get(position)?, row, &numbers),
-            });
+            if let Some(position) = key {
+                keys.push(self.rewrite_key(items.get(position)?, row, &numbers));
+            } else {
+                let id = format!("{ROWID_FUNCTION}({row}), ");
+                self.insert(self.tokens[index].end(), id);
+                keys.push(Key::Missing);
+            }
+
+            // `VALUES (1) UNION SELECT 2` has more rows than its list.
             if self.kind(end) != Some(TokenKind::Comma) {
                 return self.ends_source(end).then_some(keys);
             }
@@ -211,6 +221,7 @@ impl Rewriter<'_> {
             _ if token.is("NULL") => Key::Missing,
             _ => return Key::Given,
         };
+
         // A parameter must stay, so that the later ones keep their numbers.
         let new = format!("{ROWID_FUNCTION}({row}, {})", self.text(item.start));
         self.edits.push((token.start..token.end(), new));
@@ -220,6 +231,8 @@ impl Rewriter<'_> {
     /// A new first column must change neither the rows of the query nor their order.
     fn rewrite_select(&mut self, source: usize) -> Option<Vec<Key>> {
         const CLAUSES: [&str; 5] = ["UNION", "INTERSECT", "EXCEPT", "GROUP", "ORDER"];
+
+        // ON may belong to a join, so the search goes on behind it. Subqueries are skipped.
         let mut index = source + 1;
         while !self.ends_source(index) || self.is(index, "ON") {
             if CLAUSES.iter().any(|it| self.is(index, it)) {
@@ -227,6 +240,7 @@ impl Rewriter<'_> {
             }
             index = self.list(index).map_or(index + 1, |(_, end)| end);
         }
+
         let has_quantifier = self.is(source + 1, "DISTINCT") || self.is(source + 1, "ALL");
         if !self.is(source, "SELECT") || has_quantifier {
             return None;
@@ -240,13 +254,19 @@ impl Rewriter<'_> {
 
     /// The items of the list in the parentheses at `open`, and the index behind the list.
     fn list(&self, open: usize) -> Option<(Vec<Range<usize>>, usize)> {
-        (self.kind(open)? == TokenKind::Open).then_some(())?;
-        let (mut items, mut start, mut depth) = (Vec::new(), open + 1, 0_usize);
+        if self.kind(open) != Some(TokenKind::Open) {
+            return None;
+        }
+
+        let mut items = Vec::new();
+        let mut start = open + 1;
+        let mut depth = 0_usize;
         for (index, token) in self.tokens.iter().enumerate().skip(start) {
             match (token.kind, depth) {
                 (TokenKind::Open, _) => depth += 1,
                 (TokenKind::Comma, 0) => {
-                    items.push(std::mem::replace(&mut start, index + 1)..index);
+                    items.push(start..index);
+                    start = index + 1;
                 }
                 (TokenKind::Close, 0) => {
                     items.push(start..index);
@@ -261,17 +281,19 @@ impl Rewriter<'_> {
 
     /// The number of the parameter at each index, or 0.
     fn parameter_numbers(&self, number_of: &dyn Fn(&str) -> Option<usize>) -> Option<Vec<usize>> {
+        // A plain `?` gets the number behind the largest one so far: in `?7, ?` it is 8.
         let mut largest = 0;
-        let number = |index| {
+        let mut numbers = Vec::with_capacity(self.tokens.len());
+        for index in 0..self.tokens.len() {
             let number = match self.text(index) {
                 _ if self.kind(index) != Some(TokenKind::Parameter) => 0,
                 "?" => largest + 1,
                 name => number_of(name)?,
             };
             largest = number.max(largest);
-            Some(number)
-        };
-        (0..self.tokens.len()).map(number).collect()
+            numbers.push(number);
+        }
+        Some(numbers)
     }
 
     fn ends_source(&self, index: usize) -> bool {

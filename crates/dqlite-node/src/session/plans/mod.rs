@@ -90,9 +90,12 @@ impl<'a> Plans<'a> {
         if self.by_sql.len() >= MAX_PLANS || self.sql_bytes + sql.len() > MAX_SQL_BYTES {
             self.clear();
         }
+
+        // SQLite tells its authorizer what the statement uses, with its views and triggers.
         let (statement, uses) = Use::record(|| sqlite.prepare(sql));
         let statement = statement?;
-        let method = self.method(sqlite, (&statement, sql), &uses)?;
+        let method = self.method(sqlite, &statement, sql, &uses)?;
+
         self.sql_bytes += sql.len();
         self.by_sql.insert(sql.into(), Plan { statement, method });
         Ok(())
@@ -101,7 +104,8 @@ impl<'a> Plans<'a> {
     fn method(
         &mut self,
         sqlite: &'a Connection,
-        (statement, sql): (&Statement<'a>, &str),
+        statement: &Statement<'a>,
+        sql: &str,
         uses: &[Use],
     ) -> Result<Method<'a>> {
         for one in uses {
@@ -116,6 +120,8 @@ impl<'a> Plans<'a> {
                 return Ok(Method::NeedsLock);
             }
         }
+
+        // The statement's own insert comes before those of its triggers.
         let is_insert = matches!(kind(sql), StatementKind::Insert | StatementKind::Replace);
         let target = uses.iter().find_map(|it| match it {
             Use::Insert(name) if is_insert => self.tables.get(name),
@@ -123,7 +129,7 @@ impl<'a> Plans<'a> {
         });
         Ok(match target {
             None | Some(Table::WithoutRowids) => Method::Unchanged,
-            Some(Table::WithRowids(shape)) => plan_insert(sqlite, (statement, sql), shape, uses),
+            Some(Table::WithRowids(shape)) => plan_insert(sqlite, statement, sql, shape, uses),
             Some(Table::OwnRowids | Table::NotRepeatable) => Method::NeedsLock,
         })
     }
@@ -185,6 +191,7 @@ impl Insert<'_> {
         if reserved.table() != &*self.table || reserved.is_taken() {
             return Ok(false);
         }
+
         for id in reserved.ids() {
             if self.lookup.exists([id])? {
                 return Ok(false);
@@ -196,7 +203,8 @@ impl Insert<'_> {
 
 fn plan_insert<'a>(
     sqlite: &'a Connection,
-    (statement, sql): (&Statement<'a>, &str),
+    statement: &Statement<'a>,
+    sql: &str,
     shape: &Shape,
     uses: &[Use],
 ) -> Method<'a> {
@@ -215,6 +223,7 @@ fn plan_insert<'a>(
     let (Ok(lookup), Ok(largest_ids)) = (lookup, sqlite.prepare(&shape.largest_ids())) else {
         return Method::NeedsLock;
     };
+
     let insert = Insert {
         table: shape.name.as_str().into(),
         has_autoincrement: shape.has_autoincrement,
@@ -247,15 +256,24 @@ fn can_change_own_ids(shape: &Shape, uses: &[Use]) -> bool {
 
 /// The number of rows for which SQLite would choose the rowid.
 fn missing_keys(keys: &[Key], params: ParamsRef<'_>) -> usize {
-    let mut nulls = None;
-    let is_missing = |key: &&Key| match **key {
-        Key::Missing => true,
-        Key::Given => false,
-        Key::Parameter(number) => {
-            let read = || params.values().map(|it| it == ValueRef::Null).collect();
-            let nulls: &Vec<bool> = nulls.get_or_insert_with(read);
-            nulls.get(number - 1) != Some(&false)
+    // Parameters can only be read in their order, so they are read once, and only if needed.
+    let mut nulls: Option<Vec<bool>> = None;
+    let read_nulls = || params.values().map(|it| it == ValueRef::Null).collect();
+
+    let mut missing = 0;
+    for key in keys {
+        let is_missing = match *key {
+            Key::Missing => true,
+            Key::Given => false,
+            Key::Parameter(number) => {
+                // A parameter that the client has not sent is NULL.
+                let nulls = nulls.get_or_insert_with(read_nulls);
+                nulls.get(number - 1).copied().unwrap_or(true)
+            }
+        };
+        if is_missing {
+            missing += 1;
         }
-    };
-    keys.iter().filter(is_missing).count()
+    }
+    missing
 }

@@ -56,10 +56,14 @@ fn of_definition(sqlite: &Connection, name: &str, definition: &[u8]) -> Result<T
             Table::NotRepeatable
         });
     }
+
     if has_option(&tokens, "WITHOUT") {
         return Ok(Table::WithoutRowids);
     }
-    Ok(shape(sqlite, name, &tokens)?.map_or(Table::OwnRowids, Table::WithRowids))
+    match shape(sqlite, name, &tokens)? {
+        Some(shape) => Ok(Table::WithRowids(shape)),
+        None => Ok(Table::OwnRowids),
+    }
 }
 
 /// Returns true if the word follows the columns in the definition of a table.

@@ -50,7 +50,9 @@ pub(super) fn encode_rows(
     format: RowFormat,
     mut when_full: impl FnMut(&mut RowsWriter<'_>) -> Result<(), Failure>,
 ) -> Result<u64, Failure> {
-    let (mut writer, mut count) = (RowsWriter::new(out, format), 0);
+    let mut writer = RowsWriter::new(out, format);
+    let mut count = 0;
+
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next().map_err(of_sqlite)? {
         if writer.is_message_full() {
@@ -60,7 +62,9 @@ pub(super) fn encode_rows(
         count += 1;
     }
     drop(rows);
-    writer.end(statement).map(|()| count)
+
+    writer.end(statement)?;
+    Ok(count)
 }
 
 impl<'a> RowsWriter<'a> {
@@ -83,12 +87,16 @@ impl<'a> RowsWriter<'a> {
         if self.message.is_none() {
             self.begin_message(row.as_ref())?;
         }
+
+        // A row begins with the tags of its values: four bits each, in whole words.
         let tags = self.out.len();
         for _ in 0..self.columns.len().div_ceil(2 * WORD) {
             put_u64(self.out, 0);
         }
+
         for (index, column) in self.columns.iter().enumerate() {
             let value = row.get_ref(index).map_err(of_sqlite)?;
+            // The check comes before the copy, which would take the memory.
             if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
                 self.check_room(bytes.len())?;
             }
@@ -121,9 +129,11 @@ impl<'a> RowsWriter<'a> {
     }
 
     fn begin_message(&mut self, statement: &Statement<'_>) -> Result<(), Failure> {
+        // The first word becomes the header when the size of the message is known.
         self.message = Some(self.out.len());
         put_u64(self.out, 0);
         put_u64(self.out, statement.column_count() as u64);
+
         self.columns.clear();
         // Rusqlite has only this way to the names, and it panics if one is not UTF-8.
         let put = expected_panic::catch(|| {
@@ -145,6 +155,7 @@ impl<'a> RowsWriter<'a> {
     fn end_message(&mut self, mark: u64) {
         let start = self.message.take().expect("a message is open");
         put_u64(self.out, mark);
+
         let words = (self.out.len() - start) / WORD - 1;
         let words = u32::try_from(words).expect("the size of a reply is limited");
         let header = Header {
@@ -228,6 +239,7 @@ fn put(out: &mut Vec<u8>, value: ValueRef<'_>, column: ColumnTags, has_sized_tex
             return BLOB;
         }
     };
+
     put_u64(out, word);
     tag
 }
