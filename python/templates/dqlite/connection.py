@@ -1,0 +1,815 @@
+"""`Connection` and `connect`."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import partial
+from types import EllipsisType, TracebackType
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
+
+from dqlite import _native, exceptions
+from dqlite._connect_options import (
+    BYTES_MAX,
+    TLS,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    options_among,
+)
+from dqlite._core import batch, changes, watch
+from dqlite._core import transaction_retry as _transaction_retry
+from dqlite._core.companions import Companions
+from dqlite._core.connection import SharedConnection
+from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.executor import RUN
+from dqlite._core.lease import LeaseCore
+from dqlite._core.queue import QueueCore
+from dqlite._core.script import run_script
+from dqlite._core.session_state import refuse_released
+from dqlite._core.transaction import Mode, begin
+from dqlite._core.transaction_retry import UNSET
+from dqlite._sql.parameters import Params, arguments
+from dqlite._statement_batch import Statement, StatementResult
+from dqlite.aio import _event_loop
+from dqlite.aio._event_loop import in_thread
+from dqlite.aio._executemany import perform_many
+from dqlite.aio._executor import Executor
+from dqlite.aio._pending import PendingResult
+from dqlite.aio.changes import ChangeFeed
+from dqlite.aio.cursor import Cursor, Execution, gathered
+from dqlite.aio.leases import Lease
+from dqlite.aio.queues import Queue
+from dqlite.aio.statement import PreparedStatement
+from dqlite.aio.transaction import Transaction
+from dqlite.aio.watch import Watch
+from dqlite.rows import RowFactory, Shape, record_row, shape_of
+
+if TYPE_CHECKING:
+    from dqlite import bulk
+    from dqlite._backup.copies import BackupTarget
+
+T = TypeVar("T")
+
+_CHANGED: Final = _native.Projection("all", "tuple", "raw")  # async only
+
+
+class Connection(SharedConnection[Executor]):
+    """A connection to the leader of a cluster, for the tasks of one event loop or trio run.
+
+    Statements run one after the other in the order of their calls; use a pool for parallel work. If
+    the session is lost outside a transaction, the next call opens another one and retries a read. A
+    write that may have taken effect is never retried; it raises OutcomeUnknownError.
+
+    Parameters: ``fetch(sql, 1, 2)``, ``fetch(sql, [1, 2])`` or ``fetch(sql, {"id": 1})``. `timeout`
+    limits a whole call, in seconds; None means no limit, and the default is the timeout of the
+    connection. `dqlite.exceptions` lists the errors.
+    """
+
+    def __init__(
+        self,
+        core: Executor,
+        *,
+        row_factory: RowFactory | None = record_row,
+        on_lost: Callable[[Executor], None] | None = None,
+    ) -> None:
+        """Made by `connect` and by the pool."""
+        super().__init__(core)
+        self._on_lost = on_lost
+        self._submit = core.lane.submit
+        self._others: dict[ReadLevel, Connection] = {}
+        """The connections that `with_consistency` has made."""
+        self.row_factory = row_factory
+
+    @property
+    def closed(self) -> bool:
+        """Whether the connection is closed."""
+        return self.is_closed()  # sync: return self._core.closed
+
+    def is_closed(self) -> bool:  # async only
+        """Return whether `close` or `terminate` was called, or the pool has the connection back."""
+        return self._lent is None or self._lent.closed
+
+    def is_in_transaction(self) -> bool:  # async only
+        """Return whether a transaction is open, according to the server's last response."""
+        return self._core.in_transaction
+
+    @property
+    def loop(self) -> _event_loop.Loop | None:  # async only
+        """The event loop of this connection, once it has been used."""
+        return None if self._lent is None else self._lent.loop
+
+    @property
+    def autocommit(self) -> bool:
+        """Always True; connections of `dqlite.aio.dbapi` support other values.
+
+        Other values are a NotSupportedError. Several tasks may share this connection, and an
+        implicit transaction of one task would include statements of the others.
+        """
+        return True
+
+    @autocommit.setter
+    def autocommit(self, value: bool | int) -> None:
+        _check_control(value)
+
+    @property
+    def isolation_level(self) -> str | None:
+        """Always ``"IMMEDIATE"``, the default mode of `begin` and `transaction`.
+
+        Other values are a NotSupportedError.
+        """
+        return "IMMEDIATE"
+
+    @isolation_level.setter
+    def isolation_level(self, value: str | None) -> None:
+        _check_control(True, value)
+
+    @property
+    def timeout(self) -> float | None:
+        """The default timeout of a call in seconds; None for no limit."""
+        return self._core.options.timeout
+
+    @property
+    def busy_timeout(self) -> float:
+        """How long a statement waits for the write lock, in seconds."""
+        return self._core.options.busy_timeout
+
+    @property
+    def server_version(self) -> tuple[int, ...]:
+        """The SQLite version of the server, after a call of `get_server_version`.
+
+        InterfaceError if this session has not asked for it yet, as a property cannot wait.
+        """
+        known = self._core.server_version
+        if known is None:
+            text = "server_version is not known in this session: await get_server_version() first"
+            raise exceptions.InterfaceError(text)
+        return known
+
+    async def get_server_version(self) -> tuple[int, ...]:  # async only
+        """Return the SQLite version of the server. Each session asks for it once."""
+        return await self._server_version()
+
+    @property
+    def row_factory(self) -> RowFactory | None:
+        """The type of rows; see `dqlite.rows`. None for tuples."""
+        return self._factory
+
+    @row_factory.setter
+    def row_factory(self, value: RowFactory | None) -> None:
+        shape, types = shape_of(value), self._core.options.types
+        self._factory = value
+        self._made = None if shape else value
+        self._all = _native.Projection("all" if shape else "result", shape or "tuple", types)
+        self._first = _native.Projection("first" if shape else "result", shape or "tuple", types)
+        self._cell = _native.Projection("value", types=types)
+        self._result = _native.Projection("stream", shape or "tuple", types)
+
+    def with_row_factory(self, row_factory: RowFactory | None) -> Connection:
+        """Set `row_factory`, and return this connection."""
+        self.row_factory = row_factory
+        return self
+
+    async def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
+        """Return all rows::
+
+        rows = await conn.fetch("SELECT id, name FROM users WHERE age > ?", 30)
+        """
+        future = self._submit(self._all, sql, args, timeout)
+        if future is None:
+            rows = await self._core.perform(self._all, sql, args, timeout)
+        else:
+            try:
+                rows = await future
+            except BaseException as error:  # noqa: BLE001 - continues or raises
+                rows = await self._core.recover(error, future, self._all, sql, args, timeout)
+        return rows if self._made is None else list(gathered(rows, self._made))
+
+    fetchall = execute_fetchall = fetch  # async only
+
+    async def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
+        """Return the first row, or None if there is none."""
+        row = await self._perform(self._first, sql, args, timeout)
+        return row if self._made is None else next(iter(gathered(row, self._made)), None)
+
+    async def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
+        """Return one cell of the first row, or None if there is no row."""
+        cell = self._cell
+        if column:
+            cell = _native.Projection("value", types=self._core.options.types, column=column)
+        future = self._submit(cell, sql, args, timeout)
+        if future is None:
+            return await self._core.perform(cell, sql, args, timeout)
+        try:
+            return await future
+        except BaseException as error:  # noqa: BLE001 - continues or raises
+            return await self._core.recover(error, future, cell, sql, args, timeout)
+
+    async def fetchmany(
+        self,
+        sql: str,
+        sets: Iterable[Params] | AsyncIterable[Params],
+        *,
+        timeout: Timeout = ...,
+    ) -> list[Any]:
+        """Run a statement with each set of parameters, and return all rows of its RETURNING clause.
+
+        All sets take effect or none, as with `executemany`.
+        """
+        rows: Any = await perform_many(self._core, self._all, sql, sets, timeout)
+        if isinstance(rows, int):
+            self._total_changes += rows
+            return []
+        made: list[Any] = rows if self._made is None else list(gathered(rows, self._made))
+        self._total_changes += len(made)
+        return made
+
+    def execute(self, sql: str, *args: Any, timeout: Timeout = ...) -> Execution:
+        """Run one statement; ``await`` returns its `Cursor`, ``async with`` also closes it::
+
+            cursor = await conn.execute("INSERT INTO users(name) VALUES (?)", "ann")
+            print(cursor.lastrowid)
+
+        The statement is sent when the result is awaited or entered.
+        """
+        return Execution(self._execute(sql, args, timeout))
+
+    async def execute_insert(  # async only
+        self, sql: str, params: Params | Any = (), *more: Any
+    ) -> int | None:
+        """Run an INSERT and return the row id."""
+        result: _native.Result = await self._core.perform(RUN, sql, arguments(params, more))
+        self.count_changes(result)
+        return result.lastrowid
+
+    async def executemany(
+        self,
+        sql: str,
+        sets: Iterable[Params] | AsyncIterable[Params],
+        *,
+        timeout: Timeout = ...,
+    ) -> int:
+        """Run a statement once for each set of parameters; return the number of changed rows.
+
+        The statement is an INSERT, REPLACE, UPDATE or DELETE. Sets are taken from the iterable
+        while the server works. All take effect or none: outside a transaction, this call begins
+        one. An error has the number of its set in `.index`.
+        """
+        changed: Any = await perform_many(self._core, _CHANGED, sql, sets, timeout)
+        count = changed if isinstance(changed, int) else len(changed)
+        self._total_changes += count
+        return count
+
+    async def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
+        """Run the statements of a script one after the other, and ignore their rows.
+
+        An error has the number of the statement in `.index` (from 0) and its line in `.line`.
+        Earlier statements stay in effect. With `LEGACY_TRANSACTION_CONTROL`, an open transaction is
+        committed first. `timeout` limits each statement.
+        """
+        await run_script(self._core, script, timeout, self._implicit(), self.count_changes)
+        return self.cursor()
+
+    async def execute_batch(
+        self,
+        statements: Iterable[Statement],  # sync too: /,
+        *,
+        timeout: Timeout = ...,
+    ) -> list[StatementResult]:
+        """Run a whole transaction in one call, and return the result of each statement::
+
+            order, line = await conn.execute_batch([
+                ("INSERT INTO orders (customer) VALUES (?)", ["ann"]),
+                ("INSERT INTO lines (order_id, item) VALUES (last_insert_rowid(), ?)", ["tea"]),
+            ])
+            print(order.lastrowid)
+
+        All statements take effect or none. An error has the number of the statement in `.index`,
+        and its outcome is that of a single write. Our nodes get all statements at once, so that
+        this takes one round trip. Inside a transaction, the statements become part of it.
+        """
+        results = await batch.execute_batch(self._core, statements, timeout, self._implicit())
+        self._total_changes += sum(max(result.rowcount, 0) for result in results)
+        return results
+
+    async def bulk_load(
+        self,
+        table: str,
+        source: bulk.AsyncSource,
+        *,
+        columns: Sequence[str] | None = None,
+        progress: bulk.Progress | None = None,
+        atomic: bool = False,
+        timeout: Timeout = ...,
+    ) -> int:
+        """Insert many rows, and return their number; see `dqlite.Connection.bulk_load`::
+
+            await conn.bulk_load("orders", polars_frame)
+
+        Rows may also come from an asynchronous iterable.
+        """
+        from dqlite import bulk  # noqa: PLC0415 - few programs need it
+
+        strict = self._core.options.types == "strict"
+
+        def plan(rows: bulk.Source, before: int = 0) -> bulk.Plan:
+            return bulk.Plan(table, rows, columns, strict=strict, progress=progress, before=before)
+
+        if isinstance(source, AsyncIterable):
+            return await bulk.bulk_load_awaited(self, plan, source, atomic=atomic, timeout=timeout)
+        return await bulk.bulk_load_async(self, plan(source), atomic=atomic, timeout=timeout)
+
+    def cursor(self, sql: str | None = None, *args: Any, prefetch: int | None = None) -> Cursor:
+        """Return a cursor. A statement runs when its first row is fetched::
+
+            async for row in conn.cursor("SELECT * FROM log WHERE id > ?", 7):
+                ...
+
+        `prefetch` is the number of rows that are read ahead (1,000).
+        """
+        cursor = Cursor(self, self._made)
+        return cursor if sql is None else cursor.defer(sql, args, prefetch)
+
+    def prepare(self, sql: str) -> PreparedStatement:
+        """Return a statement that can be run many times; ProgrammingError if it is invalid."""
+        return PreparedStatement(self, sql)
+
+    def transaction(
+        self,
+        mode: Mode = "immediate",
+        *,
+        readonly: bool = False,
+        savepoint_name: str | None = None,
+        force_rollback: bool = False,
+        timeout: Timeout = ...,
+    ) -> Transaction:
+        """Return a block that commits at its end, and rolls back after an exception.
+
+        `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
+        first write, and ``"concurrent"`` at the commit, which fails if a result has changed by
+        then. Inside another block this is a savepoint with the name `savepoint_name`. With
+        `readonly` the transaction is deferred, and a write is a ProgrammingError.
+        """
+        return Transaction(
+            self._core,  # sync: self,
+            "deferred" if readonly else mode,
+            readonly=readonly,
+            savepoint_name=savepoint_name,
+            force_rollback=force_rollback,
+            timeout=timeout,
+        )
+
+    async def run_transaction(
+        self,
+        fn: Callable[..., Awaitable[T]],
+        /,
+        *args: Any,
+        mode: Mode = "immediate",
+        attempts: int = 8,
+        timeout: float = 30.0,
+        token: str | bytes | None = None,
+        if_applied: Any = UNSET,  # sync: if_applied: Any = _transaction_retry.UNSET,
+    ) -> T:
+        """Run ``await fn(connection, *args)`` in a transaction and return its result.
+
+        `fn` may run several times, so it must have no side effects outside the database. It is
+        retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
+        `timeout` seconds. In the mode ``"concurrent"``, a retry holds the write lock.
+
+        If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
+        a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
+        necessary, and applied exactly once. If an earlier call has used the token, this returns
+        `if_applied`, or raises AlreadyAppliedError if that is not given.
+        """
+
+        async def work() -> T:
+            return await fn(self, *args)
+
+        limits = _transaction_retry.TransactionAttempts(attempts, timeout, token, if_applied)
+        done: T = await _transaction_retry.run_transaction(self._core, work, mode, limits)
+        return done
+
+    async def begin(self, mode: Mode = "immediate") -> None:
+        """Begin a transaction that `commit` or `rollback` ends; all callers take part in it."""
+        await self._core.perform(RUN, begin(mode), ())
+        self._begun = True
+
+    async def commit(self) -> None:
+        """Commit the open transaction; nothing happens without one.
+
+        Raises AmbiguousCommitError if the response is lost.
+        """
+        self._core.check_end("COMMIT")
+        if self._has_own_transaction():
+            await self._core.commit()
+            self._begun = False
+
+    async def rollback(self) -> None:
+        """Roll back the open transaction; nothing happens without one."""
+        self._core.check_end("ROLLBACK")
+        if self._has_own_transaction():
+            await self._core.rollback()
+            self._begun = False
+
+    def with_consistency(
+        self,
+        consistency: Consistency,
+        *,
+        max_staleness: float | None = None,
+        leader_fallback: bool = False,
+    ) -> Connection:
+        """Return a connection like this one with another consistency level::
+
+            await conn.with_consistency("linearizable").fetchval("SELECT total FROM accounts")
+
+        It has a separate session, so it is not part of this connection's transactions. It is cached
+        for later calls, and closed with this connection.
+        """
+        self._core.check()
+        level = ReadLevel(consistency, max_staleness, leader_fallback)
+        if level not in self._others:
+            other = self._others[level] = self._like(self._core.options.at_level(level))
+            other._core.callee.table = self._core.callee.table  # noqa: SLF001 - of this class
+        return self._others[level]
+
+    async def staleness(self, timeout: Timeout = ...) -> float | None:
+        """Return the maximum staleness of a read; see `dqlite.Connection.staleness`.
+
+        This uses a separate, short-lived session.
+        """
+        options = self._core.options
+        given = options.timeout if timeout is ... else timeout
+        seconds = options.config.connect_timeout if given is None else given
+
+        def ask() -> float | None:
+            session = _native.dial(options.config, seconds)
+            try:
+                return session.staleness(seconds)
+            finally:
+                session.terminate()
+
+        return await in_thread(ask)
+
+    async def position(self) -> str:
+        """Return a position that includes all that this connection has written or read.
+
+        Another process can give it to `wait_for_position`. NotSupportedError on upstream servers
+        and older nodes.
+        """
+        return await watch.position(self._core)
+
+    async def wait_for_position(self, position: str, *, timeout: Timeout = ...) -> None:
+        """Wait until the node has reached `position`, for at most 5 seconds.
+
+        Later reads see the commits up to there, also those of connections from
+        `with_consistency`. StatementTimeoutError if the node lags, ProgrammingError if the text is
+        no position.
+        """
+        await watch.wait_for_position(self._core, position, timeout)
+
+    def watch(self, sql: str, *args: Any) -> Watch:
+        """Return a live query: its result at once, and again whenever that has changed::
+
+            async for rows in conn.watch("SELECT name FROM users WHERE age > ?", 30):
+                print(rows)
+
+        It opens a connection of its own at the same consistency level, and outlives this one.
+        """
+        factory = _native.Record if self._factory is record_row else self._factory  # async only
+        return Watch(
+            self._core,
+            sql,
+            args,
+            factory,  # sync: _native.Record,
+        )
+
+    async def track_changes(self, table: str) -> None:
+        """Make the leader record the changes of a table from now on, whichever client makes them.
+
+        Nothing happens if it does so already. NotSupportedError on upstream servers and older
+        nodes.
+        """
+        await changes.track(self._core, table, self._implicit())
+
+    async def untrack_changes(self, table: str) -> None:
+        """Stop recording the changes of a table. Those in the feed stay."""
+        await changes.untrack(self._core, table, self._implicit())
+
+    async def set_change_retention(self, size: int) -> None:
+        """Set how many bytes of the newest changes the database keeps; 64 MiB by default."""
+        await changes.retain(self._core, size, self._implicit())
+
+    async def change_cursor(self) -> str:
+        """Return the end of the change feed, as this connection or its transaction sees it."""
+        return await changes.cursor(self._core)
+
+    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+        """Return the transactions after a cursor, or all that are retained::
+
+            async for transaction in conn.changes(after=cursor):
+                for change in transaction.changes:
+                    print(change.operation, change.table, change.old, change.new)
+                cursor = transaction.cursor
+
+        The loop ends when it has caught up; with `follow` it waits for more. The feed opens a
+        connection of its own at the same consistency level, and outlives this one.
+        """
+        return ChangeFeed(self._core, after, follow=follow)
+
+    def lease(self, name: str, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
+        """Return a block that waits until this caller is the only holder of a lease::
+
+            async with conn.lease("scheduler", ttl=10) as lease:
+                async with lease.transaction():
+                    await conn.execute("DELETE FROM sessions WHERE expired")
+
+        The lease is renewed in the background. If the renewals stop, a waiter takes it over after
+        `ttl` seconds. A wait of more than `timeout` seconds raises StatementTimeoutError.
+        """
+        return Lease(self, LeaseCore(self._companions(), name, ttl), timeout)
+
+    def queue(
+        self,
+        name: str,
+        *,
+        ttl: float = 30.0,
+        attempts: int = 5,
+        backoff: float = 1.0,
+        history: int = 1000,
+        max_dead: int = 10_000,
+        timeout: float | None = None,
+    ) -> Queue:
+        """Return the job queue with this name; nothing is sent.
+
+        The options apply to the jobs that `Queue.get` returns. A job goes to another worker after
+        `ttl` seconds without a renewal. After a failed attempt it waits for `backoff` seconds,
+        which double each time; after `attempts` attempts it is a dead letter. The queue keeps
+        `history` completed jobs and `max_dead` dead letters. An attempt fails after `timeout`
+        seconds.
+        """
+        holder = _native.Holder.of_job(name, (ttl, backoff, timeout), (attempts, history, max_dead))
+        return Queue(self, QueueCore(self._companions(), name, holder))
+
+    async def iterdump(self, *, filter: str | None = None) -> AsyncIterator[str]:
+        """Yield the database as SQL text, line by line, as ``sqlite3`` does.
+
+        All lines come from one consistent copy. `filter` is a LIKE pattern for names.
+        """
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+
+        lines = copies.iterdump(self._files(), filter)  # async only
+        # sync: return copies.iterdump(self._files(), filter)
+        while some := await in_thread(partial(copies.next_lines, lines)):  # async only
+            for line in some:
+                yield line
+
+    async def backup(
+        self,
+        target: BackupTarget,
+        *,
+        pages: int = -1,
+        progress: Callable[[int, int, int], object] | None = None,
+        name: str = "main",
+        sleep: float = 0.25,
+    ) -> None:
+        """Copy the database into a ``sqlite3.Connection`` or a file.
+
+        The committed state of the leader is fetched first, then copied by Python's own ``sqlite3``;
+        `pages`, `progress` ``(status, remaining, total)`` and `sleep` (seconds) are options of its
+        ``backup``. A file is written under a temporary name and renamed at the end. With asyncio
+        or trio, another thread uses `target` and calls `progress`.
+        """
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+
+        options: Any = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
+        await in_thread(partial(copies.backup, self._files(), target, **options))
+
+    async def serialize(self, *, name: str = "main") -> bytes:
+        """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
+        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+
+        return await in_thread(partial(copies.serialize, self._files(), name))
+
+    async def ping(self, timeout: Timeout = ...) -> bool:
+        """Return whether the node of this connection is the live leader; False after `close`."""
+        if self.closed:
+            return False
+        cell, control = self._core.projections.cell(0), self._implicit()
+        try:
+            return bool(await self._core.perform(cell, "SELECT 1", (), timeout, control) == 1)
+        except (exceptions.OperationalError, exceptions.ProtocolError):
+            return False
+
+    def interrupt(self) -> NoReturn:
+        """Raise NotSupportedError: cancel the task to end a statement."""
+        text = "interrupt() is not available with asyncio: cancel the task, or use timeout="
+        raise exceptions.NotSupportedError(text)
+
+    async def close(self) -> None:
+        """Close the session, which rolls back an open transaction. Idempotent."""
+        self.terminate()
+
+    def terminate(self) -> None:  # async only
+        """Close the session without an event loop."""
+        self._close_others()
+        if self._lent is not None:
+            self._lent.close()
+
+    def give_back(self) -> Executor | None:  # async only
+        """Return the executor to the pool; any further use of this object is an InterfaceError."""
+        core, self._lent = self._lent, None
+        self._close_others()
+        if core is not None:
+            core.forget_borrower()
+        self._submit = refuse_released
+        return core
+
+    async def __aenter__(self) -> Connection:
+        """Return the connection itself."""
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        tb: TracebackType | None,
+    ) -> None:
+        """Close the connection."""
+        await self.close()
+
+    def __repr__(self) -> str:
+        """Return the database and the node."""
+        if self.closed:
+            return "<dqlite.aio.Connection closed>"
+        return f"<dqlite.aio.Connection {self.name!r} at {self.address}>"
+
+    def __del__(self) -> None:
+        """Warn if the connection was not closed."""
+        core = getattr(self, "_lent", None)
+        if core is None or core.closed:
+            return
+        core.discard(self._on_lost)
+        if core.session is not None and not core.session.foreign:  # else a copy made by fork
+            warnings.warn(
+                f"{core.options.name!r} was garbage-collected open; use close() or 'async with'",
+                ResourceWarning,
+                source=self,
+                stacklevel=1,
+            )
+
+    async def run_into(  # async only
+        self, cursor: Cursor, sql: str, args: tuple[Any, ...], timeout: Timeout
+    ) -> None:
+        """Run one statement and pass the result to a cursor. For cursors."""
+        projection = cursor.projection or self._result
+        answer = await self._perform(projection, sql, args, timeout)
+        self.count_changes(answer)
+        cursor.receive(answer, self._core.session)
+
+    def stream_of(self, shape: Shape) -> _native.Projection:  # async only
+        """Return the shape of a streamed result. For cursors."""
+        return _native.Projection("stream", shape, self._core.options.types)
+
+    async def _perform(  # async only
+        self, projection: _native.Projection, sql: str, args: tuple[Any, ...], timeout: Timeout
+    ) -> Any:
+        future = self._submit(projection, sql, args, timeout)
+        if future is None:
+            return await self._core.perform(projection, sql, args, timeout)
+        try:
+            return await future
+        except BaseException as error:  # noqa: BLE001 - continues or raises
+            return await self._core.recover(error, future, projection, sql, args, timeout)
+
+    async def _execute(  # async only
+        self, sql: str, args: tuple[Any, ...], timeout: Timeout
+    ) -> Cursor:
+        cursor = Cursor(self, self._made)
+        await self.run_into(cursor, sql, args, timeout)
+        return cursor
+
+    def _like(self, checked: Options) -> Connection:
+        other = Executor(checked)
+        other.on_connect = self._core.on_connect
+        return Connection(other, row_factory=self._factory)
+
+    def _close_others(self) -> None:  # async only
+        self._close_companions()
+        while self._others:
+            self._others.popitem()[1].terminate()
+
+    def _any_connection(self) -> AbstractAsyncContextManager[Connection]:
+        return nullcontext(self)
+
+    def _companions(self) -> Companions:
+        if self._made_companions is None:
+            if self._core.closed:
+                self._core.check()
+            # `setdefault` keeps the companions of a thread that was faster.
+            vars(self).setdefault("_made_companions", Companions(Executor, self._core.options))
+        return cast("Companions", self._made_companions)
+
+
+class Connecting(PendingResult[Connection]):  # async only
+    """The result of `connect`: ``await`` it, or enter it with ``async with``."""
+
+    __slots__ = ()
+
+
+def connect(
+    target: Target | None = None,
+    /,
+    *,
+    hosts: Sequence[str] | None = None,
+    database: str | None = None,
+    timeout: Timeout = ...,
+    tls: TLS | bool | None = None,
+    secret: Secret | None = None,
+    connect_timeout: float | EllipsisType = ...,
+    busy_timeout: float = 5.0,
+    autocommit: bool = True,  # sync: autocommit: bool | int = True,
+    isolation_level: str | None = "IMMEDIATE",
+    row_factory: RowFactory | None = record_row,
+    types: Types = "auto",
+    reconnect: bool = True,
+    on_connect: Callable[[Connection], object] | None = None,
+    name: str | None = None,
+    statement_cache_size: int = 128,
+    max_rows: int | None = None,
+    max_frame_bytes: int = BYTES_MAX,
+    max_buffered_bytes: int = BYTES_MAX,
+    foreign_keys: bool = True,
+    consistency: Consistency | EllipsisType = ...,
+    max_staleness: float | None = None,
+    leader_fallback: bool = False,
+) -> Connecting:  # sync: ) -> Connection:
+    """Find the leader, open the database, and return a `Connection`::
+
+        conn = await dqlite.aio.connect("dqlite://h1:9001,h2:9001/app")
+        async with dqlite.aio.connect(["h1:9001", "h2:9001"], database="app") as conn: ...
+
+    `target` is a URL, ``host:port``, a list of these, a `Node` or a `Client`. Without it, `hosts`
+    is used, then the environment (``DQLITE_URL``, ``DQLITE_HOSTS``), then ``localhost:9001``.
+
+    Times are in seconds: `timeout` limits each call (default: that of the URL, or 60),
+    `connect_timeout` the search for the leader (10), `busy_timeout` the wait for the write lock
+    (5). `row_factory` sets the type of rows. Without `reconnect`, the connection ends with its
+    first session. `on_connect` is called with a temporary connection for each new session, before
+    other statements. Foreign keys are enforced, unless `foreign_keys` is off. `consistency` is
+    ``"leader"``, ``"linearizable"`` or ``"local"``; `max_staleness` and `leader_fallback` are
+    options of ``"local"``.
+
+    `autocommit` and `isolation_level` are those of `dqlite.aio.dbapi.connect`. With asyncio or trio
+    they accept only their defaults here, and `on_connect` may be a coroutine function.
+
+    Statements that are used repeatedly stay prepared, up to `statement_cache_size` per session. A
+    result of more than `max_rows` rows is a DataError. A message of more than `max_frame_bytes` is
+    a ProtocolError and ends the session. If another statement needs the connection, an unread
+    result is buffered. Above `max_buffered_bytes`, a synchronous connection uses a temporary file,
+    and the cursor of an asynchronous connection raises OperationalError.
+
+    Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
+    """
+    _check_control(autocommit, isolation_level)  # async only
+    checked = options_among(locals(), hosts if target is None else target)
+    # sync: return _connect(checked, autocommit, isolation_level, row_factory, on_connect)
+    return Connecting(_connect(checked, row_factory, on_connect))  # async only
+
+
+async def _connect(
+    checked: Options,
+    row_factory: RowFactory | None,
+    on_connect: Callable[[Connection], object] | None,
+) -> Connection:
+    core = Executor(checked)
+    if on_connect is not None:
+        core.on_connect = partial(call_with_connection, on_connect, row_factory)
+    await core.open()
+    return Connection(core, row_factory=row_factory)
+
+
+async def call_with_connection(  # async only
+    callback: Callable[[Connection], object], row_factory: RowFactory | None, core: Executor
+) -> None:
+    """Call a function or coroutine function with a temporary connection that uses `core`."""
+    connection = Connection(core, row_factory=row_factory)
+    try:
+        result = callback(connection)
+        if isinstance(result, Awaitable):
+            await cast("Awaitable[Any]", result)
+    finally:
+        connection.give_back()
+
+
+def _check_control(  # async only
+    autocommit: bool | int, isolation_level: str | None = "IMMEDIATE"
+) -> None:
+    """Raise NotSupportedError for implicit transactions."""
+    if autocommit is True and isolation_level == "IMMEDIATE":
+        return
+    name = "isolation_level" if autocommit is True else "autocommit"
+    text = f"{name} is for dqlite.aio.dbapi.connect(); here begin(), or transaction()"
+    raise exceptions.NotSupportedError(text, outcome="not_sent")
