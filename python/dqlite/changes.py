@@ -1,4 +1,4 @@
-# Generated from dqlite/aio/changes.py by tools/generate-python. Do not edit.
+# Generated from python/dqlite/aio/changes.py by tools/generate-python. Do not edit.
 """The change feed."""
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-# Generated from dqlite/aio/connection.py by tools/generate-python. Do not edit.
-# Its overrides are in python/overrides/connection.py.
+# Generated from python/templates/dqlite/connection.py by tools/generate-python. Do not edit.
 """`Connection` and `connect`."""
 
 from __future__ import annotations
@@ -61,9 +60,9 @@ T = TypeVar("T")
 class Connection(SharedConnection[BlockingExecutor]):
     """A connection to the leader of a cluster; threads may share it.
 
-    Threads run their statements one after the other. If the session is lost outside a transaction,
-    the next call opens another one and retries a read. A write that may have taken effect is never
-    retried; it raises OutcomeUnknownError.
+    Threads run their statements one after the other. If the session is lost outside a
+    transaction, the next call opens another one and retries a read. A write that may have taken
+    effect is never retried; it raises OutcomeUnknownError.
 
     Statements commit on their own, unless a `transaction` groups them. `timeout` limits a whole
     call, in seconds; None means no limit, and the default is the timeout of the connection.
@@ -340,6 +339,7 @@ class Connection(SharedConnection[BlockingExecutor]):
         attempts: int = 8,
         timeout: float = 30.0,
         token: str | bytes | None = None,
+        # tools/check-python-api compares the text of a default with that of the release.
         if_applied: Any = _transaction_retry.UNSET,
     ) -> T:
         """Run ``fn(connection, *args)`` in a transaction and return its result.
@@ -440,12 +440,7 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         It opens a connection of its own at the same consistency level, and outlives this one.
         """
-        return Watch(
-            self._core,
-            sql,
-            args,
-            _native.Record,
-        )
+        return Watch(self._core, sql, args, _native.Record)
 
     def track_changes(self, table: str) -> None:
         """Make the leader record the changes of a table from now on, whichever client makes them.
@@ -605,18 +600,20 @@ class Connection(SharedConnection[BlockingExecutor]):
 
     def __del__(self) -> None:
         """Warn if the connection was not closed."""
-        state = getattr(self, "_lent", None)
-        if state is None or state.closed or state.session is None:
+        core = getattr(self, "_lent", None)
+        if core is None or core.closed:
             return
-        self.close()
-        if state.session.foreign:  # a copy made by fork: the parent closes the session
-            return
-        warnings.warn(
-            f"{state.options.name!r} was garbage-collected open; use close() or 'with'",
-            ResourceWarning,
-            source=self,
-            stacklevel=1,
-        )
+
+        if core.session is not None:
+            self.close()
+
+        if core.session is not None and not core.session.foreign:  # else a copy made by fork
+            warnings.warn(
+                f"{core.options.name!r} was garbage-collected open; use close() or 'with'",
+                ResourceWarning,
+                source=self,
+                stacklevel=1,
+            )
 
     def open(self) -> None:
         """Find the leader and open the database, unless there is a session. Private."""
@@ -716,10 +713,10 @@ class Connection(SharedConnection[BlockingExecutor]):
         if self._made_companions is None:
             if self._core.closed:
                 self._core.check()
+
+            companions = Companions(BlockingExecutor, self._core.options)
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault(
-                "_made_companions", Companions(BlockingExecutor, self._core.options)
-            )
+            vars(self).setdefault("_made_companions", companions)
         return cast("Companions", self._made_companions)
 
 
@@ -778,16 +775,7 @@ def connect(
     Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """
     checked = options_among(locals(), hosts if target is None else target)
-    return _connect(checked, autocommit, isolation_level, row_factory, on_connect)
 
-
-def _connect(
-    checked: Options,
-    autocommit: bool | int,
-    isolation_level: str | None,
-    row_factory: RowFactory | None,
-    on_connect: Callable[[Connection], object] | None,
-) -> Connection:
     connection = Connection(checked, TransactionControl(autocommit, isolation_level))
     connection.row_factory, connection.on_connect = row_factory, on_connect
     connection.open()

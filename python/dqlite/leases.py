@@ -1,4 +1,4 @@
-# Generated from dqlite/aio/leases.py by tools/generate-python. Do not edit.
+# Generated from python/dqlite/aio/leases.py by tools/generate-python. Do not edit.
 # ruff: noqa: SLF001
 # pyright: reportPrivateUsage=false
 """`Lease`: one holder at a time in the whole cluster."""

@@ -1,5 +1,4 @@
-# Generated from dqlite/aio/pool.py by tools/generate-python. Do not edit.
-# Its overrides are in python/overrides/pool.py.
+# Generated from python/templates/dqlite/pool.py by tools/generate-python. Do not edit.
 """`ConnectionPool`: connections that stay open and are shared."""
 
 from __future__ import annotations
@@ -19,15 +18,7 @@ from typing import Any, TypeVar, cast
 from dqlite import _compat, _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._blocking.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
-from dqlite._connect_options import (
-    TLS,
-    Options,
-    Secret,
-    Target,
-    Timeout,
-    Types,
-    options_among,
-)
+from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
 from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.lease import LeaseCore
@@ -59,10 +50,11 @@ class ConnectionPool(SharedPool[Lender]):
         print(pool.fetchval("SELECT count(*) FROM log"))
         pool.close()
 
-    `dqlite.Pool` is the same for asyncio. Waiting threads are served in the order of their calls.
-    After a leader change, idle sessions with the old leader are closed, and replaced when they are
-    needed. The pool has no thread of its own: maintenance runs when a connection is borrowed or
-    returned. A forked child process can use the pool, too; it opens connections of its own.
+    `dqlite.Pool` is the same for asyncio. Waiting threads are served in the order of their
+    calls. After a leader change, idle sessions with the old leader are closed, and replaced
+    when they are needed. The pool has no thread of its own: maintenance runs when a connection
+    is borrowed or returned. A forked child process can use the pool, too; it opens connections
+    of its own.
     """
 
     def __init__(
@@ -401,8 +393,8 @@ class ConnectionPool(SharedPool[Lender]):
     def _companions(self) -> Companions:
         if self._made_companions is None:
             self._lender.check_open()
+
+            companions = Companions(BlockingExecutor, self._lender.options)
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault(
-                "_made_companions", Companions(BlockingExecutor, self._lender.options)
-            )
+            vars(self).setdefault("_made_companions", companions)
         return cast("Companions", self._made_companions)

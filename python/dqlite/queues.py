@@ -1,4 +1,4 @@
-# Generated from dqlite/aio/queues.py by tools/generate-python. Do not edit.
+# Generated from python/dqlite/aio/queues.py by tools/generate-python. Do not edit.
 # ruff: noqa: SLF001
 # pyright: reportPrivateUsage=false
 """`Queue` and `Job`: work that is stored in the database, and done once."""

@@ -1,4 +1,4 @@
-# Generated from dqlite/aio/watch.py by tools/generate-python. Do not edit.
+# Generated from python/dqlite/aio/watch.py by tools/generate-python. Do not edit.
 """Live queries."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from dqlitedbapi/aio/__init__.py by tools/generate-python. Do not edit.
+# Generated from python/templates/dqlitedbapi/__init__.py by tools/generate-python. Do not edit.
 # pyright: reportWildcardImportFromLibrary=false
 """Drop-in replacement for the package dqlite-dbapi, implemented with `dqlite`.
 

@@ -1,4 +1,4 @@
-# Generated from dqlitedbapi/aio/_calls.py by tools/generate-python. Do not edit.
+# Generated from python/dqlitedbapi/aio/_calls.py by tools/generate-python. Do not edit.
 """The calls of a connection that are the same with and without asyncio."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from dqlitedbapi/aio/cursor.py by tools/generate-python. Do not edit.
+# Generated from python/templates/dqlitedbapi/cursor.py by tools/generate-python. Do not edit.
 """The cursor of `Connection`."""
 
 from __future__ import annotations

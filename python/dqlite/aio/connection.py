@@ -1,3 +1,4 @@
+# Generated from python/templates/dqlite/connection.py by tools/generate-python. Do not edit.
 """`Connection` and `connect`."""
 
 from __future__ import annotations
@@ -54,19 +55,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_CHANGED: Final = _native.Projection("all", "tuple", "raw")  # async only
+_CHANGED: Final = _native.Projection("all", "tuple", "raw")
 
 
 class Connection(SharedConnection[Executor]):
     """A connection to the leader of a cluster, for the tasks of one event loop or trio run.
 
-    Statements run one after the other in the order of their calls; use a pool for parallel work. If
-    the session is lost outside a transaction, the next call opens another one and retries a read. A
-    write that may have taken effect is never retried; it raises OutcomeUnknownError.
+    Statements run one after the other in the order of their calls; use a pool for parallel
+    work. If the session is lost outside a transaction, the next call opens another one and
+    retries a read. A write that may have taken effect is never retried; it raises
+    OutcomeUnknownError.
 
-    Parameters: ``fetch(sql, 1, 2)``, ``fetch(sql, [1, 2])`` or ``fetch(sql, {"id": 1})``. `timeout`
-    limits a whole call, in seconds; None means no limit, and the default is the timeout of the
-    connection. `dqlite.exceptions` lists the errors.
+    Parameters: ``fetch(sql, 1, 2)``, ``fetch(sql, [1, 2])`` or ``fetch(sql, {"id": 1})``.
+    `timeout` limits a whole call, in seconds; None means no limit, and the default is the
+    timeout of the connection. `dqlite.exceptions` lists the errors.
     """
 
     def __init__(
@@ -87,18 +89,18 @@ class Connection(SharedConnection[Executor]):
     @property
     def closed(self) -> bool:
         """Whether the connection is closed."""
-        return self.is_closed()  # sync: return self._core.closed
+        return self.is_closed()
 
-    def is_closed(self) -> bool:  # async only
+    def is_closed(self) -> bool:
         """Return whether `close` or `terminate` was called, or the pool has the connection back."""
         return self._lent is None or self._lent.closed
 
-    def is_in_transaction(self) -> bool:  # async only
+    def is_in_transaction(self) -> bool:
         """Return whether a transaction is open, according to the server's last response."""
         return self._core.in_transaction
 
     @property
-    def loop(self) -> _event_loop.Loop | None:  # async only
+    def loop(self) -> _event_loop.Loop | None:
         """The event loop of this connection, once it has been used."""
         return None if self._lent is None else self._lent.loop
 
@@ -149,7 +151,7 @@ class Connection(SharedConnection[Executor]):
             raise exceptions.InterfaceError(text)
         return known
 
-    async def get_server_version(self) -> tuple[int, ...]:  # async only
+    async def get_server_version(self) -> tuple[int, ...]:
         """Return the SQLite version of the server. Each session asks for it once."""
         return await self._server_version()
 
@@ -188,7 +190,7 @@ class Connection(SharedConnection[Executor]):
                 rows = await self._core.recover(error, future, self._all, sql, args, timeout)
         return rows if self._made is None else list(gathered(rows, self._made))
 
-    fetchall = execute_fetchall = fetch  # async only
+    fetchall = execute_fetchall = fetch
 
     async def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
         """Return the first row, or None if there is none."""
@@ -237,9 +239,7 @@ class Connection(SharedConnection[Executor]):
         """
         return Execution(self._execute(sql, args, timeout))
 
-    async def execute_insert(  # async only
-        self, sql: str, params: Params | Any = (), *more: Any
-    ) -> int | None:
+    async def execute_insert(self, sql: str, params: Params | Any = (), *more: Any) -> int | None:
         """Run an INSERT and return the row id."""
         result: _native.Result = await self._core.perform(RUN, sql, arguments(params, more))
         self.count_changes(result)
@@ -275,7 +275,7 @@ class Connection(SharedConnection[Executor]):
 
     async def execute_batch(
         self,
-        statements: Iterable[Statement],  # sync too: /,
+        statements: Iterable[Statement],
         *,
         timeout: Timeout = ...,
     ) -> list[StatementResult]:
@@ -354,7 +354,7 @@ class Connection(SharedConnection[Executor]):
         `readonly` the transaction is deferred, and a write is a ProgrammingError.
         """
         return Transaction(
-            self._core,  # sync: self,
+            self._core,
             "deferred" if readonly else mode,
             readonly=readonly,
             savepoint_name=savepoint_name,
@@ -371,7 +371,8 @@ class Connection(SharedConnection[Executor]):
         attempts: int = 8,
         timeout: float = 30.0,
         token: str | bytes | None = None,
-        if_applied: Any = UNSET,  # sync: if_applied: Any = _transaction_retry.UNSET,
+        # tools/check-python-api compares the text of a default with that of the release.
+        if_applied: Any = UNSET,
     ) -> T:
         """Run ``await fn(connection, *args)`` in a transaction and return its result.
 
@@ -478,13 +479,8 @@ class Connection(SharedConnection[Executor]):
 
         It opens a connection of its own at the same consistency level, and outlives this one.
         """
-        factory = _native.Record if self._factory is record_row else self._factory  # async only
-        return Watch(
-            self._core,
-            sql,
-            args,
-            factory,  # sync: _native.Record,
-        )
+        factory = _native.Record if self._factory is record_row else self._factory
+        return Watch(self._core, sql, args, factory)
 
     async def track_changes(self, table: str) -> None:
         """Make the leader record the changes of a table from now on, whichever client makes them.
@@ -560,9 +556,8 @@ class Connection(SharedConnection[Executor]):
         """
         from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        lines = copies.iterdump(self._files(), filter)  # async only
-        # sync: return copies.iterdump(self._files(), filter)
-        while some := await in_thread(partial(copies.next_lines, lines)):  # async only
+        lines = copies.iterdump(self._files(), filter)
+        while some := await in_thread(partial(copies.next_lines, lines)):
             for line in some:
                 yield line
 
@@ -612,13 +607,13 @@ class Connection(SharedConnection[Executor]):
         """Close the session, which rolls back an open transaction. Idempotent."""
         self.terminate()
 
-    def terminate(self) -> None:  # async only
+    def terminate(self) -> None:
         """Close the session without an event loop."""
         self._close_others()
         if self._lent is not None:
             self._lent.close()
 
-    def give_back(self) -> Executor | None:  # async only
+    def give_back(self) -> Executor | None:
         """Return the executor to the pool; any further use of this object is an InterfaceError."""
         core, self._lent = self._lent, None
         self._close_others()
@@ -651,7 +646,9 @@ class Connection(SharedConnection[Executor]):
         core = getattr(self, "_lent", None)
         if core is None or core.closed:
             return
+
         core.discard(self._on_lost)
+
         if core.session is not None and not core.session.foreign:  # else a copy made by fork
             warnings.warn(
                 f"{core.options.name!r} was garbage-collected open; use close() or 'async with'",
@@ -660,7 +657,7 @@ class Connection(SharedConnection[Executor]):
                 stacklevel=1,
             )
 
-    async def run_into(  # async only
+    async def run_into(
         self, cursor: Cursor, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> None:
         """Run one statement and pass the result to a cursor. For cursors."""
@@ -669,11 +666,11 @@ class Connection(SharedConnection[Executor]):
         self.count_changes(answer)
         cursor.receive(answer, self._core.session)
 
-    def stream_of(self, shape: Shape) -> _native.Projection:  # async only
+    def stream_of(self, shape: Shape) -> _native.Projection:
         """Return the shape of a streamed result. For cursors."""
         return _native.Projection("stream", shape, self._core.options.types)
 
-    async def _perform(  # async only
+    async def _perform(
         self, projection: _native.Projection, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> Any:
         future = self._submit(projection, sql, args, timeout)
@@ -684,9 +681,7 @@ class Connection(SharedConnection[Executor]):
         except BaseException as error:  # noqa: BLE001 - continues or raises
             return await self._core.recover(error, future, projection, sql, args, timeout)
 
-    async def _execute(  # async only
-        self, sql: str, args: tuple[Any, ...], timeout: Timeout
-    ) -> Cursor:
+    async def _execute(self, sql: str, args: tuple[Any, ...], timeout: Timeout) -> Cursor:
         cursor = Cursor(self, self._made)
         await self.run_into(cursor, sql, args, timeout)
         return cursor
@@ -696,7 +691,7 @@ class Connection(SharedConnection[Executor]):
         other.on_connect = self._core.on_connect
         return Connection(other, row_factory=self._factory)
 
-    def _close_others(self) -> None:  # async only
+    def _close_others(self) -> None:
         self._close_companions()
         while self._others:
             self._others.popitem()[1].terminate()
@@ -708,12 +703,14 @@ class Connection(SharedConnection[Executor]):
         if self._made_companions is None:
             if self._core.closed:
                 self._core.check()
+
+            companions = Companions(Executor, self._core.options)
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault("_made_companions", Companions(Executor, self._core.options))
+            vars(self).setdefault("_made_companions", companions)
         return cast("Companions", self._made_companions)
 
 
-class Connecting(PendingResult[Connection]):  # async only
+class Connecting(PendingResult[Connection]):
     """The result of `connect`: ``await`` it, or enter it with ``async with``."""
 
     __slots__ = ()
@@ -730,7 +727,7 @@ def connect(
     secret: Secret | None = None,
     connect_timeout: float | EllipsisType = ...,
     busy_timeout: float = 5.0,
-    autocommit: bool = True,  # sync: autocommit: bool | int = True,
+    autocommit: bool = True,
     isolation_level: str | None = "IMMEDIATE",
     row_factory: RowFactory | None = record_row,
     types: Types = "auto",
@@ -745,7 +742,7 @@ def connect(
     consistency: Consistency | EllipsisType = ...,
     max_staleness: float | None = None,
     leader_fallback: bool = False,
-) -> Connecting:  # sync: ) -> Connection:
+) -> Connecting:
     """Find the leader, open the database, and return a `Connection`::
 
         conn = await dqlite.aio.connect("dqlite://h1:9001,h2:9001/app")
@@ -773,10 +770,10 @@ def connect(
 
     Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """
-    _check_control(autocommit, isolation_level)  # async only
+    _check_control(autocommit, isolation_level)
     checked = options_among(locals(), hosts if target is None else target)
-    # sync: return _connect(checked, autocommit, isolation_level, row_factory, on_connect)
-    return Connecting(_connect(checked, row_factory, on_connect))  # async only
+
+    return Connecting(_connect(checked, row_factory, on_connect))
 
 
 async def _connect(
@@ -791,7 +788,7 @@ async def _connect(
     return Connection(core, row_factory=row_factory)
 
 
-async def call_with_connection(  # async only
+async def call_with_connection(
     callback: Callable[[Connection], object], row_factory: RowFactory | None, core: Executor
 ) -> None:
     """Call a function or coroutine function with a temporary connection that uses `core`."""
@@ -804,9 +801,7 @@ async def call_with_connection(  # async only
         connection.give_back()
 
 
-def _check_control(  # async only
-    autocommit: bool | int, isolation_level: str | None = "IMMEDIATE"
-) -> None:
+def _check_control(autocommit: bool | int, isolation_level: str | None = "IMMEDIATE") -> None:
     """Raise NotSupportedError for implicit transactions."""
     if autocommit is True and isolation_level == "IMMEDIATE":
         return

@@ -1,3 +1,4 @@
+# Generated from python/templates/dqlite/pool.py by tools/generate-python. Do not edit.
 """`Pool`: connections that stay open and are shared."""
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from dqlite._sql.parameters import Params
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
-from dqlite.aio._pool_hooks import Hook, PoolHooks  # async only
+from dqlite.aio._pool_hooks import Hook, PoolHooks
 from dqlite.aio.changes import ChangeFeed
 from dqlite.aio.connection import Connection
 from dqlite.aio.cursor import Cursor, gathered
@@ -41,7 +42,7 @@ from dqlite.rows import RowFactory, record_row, shape_of
 
 T = TypeVar("T")
 
-CHECK_TIMEOUT_S: Final = 2.0  # async only
+CHECK_TIMEOUT_S: Final = 2.0
 
 
 class Pool(SharedPool[ExecutorPool]):
@@ -53,8 +54,8 @@ class Pool(SharedPool[ExecutorPool]):
         print(await pool.fetchval("SELECT count(*) FROM log"))
         await pool.close()
 
-    Waiting tasks are served in the order of their calls. After a leader change, idle sessions with
-    the old leader are closed, and replaced when they are needed.
+    Waiting tasks are served in the order of their calls. After a leader change, idle sessions
+    with the old leader are closed, and replaced when they are needed.
     """
 
     def __init__(
@@ -136,7 +137,7 @@ class Pool(SharedPool[ExecutorPool]):
 
     async def execute_batch(
         self,
-        statements: Iterable[Statement],  # sync too: /,
+        statements: Iterable[Statement],
         *,
         timeout: Timeout = ...,
     ) -> list[StatementResult]:
@@ -285,7 +286,7 @@ class Pool(SharedPool[ExecutorPool]):
         """
         await connection.fetchval("SELECT 1", timeout=CHECK_TIMEOUT_S)
 
-    def is_closed(self) -> bool:  # async only
+    def is_closed(self) -> bool:
         """Whether `close` or `terminate` was called."""
         return self._lender.closed
 
@@ -306,13 +307,13 @@ class Pool(SharedPool[ExecutorPool]):
         self._lender.terminate()
         self._close_companions()
 
-    def __await__(self) -> Generator[Any, Any, Pool]:  # async only
+    def __await__(self) -> Generator[Any, Any, Pool]:
         """Open `min_size` connections in parallel, and return the pool."""
         return self._open().__await__()
 
     async def __aenter__(self) -> Pool:
         """Return the pool, which is then open."""
-        return await self._open()  # sync: return self
+        return await self._open()
 
     async def __aexit__(
         self,
@@ -327,7 +328,7 @@ class Pool(SharedPool[ExecutorPool]):
         """Warn if the pool was not closed."""
         lender = getattr(self, "_lender", None)
         if lender is not None and not lender.closed and lender.size:
-            lender.discard()  # sync: self.terminate()
+            lender.discard()
             warnings.warn(
                 "a dqlite pool was garbage-collected open; use close() or 'async with'",
                 ResourceWarning,
@@ -335,7 +336,7 @@ class Pool(SharedPool[ExecutorPool]):
                 stacklevel=1,
             )
 
-    async def _open(self) -> Pool:  # async only
+    async def _open(self) -> Pool:
         await self._lender.open()
         return self
 
@@ -354,12 +355,14 @@ class Pool(SharedPool[ExecutorPool]):
     def _companions(self) -> Companions:
         if self._made_companions is None:
             self._lender.check_open()
+
+            companions = Companions(Executor, self._lender.options)
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault("_made_companions", Companions(Executor, self._lender.options))
+            vars(self).setdefault("_made_companions", companions)
         return cast("Companions", self._made_companions)
 
 
-class Acquisition:  # async only
+class Acquisition:
     """The result of `Pool.acquire`: ``await`` it, or enter it with ``async with``."""
 
     __slots__ = ("_connection", "_lender", "_row_factory", "_timeout")
@@ -399,7 +402,7 @@ class Acquisition:  # async only
             self._lender.take_back(core)
 
 
-def create_pool(  # async only
+def create_pool(
     target: Target | None = None,
     /,
     *,

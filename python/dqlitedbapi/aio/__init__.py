@@ -1,3 +1,4 @@
+# Generated from python/templates/dqlitedbapi/__init__.py by tools/generate-python. Do not edit.
 # pyright: reportWildcardImportFromLibrary=false
 """Drop-in replacement for the package dqlite-dbapi, implemented with `dqlite`.
 
@@ -20,7 +21,7 @@ from dqlitedbapi.aio.cursor import AsyncCursor
 __dqlite_face__: Final = True
 
 __all__ = ["AsyncConnection", "AsyncCursor", "connect"]
-__all__ += ["aconnect"]  # async only
+__all__ += ["aconnect"]
 __all__ += _module.__all__
 
 logging.getLogger(__name__).addHandler(logging.NullHandler())
@@ -39,7 +40,7 @@ def connect(
     dial_timeout: float | None = None,
     attempt_timeout: float | None = None,
     dial_func: DialFunc | None = None,
-    busy_timeout: float = 5.0,  # sync too: check_same_thread: bool = True,
+    busy_timeout: float = 5.0,
     session_mode: str | None = None,
     **stdlib_kwargs: Any,
 ) -> AsyncConnection:
@@ -62,14 +63,14 @@ def connect(
         dial_timeout=dial_timeout,
         attempt_timeout=attempt_timeout,
         dial_func=dial_func,
-        busy_timeout=busy_timeout,  # sync too: check_same_thread=check_same_thread,
+        busy_timeout=busy_timeout,
         session_mode=session_mode,
     )
     connection.apply_stdlib(stdlib_kwargs)
     return connection
 
 
-async def aconnect(address: str, **kwargs: Any) -> AsyncConnection:  # async only
+async def aconnect(address: str, **kwargs: Any) -> AsyncConnection:
     """Call `connect`, and open the connection."""
     connection = connect(address, **kwargs)
     await connection.connect()

@@ -1,3 +1,4 @@
+# Generated from python/templates/dqlitedbapi/cursor.py by tools/generate-python. Do not edit.
 """The cursor of `AsyncConnection`."""
 
 from __future__ import annotations
@@ -100,7 +101,7 @@ class AsyncCursor(CursorBase):
         self._check_caller()
         self.let_go()
 
-    async def aclose(self) -> None:  # async only
+    async def aclose(self) -> None:
         """Close it, as `close` does."""
         self.let_go()
 
@@ -129,4 +130,4 @@ class AsyncCursor(CursorBase):
         self.close()
 
     def _check_caller(self) -> None:
-        pass  # sync: self._connection.check_thread()
+        pass

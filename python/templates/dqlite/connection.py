@@ -5,11 +5,13 @@ from __future__ import annotations
 import warnings
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
+from copy import copy
 from functools import partial
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
-from dqlite import _native, exceptions
+from dqlite import _compat, _native, exceptions
+from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._connect_options import (
     BYTES_MAX,
     TLS,
@@ -18,21 +20,27 @@ from dqlite._connect_options import (
     Target,
     Timeout,
     Types,
+    deadline_after,
     options_among,
+    seconds_left,
 )
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
+from dqlite._core.batch import LAST_ROWID
 from dqlite._core.companions import Companions
 from dqlite._core.connection import SharedConnection
 from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import RUN
 from dqlite._core.lease import LeaseCore
 from dqlite._core.queue import QueueCore
 from dqlite._core.script import run_script
 from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction import Mode, begin
+from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params, arguments
+from dqlite._sql.text import CHANGING
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio import _event_loop
 from dqlite.aio._event_loop import in_thread
@@ -47,6 +55,7 @@ from dqlite.aio.statement import PreparedStatement
 from dqlite.aio.transaction import Transaction
 from dqlite.aio.watch import Watch
 from dqlite.rows import RowFactory, Shape, record_row, shape_of
+from templates.marks import ASYNC, async_only, sync_only, sync_positional_only
 
 if TYPE_CHECKING:
     from dqlite import bulk
@@ -54,21 +63,36 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_CHANGED: Final = _native.Projection("all", "tuple", "raw")  # async only
+if ASYNC:
+    _CHANGED: Final = _native.Projection("all", "tuple", "raw")
 
 
-class Connection(SharedConnection[Executor]):
-    """A connection to the leader of a cluster, for the tasks of one event loop or trio run.
+class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
+    if ASYNC:
+        """A connection to the leader of a cluster, for the tasks of one event loop or trio run.
 
-    Statements run one after the other in the order of their calls; use a pool for parallel work. If
-    the session is lost outside a transaction, the next call opens another one and retries a read. A
-    write that may have taken effect is never retried; it raises OutcomeUnknownError.
+        Statements run one after the other in the order of their calls; use a pool for parallel
+        work. If the session is lost outside a transaction, the next call opens another one and
+        retries a read. A write that may have taken effect is never retried; it raises
+        OutcomeUnknownError.
 
-    Parameters: ``fetch(sql, 1, 2)``, ``fetch(sql, [1, 2])`` or ``fetch(sql, {"id": 1})``. `timeout`
-    limits a whole call, in seconds; None means no limit, and the default is the timeout of the
-    connection. `dqlite.exceptions` lists the errors.
-    """
+        Parameters: ``fetch(sql, 1, 2)``, ``fetch(sql, [1, 2])`` or ``fetch(sql, {"id": 1})``.
+        `timeout` limits a whole call, in seconds; None means no limit, and the default is the
+        timeout of the connection. `dqlite.exceptions` lists the errors.
+        """
+    else:
+        """A connection to the leader of a cluster; threads may share it.
 
+        Threads run their statements one after the other. If the session is lost outside a
+        transaction, the next call opens another one and retries a read. A write that may have taken
+        effect is never retried; it raises OutcomeUnknownError.
+
+        Statements commit on their own, unless a `transaction` groups them. `timeout` limits a whole
+        call, in seconds; None means no limit, and the default is the timeout of the connection.
+        `dqlite.exceptions` lists the errors.
+        """
+
+    @async_only
     def __init__(
         self,
         core: Executor,
@@ -84,24 +108,68 @@ class Connection(SharedConnection[Executor]):
         """The connections that `with_consistency` has made."""
         self.row_factory = row_factory
 
+    @sync_only
+    def __init__(self, checked: Options, control: TransactionControl | None = None) -> None:
+        """Made by `connect`; nothing is sent."""
+        super().__init__(self._executor(checked))
+        self._control = TransactionControl() if control is None else control
+        self._on_connect: Callable[[Any], object] | None = None
+        self._others: dict[ReadLevel, Connection] = {}
+        """The connections that `with_consistency` has made."""
+        self._row_factory: RowFactory | None = record_row
+
+    @sync_only
+    @property
+    def on_connect(self) -> Callable[[Any], object] | None:
+        """The function that is called for each new session; see `connect`."""
+        return self._on_connect
+
+    @sync_only
+    @on_connect.setter
+    def on_connect(self, callback: Callable[[Any], object] | None) -> None:
+        self._on_connect = callback
+        self._core.on_connect = None if callback is None else partial(self._greet, callback)
+
+    @sync_only
+    @property
+    def statements(self) -> int:
+        """The number of statements so far. For cursors."""
+        return self._core.statements
+
+    @sync_only
+    @property
+    def readonly(self) -> int:
+        """The number of read-only blocks around the running code. Private."""
+        return self._core.readonly
+
+    @sync_only
+    @property
+    def transaction_broken(self) -> bool:
+        """Whether the open transaction can only be rolled back."""
+        return self._core.broken
+
     @property
     def closed(self) -> bool:
         """Whether the connection is closed."""
-        return self.is_closed()  # sync: return self._core.closed
+        return self.is_closed() if ASYNC else self._core.closed
 
-    def is_closed(self) -> bool:  # async only
+    @async_only
+    def is_closed(self) -> bool:
         """Return whether `close` or `terminate` was called, or the pool has the connection back."""
         return self._lent is None or self._lent.closed
 
-    def is_in_transaction(self) -> bool:  # async only
+    @async_only
+    def is_in_transaction(self) -> bool:
         """Return whether a transaction is open, according to the server's last response."""
         return self._core.in_transaction
 
+    @async_only
     @property
-    def loop(self) -> _event_loop.Loop | None:  # async only
+    def loop(self) -> _event_loop.Loop | None:
         """The event loop of this connection, once it has been used."""
         return None if self._lent is None else self._lent.loop
 
+    @async_only
     @property
     def autocommit(self) -> bool:
         """Always True; connections of `dqlite.aio.dbapi` support other values.
@@ -111,10 +179,29 @@ class Connection(SharedConnection[Executor]):
         """
         return True
 
+    @async_only
     @autocommit.setter
     def autocommit(self, value: bool | int) -> None:
         _check_control(value)
 
+    @sync_only
+    @property
+    def autocommit(self) -> bool | int:
+        """Whether each statement commits on its own; see `dqlite.dbapi.connect` for other values.
+
+        Changing it from False to True commits an open transaction.
+        """
+        return self._control.autocommit
+
+    @sync_only
+    @autocommit.setter
+    def autocommit(self, value: bool | int) -> None:
+        was_manual = self._control.manual
+        self._control.autocommit = value
+        if was_manual and not self._control.manual:
+            finish(self._core.commit())
+
+    @async_only
     @property
     def isolation_level(self) -> str | None:
         """Always ``"IMMEDIATE"``, the default mode of `begin` and `transaction`.
@@ -123,20 +210,59 @@ class Connection(SharedConnection[Executor]):
         """
         return "IMMEDIATE"
 
+    @async_only
     @isolation_level.setter
     def isolation_level(self, value: str | None) -> None:
         _check_control(True, value)
+
+    @sync_only
+    @property
+    def isolation_level(self) -> str | None:
+        """The mode of implicit transactions, or None for no implicit transactions.
+
+        Setting None commits an open transaction, as in ``sqlite3``.
+        """
+        return self._control.isolation_level
+
+    @sync_only
+    @isolation_level.setter
+    def isolation_level(self, value: str | None) -> None:
+        self._control.isolation_level = value
+        if value is None and self._control.manual:
+            self.commit()
+
+    @sync_only
+    @property
+    def session_mode(self) -> SessionMode:
+        """How transactions begin under ``autocommit=False``."""
+        return self._control.session_mode
+
+    @sync_only
+    @session_mode.setter
+    def session_mode(self, value: SessionMode) -> None:
+        self._control.session_mode = value
 
     @property
     def timeout(self) -> float | None:
         """The default timeout of a call in seconds; None for no limit."""
         return self._core.options.timeout
 
+    @sync_only
+    @timeout.setter
+    def timeout(self, value: float | None) -> None:
+        self._core.options = self._core.options._replace(timeout=value)
+
     @property
     def busy_timeout(self) -> float:
         """How long a statement waits for the write lock, in seconds."""
         return self._core.options.busy_timeout
 
+    @sync_only
+    @busy_timeout.setter
+    def busy_timeout(self, value: float) -> None:
+        self._core.set_busy_timeout(value)
+
+    @async_only
     @property
     def server_version(self) -> tuple[int, ...]:
         """The SQLite version of the server, after a call of `get_server_version`.
@@ -149,15 +275,24 @@ class Connection(SharedConnection[Executor]):
             raise exceptions.InterfaceError(text)
         return known
 
-    async def get_server_version(self) -> tuple[int, ...]:  # async only
+    @sync_only
+    @property
+    def server_version(self) -> tuple[int, ...]:
+        """The SQLite version of the server. Each session asks for it once."""
+        return finish(self._server_version())
+
+    @async_only
+    async def get_server_version(self) -> tuple[int, ...]:
         """Return the SQLite version of the server. Each session asks for it once."""
         return await self._server_version()
 
+    @async_only
     @property
     def row_factory(self) -> RowFactory | None:
         """The type of rows; see `dqlite.rows`. None for tuples."""
         return self._factory
 
+    @async_only
     @row_factory.setter
     def row_factory(self, value: RowFactory | None) -> None:
         shape, types = shape_of(value), self._core.options.types
@@ -168,11 +303,23 @@ class Connection(SharedConnection[Executor]):
         self._cell = _native.Projection("value", types=types)
         self._result = _native.Projection("stream", shape or "tuple", types)
 
+    @sync_only
+    @property
+    def row_factory(self) -> RowFactory | None:
+        """The type of rows that cursors return: see `dqlite.rows`; None for tuples."""
+        return self._row_factory
+
+    @sync_only
+    @row_factory.setter
+    def row_factory(self, value: RowFactory | None) -> None:
+        self._row_factory = value
+
     def with_row_factory(self, row_factory: RowFactory | None) -> Connection:
         """Set `row_factory`, and return this connection."""
         self.row_factory = row_factory
         return self
 
+    @async_only
     async def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Return all rows::
 
@@ -188,13 +335,31 @@ class Connection(SharedConnection[Executor]):
                 rows = await self._core.recover(error, future, self._all, sql, args, timeout)
         return rows if self._made is None else list(gathered(rows, self._made))
 
-    fetchall = execute_fetchall = fetch  # async only
+    @sync_only
+    def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[_native.Record]:
+        """Return all rows::
 
+        rows = conn.fetch("SELECT id, name FROM users WHERE age > ?", 30)
+        """
+        rows: list[_native.Record] = self.perform(self._core.projections.all, sql, args, timeout)
+        return rows
+
+    if ASYNC:
+        fetchall = execute_fetchall = fetch
+
+    @async_only
     async def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
         """Return the first row, or None if there is none."""
         row = await self._perform(self._first, sql, args, timeout)
         return row if self._made is None else next(iter(gathered(row, self._made)), None)
 
+    @sync_only
+    def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> _native.Record | None:
+        """Return the first row, or None if there is none."""
+        row: _native.Record | None = self.perform(self._core.projections.first, sql, args, timeout)
+        return row
+
+    @async_only
     async def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
         """Return one cell of the first row, or None if there is no row."""
         cell = self._cell
@@ -208,6 +373,12 @@ class Connection(SharedConnection[Executor]):
         except BaseException as error:  # noqa: BLE001 - continues or raises
             return await self._core.recover(error, future, cell, sql, args, timeout)
 
+    @sync_only
+    def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
+        """Return one cell of the first row, or None if there is no row."""
+        return self.perform(self._core.projections.cell(column), sql, args, timeout)
+
+    @async_only
     async def fetchmany(
         self,
         sql: str,
@@ -227,6 +398,18 @@ class Connection(SharedConnection[Executor]):
         self._total_changes += len(made)
         return made
 
+    @sync_only
+    def fetchmany(
+        self, sql: str, sets: Iterable[Params], *, timeout: Timeout = ...
+    ) -> list[_native.Record]:
+        """Run a statement with each set of parameters, and return all rows of its RETURNING clause.
+
+        All sets take effect or none, as with `executemany`.
+        """
+        cursor = self.cursor().with_row_factory(record_row)
+        return cursor.executemany(sql, sets, timeout=timeout).fetchall()
+
+    @async_only
     def execute(self, sql: str, *args: Any, timeout: Timeout = ...) -> Execution:
         """Run one statement; ``await`` returns its `Cursor`, ``async with`` also closes it::
 
@@ -237,14 +420,26 @@ class Connection(SharedConnection[Executor]):
         """
         return Execution(self._execute(sql, args, timeout))
 
-    async def execute_insert(  # async only
-        self, sql: str, params: Params | Any = (), *more: Any
-    ) -> int | None:
+    @sync_only
+    def execute(
+        self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
+    ) -> Cursor:
+        """Run one statement and return its `Cursor`::
+
+            conn.execute("INSERT INTO users(name) VALUES (?)", ["ann"]).lastrowid
+
+        Parameters are one sequence or mapping, or separate values: ``execute(sql, 1, 2)``.
+        """
+        return self.cursor().execute(sql, params, *more, timeout=timeout)
+
+    @async_only
+    async def execute_insert(self, sql: str, params: Params | Any = (), *more: Any) -> int | None:
         """Run an INSERT and return the row id."""
         result: _native.Result = await self._core.perform(RUN, sql, arguments(params, more))
         self.count_changes(result)
         return result.lastrowid
 
+    @async_only
     async def executemany(
         self,
         sql: str,
@@ -263,6 +458,15 @@ class Connection(SharedConnection[Executor]):
         self._total_changes += count
         return count
 
+    @sync_only
+    def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
+        """Run a statement once for each set of parameters; `rowcount` is the sum.
+
+        All sets take effect or none: outside a transaction, this call begins one. An error has the
+        number of its set in `.index`. `timeout` limits each statement.
+        """
+        return self.cursor().executemany(sql, sets, timeout=timeout)
+
     async def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
         """Run the statements of a script one after the other, and ignore their rows.
 
@@ -273,9 +477,10 @@ class Connection(SharedConnection[Executor]):
         await run_script(self._core, script, timeout, self._implicit(), self.count_changes)
         return self.cursor()
 
+    @sync_positional_only("statements")
     async def execute_batch(
         self,
-        statements: Iterable[Statement],  # sync too: /,
+        statements: Iterable[Statement],
         *,
         timeout: Timeout = ...,
     ) -> list[StatementResult]:
@@ -295,6 +500,7 @@ class Connection(SharedConnection[Executor]):
         self._total_changes += sum(max(result.rowcount, 0) for result in results)
         return results
 
+    @async_only
     async def bulk_load(
         self,
         table: str,
@@ -322,6 +528,43 @@ class Connection(SharedConnection[Executor]):
             return await bulk.bulk_load_awaited(self, plan, source, atomic=atomic, timeout=timeout)
         return await bulk.bulk_load_async(self, plan(source), atomic=atomic, timeout=timeout)
 
+    @sync_only
+    def bulk_load(
+        self,
+        table: str,
+        source: bulk.Source,
+        *,
+        columns: Sequence[str] | None = None,
+        progress: bulk.Progress | None = None,
+        atomic: bool = False,
+        timeout: Timeout = ...,
+    ) -> int:
+        """Insert many rows as fast as possible, and return their number::
+
+            conn.bulk_load("orders", rows, columns=["id", "total"])
+            conn.bulk_load("orders", polars_frame, progress=print)
+
+        `source` is an iterable of sequences or dicts, all of the same form, or an object with
+        ``__arrow_c_stream__``, such as a table of pyarrow, polars, pandas or duckdb. `columns`
+        names the columns of the table in the order of the source. The default is the keys or the
+        schema of the source, or else all columns.
+
+        Rows are committed in transactions of 4 to 8 MiB, as much larger ones take longer than an
+        election timeout. After an error, earlier transactions stay: ``.rows_loaded`` is the number
+        of committed rows, and ``.index`` is close to the failed row. With `atomic` there is one
+        transaction; inside an open transaction, the rows become part of it. `progress` is called
+        after about each MiB with the number of inserted rows; an exception of it ends the load.
+        `timeout` limits each MiB.
+        """
+        from dqlite import bulk  # noqa: PLC0415 - few programs need it
+
+        strict = self._core.options.types == "strict"
+        plan = bulk.Plan(table, source, columns, strict=strict, progress=progress)
+        commits = not self._control.manual
+        with self._core.one_call():
+            return bulk.bulk_load(self, plan, commits=commits, atomic=atomic, timeout=timeout)
+
+    @async_only
     def cursor(self, sql: str | None = None, *args: Any, prefetch: int | None = None) -> Cursor:
         """Return a cursor. A statement runs when its first row is fetched::
 
@@ -332,6 +575,11 @@ class Connection(SharedConnection[Executor]):
         """
         cursor = Cursor(self, self._made)
         return cursor if sql is None else cursor.defer(sql, args, prefetch)
+
+    @sync_only
+    def cursor(self) -> Cursor:
+        """Return a new cursor without a result."""
+        return Cursor(self)
 
     def prepare(self, sql: str) -> PreparedStatement:
         """Return a statement that can be run many times; ProgrammingError if it is invalid."""
@@ -354,7 +602,7 @@ class Connection(SharedConnection[Executor]):
         `readonly` the transaction is deferred, and a write is a ProgrammingError.
         """
         return Transaction(
-            self._core,  # sync: self,
+            self._core if ASYNC else self,
             "deferred" if readonly else mode,
             readonly=readonly,
             savepoint_name=savepoint_name,
@@ -371,7 +619,8 @@ class Connection(SharedConnection[Executor]):
         attempts: int = 8,
         timeout: float = 30.0,
         token: str | bytes | None = None,
-        if_applied: Any = UNSET,  # sync: if_applied: Any = _transaction_retry.UNSET,
+        # tools/check-python-api compares the text of a default with that of the release.
+        if_applied: Any = UNSET if ASYNC else _transaction_retry.UNSET,
     ) -> T:
         """Run ``await fn(connection, *args)`` in a transaction and return its result.
 
@@ -435,6 +684,7 @@ class Connection(SharedConnection[Executor]):
             other._core.callee.table = self._core.callee.table  # noqa: SLF001 - of this class
         return self._others[level]
 
+    @async_only
     async def staleness(self, timeout: Timeout = ...) -> float | None:
         """Return the maximum staleness of a read; see `dqlite.Connection.staleness`.
 
@@ -452,6 +702,18 @@ class Connection(SharedConnection[Executor]):
                 session.terminate()
 
         return await in_thread(ask)
+
+    @sync_only
+    def staleness(self, timeout: Timeout = ...) -> float | None:
+        """Return the maximum staleness of the next read, in seconds.
+
+        The read includes all writes older than that. Returns None if the node cannot tell, because
+        it has lost contact with the leader.
+        """
+        seconds = self._core.seconds(timeout)
+        deadline = deadline_after(seconds)
+        with self._core.connected(seconds, deadline) as session:
+            return session.staleness(seconds_left(deadline))
 
     async def position(self) -> str:
         """Return a position that includes all that this connection has written or read.
@@ -478,13 +740,11 @@ class Connection(SharedConnection[Executor]):
 
         It opens a connection of its own at the same consistency level, and outlives this one.
         """
-        factory = _native.Record if self._factory is record_row else self._factory  # async only
-        return Watch(
-            self._core,
-            sql,
-            args,
-            factory,  # sync: _native.Record,
-        )
+        if ASYNC:
+            factory = _native.Record if self._factory is record_row else self._factory
+            return Watch(self._core, sql, args, factory)
+        else:
+            return Watch(self._core, sql, args, _native.Record)
 
     async def track_changes(self, table: str) -> None:
         """Make the leader record the changes of a table from now on, whichever client makes them.
@@ -560,11 +820,13 @@ class Connection(SharedConnection[Executor]):
         """
         from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 
-        lines = copies.iterdump(self._files(), filter)  # async only
-        # sync: return copies.iterdump(self._files(), filter)
-        while some := await in_thread(partial(copies.next_lines, lines)):  # async only
-            for line in some:
-                yield line
+        if ASYNC:
+            lines = copies.iterdump(self._files(), filter)
+            while some := await in_thread(partial(copies.next_lines, lines)):
+                for line in some:
+                    yield line
+        else:
+            return copies.iterdump(self._files(), filter)
 
     async def backup(
         self,
@@ -603,22 +865,50 @@ class Connection(SharedConnection[Executor]):
         except (exceptions.OperationalError, exceptions.ProtocolError):
             return False
 
+    @async_only
     def interrupt(self) -> NoReturn:
         """Raise NotSupportedError: cancel the task to end a statement."""
         text = "interrupt() is not available with asyncio: cancel the task, or use timeout="
         raise exceptions.NotSupportedError(text)
 
+    @sync_only
+    def interrupt(self) -> None:
+        """End the call that is running in another thread; nothing happens if there is none.
+
+        This also ends calls of several statements, such as `executemany`, `executescript`,
+        `bulk_load` and `run_transaction`, but not a `transaction` block. The call raises
+        StatementTimeoutError with the text "interrupted", the code of SQLITE_INTERRUPT, and the
+        same outcome as after a timeout. Our nodes also stop the statement; other servers finish it
+        first. The connection stays usable; an open transaction can only be rolled back.
+        """
+        self._core.interrupt()
+
     async def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""
-        self.terminate()
+        if ASYNC:
+            self.terminate()
+        else:
+            self._core.closed = True
+            if self._core.session is not None:
+                self._core.session.terminate()
+            self.close_others()
 
-    def terminate(self) -> None:  # async only
+    @sync_only
+    def close_others(self) -> None:
+        """Close the connections of `with_consistency`, of leases and of queues."""
+        self._close_companions()
+        while self._others:
+            self._others.popitem()[1].close()
+
+    @async_only
+    def terminate(self) -> None:
         """Close the session without an event loop."""
         self._close_others()
         if self._lent is not None:
             self._lent.close()
 
-    def give_back(self) -> Executor | None:  # async only
+    @async_only
+    def give_back(self) -> Executor | None:
         """Return the executor to the pool; any further use of this object is an InterfaceError."""
         core, self._lent = self._lent, None
         self._close_others()
@@ -651,7 +941,12 @@ class Connection(SharedConnection[Executor]):
         core = getattr(self, "_lent", None)
         if core is None or core.closed:
             return
-        core.discard(self._on_lost)
+
+        if ASYNC:
+            core.discard(self._on_lost)
+        elif core.session is not None:
+            self.close()
+
         if core.session is not None and not core.session.foreign:  # else a copy made by fork
             warnings.warn(
                 f"{core.options.name!r} was garbage-collected open; use close() or 'async with'",
@@ -660,7 +955,85 @@ class Connection(SharedConnection[Executor]):
                 stacklevel=1,
             )
 
-    async def run_into(  # async only
+    @sync_only
+    def open(self) -> None:
+        """Find the leader and open the database, unless there is a session. Private."""
+        with self._core.connected(None, None):
+            pass
+
+    @sync_only
+    def perform(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        timeout: Timeout = ...,
+        *,
+        begins: bool = True,
+    ) -> Any:
+        """Run one statement and return its result in the shape of `projection`. Private."""
+        return self._core.run(projection, sql, args, timeout, self._control if begins else None)
+
+    @sync_only
+    def run(
+        self, sql: str, params: tuple[Any, ...], shape: Shape, timeout: Timeout
+    ) -> tuple[_native.Result | _native.Stream | None, _native.Connection | None]:
+        """Run one statement; return the result and its session. For cursors."""
+        core = self._core
+        projection = core.projections.streamed(shape)
+        answer = core.run(projection, sql, params, timeout, self._control)
+        self.count_changes(answer)
+        return answer, core.session
+
+    @sync_only
+    def run_each(
+        self, sql: str, sets: Iterable[Params], shape: Shape, timeout: Timeout
+    ) -> BatchResult:
+        """Run one statement with each set of parameters; all take effect or none. For cursors."""
+        if _native.statement_verb(sql) not in CHANGING:
+            text = "executemany() takes INSERT, REPLACE, UPDATE and DELETE"
+            raise exceptions.ProgrammingError(text, outcome="not_sent")
+        result, projection = BatchResult(), self._core.projections.shaped(shape)
+        result.add(self._core.run_many(projection, sql, sets, timeout, self._control))
+        self._total_changes += result.rowcount
+        return result
+
+    @sync_only
+    def last_insert_rowid(self, statement: int) -> int | None:
+        """Return the last row id, if statement number `statement` was the last. For cursors."""
+        if self.closed or statement != self.statements:
+            return None
+        cell = self._core.projections.cell(0)
+        rowid: int | None = self.perform(cell, LAST_ROWID, (), begins=False)
+        return rowid
+
+    @sync_only
+    def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
+        """Wait until a stream has more rows or ends. For cursors."""
+        core = self._core
+        with core.lock.turn(core.seconds(...)):
+            core.read_on(session, stream)
+
+    @sync_only
+    def reader(self, session: _native.Connection, stream: _native.Stream) -> Callable[[], None]:
+        """Return `read_on` for other threads, also if this thread is in a block. For cursors."""
+        if self._core.lock.is_inside():
+            return lambda: self._core.read_on(session, stream)
+        return partial(self.read_on, session, stream)
+
+    if not ASYNC:
+        break_transaction = _compat.break_transaction
+        dump_files = _compat.dump_files
+        dump_to = _compat.dump_to
+        enter_block = _compat.enter_block
+        leave_block = _compat.leave_block
+        one_call = _compat.one_call
+        pause = _compat.pause
+        perform_many = _compat.perform_many
+        run_line = _compat.run_line
+
+    @async_only
+    async def run_into(
         self, cursor: Cursor, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> None:
         """Run one statement and pass the result to a cursor. For cursors."""
@@ -669,11 +1042,13 @@ class Connection(SharedConnection[Executor]):
         self.count_changes(answer)
         cursor.receive(answer, self._core.session)
 
-    def stream_of(self, shape: Shape) -> _native.Projection:  # async only
+    @async_only
+    def stream_of(self, shape: Shape) -> _native.Projection:
         """Return the shape of a streamed result. For cursors."""
         return _native.Projection("stream", shape, self._core.options.types)
 
-    async def _perform(  # async only
+    @async_only
+    async def _perform(
         self, projection: _native.Projection, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> Any:
         future = self._submit(projection, sql, args, timeout)
@@ -684,19 +1059,44 @@ class Connection(SharedConnection[Executor]):
         except BaseException as error:  # noqa: BLE001 - continues or raises
             return await self._core.recover(error, future, projection, sql, args, timeout)
 
-    async def _execute(  # async only
-        self, sql: str, args: tuple[Any, ...], timeout: Timeout
-    ) -> Cursor:
+    @async_only
+    async def _execute(self, sql: str, args: tuple[Any, ...], timeout: Timeout) -> Cursor:
         cursor = Cursor(self, self._made)
         await self.run_into(cursor, sql, args, timeout)
         return cursor
 
     def _like(self, checked: Options) -> Connection:
-        other = Executor(checked)
-        other.on_connect = self._core.on_connect
-        return Connection(other, row_factory=self._factory)
+        if ASYNC:
+            other = Executor(checked)
+            other.on_connect = self._core.on_connect
+            return Connection(other, row_factory=self._factory)
+        else:
+            other = Connection(checked, copy(self._control))
+            other.row_factory, other.on_connect = self._row_factory, self.on_connect
+            return other
 
-    def _close_others(self) -> None:  # async only
+    @sync_only
+    def _implicit(self) -> TransactionControl:
+        return self._control
+
+    @sync_only
+    def _executor(self, checked: Options) -> BlockingExecutor:
+        """Return the executor of a new connection."""
+        return BlockingExecutor(checked)
+
+    @sync_only
+    @classmethod
+    async def _greet(cls, callback: Callable[[Any], object], core: BlockingExecutor) -> None:
+        """Call `on_connect` with a temporary connection that uses a new session."""
+        guest = cls(core.options)
+        guest._lent = core
+        try:
+            callback(guest)
+        finally:
+            core.session, core.closed = None, True
+
+    @async_only
+    def _close_others(self) -> None:
         self._close_companions()
         while self._others:
             self._others.popitem()[1].terminate()
@@ -708,12 +1108,15 @@ class Connection(SharedConnection[Executor]):
         if self._made_companions is None:
             if self._core.closed:
                 self._core.check()
+
+            companions = Companions(Executor if ASYNC else BlockingExecutor, self._core.options)
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault("_made_companions", Companions(Executor, self._core.options))
+            vars(self).setdefault("_made_companions", companions)
         return cast("Companions", self._made_companions)
 
 
-class Connecting(PendingResult[Connection]):  # async only
+@async_only
+class Connecting(PendingResult[Connection]):
     """The result of `connect`: ``await`` it, or enter it with ``async with``."""
 
     __slots__ = ()
@@ -730,7 +1133,7 @@ def connect(
     secret: Secret | None = None,
     connect_timeout: float | EllipsisType = ...,
     busy_timeout: float = 5.0,
-    autocommit: bool = True,  # sync: autocommit: bool | int = True,
+    autocommit: bool if ASYNC else bool | int = True,
     isolation_level: str | None = "IMMEDIATE",
     row_factory: RowFactory | None = record_row,
     types: Types = "auto",
@@ -745,7 +1148,7 @@ def connect(
     consistency: Consistency | EllipsisType = ...,
     max_staleness: float | None = None,
     leader_fallback: bool = False,
-) -> Connecting:  # sync: ) -> Connection:
+) -> Connecting if ASYNC else Connection:
     """Find the leader, open the database, and return a `Connection`::
 
         conn = await dqlite.aio.connect("dqlite://h1:9001,h2:9001/app")
@@ -773,12 +1176,20 @@ def connect(
 
     Raises NoLeaderError if there is no leader, and ProgrammingError for an invalid argument.
     """
-    _check_control(autocommit, isolation_level)  # async only
+    if ASYNC:
+        _check_control(autocommit, isolation_level)
     checked = options_among(locals(), hosts if target is None else target)
-    # sync: return _connect(checked, autocommit, isolation_level, row_factory, on_connect)
-    return Connecting(_connect(checked, row_factory, on_connect))  # async only
+
+    if ASYNC:
+        return Connecting(_connect(checked, row_factory, on_connect))
+    else:
+        connection = Connection(checked, TransactionControl(autocommit, isolation_level))
+        connection.row_factory, connection.on_connect = row_factory, on_connect
+        connection.open()
+        return connection
 
 
+@async_only
 async def _connect(
     checked: Options,
     row_factory: RowFactory | None,
@@ -791,7 +1202,8 @@ async def _connect(
     return Connection(core, row_factory=row_factory)
 
 
-async def call_with_connection(  # async only
+@async_only
+async def call_with_connection(
     callback: Callable[[Connection], object], row_factory: RowFactory | None, core: Executor
 ) -> None:
     """Call a function or coroutine function with a temporary connection that uses `core`."""
@@ -804,9 +1216,8 @@ async def call_with_connection(  # async only
         connection.give_back()
 
 
-def _check_control(  # async only
-    autocommit: bool | int, isolation_level: str | None = "IMMEDIATE"
-) -> None:
+@async_only
+def _check_control(autocommit: bool | int, isolation_level: str | None = "IMMEDIATE") -> None:
     """Raise NotSupportedError for implicit transactions."""
     if autocommit is True and isolation_level == "IMMEDIATE":
         return

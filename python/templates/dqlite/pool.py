@@ -12,11 +12,14 @@ from collections.abc import (
     Iterable,
 )
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from time import monotonic
 from types import EllipsisType, TracebackType
 from typing import Any, Final, TypeVar, cast
 
-from dqlite import _native
+from dqlite import _compat, _native, exceptions
+from dqlite._blocking.executor import BlockingExecutor
+from dqlite._blocking.pooled_connection import Lender, LendingSettings, PooledConnection
 from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
 from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency, ReadLevel
@@ -25,12 +28,13 @@ from dqlite._core.pool import SharedPool
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.queue import QueueCore
 from dqlite._core.transaction import Mode
+from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params
 from dqlite._statement_batch import Statement, StatementResult
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
-from dqlite.aio._pool_hooks import Hook, PoolHooks  # async only
+from dqlite.aio._pool_hooks import PoolHooks
 from dqlite.aio.changes import ChangeFeed
 from dqlite.aio.connection import Connection
 from dqlite.aio.cursor import Cursor, gathered
@@ -38,25 +42,49 @@ from dqlite.aio.leases import Lease
 from dqlite.aio.queues import Queue
 from dqlite.aio.watch import Watch
 from dqlite.rows import RowFactory, record_row, shape_of
+from templates.marks import ASYNC, async_only, sync_only, sync_positional_only
+
+if ASYNC:
+    from dqlite.aio._pool_hooks import Hook
+else:
+    from dqlite._blocking.pooled_connection import Hook
 
 T = TypeVar("T")
 
-CHECK_TIMEOUT_S: Final = 2.0  # async only
+if ASYNC:
+    CHECK_TIMEOUT_S: Final = 2.0
 
 
-class Pool(SharedPool[ExecutorPool]):
-    """Up to `max_size` connections; each is used by one task at a time::
+class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
+    if ASYNC:
+        """Up to `max_size` connections; each is used by one task at a time::
 
-        pool = await dqlite.create_pool("dqlite://h1:9001,h2:9001/app", max_size=20)
-        async with pool.acquire() as conn, conn.transaction():
-            await conn.execute("INSERT INTO log(text) VALUES (?)", "hello")
-        print(await pool.fetchval("SELECT count(*) FROM log"))
-        await pool.close()
+            pool = await dqlite.create_pool("dqlite://h1:9001,h2:9001/app", max_size=20)
+            async with pool.acquire() as conn, conn.transaction():
+                await conn.execute("INSERT INTO log(text) VALUES (?)", "hello")
+            print(await pool.fetchval("SELECT count(*) FROM log"))
+            await pool.close()
 
-    Waiting tasks are served in the order of their calls. After a leader change, idle sessions with
-    the old leader are closed, and replaced when they are needed.
-    """
+        Waiting tasks are served in the order of their calls. After a leader change, idle sessions
+        with the old leader are closed, and replaced when they are needed.
+        """
+    else:
+        """Up to `max_size` connections; each is used by one thread at a time::
 
+            pool = dqlite.ConnectionPool("dqlite://h1:9001,h2:9001/app", max_size=20)
+            with pool.acquire() as conn, conn.transaction():
+                conn.execute("INSERT INTO log(text) VALUES (?)", ["hello"])
+            print(pool.fetchval("SELECT count(*) FROM log"))
+            pool.close()
+
+        `dqlite.Pool` is the same for asyncio. Waiting threads are served in the order of their
+        calls. After a leader change, idle sessions with the old leader are closed, and replaced
+        when they are needed. The pool has no thread of its own: maintenance runs when a connection
+        is borrowed or returned. A forked child process can use the pool, too; it opens connections
+        of its own.
+        """
+
+    @async_only
     def __init__(
         self,
         lender: ExecutorPool,
@@ -75,6 +103,62 @@ class Pool(SharedPool[ExecutorPool]):
         self._cell = _native.Projection("value", types=types)
         self._result = _native.Projection("result", shape or "tuple", types)
 
+    @sync_only
+    def __init__(
+        self,
+        target: Target | None = None,
+        /,
+        *,
+        min_size: int = 1,
+        max_size: int = 10,
+        acquire_timeout: float | None = 30.0,
+        max_waiting: int = 0,
+        max_idle: float = 300.0,
+        max_lifetime: float = 3600.0,
+        check: Hook | None = None,
+        setup: Hook | None = None,
+        init: Hook | None = None,
+        reset: Hook | None = None,
+        database: str | None = None,
+        timeout: Timeout = ...,
+        tls: TLS | bool | None = None,
+        secret: Secret | None = None,
+        connect_timeout: float | EllipsisType = ...,
+        busy_timeout: float = 5.0,
+        autocommit: bool | int = True,
+        isolation_level: str | None = "IMMEDIATE",
+        row_factory: RowFactory | None = record_row,
+        types: Types = "auto",
+        name: str | None = None,
+        foreign_keys: bool = True,
+        consistency: Consistency | EllipsisType = ...,
+        max_staleness: float | None = None,
+        leader_fallback: bool = False,
+    ) -> None:
+        """Open `min_size` connections in parallel, all or none.
+
+        The pool grows up to `max_size` connections. If all are in use, a caller waits for up to
+        `acquire_timeout` seconds; `max_waiting` limits the number of waiting callers (0: no limit).
+        Connections above `min_size` are closed after `max_idle` seconds without use. Sessions are
+        renewed after `max_lifetime` seconds.
+
+        Callbacks: `init` receives each connection that has a new session, `check` and then `setup`
+        each connection that is borrowed, and `reset` each connection that is returned, after an
+        open transaction was rolled back. If `check` raises an Error, the connection gets a new
+        session; `ConnectionPool.check_ping` is such a function. The other options are those of
+        `dqlite.connect`.
+        """
+        limits = PoolLimits(min_size, max_size, max_waiting, max_idle, max_lifetime).checked()
+        checked = options_among(locals(), target)
+        control = partial(TransactionControl, autocommit, isolation_level)
+        control()  # raises for wrong values
+        settings = LendingSettings(init, check, setup, reset, row_factory, control)
+        super().__init__(Lender(checked, limits, settings), acquire_timeout)
+        self._others: dict[ReadLevel, ConnectionPool] = {}
+        """The pools that `with_consistency` has made."""
+        self._lender.fill()
+
+    @async_only
     def acquire(self, *, timeout: Timeout = ...) -> Acquisition:
         """Borrow a connection: ``async with pool.acquire() as conn``, or ``await`` and `release`.
 
@@ -83,30 +167,63 @@ class Pool(SharedPool[ExecutorPool]):
         seconds = self._acquire_timeout if timeout is ... else timeout
         return Acquisition(self._lender, seconds, self._row_factory)
 
+    @sync_only
+    def acquire(self, timeout: Timeout = ...) -> Connection:
+        """Borrow a connection: ``with pool.acquire() as conn``, or return it with `release`.
+
+        Raises PoolTimeoutError if none is free within `timeout` seconds (default: the pool's).
+        """
+        return self._lender.lend(self, self._acquire_timeout if timeout is ... else timeout)
+
     connection = acquire
 
+    @async_only
     async def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
         core = connection.give_back()
         if core is not None:
             self._lender.take_back(core)
 
+    @sync_only
+    def release(self, connection: Connection) -> None:
+        """Return a borrowed connection; an open transaction in it is rolled back."""
+        if not isinstance(connection, PooledConnection) or not connection.belongs_to(self._lender):
+            text = "this connection is not one of this pool"
+            raise exceptions.InterfaceError(text)
+        connection.release()
+
+    if not ASYNC:
+        take_back = _compat.take_back
+
     async def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch` on a connection of the pool."""
-        rows = await self._lender.run((self._all, sql, args, timeout), self._acquire_timeout)
-        return rows if self._made is None else list(gathered(rows, self._made))
+        if ASYNC:
+            rows = await self._lender.run((self._all, sql, args, timeout), self._acquire_timeout)
+            return rows if self._made is None else list(gathered(rows, self._made))
+        else:
+            with self.acquire() as connection:
+                return connection.fetch(sql, *args, timeout=timeout)
 
     async def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
         """Call `Connection.fetchrow` on a connection of the pool."""
-        row = await self._lender.run((self._first, sql, args, timeout), self._acquire_timeout)
-        return row if self._made is None else next(iter(gathered(row, self._made)), None)
+        if ASYNC:
+            row = await self._lender.run((self._first, sql, args, timeout), self._acquire_timeout)
+            return row if self._made is None else next(iter(gathered(row, self._made)), None)
+        else:
+            with self.acquire() as connection:
+                return connection.fetchrow(sql, *args, timeout=timeout)
 
     async def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
         """Call `Connection.fetchval` on a connection of the pool."""
-        types = self._lender.options.types
-        cell = _native.Projection("value", types=types, column=column) if column else self._cell
-        return await self._lender.run((cell, sql, args, timeout), self._acquire_timeout)
+        if ASYNC:
+            types = self._lender.options.types
+            cell = _native.Projection("value", types=types, column=column) if column else self._cell
+            return await self._lender.run((cell, sql, args, timeout), self._acquire_timeout)
+        else:
+            with self.acquire() as connection:
+                return connection.fetchval(sql, *args, column=column, timeout=timeout)
 
+    @async_only
     async def fetchmany(
         self,
         sql: str,
@@ -118,11 +235,28 @@ class Pool(SharedPool[ExecutorPool]):
         async with self.acquire() as connection:
             return await connection.fetchmany(sql, sets, timeout=timeout)
 
+    @sync_only
+    def fetchmany(self, sql: str, sets: Iterable[Params], *, timeout: Timeout = ...) -> list[Any]:
+        """Run a statement with each set of parameters; return all rows of its RETURNING."""
+        with self.acquire() as connection:
+            return connection.executemany(sql, sets, timeout=timeout).fetchall()
+
+    @async_only
     async def execute(self, sql: str, *args: Any, timeout: Timeout = ...) -> Cursor:
         """Call `Connection.execute` on a connection of the pool."""
         request = (self._result, sql, args, timeout)
         return gathered(await self._lender.run(request, self._acquire_timeout), self._made)
 
+    @sync_only
+    def execute(
+        self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
+    ) -> Cursor:
+        """Call `Connection.execute` on a connection of the pool; the cursor has all rows."""
+        connection = self._lender.lend(self, self._acquire_timeout)
+        with connection:
+            return connection.execute_whole(sql, (params, *more), timeout)
+
+    @async_only
     async def executemany(
         self,
         sql: str,
@@ -134,9 +268,16 @@ class Pool(SharedPool[ExecutorPool]):
         async with self.acquire() as connection:
             return await connection.executemany(sql, sets, timeout=timeout)
 
+    @sync_only
+    def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
+        """Call `Connection.executemany` on a connection of the pool."""
+        with self.acquire() as connection:
+            return connection.executemany(sql, sets, timeout=timeout)
+
+    @sync_positional_only("statements")
     async def execute_batch(
         self,
-        statements: Iterable[Statement],  # sync too: /,
+        statements: Iterable[Statement],
         *,
         timeout: Timeout = ...,
     ) -> list[StatementResult]:
@@ -269,14 +410,30 @@ class Pool(SharedPool[ExecutorPool]):
         """Replace all sessions: idle ones at their next use, borrowed ones at their return."""
         self._lender.expire()
 
+    @async_only
     def resize(self, min_size: int, max_size: int | None = None) -> None:
         """Change the sizes; missing connections are opened soon, surplus ones closed when idle."""
         self._lender.resize(min_size, max_size)
 
+    @sync_only
+    def resize(self, min_size: int, max_size: int | None = None) -> None:
+        """Change the sizes; missing connections are opened now, surplus ones closed when idle."""
+        with self._lender.lock:
+            self._lender.resize(min_size, max_size)
+        self._lender.fill()
+
     async def wait(self, timeout: float = 30.0) -> None:
         """Wait until `min_size` connections are open; PoolTimeoutError after `timeout` seconds."""
-        await self._lender.fill(timeout)
+        if ASYNC:
+            await self._lender.fill(timeout)
+        else:
+            try:
+                self._lender.fill(timeout)
+            except (exceptions.ConnectionFailedError, exceptions.NoLeaderError) as error:
+                text = f"the pool is not open after {timeout} s: {error}"
+                raise exceptions.PoolTimeoutError(text) from error
 
+    @async_only
     @staticmethod
     async def check_ping(connection: Connection) -> None:
         """Raise ConnectionFailedError unless the node of a connection answers::
@@ -285,7 +442,31 @@ class Pool(SharedPool[ExecutorPool]):
         """
         await connection.fetchval("SELECT 1", timeout=CHECK_TIMEOUT_S)
 
-    def is_closed(self) -> bool:  # async only
+    @sync_only
+    @staticmethod
+    def check_ping(connection: Connection) -> None:
+        """Raise ConnectionFailedError unless the connection's node is still the leader."""
+        if not connection.ping():
+            text = f"the session with {connection.address} does not answer"
+            raise exceptions.ConnectionFailedError(text, stage="lost")
+
+    @sync_only
+    @property
+    def closed(self) -> bool:
+        """Whether `close` or `terminate` was called."""
+        return self._lender.closed
+
+    @sync_only
+    def __repr__(self) -> str:
+        """Return the database and the sizes."""
+        sessions = self._lender
+        if sessions.closed:
+            return "<dqlite.ConnectionPool closed>"
+        sizes = f"{sessions.size} of {sessions.limits.max_size}"
+        return f"<dqlite.ConnectionPool {sessions.options.name!r} {sizes}>"
+
+    @async_only
+    def is_closed(self) -> bool:
         """Whether `close` or `terminate` was called."""
         return self._lender.closed
 
@@ -306,13 +487,17 @@ class Pool(SharedPool[ExecutorPool]):
         self._lender.terminate()
         self._close_companions()
 
-    def __await__(self) -> Generator[Any, Any, Pool]:  # async only
+    @async_only
+    def __await__(self) -> Generator[Any, Any, Pool]:
         """Open `min_size` connections in parallel, and return the pool."""
         return self._open().__await__()
 
     async def __aenter__(self) -> Pool:
         """Return the pool, which is then open."""
-        return await self._open()  # sync: return self
+        if ASYNC:
+            return await self._open()
+        else:
+            return self
 
     async def __aexit__(
         self,
@@ -327,7 +512,10 @@ class Pool(SharedPool[ExecutorPool]):
         """Warn if the pool was not closed."""
         lender = getattr(self, "_lender", None)
         if lender is not None and not lender.closed and lender.size:
-            lender.discard()  # sync: self.terminate()
+            if ASYNC:
+                lender.discard()
+            else:
+                self.terminate()
             warnings.warn(
                 "a dqlite pool was garbage-collected open; use close() or 'async with'",
                 ResourceWarning,
@@ -335,18 +523,32 @@ class Pool(SharedPool[ExecutorPool]):
                 stacklevel=1,
             )
 
-    async def _open(self) -> Pool:  # async only
+    @async_only
+    async def _open(self) -> Pool:
         await self._lender.open()
         return self
 
     def _unpooled(self) -> Connection:
-        core, hooks = Executor(self._lender.options), self._lender.hooks
-        core.on_connect = None if hooks is None else hooks.started
-        return Connection(core, row_factory=self._row_factory)
+        if ASYNC:
+            core, hooks = Executor(self._lender.options), self._lender.hooks
+            core.on_connect = None if hooks is None else hooks.started
+            return Connection(core, row_factory=self._row_factory)
+        else:
+            settings = self._lender.settings
+            connection = Connection(self._lender.options, settings.new_control())
+            connection.row_factory, connection.on_connect = settings.row_factory, settings.init
+            return connection
 
     def _like(self, checked: Options, limits: PoolLimits) -> Pool:
-        lender = ExecutorPool(checked, limits, self._lender.hooks)
-        return Pool(lender, self._acquire_timeout, self._row_factory)
+        if ASYNC:
+            lender = ExecutorPool(checked, limits, self._lender.hooks)
+            return Pool(lender, self._acquire_timeout, self._row_factory)
+        else:
+            other = object.__new__(type(self))
+            lender = Lender(checked, limits, self._lender.settings)
+            vars(other).update(vars(self), _lender=lender, _others={})
+            vars(other).pop("_made_companions", None)
+            return other
 
     def _any_connection(self) -> AbstractAsyncContextManager[Connection]:
         return self.acquire()
@@ -354,12 +556,15 @@ class Pool(SharedPool[ExecutorPool]):
     def _companions(self) -> Companions:
         if self._made_companions is None:
             self._lender.check_open()
+
+            companions = Companions(Executor if ASYNC else BlockingExecutor, self._lender.options)
             # `setdefault` keeps the companions of a thread that was faster.
-            vars(self).setdefault("_made_companions", Companions(Executor, self._lender.options))
+            vars(self).setdefault("_made_companions", companions)
         return cast("Companions", self._made_companions)
 
 
-class Acquisition:  # async only
+@async_only
+class Acquisition:
     """The result of `Pool.acquire`: ``await`` it, or enter it with ``async with``."""
 
     __slots__ = ("_connection", "_lender", "_row_factory", "_timeout")
@@ -399,7 +604,8 @@ class Acquisition:  # async only
             self._lender.take_back(core)
 
 
-def create_pool(  # async only
+@async_only
+def create_pool(
     target: Target | None = None,
     /,
     *,

@@ -16,11 +16,13 @@ from dqlitedbapi import _module
 from dqlitedbapi._module import *  # noqa: F403 - one list for both modules
 from dqlitedbapi.aio.connection import AsyncConnection
 from dqlitedbapi.aio.cursor import AsyncCursor
+from templates.marks import ASYNC, async_only, sync_only
 
 __dqlite_face__: Final = True
 
 __all__ = ["AsyncConnection", "AsyncCursor", "connect"]
-__all__ += ["aconnect"]  # async only
+if ASYNC:
+    __all__ += ["aconnect"]
 __all__ += _module.__all__
 
 logging.getLogger(__name__).addHandler(logging.NullHandler())
@@ -39,7 +41,8 @@ def connect(
     dial_timeout: float | None = None,
     attempt_timeout: float | None = None,
     dial_func: DialFunc | None = None,
-    busy_timeout: float = 5.0,  # sync too: check_same_thread: bool = True,
+    busy_timeout: float = 5.0,
+    check_same_thread: bool = sync_only(True),
     session_mode: str | None = None,
     **stdlib_kwargs: Any,
 ) -> AsyncConnection:
@@ -62,14 +65,16 @@ def connect(
         dial_timeout=dial_timeout,
         attempt_timeout=attempt_timeout,
         dial_func=dial_func,
-        busy_timeout=busy_timeout,  # sync too: check_same_thread=check_same_thread,
+        busy_timeout=busy_timeout,
+        check_same_thread=sync_only(check_same_thread),
         session_mode=session_mode,
     )
     connection.apply_stdlib(stdlib_kwargs)
     return connection
 
 
-async def aconnect(address: str, **kwargs: Any) -> AsyncConnection:  # async only
+@async_only
+async def aconnect(address: str, **kwargs: Any) -> AsyncConnection:
     """Call `connect`, and open the connection."""
     connection = connect(address, **kwargs)
     await connection.connect()

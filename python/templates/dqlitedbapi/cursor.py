@@ -14,6 +14,7 @@ from dqlitedbapi._sql import (
     rewrite_begin,
     verb_of,
 )
+from templates.marks import ASYNC, async_only
 
 if TYPE_CHECKING:
     from dqlitedbapi.aio.connection import AsyncConnection
@@ -100,7 +101,8 @@ class AsyncCursor(CursorBase):
         self._check_caller()
         self.let_go()
 
-    async def aclose(self) -> None:  # async only
+    @async_only
+    async def aclose(self) -> None:
         """Close it, as `close` does."""
         self.let_go()
 
@@ -129,4 +131,5 @@ class AsyncCursor(CursorBase):
         self.close()
 
     def _check_caller(self) -> None:
-        pass  # sync: self._connection.check_thread()
+        if not ASYNC:
+            self._connection.check_thread()
