@@ -6,19 +6,21 @@
 mod chain;
 mod placement;
 mod repair;
+mod snapshots;
 
 use std::collections::BTreeSet;
 use std::{io, panic, thread};
 
 use self::chain::Fate;
 use self::placement::Placed;
+use self::snapshots::{Flaw, Snapshots, read_snapshots};
 use crate::damage::Damage;
 use crate::directory::Directory;
 use crate::entry::{Entry, Position};
 use crate::metadata::Metadata;
 use crate::names::{self, SnapshotName};
 use crate::segment::Segment;
-use crate::snapshot::{self, Decode, Description, THREADED_BYTES};
+use crate::snapshot::{Decode, Description, THREADED_BYTES};
 
 /// The readable part of a directory, and what is wrong with the rest.
 #[derive(Debug)]
@@ -205,19 +207,6 @@ impl<T> Loaded<T> {
     }
 }
 
-/// The newest intact snapshot, the damaged ones above it, and all incomplete ones.
-struct Snapshots<T> {
-    intact: Option<LoadedSnapshot<T>>,
-    unusable: Vec<(SnapshotName, Flaw)>,
-}
-
-enum Flaw {
-    NoData,
-    NoDescription,
-    Empty,
-    Damaged(Damage),
-}
-
 /// Reads a large snapshot on a second thread, beside the segments.
 fn read_files<T: Send>(
     directory: &dyn Directory,
@@ -243,37 +232,4 @@ fn read_files<T: Send>(
             segments,
         ))
     })
-}
-
-fn read_snapshots<T>(
-    directory: &dyn Directory,
-    names: &BTreeSet<String>,
-    decode: Decode<'_, T>,
-) -> io::Result<Snapshots<T>> {
-    let all: BTreeSet<_> = names
-        .iter()
-        .filter_map(|it| SnapshotName::parse(it))
-        .collect();
-    let (mut intact, mut unusable) = (None, Vec::new());
-    for name in all.into_iter().rev() {
-        if !names.contains(&name.data()) {
-            unusable.push((name, Flaw::NoData));
-        } else if !names.contains(&name.meta()) {
-            unusable.push((name, Flaw::NoDescription));
-        } else if directory.open(&name.data())?.size()? == 0 {
-            unusable.push((name, Flaw::Empty));
-        } else if intact.is_none() {
-            match snapshot::read(directory, name, decode)? {
-                Ok((description, state)) => {
-                    intact = Some(LoadedSnapshot {
-                        name,
-                        description,
-                        state,
-                    });
-                }
-                Err(damage) => unusable.push((name, Flaw::Damaged(damage))),
-            }
-        }
-    }
-    Ok(Snapshots { intact, unusable })
 }
