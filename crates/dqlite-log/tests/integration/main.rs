@@ -11,5 +11,6 @@ mod damage;
 mod history;
 mod leftovers;
 mod messages;
+mod repair;
 mod snapshots;
 mod upstream;
