@@ -14,8 +14,10 @@ pub struct Damage {
 impl Damage {
     /// The problem `what` in this file.
     pub fn new(file: impl Into<String>, what: impl Into<String>) -> Self {
-        let (file, what) = (file.into(), what.into());
-        Self { file, what }
+        Self {
+            file: file.into(),
+            what: what.into(),
+        }
     }
 }
 

@@ -12,15 +12,25 @@ pub(crate) const MAX_NUMBER: u64 = 9_999_999_999_999_998;
 /// CRC-32 with the highest bit first, and without inversion.
 pub(crate) fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Mpeg2, 0);
-    parts.into_iter().for_each(|part| digest.update(part));
+    for part in parts {
+        digest.update(part);
+    }
     u32::try_from(digest.finalize()).expect("the checksum has 32 bits")
 }
 
 /// Removes the first `N` words from the input, if it has so many.
 pub(crate) fn take_words<const N: usize>(input: &mut &[u8]) -> Option<[u64; N]> {
-    let words = input.as_chunks::<WORD>().0.first_chunk::<N>()?;
+    let (all_words, _) = input.as_chunks::<WORD>();
+    let words = all_words.first_chunk::<N>()?;
+
     *input = &input[N * WORD..];
     Some(words.map(u64::from_le_bytes))
+}
+
+/// Removes the first word from the input, if it has one.
+pub(crate) fn take_word(input: &mut &[u8]) -> Option<u64> {
+    let [word] = take_words(input)?;
+    Some(word)
 }
 
 pub(crate) fn put_words(output: &mut Vec<u8>, words: &[u64]) {

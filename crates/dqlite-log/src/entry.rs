@@ -4,7 +4,7 @@
 //! u64 term, u8 kind, 3 bytes that libdqlite ignores, u32 size of the data
 //! ```
 
-use crate::encoding::{MAX_NUMBER, WORD, put_words};
+use crate::encoding::{MAX_NUMBER, WORD, put_words, take_words};
 use crate::members;
 
 pub(crate) const HEADER_BYTES: usize = 16;
@@ -61,11 +61,13 @@ impl Entry {
     /// Returns true if this entry can follow an entry of `term`. Terms never decrease, but
     /// libdqlite's recovery writes its list of members with the term 1.
     pub(crate) fn may_follow(&self, term: u64) -> bool {
-        self.term >= term || (self.term, self.kind) == (1, EntryKind::Members)
+        let is_from_recovery = self.term == 1 && self.kind == EntryKind::Members;
+        self.term >= term || is_from_recovery
     }
 }
 
 impl Entry<&[u8]> {
+    /// Appends the header. A segment later puts its mark into the three unused bytes.
     pub(crate) fn put_header(&self, output: &mut Vec<u8>) {
         let size = u32::try_from(self.data.len()).expect("the size of an entry is limited");
         assert!(
@@ -73,10 +75,9 @@ impl Entry<&[u8]> {
             "no loader accepts an entry of term {} with {size} bytes",
             self.term
         );
-        put_words(
-            output,
-            &[self.term, self.kind as u64 | u64::from(size) << 32],
-        );
+
+        let kind_and_size = self.kind as u64 | u64::from(size) << 32;
+        put_words(output, &[self.term, kind_and_size]);
     }
 }
 
@@ -91,25 +92,38 @@ pub(crate) struct EntryHeader {
 impl EntryHeader {
     /// Returns `None` for numbers on which raft would abort.
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<Self> {
-        let &[term @ .., kind, _, _, _, _, _, _, _] = bytes;
-        let (term, size) = (u64::from_le_bytes(term), Self::size_in(bytes));
+        let [term, kind_and_size] = take_words(&mut &bytes[..])?;
+        let [kind, ..] = kind_and_size.to_le_bytes();
+
         let kind = EntryKind::from_number(kind.into())?;
-        is_possible(term, size).then_some(Self { term, kind, size })
+        let size = Self::size_in(bytes);
+        if !is_possible(term, size) {
+            return None;
+        }
+
+        Some(Self { term, kind, size })
     }
 
     /// The size of the data, also in an invalid header.
-    pub(crate) const fn size_in(&[.., a, b, c, d]: &[u8; HEADER_BYTES]) -> usize {
+    pub(crate) const fn size_in(bytes: &[u8; HEADER_BYTES]) -> usize {
+        let [.., a, b, c, d] = *bytes;
         u32::from_le_bytes([a, b, c, d]) as usize
     }
 
     /// Returns `None` for an invalid list of members.
     pub(crate) fn with_data<D: AsRef<[u8]>>(self, data: D) -> Option<Entry<D>> {
-        let Self { term, kind, .. } = self;
-        let is_valid = kind != EntryKind::Members || members::decode(data.as_ref()).is_some();
-        is_valid.then_some(Entry { term, kind, data })
+        let Self { term, kind, size } = self;
+        debug_assert_eq!(data.as_ref().len(), size, "the data has another header");
+
+        if kind == EntryKind::Members && members::decode(data.as_ref()).is_none() {
+            return None;
+        }
+
+        Some(Entry { term, kind, data })
     }
 }
 
+/// The rule for terms and sizes, which the writer and the loader share.
 fn is_possible(term: u64, size: usize) -> bool {
     (1..=MAX_NUMBER).contains(&term) && size > 0 && size.is_multiple_of(WORD)
 }

@@ -14,7 +14,16 @@
 //! | [`message`] | encodes and decodes the messages between nodes |
 //!
 //! A disk must keep what it has synced. In a crash it may lose any unsynced sector of 512 bytes and
-//! any unsynced change of the directory, in any order.
+//! any unsynced change of the directory, in any order. Each order of writes, syncs and renames in
+//! this crate follows from that rule, and [`SimulatedDirectory`] has these faults.
+//!
+//! The examples in the comments shorten the 16 digits in the [`names`] of segments:
+//!
+//! | example | file |
+//! |---|---|
+//! | `5-9` | the closed segment with the entries 5 to 9 |
+//! | `open-05` | our open segment that begins with entry 5; note the leading zero |
+//! | `open-1` | an open segment of libdqlite, whose number is only a counter |
 
 mod block_writer;
 mod damage;

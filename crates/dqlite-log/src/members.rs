@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::ffi::CStr;
 
-use crate::encoding::{WORD, put_words, take_words};
+use crate::encoding::{WORD, put_words, take_word};
 
 const FORMAT: u8 = 1;
 /// More members than any cluster has.
@@ -47,11 +47,13 @@ impl Role {
 pub fn encode(members: &[Member]) -> Vec<u8> {
     let mut bytes = vec![FORMAT];
     put_words(&mut bytes, &[members.len() as u64]);
+
     for Member { id, address, role } in members {
         put_words(&mut bytes, &[*id]);
         bytes.extend_from_slice(address.as_bytes());
         bytes.extend([0, *role as u8]);
     }
+
     bytes.resize(bytes.len().next_multiple_of(WORD), 0);
     bytes
 }
@@ -59,20 +61,40 @@ pub fn encode(members: &[Member]) -> Vec<u8> {
 /// Returns `None` for a list that raft would refuse, or on which it would abort.
 pub fn decode(bytes: &[u8]) -> Option<Vec<Member>> {
     let mut rest = bytes.strip_prefix(&[FORMAT])?;
-    let [count @ 1..=MAX_MEMBERS] = take_words(&mut rest)? else {
+    let count = take_word(&mut rest)?;
+    if !(1..=MAX_MEMBERS).contains(&count) {
         return None;
-    };
-    let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
-    let member = |_| {
-        let [id] = take_words(&mut rest)?;
-        let address = CStr::from_bytes_until_nul(rest).ok()?.to_str().ok()?;
-        rest = &rest[address.len() + 1..];
-        let role = Role::from_number((*rest.split_off_first()?).into())?;
-        let is_unique = id != 0 && ids.insert(id) && addresses.insert(address);
+    }
+
+    let mut members = Vec::new();
+    let mut ids = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
+
+    for _ in 0..count {
+        let id = take_word(&mut rest)?;
+        let address = take_address(&mut rest)?;
+        let role_number = *rest.split_off_first()?;
+        let role = Role::from_number(role_number.into())?;
+
+        let is_unique = ids.insert(id) && addresses.insert(address);
+        if id == 0 || !is_unique {
+            return None;
+        }
+
         let address = address.to_owned();
-        is_unique.then_some(Member { id, address, role })
-    };
-    (0..count).map(member).collect()
+        members.push(Member { id, address, role });
+    }
+
+    Some(members)
+}
+
+/// Removes an address and its NUL from the input. Returns `None` unless the address is UTF-8.
+fn take_address<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
+    let with_nul = CStr::from_bytes_until_nul(input).ok()?;
+    let address = with_nul.to_str().ok()?;
+
+    *input = &input[address.len() + 1..];
+    Some(address)
 }
 
 #[cfg(test)]

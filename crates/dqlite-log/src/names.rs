@@ -32,8 +32,12 @@ const SNAPSHOT_PREFIX: &str = "snapshot-";
 const CHECKSUM_PREFIX: &str = "checksum-";
 const OPEN_PREFIX: &str = "open-";
 const META_SUFFIX: &str = ".meta";
+const INDEX_DIGITS: usize = 16;
 
 /// What the name of a segment says. `Display` gives the name.
+///
+/// The loader relies on the order of the variants: the open segments of libdqlite follow the closed
+/// segments that they continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SegmentName {
     /// A complete segment, with the indexes of its first and its last entry.
@@ -47,15 +51,20 @@ pub enum SegmentName {
 impl SegmentName {
     /// Returns `None` for the name of another file.
     pub fn parse(name: &str) -> Option<Self> {
-        let is_same = |parsed: &Self| parsed.to_string() == name;
-        if let Some(rest) = name.strip_prefix(OPEN_PREFIX) {
-            let [number] = numbers(rest)?;
-            return [Self::Open(number), Self::UpstreamOpen(number)]
-                .into_iter()
-                .find(is_same);
-        }
-        let [first, last] = numbers(name)?;
-        Some(Self::Closed(first, last)).filter(is_same)
+        let parsed = if let Some(digits) = name.strip_prefix(OPEN_PREFIX) {
+            let [number] = numbers(digits)?;
+            if digits.len() == INDEX_DIGITS {
+                Self::Open(number)
+            } else {
+                Self::UpstreamOpen(number)
+            }
+        } else {
+            let [first, last] = numbers(name)?;
+            Self::Closed(first, last)
+        };
+
+        // Callers open a file by the parsed name, so another spelling such as `open-+7` is refused.
+        (parsed.to_string() == name).then_some(parsed)
     }
 
     /// Returns true unless the segment is complete.
@@ -67,9 +76,9 @@ impl SegmentName {
 impl std::fmt::Display for SegmentName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Closed(first, last) => write!(f, "{first:016}-{last:016}"),
+            Self::Closed(first, last) => write!(f, "{first:0INDEX_DIGITS$}-{last:0INDEX_DIGITS$}"),
             Self::UpstreamOpen(counter) => write!(f, "{OPEN_PREFIX}{counter}"),
-            Self::Open(first) => write!(f, "{OPEN_PREFIX}{first:016}"),
+            Self::Open(first) => write!(f, "{OPEN_PREFIX}{first:0INDEX_DIGITS$}"),
         }
     }
 }
@@ -86,10 +95,18 @@ pub struct SnapshotName {
 impl SnapshotName {
     /// Parses the name of any of the three files. Returns `None` for the name of another file.
     pub fn parse(name: &str) -> Option<Self> {
-        let rest = (name.strip_prefix(SNAPSHOT_PREFIX)).or(name.strip_prefix(CHECKSUM_PREFIX))?;
+        let rest = match name.strip_prefix(SNAPSHOT_PREFIX) {
+            Some(rest) => rest,
+            None => name.strip_prefix(CHECKSUM_PREFIX)?,
+        };
+
         let [term, index, time_ms] = numbers(rest.trim_end_matches(META_SUFFIX))?;
         let last = Position { term, index };
-        Some(Self { last, time_ms }).filter(|it| it.files().iter().any(|file| file == name))
+        let parsed = Self { last, time_ms };
+
+        // Callers open the files by the parsed name, so another spelling is refused.
+        let is_exact = parsed.files().iter().any(|file| file == name);
+        is_exact.then_some(parsed)
     }
 
     /// The file with the data.
@@ -139,17 +156,28 @@ pub fn segments(names: &BTreeSet<String>) -> BTreeSet<SegmentName> {
 
 /// The snapshots among these names that have their data and their description.
 pub fn snapshots(names: &BTreeSet<String>) -> BTreeSet<SnapshotName> {
-    let all = names.iter().filter_map(|it| SnapshotName::parse(it));
-    all.filter(|it| names.contains(&it.data()) && names.contains(&it.meta()))
-        .collect()
+    let mut complete = BTreeSet::new();
+    for name in names {
+        if let Some(snapshot) = SnapshotName::parse(name)
+            && names.contains(&snapshot.data())
+            && names.contains(&snapshot.meta())
+        {
+            complete.insert(snapshot);
+        }
+    }
+    complete
 }
 
-/// The parts of a name that has only numbers, with hyphens between them.
+/// The parts of a name that has exactly `N` numbers, with hyphens between them.
 fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
-    let number = |text: &str| text.parse().ok().filter(|it| *it <= MAX_NUMBER);
-    name.split('-')
-        .map(number)
-        .collect::<Option<Vec<_>>>()?
-        .try_into()
-        .ok()
+    let mut numbers = Vec::new();
+    for part in name.split('-') {
+        let number: u64 = part.parse().ok()?;
+        if number > MAX_NUMBER {
+            return None;
+        }
+        numbers.push(number);
+    }
+
+    numbers.try_into().ok()
 }

@@ -18,7 +18,7 @@
 mod decoder;
 
 pub use self::decoder::{Decoder, Frame};
-use crate::encoding::{MAX_NUMBER, WORD, put_words, take_words, to_usize};
+use crate::encoding::{MAX_NUMBER, WORD, put_words, take_word, take_words, to_usize};
 use crate::entry::{self, Entry, EntryHeader, Position};
 use crate::members;
 use crate::snapshot::Description;
@@ -32,6 +32,15 @@ const REQUEST_VOTE: u16 = 3;
 const VOTE_RESULT: u16 = 4;
 const INSTALL_SNAPSHOT: u16 = 5;
 const TIMEOUT_NOW: u16 = 6;
+
+/// The kind of a message, and the size of its header.
+const PREAMBLE_BYTES: usize = 2 * WORD;
+
+/// The flags of a request for a vote.
+const REQUEST_DISRUPTS_LEADER: u64 = 0b01;
+const REQUEST_IS_PRE_VOTE: u64 = 0b10;
+/// The flag of the answer.
+const RESULT_IS_PRE_VOTE: u64 = 0b01;
 
 /// A message of raft, which borrows its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,54 +123,21 @@ pub struct SnapshotHeader {
 impl<'a> Message<'a> {
     /// The bytes that precede the [`data`](Self::data).
     pub fn encode_header(&self) -> Vec<u8> {
+        // The second word is a placeholder for the size of the header.
         let mut bytes = Vec::with_capacity(12 * WORD);
-        let mut begin = |kind: u16, words: &[u64]| {
-            put_words(&mut bytes, &[kind.into(), 0]);
-            put_words(&mut bytes, words);
-        };
+        put_words(&mut bytes, &[self.kind().into(), 0]);
+
         match self {
-            Self::AppendEntries(AppendEntries {
-                term,
-                previous,
-                committed,
-                entries,
-            }) => {
-                let count = entries.len() as u64;
-                begin(
-                    APPEND_ENTRIES,
-                    &[*term, previous.index, previous.term, *committed, count],
-                );
-                for entry in entries {
-                    entry.put_header(&mut bytes);
-                }
-                put_words(&mut bytes, &[0]);
-            }
-            Self::AppendResult(it) => begin(
-                APPEND_RESULT,
-                &[it.term, it.rejected, it.last_index, it.features],
-            ),
-            Self::RequestVote(it) => {
-                let flags = u64::from(it.disrupts_leader) | u64::from(it.is_pre_vote) << 1;
-                begin(
-                    REQUEST_VOTE,
-                    &[it.term, it.candidate, it.last.index, it.last.term, flags],
-                );
-            }
-            Self::VoteResult(it) => {
-                begin(VOTE_RESULT, &[it.term, it.is_granted.into()]);
-                put_words(&mut bytes, it.is_pre_vote.map(u64::from).as_slice());
-            }
-            Self::InstallSnapshot(SnapshotHeader { term, snapshot }, data) => {
-                let (last, members) = (snapshot.last, members::encode(&snapshot.members));
-                begin(INSTALL_SNAPSHOT, &[*term, last.index, last.term]);
-                put_words(&mut bytes, &[snapshot.members_index, members.len() as u64]);
-                bytes.extend(members);
-                put_words(&mut bytes, &[data.len() as u64]);
-            }
-            Self::TimeoutNow(term, last) => begin(TIMEOUT_NOW, &[*term, last.index, last.term]),
+            Self::AppendEntries(message) => message.encode(&mut bytes),
+            Self::AppendResult(message) => message.encode(&mut bytes),
+            Self::RequestVote(message) => message.encode(&mut bytes),
+            Self::VoteResult(message) => message.encode(&mut bytes),
+            Self::InstallSnapshot(header, data) => header.encode(&mut bytes, data.len()),
+            Self::TimeoutNow(term, last) => put_words(&mut bytes, &[*term, last.index, last.term]),
         }
-        let size = (bytes.len() - 2 * WORD) as u64;
-        bytes[WORD..2 * WORD].copy_from_slice(&size.to_le_bytes());
+
+        let header_bytes = (bytes.len() - PREAMBLE_BYTES) as u64;
+        bytes[WORD..PREAMBLE_BYTES].copy_from_slice(&header_bytes.to_le_bytes());
         bytes
     }
 
@@ -174,111 +150,223 @@ impl<'a> Message<'a> {
         }
     }
 
+    const fn kind(&self) -> u16 {
+        match self {
+            Self::AppendEntries(_) => APPEND_ENTRIES,
+            Self::AppendResult(_) => APPEND_RESULT,
+            Self::RequestVote(_) => REQUEST_VOTE,
+            Self::VoteResult(_) => VOTE_RESULT,
+            Self::InstallSnapshot(..) => INSTALL_SNAPSHOT,
+            Self::TimeoutNow(..) => TIMEOUT_NOW,
+        }
+    }
+
     /// Returns `None` for a message that no raft sends. Raft believes all numbers.
     fn decode(kind: u16, mut header: &[u8], data: &'a [u8]) -> Option<Self> {
-        let input = &mut header;
-        let [term @ ..=MAX_NUMBER] = take_words(input)? else {
+        // Each header begins with a term.
+        let term = take_word(&mut header)?;
+        if term > MAX_NUMBER {
             return None;
-        };
-        let optional = |input: &mut &[u8]| take_words(input).map(|[word]| word);
-        Some(match kind {
-            APPEND_ENTRIES => Self::AppendEntries(decode_entries(term, input, data)?),
-            APPEND_RESULT => {
-                let ([rejected, last_index], features) = (take_words(input)?, optional(input));
-                let features = features.unwrap_or(0);
-                Self::AppendResult(AppendResult {
-                    term,
-                    rejected,
-                    last_index,
-                    features,
-                })
-            }
-            REQUEST_VOTE => {
-                let ([candidate], last) = (take_words(input)?, take_position(input)?);
-                let flags = optional(input).unwrap_or(0);
-                let (disrupts_leader, is_pre_vote) = (flags & 1 != 0, flags & 2 != 0);
-                Self::RequestVote(RequestVote {
-                    term,
-                    candidate,
-                    last,
-                    disrupts_leader,
-                    is_pre_vote,
-                })
-            }
-            VOTE_RESULT => Self::VoteResult(VoteResult {
-                term,
-                is_granted: take_words(input)? != [0],
-                is_pre_vote: optional(input).map(|flags| flags & 1 != 0),
-            }),
-            INSTALL_SNAPSHOT => Self::InstallSnapshot(decode_snapshot(term, input)?, data),
-            TIMEOUT_NOW => Self::TimeoutNow(term, take_position(input)?),
+        }
+
+        let message = match kind {
+            APPEND_ENTRIES => Self::AppendEntries(AppendEntries::decode(term, header, data)?),
+            APPEND_RESULT => Self::AppendResult(AppendResult::decode(term, header)?),
+            REQUEST_VOTE => Self::RequestVote(RequestVote::decode(term, header)?),
+            VOTE_RESULT => Self::VoteResult(VoteResult::decode(term, header)?),
+            INSTALL_SNAPSHOT => Self::InstallSnapshot(SnapshotHeader::decode(term, header)?, data),
+            TIMEOUT_NOW => Self::TimeoutNow(term, take_position(&mut header)?),
             _ => return None,
+        };
+        Some(message)
+    }
+}
+
+impl<'a> AppendEntries<'a> {
+    fn encode(&self, output: &mut Vec<u8>) {
+        let Position { term, index } = self.previous;
+        let count = self.entries.len() as u64;
+        put_words(output, &[self.term, index, term, self.committed, count]);
+
+        for entry in &self.entries {
+            entry.put_header(output);
+        }
+
+        // Libdqlite's header has one more word, which is unused.
+        put_words(output, &[0]);
+    }
+
+    fn decode(term: u64, mut header: &[u8], mut data: &'a [u8]) -> Option<Self> {
+        // No leader has the term 0.
+        if term == 0 {
+            return None;
+        }
+        let previous = take_position(&mut header)?;
+        let committed = take_word(&mut header)?;
+
+        let mut entries = Vec::new();
+        for bytes in entry_headers(header)? {
+            let entry_header = EntryHeader::decode(bytes)?;
+            let entry_data = data.split_off(..entry_header.size)?;
+            let entry = entry_header.with_data(entry_data)?;
+
+            // No leader has an entry of a later term than its own.
+            if entry.term > term {
+                return None;
+            }
+            entries.push(entry);
+        }
+
+        Some(Self {
+            term,
+            previous,
+            committed,
+            entries,
         })
     }
 }
 
+impl AppendResult {
+    fn encode(&self, output: &mut Vec<u8>) {
+        let words = [self.term, self.rejected, self.last_index, self.features];
+        put_words(output, &words);
+    }
+
+    fn decode(term: u64, mut header: &[u8]) -> Option<Self> {
+        let [rejected, last_index] = take_words(&mut header)?;
+        let features = take_word(&mut header).unwrap_or(0);
+
+        Some(Self {
+            term,
+            rejected,
+            last_index,
+            features,
+        })
+    }
+}
+
+impl RequestVote {
+    fn encode(&self, output: &mut Vec<u8>) {
+        let mut flags = 0;
+        if self.disrupts_leader {
+            flags |= REQUEST_DISRUPTS_LEADER;
+        }
+        if self.is_pre_vote {
+            flags |= REQUEST_IS_PRE_VOTE;
+        }
+
+        let Position { term, index } = self.last;
+        put_words(output, &[self.term, self.candidate, index, term, flags]);
+    }
+
+    fn decode(term: u64, mut header: &[u8]) -> Option<Self> {
+        let candidate = take_word(&mut header)?;
+        let last = take_position(&mut header)?;
+        let flags = take_word(&mut header).unwrap_or(0);
+
+        Some(Self {
+            term,
+            candidate,
+            last,
+            disrupts_leader: flags & REQUEST_DISRUPTS_LEADER != 0,
+            is_pre_vote: flags & REQUEST_IS_PRE_VOTE != 0,
+        })
+    }
+}
+
+impl VoteResult {
+    fn encode(&self, output: &mut Vec<u8>) {
+        put_words(output, &[self.term, self.is_granted.into()]);
+
+        match self.is_pre_vote {
+            Some(true) => put_words(output, &[RESULT_IS_PRE_VOTE]),
+            Some(false) => put_words(output, &[0]),
+            None => {}
+        }
+    }
+
+    fn decode(term: u64, mut header: &[u8]) -> Option<Self> {
+        let granted = take_word(&mut header)?;
+        let flags = take_word(&mut header);
+
+        Some(Self {
+            term,
+            is_granted: granted != 0,
+            is_pre_vote: flags.map(|flags| flags & RESULT_IS_PRE_VOTE != 0),
+        })
+    }
+}
+
+impl SnapshotHeader {
+    fn encode(&self, output: &mut Vec<u8>, data_bytes: usize) {
+        let snapshot = &self.snapshot;
+        let Position { term, index } = snapshot.last;
+        put_words(output, &[self.term, index, term]);
+
+        let members = members::encode(&snapshot.members);
+        put_words(output, &[snapshot.members_index, members.len() as u64]);
+        output.extend(members);
+
+        put_words(output, &[data_bytes as u64]);
+    }
+
+    fn decode(term: u64, mut header: &[u8]) -> Option<Self> {
+        let last = take_position(&mut header)?;
+        let [members_index, members_bytes] = take_words(&mut header)?;
+        let members = members::decode(header.get(..to_usize(members_bytes))?)?;
+
+        // A snapshot has at least one entry, and none of a later term than the leader's.
+        if !(1..=term).contains(&last.term) || last.index == 0 || members_index == 0 {
+            return None;
+        }
+
+        let snapshot = Description {
+            last,
+            members,
+            members_index,
+        };
+        Some(Self { term, snapshot })
+    }
+}
+
 /// The size of the data behind this header; `None` if the header does not tell.
+///
+/// This accepts impossible numbers. So the decoder finds the next message behind an invalid one.
 fn data_bytes(kind: u16, mut header: &[u8]) -> Option<u64> {
     match kind {
         APPEND_ENTRIES => {
-            take_words::<4>(&mut header)?;
-            Some(
-                entry_headers(header)?
-                    .iter()
-                    .map(|it| EntryHeader::size_in(it) as u64)
-                    .sum(),
-            )
+            let [_term, _previous_index, _previous_term, _committed] = take_words(&mut header)?;
+
+            let mut bytes = 0;
+            for entry_header in entry_headers(header)? {
+                bytes += EntryHeader::size_in(entry_header) as u64;
+            }
+            Some(bytes)
         }
         INSTALL_SNAPSHOT => {
             let [.., members_bytes] = take_words::<5>(&mut header)?;
-            take_words(&mut header.get(to_usize(members_bytes)..)?).map(|[bytes]| bytes)
+
+            let mut behind_members = header.get(to_usize(members_bytes)..)?;
+            take_word(&mut behind_members)
         }
         _ => Some(0),
     }
 }
 
+/// Takes a number n and n headers. Returns `None` if the input has fewer.
 fn entry_headers(mut input: &[u8]) -> Option<&[[u8; entry::HEADER_BYTES]]> {
-    let [count] = take_words(&mut input)?;
-    input.as_chunks().0.get(..to_usize(count))
+    let count = take_word(&mut input)?;
+
+    let (headers, _) = input.as_chunks();
+    headers.get(..to_usize(count))
 }
 
+/// In a message, the index precedes the term.
 fn take_position(input: &mut &[u8]) -> Option<Position> {
     let [index, term] = take_words(input)?;
-    (index.max(term) <= MAX_NUMBER).then_some(Position { term, index })
-}
+    if index > MAX_NUMBER || term > MAX_NUMBER {
+        return None;
+    }
 
-fn decode_entries<'a>(
-    term: u64,
-    input: &mut &[u8],
-    mut data: &'a [u8],
-) -> Option<AppendEntries<'a>> {
-    let (previous, [committed]) = (take_position(input)?, take_words(input)?);
-    let entry = |bytes| {
-        let header = EntryHeader::decode(bytes)?;
-        header
-            .with_data(data.split_off(..header.size)?)
-            .filter(|it| it.term <= term)
-    };
-    let entries = entry_headers(input)?
-        .iter()
-        .map(entry)
-        .collect::<Option<_>>()?;
-    (term > 0).then_some(AppendEntries {
-        term,
-        previous,
-        committed,
-        entries,
-    })
-}
-
-fn decode_snapshot(term: u64, input: &mut &[u8]) -> Option<SnapshotHeader> {
-    let (last, [members_index, members_bytes]) = (take_position(input)?, take_words(input)?);
-    let members = members::decode(input.get(..to_usize(members_bytes))?)?;
-    let is_valid = (1..=term).contains(&last.term) && last.index > 0 && members_index > 0;
-    let snapshot = Description {
-        last,
-        members,
-        members_index,
-    };
-    is_valid.then_some(SnapshotHeader { term, snapshot })
+    Some(Position { term, index })
 }
