@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The two files are written in turn, and the higher version counts. They have no checksum, and
-//! libdqlite refuses a file that is long enough for one.
+//! libdqlite refuses a file that is long enough for one. A file lies within one sector, so a crash
+//! leaves its old content or its new one.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -26,6 +27,14 @@ pub struct Metadata {
     vote: u64,
     /// Which files are valid. These are overwritten in place, which also works on a full disk.
     is_valid: [bool; 2],
+}
+
+/// The content of a valid file.
+#[derive(Clone, Copy)]
+struct Record {
+    version: u64,
+    term: u64,
+    vote: u64,
 }
 
 impl Metadata {
@@ -51,22 +60,31 @@ impl Metadata {
             "the term goes back from {} to {term}",
             self.term
         );
-        assert!(
-            term > self.term || [0, vote].contains(&self.vote),
-            "a second vote in term {term}"
-        );
-        let (version, mut bytes) = (self.version + 1, Vec::new());
+        let may_vote = term > self.term || self.vote == 0 || self.vote == vote;
+        assert!(may_vote, "a second vote in term {term}");
+
+        let version = self.version + 1;
+        let mut bytes = Vec::new();
         put_words(&mut bytes, &[FORMAT, version, term, vote]);
-        let turn = usize::from(version.is_multiple_of(2));
-        if self.is_valid[turn] {
-            let file = directory.edit(METADATA[turn])?;
+
+        // Odd versions go to `metadata1`, even ones to `metadata2`. So the file with the previous
+        // version stays as it is.
+        let slot = usize::from(version.is_multiple_of(2));
+        let name = METADATA[slot];
+        if self.is_valid[slot] {
+            let file = directory.edit(name)?;
             file.write_at(&bytes, 0)?;
             file.sync()?;
         } else {
-            create_atomically(directory, METADATA[turn], |file| file.write_all(&bytes))?;
+            create_atomically(directory, name, |file| file.write_all(&bytes))?;
         }
-        (self.version, self.term, self.vote) = (version, term, vote);
-        self.is_valid[turn] = true;
+
+        // The version moves only after a success. So the next call after a failure writes the same
+        // file again, and leaves the only durable one alone.
+        self.version = version;
+        self.term = term;
+        self.vote = vote;
+        self.is_valid[slot] = true;
         Ok(())
     }
 
@@ -76,41 +94,53 @@ impl Metadata {
         names: &BTreeSet<String>,
         log_term: u64,
     ) -> io::Result<(Self, Vec<Damage>)> {
-        let (mut found, mut damage) = (Self::default(), Vec::new());
-        let files = METADATA.into_iter().enumerate();
-        for (turn, name) in files.filter(|(_, name)| names.contains(*name)) {
-            match decode(&read_start(directory, name, FILE_BYTES + 1)?) {
+        let mut metadata = Self::default();
+        let mut damage = Vec::new();
+
+        for (slot, name) in METADATA.into_iter().enumerate() {
+            if !names.contains(name) {
+                continue;
+            }
+
+            // The extra byte shows a file that is too long.
+            let bytes = read_start(directory, name, FILE_BYTES + 1)?;
+            match decode(&bytes) {
                 Ok(None) => {}
-                Ok(Some([version, ..])) if version == found.version => {
-                    damage.push(Damage::new(name, format!("both are version {version}")));
+                Ok(Some(record)) if record.version == metadata.version => {
+                    let what = format!("both are version {}", record.version);
+                    damage.push(Damage::new(name, what));
                 }
-                Ok(Some([version, term, vote])) => {
-                    found.is_valid[turn] = true;
-                    if version > found.version {
-                        (found.version, found.term, found.vote) = (version, term, vote);
-                    }
-                }
+                Ok(Some(record)) => metadata.accept(slot, record),
                 Err(what) => damage.push(Damage::new(name, what)),
             }
         }
-        if found.version == 0 && damage.is_empty() && log_term > 0 {
+
+        // A node stores a term before its first entry, so no crash leaves a log without metadata.
+        // A node that has forgotten its vote could vote twice in one term.
+        if metadata.version == 0 && damage.is_empty() && log_term > 0 {
             let exists = METADATA.iter().any(|name| names.contains(*name));
             let state = if exists { "cut off" } else { "missing" };
             let what = format!("{state}, although there is a log");
             damage.push(Damage::new("metadata1 and metadata2", what));
         }
-        if found.term < log_term {
-            // A copy of a running node's directory can have older metadata. The lost vote does no
-            // harm: no candidate of this term has the entry, so none gets this node's vote.
-            (found.term, found.vote) = (log_term, 0);
+
+        // A copy of a running node's directory can have older metadata: it reads the term 4, and
+        // later a segment with an entry of term 5. The lost vote of term 5 does no harm: no
+        // candidate of that term has the entry, so none gets this node's vote.
+        if metadata.term < log_term {
+            metadata.term = log_term;
+            metadata.vote = 0;
         }
-        Ok((found, damage))
+
+        Ok((metadata, damage))
     }
 
-    /// Syncs the valid files, because a killed process may not have, and removes the others.
+    /// Syncs the valid files, and removes the others. The caller syncs the directory.
     pub(crate) fn repair(&self, directory: &dyn Directory) -> io::Result<()> {
         for (name, is_valid) in METADATA.into_iter().zip(self.is_valid) {
             if is_valid {
+                // A process that was killed before its sync leaves a vote in the page cache. The
+                // node would rely on that vote now, and forget it in a power failure.
                 directory.edit(name)?.sync()?;
             } else {
                 directory.remove(name)?;
@@ -118,17 +148,38 @@ impl Metadata {
         }
         Ok(())
     }
+
+    /// Notes a valid file, and takes its values if they are the newest so far.
+    const fn accept(&mut self, slot: usize, record: Record) {
+        self.is_valid[slot] = true;
+
+        if record.version > self.version {
+            self.version = record.version;
+            self.term = record.term;
+            self.vote = record.vote;
+        }
+    }
 }
 
-/// Version, term and vote. `None` for a file whose creation a crash has interrupted in libdqlite.
-fn decode(mut bytes: &[u8]) -> Result<Option<[u64; 3]>, String> {
-    match take_words::<4>(&mut bytes) {
-        None => Ok(None),
-        Some([FORMAT, ..]) if !bytes.is_empty() => Err(format!("goes on at byte {FILE_BYTES}")),
-        Some([FORMAT, version @ 1..=MAX_NUMBER, term @ ..=MAX_NUMBER, vote]) => {
-            Ok(Some([version, term, vote]))
-        }
-        Some([FORMAT, ..]) => Err("an impossible version or term at byte 8".to_owned()),
-        Some([format, ..]) => Err(format!("format {format}, not {FORMAT}")),
+/// Returns `None` for a short file. Libdqlite leaves one if a crash interrupts its creation.
+fn decode(mut bytes: &[u8]) -> Result<Option<Record>, String> {
+    let Some([format, version, term, vote]) = take_words(&mut bytes) else {
+        return Ok(None);
+    };
+
+    if format != FORMAT {
+        return Err(format!("format {format}, not {FORMAT}"));
     }
+    if !bytes.is_empty() {
+        return Err(format!("goes on at byte {FILE_BYTES}"));
+    }
+    if version == 0 || version > MAX_NUMBER || term > MAX_NUMBER {
+        return Err("an impossible version or term at byte 8".to_owned());
+    }
+
+    Ok(Some(Record {
+        version,
+        term,
+        vote,
+    }))
 }

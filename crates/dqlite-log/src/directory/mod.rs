@@ -5,13 +5,14 @@ mod simulated;
 mod system;
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::io;
 use std::ops::Range;
 
 pub use self::simulated::SimulatedDirectory;
 #[cfg(target_os = "linux")]
 pub use self::system::SystemDirectory;
+use crate::encoding::to_usize;
 
 /// A disk writes a sector completely or not at all.
 pub(crate) const SECTOR_BYTES: usize = 512;
@@ -60,12 +61,14 @@ pub trait File: Debug + Send + Sync {
 /// Reads at most the first `limit` bytes of a file.
 pub fn read_start(directory: &dyn Directory, name: &str, limit: usize) -> io::Result<Vec<u8>> {
     let file = directory.open(name)?;
-    let mut bytes = vec![0; crate::encoding::to_usize(file.size()?).min(limit)];
+    let length = to_usize(file.size()?).min(limit);
+
+    let mut bytes = vec![0; length];
     file.read_at(&mut bytes, 0)?;
     Ok(bytes)
 }
 
 /// Adds what was tried to an error, and keeps the kind of the error.
-pub(crate) fn context(action: impl std::fmt::Display, reason: &io::Error) -> io::Error {
+pub(crate) fn context(action: impl Display, reason: &io::Error) -> io::Error {
     io::Error::new(reason.kind(), format!("{action}: {reason}"))
 }

@@ -12,36 +12,51 @@ use parking_lot::{Mutex, MutexGuard};
 use super::{Directory, File, SECTOR_BYTES};
 use crate::encoding::to_usize;
 
+/// The share of its sectors that an interrupted write leaves on the disk is one of these.
+const WRITTEN_SHARES: [f64; 4] = [0.0, 0.5, 0.9, 1.0];
+
 /// A directory in memory. Clones share the files.
 #[derive(Clone)]
-pub struct SimulatedDirectory(Arc<Mutex<Disk>>);
+pub struct SimulatedDirectory {
+    disk: Arc<Mutex<Disk>>,
+}
 
+/// A file, whatever its name. A caller that needs both locks takes that of the disk first.
 type Inode = Arc<Mutex<Content>>;
 
 struct Disk {
     random: Rng,
+    /// The names that a process sees.
     names: BTreeMap<String, Inode>,
+    /// The names at the last sync of the directory.
     synced_names: BTreeMap<String, Inode>,
     /// The files that have got a new name, or none, since the last sync of the directory.
     unsynced_names: Vec<(Inode, Option<String>)>,
-    /// The number of calls so far that change or sync something, and those that fail.
+    /// The number of calls so far that change or sync something.
     changes: u64,
+    /// The numbers of the calls that fail, counted from 0.
     failing: Range<u64>,
+    /// The limit on the sum of the sizes of all files.
     capacity: Option<usize>,
 }
 
 #[derive(Default)]
 struct Content {
+    /// The bytes that a process sees.
     bytes: Vec<u8>,
+    /// The bytes at the last sync of the file.
     synced: Vec<u8>,
 }
 
-struct SimulatedFile(SimulatedDirectory, Inode);
+struct SimulatedFile {
+    directory: SimulatedDirectory,
+    inode: Inode,
+}
 
 impl SimulatedDirectory {
     /// An empty directory. The seed decides what faults destroy.
     pub fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(Disk {
+        let disk = Disk {
             random: Rng::with_seed(seed),
             names: BTreeMap::new(),
             synced_names: BTreeMap::new(),
@@ -49,43 +64,51 @@ impl SimulatedDirectory {
             changes: 0,
             failing: 0..0,
             capacity: None,
-        })))
+        };
+
+        Self {
+            disk: Arc::new(Mutex::new(disk)),
+        }
     }
 
     /// The number of calls so far that change or sync something.
     pub fn changes(&self) -> u64 {
-        self.0.lock().changes
+        self.disk.lock().changes
     }
 
     /// Lets `skipped` more changes succeed, and then `count` fail. If all fail, the files are those
     /// of a process that has ended at this call.
     pub fn fail_changes(&self, skipped: u64, count: u64) {
-        let mut disk = self.0.lock();
+        let mut disk = self.disk.lock();
         let first = disk.changes + skipped;
         disk.failing = first..first.saturating_add(count);
     }
 
     /// Leaves only so many free bytes.
     pub fn fill(&self, free_bytes: usize) {
-        let mut disk = self.0.lock();
+        let mut disk = self.disk.lock();
         disk.capacity = Some(disk.used_bytes() + free_bytes);
     }
 
     /// Ends the failures of calls, and frees space.
     pub fn heal(&self) {
-        let mut disk = self.0.lock();
-        (disk.failing, disk.capacity) = (0..0, None);
+        let mut disk = self.disk.lock();
+        disk.failing = 0..0;
+        disk.capacity = None;
     }
 
     /// Loses any of the sectors, sizes and names that are not synced.
     pub fn lose_power(&self) {
-        let disk = &mut *self.0.lock();
+        let disk = &mut *self.disk.lock();
+
+        // Each change of a name survives or not, whatever becomes of the earlier ones.
         for (inode, name) in mem::take(&mut disk.unsynced_names) {
             if disk.random.bool() {
                 set_name(&mut disk.synced_names, inode, name);
             }
         }
         disk.names = disk.synced_names.clone();
+
         for inode in disk.names.values() {
             inode.lock().lose_unsynced(&mut disk.random);
         }
@@ -93,37 +116,62 @@ impl SimulatedDirectory {
 
     /// The content of all files.
     pub fn files(&self) -> BTreeMap<String, Vec<u8>> {
-        let copy = |(name, inode): (&String, &Inode)| (name.clone(), inode.lock().bytes.clone());
-        self.0.lock().names.iter().map(copy).collect()
+        let disk = self.disk.lock();
+
+        let mut files = BTreeMap::new();
+        for (name, inode) in &disk.names {
+            files.insert(name.clone(), inode.lock().bytes.clone());
+        }
+        files
     }
 
     /// Creates or replaces a file durably, without any fault.
     pub fn put(&self, name: &str, bytes: &[u8]) {
-        let (bytes, synced) = (bytes.to_vec(), bytes.to_vec());
-        let disk = &mut *self.0.lock();
-        let inode = disk.names.entry(name.to_owned()).or_default();
-        *inode.lock() = Content { bytes, synced };
-        disk.unsynced_names
-            .retain(|(it, _)| !Arc::ptr_eq(it, inode));
-        set_name(
-            &mut disk.synced_names,
-            Arc::clone(inode),
-            Some(name.to_owned()),
-        );
+        let disk = &mut *self.disk.lock();
+
+        let inode = Arc::clone(disk.names.entry(name.to_owned()).or_default());
+        *inode.lock() = Content {
+            bytes: bytes.to_vec(),
+            synced: bytes.to_vec(),
+        };
+
+        // Only the name of this file becomes durable.
+        let unsynced = &mut disk.unsynced_names;
+        unsynced.retain(|(other, _)| !Arc::ptr_eq(other, &inode));
+        set_name(&mut disk.synced_names, inode, Some(name.to_owned()));
     }
 
-    /// Counts a change, and fails if its turn has come.
-    fn change(&self) -> io::Result<MutexGuard<'_, Disk>> {
-        let mut disk = self.0.lock();
-        disk.changes += 1;
-        if disk.failing.contains(&(disk.changes - 1)) {
-            return Err(io::Error::other("simulated I/O error"));
-        }
+    /// Locks the disk for a call that has no effect if it fails.
+    fn begin_change(&self) -> io::Result<MutexGuard<'_, Disk>> {
+        let mut disk = self.disk.lock();
+        disk.count_change()?;
         Ok(disk)
+    }
+
+    fn file(&self, inode: Inode) -> Box<dyn File> {
+        let directory = self.clone();
+        Box::new(SimulatedFile { directory, inode })
     }
 }
 
 impl Disk {
+    /// Counts a change, and fails if its turn has come.
+    fn count_change(&mut self) -> io::Result<()> {
+        let number = self.changes;
+        self.changes += 1;
+
+        if self.failing.contains(&number) {
+            return Err(io::Error::other("simulated I/O error"));
+        }
+        Ok(())
+    }
+
+    /// Returns true if the call that has just failed is the first to do so. Only that call has a
+    /// part of its effect, because a process that has ended makes no later calls.
+    const fn is_first_failure(&self) -> bool {
+        self.changes - 1 == self.failing.start
+    }
+
     fn used_bytes(&self) -> usize {
         self.names.values().map(|it| it.lock().bytes.len()).sum()
     }
@@ -133,51 +181,60 @@ impl Disk {
         self.names.get(name).cloned().ok_or_else(missing)
     }
 
+    /// Gives a file this name, or removes its name. The change is not durable.
     fn rename(&mut self, inode: Inode, name: Option<&str>) {
         let name = name.map(str::to_owned);
         set_name(&mut self.names, Arc::clone(&inode), name.clone());
         self.unsynced_names.push((inode, name));
     }
 
+    /// Extends a shorter file with zeros to this size, if the disk has the space.
     fn grow(&self, inode: &Inode, size: usize) -> io::Result<()> {
         let added = size.saturating_sub(inode.lock().bytes.len());
-        if added > 0
-            && self
-                .capacity
-                .is_some_and(|it| self.used_bytes() + added > it)
+        if added == 0 {
+            return Ok(());
+        }
+
+        // `used_bytes` locks each file, so this file is not locked here.
+        if let Some(capacity) = self.capacity
+            && self.used_bytes() + added > capacity
         {
             return Err(ErrorKind::StorageFull.into());
         }
+
         inode.lock().bytes.append(&mut vec![0; added]);
         Ok(())
     }
+}
 
-    /// Returns true if the call that has just failed is the first to do so. Only that call has a
-    /// part of its effect, because a process that has ended makes no later calls.
-    const fn is_first_failure(&self) -> bool {
-        self.changes - 1 == self.failing.start
+/// Removes the old name of a file, and gives it the new one, if there is one.
+fn set_name(names: &mut BTreeMap<String, Inode>, inode: Inode, name: Option<String>) {
+    names.retain(|_, other| !Arc::ptr_eq(other, &inode));
+    if let Some(name) = name {
+        names.insert(name, inode);
     }
 }
 
-fn set_name(names: &mut BTreeMap<String, Inode>, inode: Inode, name: Option<String>) {
-    names.retain(|_, other| !Arc::ptr_eq(other, &inode));
-    names.extend(name.map(|name| (name, inode)));
-}
-
 impl Content {
+    /// Keeps the old or the new size, and the old or the new content of each sector.
     fn lose_unsynced(&mut self, random: &mut Rng) {
-        if self.bytes != self.synced {
-            if random.bool() {
-                self.synced.resize(self.bytes.len(), 0);
-            }
-            copy_some_sectors(&self.bytes, &mut self.synced, random);
-            self.bytes.clone_from(&self.synced);
+        if self.bytes == self.synced {
+            return;
         }
+
+        let keeps_new_size = random.bool();
+        if keeps_new_size {
+            self.synced.resize(self.bytes.len(), 0);
+        }
+
+        copy_some_sectors(&self.bytes, &mut self.synced, random);
+        self.bytes.clone_from(&self.synced);
     }
 }
 
 fn copy_some_sectors(from: &[u8], to: &mut [u8], random: &mut Rng) {
-    let share = [0.0, 0.5, 0.9, 1.0][usize::from(random.u8(..4))];
+    let share = WRITTEN_SHARES[usize::from(random.u8(..4))];
+
     for (from, to) in from.chunks(SECTOR_BYTES).zip(to.chunks_mut(SECTOR_BYTES)) {
         if random.f64() < share {
             let common = from.len().min(to.len());
@@ -188,14 +245,12 @@ fn copy_some_sectors(from: &[u8], to: &mut [u8], random: &mut Rng) {
 
 impl Directory for SimulatedDirectory {
     fn list(&self) -> io::Result<BTreeSet<String>> {
-        Ok(self.0.lock().names.keys().cloned().collect())
+        Ok(self.disk.lock().names.keys().cloned().collect())
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(SimulatedFile(
-            self.clone(),
-            self.0.lock().inode(name)?,
-        )))
+        let inode = self.disk.lock().inode(name)?;
+        Ok(self.file(inode))
     }
 
     fn edit(&self, name: &str) -> io::Result<Box<dyn File>> {
@@ -204,17 +259,19 @@ impl Directory for SimulatedDirectory {
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
         let inode = Inode::default();
-        self.change()?.rename(Arc::clone(&inode), Some(name));
-        Ok(Box::new(SimulatedFile(self.clone(), inode)))
+        self.begin_change()?.rename(Arc::clone(&inode), Some(name));
+        Ok(self.file(inode))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut disk = self.change()?;
-        disk.inode(from).map(|inode| disk.rename(inode, Some(to)))
+        let mut disk = self.begin_change()?;
+        let inode = disk.inode(from)?;
+        disk.rename(inode, Some(to));
+        Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut disk = self.change()?;
+        let mut disk = self.begin_change()?;
         if let Ok(inode) = disk.inode(name) {
             disk.rename(inode, None);
         }
@@ -222,7 +279,7 @@ impl Directory for SimulatedDirectory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut disk = self.change()?;
+        let mut disk = self.begin_change()?;
         disk.synced_names = disk.names.clone();
         disk.unsynced_names.clear();
         Ok(())
@@ -235,57 +292,73 @@ impl Directory for SimulatedDirectory {
 
 impl File for SimulatedFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.1.lock().bytes.len() as u64)
+        Ok(self.inode.lock().bytes.len() as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let (content, start) = (self.1.lock(), to_usize(offset));
-        let bytes = content.bytes.get(start..start + buffer.len());
-        buffer.copy_from_slice(bytes.ok_or(ErrorKind::UnexpectedEof)?);
+        let content = self.inode.lock();
+        let start = to_usize(offset);
+
+        let Some(bytes) = content.bytes.get(start..start + buffer.len()) else {
+            return Err(ErrorKind::UnexpectedEof.into());
+        };
+        buffer.copy_from_slice(bytes);
         Ok(())
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let (Self(directory, inode), start) = (self, to_usize(offset));
+        let start = to_usize(offset);
+        let end = start + bytes.len();
         assert!(
             start.is_multiple_of(SECTOR_BYTES),
             "a write begins within a sector"
         );
-        let (result, end) = (directory.change().map(drop), start + bytes.len());
-        let mut disk = directory.0.lock();
+
+        let mut disk = self.directory.disk.lock();
+        let result = disk.count_change();
+
         if result.is_ok() {
-            disk.grow(inode, end)?;
-            inode.lock().bytes[start..end].copy_from_slice(bytes);
+            disk.grow(&self.inode, end)?;
+            self.inode.lock().bytes[start..end].copy_from_slice(bytes);
         } else if disk.is_first_failure() {
-            disk.grow(inode, end)?;
-            copy_some_sectors(bytes, &mut inode.lock().bytes[start..end], &mut disk.random);
+            // A failed write may have written any of its sectors.
+            disk.grow(&self.inode, end)?;
+            let mut content = self.inode.lock();
+            copy_some_sectors(bytes, &mut content.bytes[start..end], &mut disk.random);
         }
         result
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
-        self.0.change()?.grow(&self.1, to_usize(size))
+        let disk = self.directory.begin_change()?;
+        disk.grow(&self.inode, to_usize(size))
     }
 
     fn truncate(&self, size: u64) -> io::Result<()> {
-        let _disk = self.0.change()?;
-        self.1.lock().bytes.truncate(to_usize(size));
+        let _disk = self.directory.begin_change()?;
+        self.inode.lock().bytes.truncate(to_usize(size));
         Ok(())
     }
 
     fn punch_hole(&self, bytes: Range<u64>) -> io::Result<()> {
-        let (_disk, mut content) = (self.0.change()?, self.1.lock());
+        let _disk = self.directory.begin_change()?;
+        let mut content = self.inode.lock();
+
         let end = to_usize(bytes.end).min(content.bytes.len());
-        content.bytes[to_usize(bytes.start).min(end)..end].fill(0);
+        let start = to_usize(bytes.start).min(end);
+        content.bytes[start..end].fill(0);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let result = self.0.change().map(drop);
-        let (mut disk, content) = (self.0.0.lock(), &mut *self.1.lock());
+        let mut disk = self.directory.disk.lock();
+        let result = disk.count_change();
+
+        let content = &mut *self.inode.lock();
         if result.is_ok() {
             content.synced.clone_from(&content.bytes);
         } else if disk.is_first_failure() && disk.random.bool() {
+            // A failed sync may drop the changes, and no later sync brings them back.
             content.lose_unsynced(&mut disk.random);
         }
         result
@@ -294,7 +367,8 @@ impl File for SimulatedFile {
 
 impl fmt::Debug for SimulatedDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.0.lock().names.keys()).finish()
+        let disk = self.disk.lock();
+        f.debug_set().entries(disk.names.keys()).finish()
     }
 }
 

@@ -38,9 +38,11 @@ impl SystemDirectory {
     /// Opens a directory that exists.
     pub fn at(path: &Path) -> io::Result<Self> {
         let flags = OFlag::O_DIRECTORY.bits();
-        let handle = OpenOptions::new().read(true).custom_flags(flags).open(path);
+        let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
+        let handle = opened.map_err(|it| context(format_args!("open {}", path.display()), &it))?;
+
         Ok(Self {
-            handle: handle.map_err(|it| context(format_args!("open {}", path.display()), &it))?,
+            handle,
             path: path.to_owned(),
             block_bytes: BLOCK_BYTES,
         })
@@ -50,7 +52,11 @@ impl SystemDirectory {
     #[must_use]
     pub fn with_block_bytes(mut self, bytes: Option<usize>) -> Self {
         self.block_bytes = bytes.unwrap_or(BLOCK_BYTES);
-        assert!(self.block_bytes.is_power_of_two() && self.block_bytes >= SECTOR_BYTES);
+        assert!(
+            self.block_bytes.is_power_of_two() && self.block_bytes >= SECTOR_BYTES,
+            "a block of {} bytes is not a power of two, or is smaller than a sector",
+            self.block_bytes
+        );
         self
     }
 
@@ -58,25 +64,34 @@ impl SystemDirectory {
     pub fn names(path: &Path) -> io::Result<BTreeSet<String>> {
         let mut names = BTreeSet::new();
         for entry in fs::read_dir(path)? {
-            names.extend(entry?.file_name().into_string());
+            // A name that is not UTF-8 belongs to no file of a node.
+            if let Ok(name) = entry?.file_name().into_string() {
+                names.insert(name);
+            }
         }
         Ok(names)
     }
 
-    fn file(&self, name: &str, options: &mut OpenOptions) -> io::Result<Box<SystemFile>> {
-        // Without this flag, opening a named pipe would wait for its other end.
-        let options = options.mode(0o600).custom_flags(OFlag::O_NONBLOCK.bits());
-        let opened = options.open(self.path.join(name)).and_then(|file| {
-            let is_regular = file.metadata()?.is_file();
-            is_regular
-                .then_some(file)
-                .ok_or_else(|| io::Error::other("it is not a regular file"))
-        });
-        Ok(Box::new(SystemFile {
-            file: opened.map_err(|it| context(format_args!("open {name}"), &it))?,
-            name: name.to_owned(),
-        }))
+    fn open_file(&self, name: &str, options: &mut OpenOptions) -> io::Result<Box<SystemFile>> {
+        match open_regular_file(&self.path.join(name), options) {
+            Ok(file) => Ok(Box::new(SystemFile {
+                file,
+                name: name.to_owned(),
+            })),
+            Err(reason) => Err(context(format_args!("open {name}"), &reason)),
+        }
     }
+}
+
+fn open_regular_file(path: &Path, options: &mut OpenOptions) -> io::Result<fs::File> {
+    // Without this flag, opening a named pipe would wait for its other end.
+    options.mode(0o600).custom_flags(OFlag::O_NONBLOCK.bits());
+    let file = options.open(path)?;
+
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    Ok(file)
 }
 
 impl Directory for SystemDirectory {
@@ -85,19 +100,18 @@ impl Directory for SystemDirectory {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(self.file(name, OpenOptions::new().read(true))?)
+        Ok(self.open_file(name, OpenOptions::new().read(true))?)
     }
 
     fn edit(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(self.file(name, OpenOptions::new().write(true))?)
+        Ok(self.open_file(name, OpenOptions::new().write(true))?)
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
         let mut options = OpenOptions::new();
-        let created = self.file(
-            name,
-            options.read(true).write(true).create(true).truncate(true),
-        )?;
+        options.read(true).write(true).create(true).truncate(true);
+        let created = self.open_file(name, &mut options)?;
+
         // A file system without direct I/O refuses the flag, and uses the page cache.
         let _ = fcntl(&created.file, FcntlArg::F_SETFL(OFlag::O_DIRECT));
         Ok(created)
@@ -110,8 +124,9 @@ impl Directory for SystemDirectory {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.path.join(name)) {
+            Ok(()) => Ok(()),
             Err(reason) if reason.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(|it| context(format_args!("remove {name}"), &it)),
+            Err(reason) => Err(context(format_args!("remove {name}"), &reason)),
         }
     }
 
@@ -127,18 +142,33 @@ impl Directory for SystemDirectory {
 }
 
 impl SystemFile {
+    /// Adds the action and the name of the file to an error.
     fn named<T>(&self, action: &str, result: io::Result<T>) -> io::Result<T> {
         result.map_err(|reason| context(format_args!("{action} {}", self.name), &reason))
     }
 
+    /// Turns direct I/O off for this file.
     fn use_page_cache(&self) -> io::Result<()> {
-        Ok(fcntl(&self.file, FcntlArg::F_SETFL(OFlag::empty())).map(drop)?)
+        fcntl(&self.file, FcntlArg::F_SETFL(OFlag::empty()))?;
+        Ok(())
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        match self.file.write_all_at(bytes, offset) {
+            // Direct I/O needs larger blocks on this disk.
+            Err(reason) if reason.kind() == ErrorKind::InvalidInput => {
+                self.use_page_cache()?;
+                self.file.write_all_at(bytes, offset)
+            }
+            written => written,
+        }
     }
 }
 
 impl File for SystemFile {
     fn size(&self) -> io::Result<u64> {
-        self.named("read the size of", self.file.metadata().map(|it| it.len()))
+        let metadata = self.named("read the size of", self.file.metadata())?;
+        Ok(metadata.len())
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -148,36 +178,32 @@ impl File for SystemFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let write = || self.file.write_all_at(bytes, offset);
-        let written = match write() {
-            // Direct I/O needs larger blocks on this disk.
-            Err(reason) if reason.kind() == ErrorKind::InvalidInput => {
-                self.use_page_cache().and_then(|()| write())
-            }
-            written => written,
-        };
-        self.named("write", written)
+        self.named("write", self.write_all_at(bytes, offset))
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
-        let size = size.cast_signed();
-        let allocated = loop {
-            match fallocate(&self.file, FallocateFlags::empty(), 0, size) {
+        let is_unsupported = |result| matches!(result, Err(Errno::EOPNOTSUPP | Errno::ENOSYS));
+        let length = size.cast_signed();
+
+        let mut allocated = loop {
+            match fallocate(&self.file, FallocateFlags::empty(), 0, length) {
                 Err(Errno::EINTR) => {}
-                // glibc then writes one byte to each block, which direct I/O refuses.
-                Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {
-                    self.use_page_cache()?;
-                    break posix_fallocate(&self.file, 0, size);
-                }
                 allocated => break allocated,
             }
         };
-        let allocated = match allocated {
-            // The file system cannot reserve space, so a full disk fails a later write.
-            Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => self.file.set_len(size.cast_unsigned()),
-            allocated => allocated.map_err(io::Error::from),
-        };
-        self.named("allocate", allocated)
+
+        // Without that system call, glibc writes one byte to each block, which direct I/O refuses.
+        if is_unsupported(allocated) {
+            self.use_page_cache()?;
+            allocated = posix_fallocate(&self.file, 0, length);
+        }
+
+        // The file system cannot reserve space, so a full disk fails a later write.
+        if is_unsupported(allocated) {
+            return self.named("allocate", self.file.set_len(size));
+        }
+
+        self.named("allocate", allocated.map_err(io::Error::from))
     }
 
     fn truncate(&self, size: u64) -> io::Result<()> {
@@ -186,7 +212,9 @@ impl File for SystemFile {
 
     fn punch_hole(&self, bytes: Range<u64>) -> io::Result<()> {
         let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        let [start, length] = [bytes.start, bytes.end - bytes.start].map(u64::cast_signed);
+        let start = bytes.start.cast_signed();
+        let length = (bytes.end - bytes.start).cast_signed();
+
         let punched = fallocate(&self.file, flags, start, length);
         self.named("punch a hole in", punched.map_err(io::Error::from))
     }

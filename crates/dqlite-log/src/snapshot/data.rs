@@ -16,7 +16,7 @@ use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use super::Content;
 use crate::block_writer::{PIECE_BYTES, create_atomically, replace_file};
 use crate::directory::{Directory, File, read_start};
-use crate::encoding::{WORD, to_usize};
+use crate::encoding::{WORD, take_word, to_usize};
 use crate::names::SnapshotName;
 
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
@@ -24,6 +24,7 @@ const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 const LZ4_HAS_CHECKSUM: u8 = 0b100;
 const LZ4_HAS_SIZE: u8 = 0b1000;
 
+/// Creates the durable data as an LZ4 frame.
 pub(super) fn write_frame(
     directory: &dyn Directory,
     name: SnapshotName,
@@ -34,38 +35,50 @@ pub(super) fn write_frame(
         .content_size(Some(content.size()))
         .content_checksum(true)
         .block_size(BlockSize::Max256KB);
+
     create_atomically(directory, &name.data(), |output| {
         let mut encoder = FrameEncoder::with_frame_info(frame, output);
         content.write_to(&mut encoder)?;
-        Ok(encoder.try_finish()?)
+        encoder.try_finish()?;
+        Ok(())
     })
 }
 
+/// Creates the durable data without compression, and its checksum.
 pub(super) fn write_plain(
     directory: &dyn Directory,
     name: SnapshotName,
     content: &dyn Content,
 ) -> io::Result<()> {
     create_atomically(directory, &name.data(), |output| {
-        let mut summing = Summing(output, Hasher::new());
-        content.write_to(&mut summing)?;
-        let sum = summing.1.finalize().to_le_bytes();
-        replace_file(directory, &name.checksum(), &sum)
+        let mut writer = ChecksumWriter {
+            output,
+            hasher: Hasher::new(),
+        };
+        content.write_to(&mut writer)?;
+
+        // The checksum is durable before the data gets its name. Otherwise a crash could leave a
+        // snapshot without a checksum. That passes for one of upstream, and is never checked.
+        let checksum = writer.hasher.finalize();
+        replace_file(directory, &name.checksum(), &checksum.to_le_bytes())
     })
 }
 
 /// Computes the checksum of the bytes that pass through.
-struct Summing<W>(W, Hasher);
+struct ChecksumWriter<W> {
+    output: W,
+    hasher: Hasher,
+}
 
-impl<W: Write> Write for Summing<W> {
+impl<W: Write> Write for ChecksumWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.0.write(bytes)?;
-        self.1.update(&bytes[..written]);
+        let written = self.output.write(bytes)?;
+        self.hasher.update(&bytes[..written]);
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.output.flush()
     }
 }
 
@@ -75,31 +88,40 @@ pub(super) fn frame_content_bytes(
     name: SnapshotName,
 ) -> io::Result<Option<u64>> {
     let start = read_start(directory, &name.data(), 2 * WORD)?;
-    Ok(match start.strip_prefix(&LZ4_MAGIC) {
-        Some([flags, _, size @ ..]) if flags & LZ4_HAS_SIZE != 0 => {
-            size.first_chunk().copied().map(u64::from_le_bytes)
-        }
-        _ => None,
-    })
+
+    let Some([flags, _block_size, rest @ ..]) = start.strip_prefix(&LZ4_MAGIC) else {
+        return Ok(None);
+    };
+    if flags & LZ4_HAS_SIZE == 0 {
+        return Ok(None);
+    }
+
+    Ok(take_word(&mut &rest[..]))
 }
 
 /// The content of a snapshot in either format. The last read reports a wrong checksum.
 pub(super) enum Reader {
-    Frame {
-        decoder: Box<FrameDecoder<BufReader<Input>>>,
-        has_checksum: bool,
-        has_ended: bool,
-    },
-    Plain {
-        input: BufReader<Input>,
-        found: Hasher,
-        wanted: Option<Vec<u8>>,
-    },
+    Frame(FrameReader),
+    Plain(PlainReader),
+}
+
+pub(super) struct FrameReader {
+    decoder: Box<FrameDecoder<BufReader<Input>>>,
+    has_checksum: bool,
+    /// The decoder would look for another frame if it were called again.
+    has_ended: bool,
+}
+
+pub(super) struct PlainReader {
+    input: BufReader<Input>,
+    hasher: Hasher,
+    /// The bytes in the file of the checksum, if that file exists.
+    stored_checksum: Option<Vec<u8>>,
 }
 
 /// A file whose end is an error. The LZ4 decoder would take the end of the file between two blocks
 /// for the end of the frame, and skip the checksum.
-pub(super) struct Input {
+struct Input {
     file: Box<dyn File>,
     size: u64,
     offset: u64,
@@ -118,37 +140,34 @@ impl Reader {
             failure: None,
         };
         let input = BufReader::with_capacity(PIECE_BYTES.min(to_usize(size)), input);
-        if let Some(&[flags, ..]) =
-            read_start(directory, &name.data(), WORD)?.strip_prefix(&LZ4_MAGIC)
-        {
-            return Ok(Self::Frame {
+
+        let start = read_start(directory, &name.data(), WORD)?;
+        if let Some([flags, ..]) = start.strip_prefix(&LZ4_MAGIC) {
+            return Ok(Self::Frame(FrameReader {
                 decoder: Box::new(FrameDecoder::new(input)),
                 has_checksum: flags & LZ4_HAS_CHECKSUM != 0,
                 has_ended: false,
-            });
+            }));
         }
-        let wanted = match read_start(directory, &name.checksum(), WORD) {
+
+        // The read takes more than the four bytes, so a file that is too long does not match.
+        let stored_checksum = match read_start(directory, &name.checksum(), WORD) {
+            Ok(bytes) => Some(bytes),
             Err(reason) if reason.kind() == ErrorKind::NotFound => None,
-            read => Some(read?),
+            Err(reason) => return Err(reason),
         };
-        Ok(Self::Plain {
+        Ok(Self::Plain(PlainReader {
             input,
-            found: Hasher::new(),
-            wanted,
-        })
+            hasher: Hasher::new(),
+            stored_checksum,
+        }))
     }
 
     pub(super) const fn has_checksum(&self) -> bool {
-        matches!(
-            self,
-            Self::Frame {
-                has_checksum: true,
-                ..
-            } | Self::Plain {
-                wanted: Some(_),
-                ..
-            }
-        )
+        match self {
+            Self::Frame(frame) => frame.has_checksum,
+            Self::Plain(plain) => plain.stored_checksum.is_some(),
+        }
     }
 
     pub(super) fn file_bytes(&mut self) -> u64 {
@@ -156,49 +175,68 @@ impl Reader {
     }
 
     /// Describes the damage behind a failed read, or returns the error of the disk.
-    pub(super) fn explain(mut self, reason: &io::Error) -> io::Result<String> {
+    pub(super) fn describe_damage(mut self, reason: &io::Error) -> io::Result<String> {
         let input = self.input();
-        let what = format!("{reason}, before byte {}", consumed(input));
-        input.get_mut().failure.take().map_or(Ok(what), Err)
+        match input.get_mut().failure.take() {
+            Some(failure) => Err(failure),
+            None => Ok(format!("{reason}, before byte {}", consumed_bytes(input))),
+        }
     }
 
     fn input(&mut self) -> &mut BufReader<Input> {
         match self {
-            Self::Frame { decoder, .. } => decoder.get_mut(),
-            Self::Plain { input, .. } => input,
+            Self::Frame(frame) => frame.decoder.get_mut(),
+            Self::Plain(plain) => &mut plain.input,
         }
     }
 }
 
 impl Read for Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let is_at_end = |input: &BufReader<Input>| consumed(input) == input.get_ref().size;
+        // From here on, a result of 0 means the end of the content.
+        if buffer.is_empty() {
+            return Ok(0);
+        }
+
         match self {
-            _ if buffer.is_empty() => Ok(0),
-            Self::Frame {
-                has_ended: true, ..
-            } => Ok(0),
-            Self::Frame {
-                decoder, has_ended, ..
-            } => {
-                let read = decoder.read(buffer).map_err(frame_error)?;
-                if read == 0 && !is_at_end(decoder.get_ref()) {
-                    return Err(io::Error::other("more bytes follow the compressed data"));
-                }
-                *has_ended = read == 0;
-                Ok(read)
-            }
-            Self::Plain { input, found, .. } if !is_at_end(input) => input
-                .read(buffer)
-                .inspect(|read| found.update(&buffer[..*read])),
-            Self::Plain {
-                found,
-                wanted: Some(wanted),
-                ..
-            } if *wanted != found.clone().finalize().to_le_bytes() => {
-                Err(io::Error::other("wrong checksum"))
-            }
-            Self::Plain { .. } => Ok(0),
+            Self::Frame(frame) => frame.read(buffer),
+            Self::Plain(plain) => plain.read(buffer),
+        }
+    }
+}
+
+impl FrameReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.has_ended {
+            return Ok(0);
+        }
+
+        let read = self.decoder.read(buffer).map_err(describe_frame_error)?;
+        if read > 0 {
+            return Ok(read);
+        }
+
+        // The decoder has compared the checksum, which does not cover bytes behind the frame.
+        if !is_at_end(self.decoder.get_ref()) {
+            return Err(io::Error::other("more bytes follow the compressed data"));
+        }
+        self.has_ended = true;
+        Ok(0)
+    }
+}
+
+impl PlainReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !is_at_end(&self.input) {
+            let read = self.input.read(buffer)?;
+            self.hasher.update(&buffer[..read]);
+            return Ok(read);
+        }
+
+        let checksum = self.hasher.clone().finalize().to_le_bytes();
+        match &self.stored_checksum {
+            Some(stored) if *stored != checksum => Err(io::Error::other("wrong checksum")),
+            _ => Ok(0),
         }
     }
 }
@@ -209,21 +247,28 @@ impl Read for Input {
         if length == 0 && !buffer.is_empty() {
             return Err(io::Error::other("cut off"));
         }
+
         if let Err(reason) = self.file.read_at(&mut buffer[..length], self.offset) {
             self.failure = Some(reason);
             return Err(ErrorKind::Other.into());
         }
+
         self.offset += length as u64;
         Ok(length)
     }
 }
 
-fn consumed(input: &BufReader<Input>) -> u64 {
+/// The number of bytes that have left the buffer.
+fn consumed_bytes(input: &BufReader<Input>) -> u64 {
     input.get_ref().offset - input.buffer().len() as u64
 }
 
+fn is_at_end(input: &BufReader<Input>) -> bool {
+    consumed_bytes(input) == input.get_ref().size
+}
+
 /// Puts an error of the decoder into words.
-fn frame_error(error: io::Error) -> io::Error {
+fn describe_frame_error(error: io::Error) -> io::Error {
     match error.downcast() {
         Ok(lz4_flex::frame::Error::ContentChecksumError) => io::Error::other("wrong checksum"),
         Ok(other) => io::Error::other(format!("cannot be decompressed ({other})")),

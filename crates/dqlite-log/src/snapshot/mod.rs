@@ -39,7 +39,8 @@ pub trait Content: Send + Sync {
     /// All bytes in one block.
     fn to_bytes(&self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(to_usize(self.size()));
-        self.write_to(&mut bytes).map(|()| bytes)
+        self.write_to(&mut bytes)?;
+        Ok(bytes)
     }
 }
 
@@ -89,11 +90,21 @@ pub fn write(
         last: description.last,
         time_ms,
     };
+
     make_room(directory)?;
-    let meta = encode_meta(description);
-    let written = replace_file(directory, &name.meta(), &meta).and_then(|()| write_data(name));
-    // The first error is reported. The next snapshot or start removes what is left.
-    written.inspect_err(|_| drop(remove(directory, name)))
+
+    // The description comes first. A crash then leaves `snapshot-2-20-MS.meta` alone, which a start
+    // removes. In the other order, the loader could not tell the crash from a lost description.
+    let mut written = replace_file(directory, &name.meta(), &encode_meta(description));
+    if written.is_ok() {
+        written = write_data(name);
+    }
+
+    if written.is_err() {
+        // The first error is reported. The next snapshot or start removes what is left.
+        let _ = remove(directory, name);
+    }
+    written
 }
 
 /// Creates the durable data of a snapshot.
@@ -113,24 +124,32 @@ pub fn write_data(
 /// Keeps the two newest snapshots, and the segments with entries from `first_kept` on.
 pub fn remove_old_files(directory: &dyn Directory, first_kept: u64) -> io::Result<()> {
     let names = directory.list()?;
-    let kept: Vec<_> = names::snapshots(&names).into_iter().rev().take(2).collect();
-    if kept
-        .first()
-        .is_none_or(|newest| newest.last.index < first_kept)
-    {
-        return Err(io::Error::other(format!(
-            "no snapshot has entry {first_kept}"
-        )));
+    let newest_first = names::snapshots(&names).into_iter().rev();
+    let kept: Vec<SnapshotName> = newest_first.take(2).collect();
+
+    // Without a snapshot that has them, the entries before `first_kept` would be lost.
+    let is_covered = (kept.first()).is_some_and(|newest| newest.last.index >= first_kept);
+    if !is_covered {
+        let what = format!("no snapshot has entry {first_kept}");
+        return Err(io::Error::other(what));
     }
-    let is_old = |name: &&String| match SegmentName::parse(name) {
-        Some(SegmentName::Closed(_, last)) => last < first_kept,
-        _ => SnapshotName::parse(name).is_some_and(|it| !kept.contains(&it)),
-    };
-    // The loader accepts any of these files, so their removal needs no order and no sync.
-    names
-        .iter()
-        .filter(is_old)
-        .try_for_each(|name| directory.remove(name))
+
+    // The removals need no order and no sync. If a crash keeps `1-4` and loses `5-9`, or keeps half
+    // of an old snapshot, the loader sees that the newest snapshot covers those files.
+    for name in &names {
+        let is_old = if let Some(SegmentName::Closed(_, last)) = SegmentName::parse(name) {
+            last < first_kept
+        } else if let Some(snapshot) = SnapshotName::parse(name) {
+            !kept.contains(&snapshot)
+        } else {
+            false
+        };
+
+        if is_old {
+            directory.remove(name)?;
+        }
+    }
+    Ok(())
 }
 
 /// Reads and checks a snapshot. The outer error is one of the disk.
@@ -144,30 +163,47 @@ pub fn read<T>(
         Ok(description) => description,
         Err(what) => return Ok(Err(Damage::new(name.meta(), what))),
     };
+
     let mut reader = Reader::open(directory, name)?;
     let has_checksum = reader.has_checksum();
-    let decode_all = |input: &mut dyn Read| {
+
+    let decode_all = |input: &mut dyn Read| -> io::Result<T> {
         let state = decode(input, has_checksum)?;
-        // Only the last read compares the checksum.
-        io::copy(input, &mut io::sink()).map(|_| state)
+        // The decoder may stop before the end, and only the last read compares the checksum.
+        io::copy(input, &mut io::sink())?;
+        Ok(state)
     };
-    let state = if reader.file_bytes() < THREADED_BYTES {
+    let decoded = if reader.file_bytes() < THREADED_BYTES {
         decode_all(&mut reader)
     } else {
         read_ahead::with(&mut reader, decode_all)?
     };
-    Ok(match state.map_err(io::Error::downcast) {
-        Ok(state) => Ok((description, state)),
-        Err(Ok(DiskFailure(reason))) => return Err(reason),
-        Err(Err(reason)) => Err(Damage::new(name.data(), reader.explain(&reason)?)),
-    })
+
+    let reason = match decoded {
+        Ok(state) => return Ok(Ok((description, state))),
+        Err(reason) => reason,
+    };
+
+    // A failure of the disk must not pass for damage, or a repair would set a good snapshot aside.
+    // The decoder marks its own failures, and the reader remembers those of the snapshot's file.
+    match reason.downcast::<DiskFailure>() {
+        Ok(DiskFailure(failure)) => Err(failure),
+        Err(reason) => {
+            let what = reader.describe_damage(&reason)?;
+            Ok(Err(Damage::new(name.data(), what)))
+        }
+    }
 }
 
-/// Removes a snapshot durably. The data goes first, because data without its description counts as
-/// damage.
+/// Removes a snapshot durably.
 pub fn remove(directory: &dyn Directory, name: SnapshotName) -> io::Result<()> {
-    let remove = |file: &String| directory.remove(file).and_then(|()| directory.sync());
-    name.files().iter().try_for_each(remove)
+    // The data goes first, and each step is synced. Otherwise a crash could leave the data without
+    // its description, which counts as damage, or without its checksum, which hides damage.
+    for file in name.files() {
+        directory.remove(&file)?;
+        directory.sync()?;
+    }
+    Ok(())
 }
 
 /// Removes the older of two snapshots before a third is written, if three would exceed twice the
@@ -177,41 +213,56 @@ fn make_room(directory: &dyn Directory) -> io::Result<()> {
     let (Some(newest), Some(older)) = (all.pop_last(), all.pop_last()) else {
         return Ok(());
     };
-    let stored = directory.open(&newest.data())?.size()?;
-    if stored >= LARGE_BYTES
-        && stored / 2 > data::frame_content_bytes(directory, newest)?.unwrap_or(stored) / 3
-    {
+
+    let file_bytes = directory.open(&newest.data())?.size()?;
+    if file_bytes < LARGE_BYTES {
+        return Ok(());
+    }
+
+    // This is `3 * file_bytes > 2 * content_bytes`. The size of the content comes from the disk,
+    // so its product could overflow.
+    let content_bytes = data::frame_content_bytes(directory, newest)?.unwrap_or(file_bytes);
+    if file_bytes / 2 > content_bytes / 3 {
         remove(directory, older)?;
     }
     Ok(())
 }
 
 fn encode_meta(description: &Description) -> Vec<u8> {
-    let (members, mut rest) = (members::encode(&description.members), Vec::new());
-    put_words(
-        &mut rest,
-        &[description.members_index, members.len() as u64],
-    );
-    rest.extend(members);
+    let members = members::encode(&description.members);
+    let members_bytes = members.len() as u64;
+
+    let mut covered = Vec::new();
+    put_words(&mut covered, &[description.members_index, members_bytes]);
+    covered.extend(members);
+
     let mut bytes = Vec::new();
-    put_words(&mut bytes, &[FORMAT, checksum([&rest[..]]).into()]);
-    [bytes, rest].concat()
+    put_words(&mut bytes, &[FORMAT, checksum([&covered[..]]).into()]);
+    bytes.extend(covered);
+    bytes
 }
 
+/// `last` comes from the name of the file. The error describes the damage.
 fn decode_meta(last: Position, bytes: &[u8]) -> Result<Description, String> {
     let mut rest = bytes;
-    let [format, sum, members_index, _] =
-        take_words(&mut rest).ok_or_else(|| format!("cut off at byte {}", bytes.len()))?;
+    let Some([format, stored_checksum, members_index, _members_bytes]) = take_words(&mut rest)
+    else {
+        return Err(format!("cut off at byte {}", bytes.len()));
+    };
+
     if format != FORMAT {
         return Err(format!("format {format} at byte 0, not {FORMAT}"));
     }
-    if sum != u64::from(checksum([&bytes[2 * WORD..]])) {
+    if stored_checksum != u64::from(checksum([&bytes[2 * WORD..]])) {
         return Err("wrong sum at byte 8".to_owned());
     }
     if last.term == 0 || last.index == 0 {
         return Err("the name has an impossible term or index".to_owned());
     }
-    let members = members::decode(rest).ok_or("an invalid list of members at byte 32")?;
+
+    let Some(members) = members::decode(rest) else {
+        return Err("an invalid list of members at byte 32".to_owned());
+    };
     Ok(Description {
         last,
         members,

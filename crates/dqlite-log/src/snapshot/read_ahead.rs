@@ -18,35 +18,57 @@ pub(super) fn with<T>(
     consume: impl FnOnce(&mut dyn Read) -> T,
 ) -> io::Result<T> {
     thread::scope(|scope| {
-        let ((send_filled, filled), (send_used, used)) = (channel(), channel());
+        let (filled_sender, filled_receiver) = channel();
+        let (used_sender, used_receiver) = channel();
+
         let thread = thread::Builder::new().name("dqlite-read".to_owned());
-        thread.spawn_scoped(scope, move || produce(source, used, &send_filled))?;
-        Ok(consume(&mut Consumer {
-            filled,
-            used: send_used,
+        thread.spawn_scoped(scope, move || {
+            produce(source, used_receiver, &filled_sender);
+        })?;
+
+        // The consumer is dropped before the scope joins the thread. That closes both channels, and
+        // so ends the thread even if `consume` has stopped early.
+        let mut consumer = Consumer {
+            filled: filled_receiver,
+            used: used_sender,
             current: Cursor::default(),
             has_ended: false,
-        }))
+        };
+        Ok(consume(&mut consumer))
     })
 }
 
-/// Ends with the source, or with the consumer.
+/// Fills new buffers, and then those that the consumer returns. Ends with the source, or with the
+/// consumer.
 fn produce(mut source: impl Read, used: Receiver<Vec<u8>>, filled: &Sender<Filled>) {
-    for mut buffer in vec![Vec::new(); BUFFERS].into_iter().chain(used) {
-        buffer.resize(BUFFER_BYTES, 0);
-        let read = loop {
-            match source.read(&mut buffer) {
-                Err(reason) if reason.kind() == ErrorKind::Interrupted => {}
-                read => break read,
-            }
+    let new_buffers = vec![Vec::new(); BUFFERS];
+
+    for buffer in new_buffers.into_iter().chain(used) {
+        let result = fill(&mut source, buffer);
+        let is_last = match &result {
+            Ok(buffer) => buffer.is_empty(),
+            Err(_) => true,
         };
-        let is_last = !matches!(read, Ok(1..));
-        let read = read.map(|bytes| {
-            buffer.truncate(bytes);
-            buffer
-        });
-        if filled.send(read).is_err() || is_last {
+
+        let consumer_has_stopped = filled.send(result).is_err();
+        if consumer_has_stopped || is_last {
             return;
+        }
+    }
+}
+
+/// Reads once, and returns the buffer with only the bytes that were read.
+fn fill(source: &mut impl Read, mut buffer: Vec<u8>) -> Filled {
+    buffer.resize(BUFFER_BYTES, 0);
+
+    loop {
+        match source.read(&mut buffer) {
+            Ok(read) => {
+                buffer.truncate(read);
+                return Ok(buffer);
+            }
+            Err(reason) if reason.kind() == ErrorKind::Interrupted => {}
+            Err(reason) => return Err(reason),
         }
     }
 }
@@ -60,14 +82,19 @@ struct Consumer {
 
 impl Read for Consumer {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.current.position() == self.current.get_ref().len() as u64 && !self.has_ended {
-            let next = self.filled.recv().map_err(io::Error::other)??;
+        let is_exhausted = self.current.position() == self.current.get_ref().len() as u64;
+
+        if is_exhausted && !self.has_ended {
+            // The channel is closed if an earlier read has returned the error of the source.
+            let filled = self.filled.recv().map_err(io::Error::other)?;
+            let next = filled?;
             self.has_ended = next.is_empty();
-            // The other thread may have reached the end.
-            let _ = self
-                .used
-                .send(mem::replace(&mut self.current, Cursor::new(next)).into_inner());
+
+            // The other thread may have reached the end, and takes no buffer then.
+            let exhausted = mem::replace(&mut self.current, Cursor::new(next));
+            let _ = self.used.send(exhausted.into_inner());
         }
+
         self.current.read(buffer)
     }
 }
