@@ -1,7 +1,18 @@
 //! The one loader. The start, `doctor` and `recover` all get their verdict here.
 //!
-//! [`load`] changes nothing. It reads the newest intact snapshot and all segments, and `chain`
-//! decides which entries continue the snapshot. `repair` then makes the files say the same.
+//! | step | module | job |
+//! |---|---|---|
+//! | 1 | `snapshots`, `segment` | read the newest intact snapshot and all segments |
+//! | 2 | `placement` | gives the entries of each segment their indexes |
+//! | 3 | `chain` | decides which segments continue the snapshot, and what the others are |
+//! | 4 | this one | reports the damage, and what a caller must tolerate |
+//! | 5 | `repair` | makes the files say the same |
+//!
+//! [`load`] takes the first four steps, and changes no file. So a caller can refuse a damaged
+//! directory, and leave it as it was.
+//!
+//! The files may hold any bytes, and what they hold is reported as [`Damage`]. The assertions of
+//! the loader check only its own results.
 
 mod chain;
 mod placement;
@@ -11,9 +22,9 @@ mod snapshots;
 use std::collections::BTreeSet;
 use std::{io, panic, thread};
 
-use self::chain::Fate;
-use self::placement::Placed;
-use self::snapshots::{Flaw, Snapshots, read_snapshots};
+use self::chain::Verdict;
+use self::placement::PlacedSegment;
+use self::snapshots::{Defect, Snapshots, read_snapshots};
 use crate::damage::Damage;
 use crate::directory::Directory;
 use crate::entry::{Entry, Position};
@@ -29,7 +40,7 @@ pub struct Loaded<T> {
     pub metadata: Metadata,
     /// The newest intact snapshot.
     pub snapshot: Option<LoadedSnapshot<T>>,
-    /// Damage to data that was synced. A node must not use the log without a word.
+    /// Damage to data that was synced. A node must not use the log without reporting it.
     pub damage: Vec<Damage>,
     /// Damage that costs nothing, because the snapshot or another segment has the entries.
     pub harmless_damage: Vec<Damage>,
@@ -38,10 +49,11 @@ pub struct Loaded<T> {
     /// True if the node has stored entries behind the readable ones.
     pub is_cut: bool,
     /// All segments, by the index of their first entry.
-    segments: Vec<(Placed, Fate)>,
-    /// The files of snapshots that are incomplete, and of those that are damaged.
-    unfinished: Vec<String>,
-    damaged_snapshots: Vec<String>,
+    segments: Vec<(PlacedSegment, Verdict)>,
+    /// The files of unusable snapshots whose loss costs nothing.
+    snapshot_files_to_remove: Vec<String>,
+    /// The files of the snapshots that `damage` names.
+    snapshot_files_to_set_aside: Vec<String>,
 }
 
 /// An intact snapshot.
@@ -69,17 +81,9 @@ pub enum Tolerance {
 /// Reads and judges a directory, and changes nothing. Fails only if the disk does.
 pub fn load<T: Send>(directory: &dyn Directory, decode: Decode<'_, T>) -> io::Result<Loaded<T>> {
     let names = directory.list()?;
-    let (snapshots, segments) = read_files(directory, &names, decode)?;
-    let newest = names::snapshots(&names).last().map(|it| it.last);
-    let base = snapshots
-        .intact
-        .as_ref()
-        .map(|it| it.name.last)
-        .unwrap_or_default();
-    let segments = chain::judge(
-        base,
-        placement::place(segments, base, newest.unwrap_or_default()),
-    );
+    let newest_snapshot = names::snapshots(&names).pop_last();
+    let (snapshots, segments) = read_files(directory, &names, newest_snapshot, decode)?;
+
     let mut loaded = Loaded {
         metadata: Metadata::default(),
         snapshot: snapshots.intact,
@@ -87,149 +91,184 @@ pub fn load<T: Send>(directory: &dyn Directory, decode: Decode<'_, T>) -> io::Re
         harmless_damage: Vec::new(),
         needs: Tolerance::None,
         is_cut: false,
-        segments,
-        unfinished: Vec::new(),
-        damaged_snapshots: Vec::new(),
+        segments: Vec::new(),
+        snapshot_files_to_remove: Vec::new(),
+        snapshot_files_to_set_aside: Vec::new(),
     };
+
+    let base = loaded.base();
+    let placed = placement::place(segments, base, newest_snapshot);
+    loaded.segments = chain::judge(base, placed);
+
+    // The metadata is compared with the log, so it is read when the log is known.
     let (metadata, damage) = Metadata::load(directory, &names, loaded.end().term)?;
-    (loaded.metadata, loaded.damage) = (metadata, damage);
-    loaded.judge_snapshots(&names, snapshots.unusable);
-    loaded.judge_segments();
+    loaded.metadata = metadata;
+    loaded.damage = damage;
+
+    // The snapshots come first. A damaged snapshot leaves a gap before the segments behind it, and
+    // the report names the cause instead of the gap.
+    loaded.report_snapshots(&names, snapshots.unusable);
+    if !loaded.damage.is_empty() {
+        loaded.needs = Tolerance::Salvage;
+    }
+    loaded.report_segments();
+
+    assert_eq!(
+        loaded.damage.is_empty(),
+        loaded.needs == Tolerance::None,
+        "the loader needs {:?} for {:?}",
+        loaded.needs,
+        loaded.damage
+    );
     Ok(loaded)
 }
 
 impl<T> Loaded<T> {
     /// The index of the first entry, which is at most the one behind the snapshot.
     pub fn first_index(&self) -> u64 {
-        self.log()
-            .next()
-            .map_or(self.base().index + 1, |it| it.first)
+        match self.log().next() {
+            Some(oldest) => oldest.first_index,
+            None => self.base().index + 1,
+        }
     }
 
     /// The readable entries.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.log().flat_map(|it| &it.segment.entries)
+        self.log().flat_map(|placed| &placed.segment.entries)
     }
 
     /// The readable entries, without a copy.
     pub fn into_entries(self) -> impl Iterator<Item = Entry> {
-        let log = self
-            .segments
-            .into_iter()
-            .filter(|(_, fate)| fate.is_in_log());
-        log.flat_map(|(it, _)| it.segment.entries)
+        let segments = self.segments.into_iter();
+        let log = segments.filter(|(_, verdict)| verdict.is_in_log());
+        log.flat_map(|(placed, _)| placed.segment.entries)
     }
 
     /// The highest term and the last index in snapshot and entries; zeros without both.
     pub fn end(&self) -> Position {
-        Position {
-            term: self
-                .entries()
-                .map(|it| it.term)
-                .fold(self.base().term, u64::max),
-            index: self
-                .log()
-                .last()
-                .map_or(self.base().index, |it| it.end() - 1),
+        let mut end = self.base();
+
+        // The last entry need not have the highest term: libdqlite's recovery writes the term 1.
+        for entry in self.entries() {
+            end.term = end.term.max(entry.term);
         }
+
+        if let Some(newest) = self.log().last() {
+            end.index = newest.next_index() - 1;
+        }
+        end
     }
 
+    /// The last entry of the intact snapshot; zeros without one.
     fn base(&self) -> Position {
-        self.snapshot
-            .as_ref()
-            .map(|it| it.name.last)
-            .unwrap_or_default()
+        match &self.snapshot {
+            Some(snapshot) => snapshot.name.last,
+            None => Position::default(),
+        }
     }
 
-    fn log(&self) -> impl Iterator<Item = &Placed> {
-        self.segments
-            .iter()
-            .filter(|(_, fate)| fate.is_in_log())
-            .map(|(it, _)| it)
+    /// The segments that form the log, oldest first.
+    fn log(&self) -> impl Iterator<Item = &PlacedSegment> {
+        let segments = self.segments.iter();
+        let log = segments.filter(|(_, verdict)| verdict.is_in_log());
+        log.map(|(placed, _)| placed)
     }
 
-    fn judge_snapshots(&mut self, names: &BTreeSet<String>, unusable: Vec<(SnapshotName, Flaw)>) {
-        let has_gap = self
-            .segments
-            .iter()
-            .any(|(_, fate)| matches!(fate, Fate::Unreachable(_)));
-        let (base, end) = (self.base().index, self.end().index);
-        for (name, flaw) in unusable {
-            let is_needed = name.last.index > end;
-            let lacks = |file: String, what: &str| {
-                Some(Damage::new(
-                    file,
-                    format!("{what}, and the log does not reach back to its beginning"),
-                ))
-            };
-            let damage = match flaw {
-                Flaw::Damaged(damage) => Some(damage),
-                Flaw::Empty if is_needed => lacks(name.data(), "is empty"),
-                Flaw::NoDescription if is_needed => lacks(name.meta(), "is missing"),
-                Flaw::NoData if is_needed && has_gap && end == base => {
-                    lacks(name.data(), "is missing")
-                }
-                _ => None,
-            };
+    /// Reports the unusable snapshots, and decides what the repair does with their files.
+    fn report_snapshots(
+        &mut self,
+        names: &BTreeSet<String>,
+        unusable: Vec<(SnapshotName, Defect)>,
+    ) {
+        let last_index = self.end().index;
+        let has_page_file = names.contains(names::PAGES);
+
+        let has_gap = (self.segments.iter()).any(|(_, it)| matches!(it, Verdict::Unreachable(_)));
+        let log_is_detached = has_gap && last_index == self.base().index;
+
+        for (name, defect) in unusable {
             let files = name.files().into_iter().filter(|it| names.contains(it));
-            if let (Some(damage), false, true) = (&damage, is_needed, names.contains(names::PAGES))
-            {
-                // The older root and the log have all entries, and the page file keeps that root.
-                self.harmless_damage.push(damage.clone());
-                self.unfinished.extend(files);
-            } else if let Some(damage) = damage {
-                self.is_cut |= is_needed;
-                self.damage.push(damage);
-                self.damaged_snapshots.extend(files);
-            } else {
-                self.unfinished.extend(files);
+            let is_needed = name.last.index > last_index;
+
+            match defect.into_damage(name, is_needed, log_is_detached) {
+                None => self.snapshot_files_to_remove.extend(files),
+                // `snapshot-1-8-MS` is damaged, but `snapshot-1-4-MS` and the segment `5-9` have
+                // all entries. The page file still has the pages of the older snapshot.
+                Some(damage) if has_page_file && !is_needed => {
+                    self.harmless_damage.push(damage);
+                    self.snapshot_files_to_remove.extend(files);
+                }
+                Some(damage) => {
+                    self.is_cut |= is_needed;
+                    self.damage.push(damage);
+                    self.snapshot_files_to_set_aside.extend(files);
+                }
             }
         }
     }
 
-    fn judge_segments(&mut self) {
-        if !self.damage.is_empty() {
-            self.needs = Tolerance::Salvage;
-        }
-        for (placed, fate) in &self.segments {
-            let named = |what: &str| Damage::new(placed.segment.name.to_string(), what);
-            match fate.problem() {
-                // The first gap explains why all later segments are out of reach.
-                Some(_) if self.is_cut && matches!(fate, Fate::Unreachable(_)) => {}
-                Some(what) => self.damage.push(named(what)),
-                None => self.harmless_damage.extend(placed.damage().map(named)),
+    /// Reports the damaged and the misplaced segments, and raises `needs` for them.
+    fn report_segments(&mut self) {
+        for (placed, verdict) in &self.segments {
+            let file = placed.segment.name.to_string();
+
+            let Some(problem) = verdict.problem() else {
+                if let Some(damage) = placed.damage() {
+                    self.harmless_damage.push(Damage::new(file, damage));
+                }
+                continue;
+            };
+
+            // Damage in `5-9` also puts `10-12` and `open-013` out of reach. Only `5-9` is named.
+            let is_consequence = self.is_cut && matches!(verdict, Verdict::Unreachable(_));
+            if !is_consequence {
+                self.damage.push(Damage::new(file, problem));
             }
-            self.is_cut |= fate.problem().is_some();
+            self.is_cut = true;
         }
-        self.needs = self
-            .needs
-            .max(chain::needed_tolerance(&self.segments, self.end().index));
+
+        let needed = chain::needed_tolerance(&self.segments, self.end().index);
+        self.needs = self.needs.max(needed);
     }
 }
 
-/// Reads a large snapshot on a second thread, beside the segments.
+/// Reads the snapshots and the segments. A large snapshot is read on a second thread.
 fn read_files<T: Send>(
     directory: &dyn Directory,
     names: &BTreeSet<String>,
+    newest_snapshot: Option<SnapshotName>,
     decode: Decode<'_, T>,
 ) -> io::Result<(Snapshots<T>, Vec<Segment>)> {
-    let snapshots = || read_snapshots(directory, names, decode);
-    let segments = names::segments(names)
-        .into_iter()
-        .map(|it| Segment::read(directory, it));
-    let newest = names::snapshots(names).pop_last();
-    if newest.map_or(Ok(0), |it| directory.open(&it.data())?.size())? < THREADED_BYTES {
-        return Ok((snapshots()?, segments.collect::<io::Result<_>>()?));
+    let snapshot_bytes = match newest_snapshot {
+        Some(name) => directory.open(&name.data())?.size()?,
+        None => 0,
+    };
+
+    if snapshot_bytes < THREADED_BYTES {
+        let snapshots = read_snapshots(directory, names, decode)?;
+        let segments = read_segments(directory, names)?;
+        return Ok((snapshots, segments));
     }
+
     thread::scope(|scope| {
-        let thread = thread::Builder::new().name("dqlite-load".to_owned());
-        let snapshots = thread.spawn_scoped(scope, snapshots)?;
-        let segments = segments.collect::<io::Result<_>>()?;
-        Ok((
-            snapshots
-                .join()
-                .unwrap_or_else(|it| panic::resume_unwind(it))?,
-            segments,
-        ))
+        let snapshot_thread = thread::Builder::new()
+            .name("dqlite-load".to_owned())
+            .spawn_scoped(scope, || read_snapshots(directory, names, decode))?;
+
+        let segments = read_segments(directory, names)?;
+
+        match snapshot_thread.join() {
+            Ok(snapshots) => Ok((snapshots?, segments)),
+            Err(payload) => panic::resume_unwind(payload),
+        }
     })
+}
+
+/// Reads all segments, in the order of their names.
+fn read_segments(directory: &dyn Directory, names: &BTreeSet<String>) -> io::Result<Vec<Segment>> {
+    let mut segments = Vec::new();
+    for name in names::segments(names) {
+        segments.push(Segment::read(directory, name)?);
+    }
+    Ok(segments)
 }

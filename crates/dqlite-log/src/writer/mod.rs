@@ -2,6 +2,14 @@
 //!
 //! After a crash within any call, the files hold a log without a gap. That log has every entry that
 //! was stored before the call and that the call does not remove.
+//!
+//! A segment has three names in its life:
+//!
+//! ```text
+//! tmp-segment-3   a spare: allocated and synced, with the format and no entry
+//! open-05         takes batches, from entry 5 on; each is one write and one sync
+//! 5-9             closed: cut behind its last batch, and never changed again
+//! ```
 
 mod spares;
 
@@ -10,7 +18,6 @@ use std::{io, mem};
 
 pub use self::spares::Spares;
 
-use self::spares::Spare;
 use crate::block_writer::{BlockWriter, Buffer};
 use crate::directory::{Directory, context};
 use crate::encoding::{WORD, to_usize};
@@ -50,8 +57,9 @@ enum State {
 #[derive(Debug)]
 struct OpenSegment {
     output: BlockWriter,
-    first: u64,
-    size: u64,
+    first_index: u64,
+    /// The size of the file, which is durable. No write goes beyond it.
+    file_bytes: u64,
     /// The end of the last batch that was synced.
     synced_bytes: u64,
     /// The end of the last padding.
@@ -61,7 +69,12 @@ struct OpenSegment {
 impl Writer {
     /// Continues a log that [`Loaded::repair`](crate::Loaded::repair) has left, at this index.
     pub fn new(directory: Arc<dyn Directory>, next_index: u64, segment_bytes: u64) -> Self {
-        assert!(next_index > 0 && segment_bytes.is_multiple_of(directory.block_bytes() as u64));
+        assert!(next_index > 0, "the log begins with entry 1");
+        assert!(
+            segment_bytes.is_multiple_of(directory.block_bytes() as u64),
+            "a segment of {segment_bytes} bytes ends within a block"
+        );
+
         Self {
             spares: Arc::new(Spares::new(Arc::clone(&directory), segment_bytes)),
             directory,
@@ -82,36 +95,59 @@ impl Writer {
         matches!(self.state, State::Broken)
     }
 
-    /// Appends entries with one sync. `first` is the index of the first one.
-    pub fn append(&mut self, first: u64, entries: &[Entry<&[u8]>]) -> io::Result<()> {
-        self.make_room(segment::batch_bytes(entries))?;
+    /// Appends entries with one sync. `first_index` is the index of the first one.
+    pub fn append(&mut self, first_index: u64, entries: &[Entry<&[u8]>]) -> io::Result<()> {
+        // Libdqlite reads the first words of another batch behind the last one, and aborts if the
+        // file ends within them.
+        let needed_bytes = segment::batch_bytes(entries) + BATCH_START_BYTES as u64;
+        if !self.has_room(needed_bytes) {
+            self.open_next_segment(needed_bytes)?;
+        }
+
+        // A broken writer does not know its next index, and has returned an error above.
         assert_eq!(
-            first, self.next_index,
+            first_index, self.next_index,
             "an append does not continue the log"
         );
         let State::Open(open) = &mut self.state else {
             unreachable!("an open segment has room");
         };
+        assert!(
+            open.synced_bytes + needed_bytes <= open.file_bytes,
+            "a batch goes beyond the durable size of its segment"
+        );
+
         if let Err(reason) = open.append(entries) {
             // Any part of the batch may be on the disk, and a second sync would prove nothing. So
-            // the segment ends with the last good sync. The first error is reported.
+            // the segment ends with the last good sync: if entry 8 fails in `open-05`, the segment
+            // becomes `5-7`. Otherwise the next entry 8 would follow the rest of the failed one.
+            // If closing fails too, the writer is broken. The first error is reported.
             let _ = self.close_segment();
             return Err(reason);
         }
+
         self.next_index += entries.len() as u64;
         Ok(())
     }
 
-    /// Closes the open segment. Call this before a snapshot is written: libdqlite counts an open
-    /// segment from the newest snapshot on if no closed segment is left.
+    /// Closes the open segment.
+    ///
+    /// Call this before a snapshot is written, for the sake of libdqlite's loader. That loader
+    /// ignores the index in the name of an open segment. If no closed segment is left beside
+    /// `open-05` and a snapshot up to entry 8, it takes entry 5 for entry 9.
     pub fn close_segment(&mut self) -> io::Result<()> {
         self.change_files(|directory| directory.sync())
     }
 
     /// Removes the entries from this index on.
     pub fn truncate(&mut self, index: u64) -> io::Result<()> {
-        self.change_files(|directory| remove_entries(directory, index))
-            .map_err(|it| context(format_args!("truncate the log at entry {index}"), &it))?;
+        assert!(index > 0, "the log begins with entry 1");
+
+        if let Err(reason) = self.change_files(|directory| remove_entries(directory, index)) {
+            let action = format_args!("truncate the log at entry {index}");
+            return Err(context(action, &reason));
+        }
+
         self.next_index = self.next_index.min(index);
         Ok(())
     }
@@ -124,54 +160,90 @@ impl Writer {
     ) -> io::Result<()> {
         self.change_files(|directory| {
             // The entries from `last` on contradict the snapshot, so they were never committed.
-            // They go first, because a loader could take them for the log behind the snapshot.
+            // They go first, because a loader could take them for the log behind the snapshot. The
+            // snapshot ends with entry 9 of term 2, and the log has `5-9` of term 1 and `10-12` of
+            // term 3. After a crash, `10-12` would continue the snapshot by its indexes and terms.
             remove_entries(directory, last)?;
+
+            // The earlier entries may be committed, so they stay until the snapshot is durable.
             write_snapshot()?;
+
+            // The snapshot covers the remaining segments, so a crash may keep any of them.
             for name in names::segments(&directory.list()?) {
                 directory.remove(&name.to_string())?;
             }
             directory.sync()
         })?;
+
         self.next_index = last + 1;
         Ok(())
     }
 
     /// Closes the open segment, and removes the spare ones.
     pub fn close(mut self) -> io::Result<()> {
-        self.spares.remove_all().and(self.close_segment())
+        // The segment is closed even if a spare stays. The first error is reported.
+        let removed = self.spares.remove_all();
+        let closed = self.close_segment();
+        removed.and(closed)
     }
 
-    /// Opens the next segment unless the open one has room for a batch of this size.
-    fn make_room(&mut self, batch_bytes: u64) -> io::Result<()> {
-        let limit = self.spares.segment_bytes;
-        // Libdqlite aborts on an open segment that ends within the first words of another batch.
-        let needed = batch_bytes + BATCH_START_BYTES as u64;
-        // A segment that has grown for one batch takes no other, so a snapshot can free it.
-        if matches!(&self.state, State::Open(open) if open.synced_bytes + needed <= limit) {
-            return Ok(());
+    /// Returns true if a segment is open, and takes so many more bytes.
+    fn has_room(&self, needed_bytes: u64) -> bool {
+        match &self.state {
+            // The limit is the usual size, not that of the file. So a segment that has grown for
+            // one batch takes no other, and a snapshot can free it.
+            State::Open(open) => open.synced_bytes + needed_bytes <= self.spares.segment_bytes,
+            State::Closed | State::Broken => false,
         }
-        let Spare { name, file, size } = self.spares.take(WORD as u64 + needed)?;
-        let first = self.next_index;
+    }
+
+    /// Closes the open segment, and opens one that takes so many bytes behind its format.
+    fn open_next_segment(&mut self, needed_bytes: u64) -> io::Result<()> {
+        // The spare comes first, because this is the step that fails on a full disk. The log has
+        // not changed yet, so the writer stays usable.
+        let spare = self.spares.take(WORD as u64 + needed_bytes)?;
+
+        // The name is durable before the first batch is written, because an append syncs only the
+        // file. Otherwise a crash could leave acknowledged entries in `tmp-segment-3`, which the
+        // next start removes.
+        let first_index = self.next_index;
         self.change_files(|directory| {
-            directory.rename(&name, &SegmentName::Open(first).to_string())?;
+            directory.rename(&spare.name, &SegmentName::Open(first_index).to_string())?;
             directory.sync()
         })?;
-        let buffer = match self.buffer.take() {
-            Some(buffer) => buffer,
-            None => Buffer::new(&*self.directory, to_usize(limit.min(MAX_WRITE_BYTES)))
-                .inspect_err(|_| self.state = State::Broken)?,
+
+        let buffer = match self.take_buffer() {
+            Ok(buffer) => buffer,
+            Err(reason) => {
+                // The directory has an open segment now, which `State::Closed` would deny.
+                self.state = State::Broken;
+                return Err(reason);
+            }
         };
-        let mut output = BlockWriter::new(file, buffer);
+
+        // The file has its format already. The buffer needs it too, because the first batch writes
+        // the first block again.
+        let mut output = BlockWriter::new(spare.file, buffer);
         segment::write_format(&mut output)?;
-        let synced_bytes = output.position();
+
         self.state = State::Open(OpenSegment {
+            synced_bytes: output.position(),
             output,
-            first,
-            size,
-            synced_bytes,
+            first_index,
+            file_bytes: spare.size,
             padded_bytes: 0,
         });
         Ok(())
+    }
+
+    /// The buffer of the last open segment, or a new one for the first.
+    fn take_buffer(&mut self) -> io::Result<Buffer> {
+        if let Some(buffer) = self.buffer.take() {
+            return Ok(buffer);
+        }
+
+        let bytes = self.spares.segment_bytes.min(MAX_WRITE_BYTES);
+        Buffer::new(&*self.directory, to_usize(bytes))
     }
 
     /// Closes the open segment and runs `change`, which must sync the directory. An error breaks
@@ -180,60 +252,111 @@ impl Writer {
         &mut self,
         change: impl FnOnce(&dyn Directory) -> io::Result<()>,
     ) -> io::Result<()> {
+        // The state is `Broken` until the last step has succeeded, so each `?` leaves it so.
         match mem::replace(&mut self.state, State::Broken) {
             State::Broken => {
                 return Err(io::Error::other("an earlier write to the log has failed"));
             }
             State::Closed => {}
-            State::Open(OpenSegment {
-                output,
-                first,
-                synced_bytes,
-                ..
-            }) => {
-                let (name, entries) = (SegmentName::Open(first), first..self.next_index);
-                segment::close(&*self.directory, name, output.file(), entries, synced_bytes)
-                    .map_err(|it| context(format_args!("close the segment {name}"), &it))?;
-                self.buffer = Some(output.into_parts().1);
+            State::Open(open) => {
+                let buffer = open.close(&*self.directory, self.next_index)?;
+                self.buffer = Some(buffer);
             }
         }
+
         change(&*self.directory)?;
+
         self.state = State::Closed;
         Ok(())
     }
 }
 
 impl OpenSegment {
+    /// Writes and syncs one batch. After an error, the caller must close the segment.
     fn append(&mut self, entries: &[Entry<&[u8]>]) -> io::Result<()> {
+        // The loader takes a bad batch for damage if another batch follows it.
+        assert_eq!(
+            self.output.position(),
+            self.synced_bytes,
+            "a batch follows one that is not synced"
+        );
+
         segment::write_batch(&mut self.output, entries)?;
-        let mut end = self.output.position();
-        if end > self.padded_bytes && end - self.synced_bytes < PADDING_BYTES / 2 {
-            end = (end + PADDING_BYTES).min(self.size);
-            self.padded_bytes = end;
+        let batch_end = self.output.position();
+
+        // See `PADDING_BYTES`. The padding ends with the file, whose size must not change.
+        let mut write_end = batch_end;
+        let is_small = batch_end - self.synced_bytes < PADDING_BYTES / 2;
+        if is_small && batch_end > self.padded_bytes {
+            write_end = (batch_end + PADDING_BYTES).min(self.file_bytes);
+            self.padded_bytes = write_end;
         }
-        self.output.flush_padded(end)?;
+
+        self.output.flush_padded(write_end)?;
         self.output.file().sync()?;
-        self.synced_bytes = self.output.position();
+
+        // Closing cuts the segment here, so this moves only after the sync has succeeded.
+        self.synced_bytes = batch_end;
         Ok(())
+    }
+
+    /// Closes the segment with the entries before `next_index`, and returns its buffer. The caller
+    /// syncs the directory.
+    fn close(self, directory: &dyn Directory, next_index: u64) -> io::Result<Buffer> {
+        let name = SegmentName::Open(self.first_index);
+        let entries = self.first_index..next_index;
+        assert_eq!(
+            entries.is_empty(),
+            self.synced_bytes == WORD as u64,
+            "{name} has {} synced bytes for the entries {entries:?}",
+            self.synced_bytes
+        );
+
+        let (file, buffer) = self.output.into_parts();
+        match segment::close(directory, name, &*file, entries, self.synced_bytes) {
+            Ok(()) => Ok(buffer),
+            Err(reason) => Err(context(format_args!("close the segment {name}"), &reason)),
+        }
     }
 }
 
-/// Removes the newest segment first, and syncs each step, so a crash leaves no gap.
+/// Removes the entries from `index` on, durably. All segments are closed.
+///
+/// The newest segment goes first, and each step is synced, so a crash leaves no gap. For the index
+/// 7, the directory passes through these states:
+///
+/// ```text
+/// 1-4   5-9   10-12
+/// 1-4   5-9
+/// 1-4   5-9   5-6     the loader takes the longer segment
+/// 1-4         5-6
+/// ```
+///
+/// If `5-9` went before `10-12`, a crash would leave a gap, and the node would not start. If `5-9`
+/// went before `5-6` is durable, a crash would lose the entries 5 and 6.
 fn remove_entries(directory: &dyn Directory, index: u64) -> io::Result<()> {
+    // The caller has just closed the open segment, and the loop may find nothing to sync.
     directory.sync()?;
+
     for name in names::segments(&directory.list()?).into_iter().rev() {
-        if let SegmentName::Closed(first, last) = name
-            && last >= index
-        {
-            if first < index {
-                let Segment { entries, bytes, .. } = Segment::read(directory, name)?;
-                let damaged = || io::Error::other(format!("{name} is damaged at byte {bytes}"));
-                let kept = entries.get(..to_usize(index - first)).ok_or_else(damaged)?;
-                segment::create_closed(directory, first, kept)?;
-            }
-            directory.remove(&name.to_string())?;
-            directory.sync()?;
+        let SegmentName::Closed(first, last) = name else {
+            continue;
+        };
+        if last < index {
+            continue;
         }
+
+        if first < index {
+            let segment = Segment::read(directory, name)?;
+            let Some(kept) = segment.entries.get(..to_usize(index - first)) else {
+                let what = format!("{name} is damaged at byte {}", segment.valid_bytes);
+                return Err(io::Error::other(what));
+            };
+            segment::create_closed(directory, first, kept)?;
+        }
+
+        directory.remove(&name.to_string())?;
+        directory.sync()?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write as _};
+use std::mem;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -12,6 +13,7 @@ use crate::encoding::WORD;
 use crate::names::TEMPORARY_PREFIX;
 use crate::segment;
 
+/// So many segments are kept ready.
 const SPARES: usize = 2;
 
 /// The spare segments of a [`Writer`](super::Writer). Another thread can prepare them.
@@ -19,12 +21,14 @@ const SPARES: usize = 2;
 pub struct Spares {
     directory: Arc<dyn Directory>,
     pub(super) segment_bytes: u64,
+    /// Never locked during I/O, so the writer does not wait for the thread that prepares.
     pool: Mutex<Pool>,
 }
 
 #[derive(Debug, Default)]
 struct Pool {
     ready: VecDeque<Spare>,
+    /// The number in the name of the newest spare.
     created: u64,
     /// The writer has taken a segment since the last refill.
     is_requested: bool,
@@ -40,11 +44,10 @@ pub(super) struct Spare {
 
 impl Spares {
     pub(super) fn new(directory: Arc<dyn Directory>, segment_bytes: u64) -> Self {
-        let pool = Mutex::default();
         Self {
             directory,
             segment_bytes,
-            pool,
+            pool: Mutex::default(),
         }
     }
 
@@ -56,8 +59,12 @@ impl Spares {
     /// Replaces the segments that were taken. After a failure the writer prepares its next
     /// segment itself, and gets the error then.
     pub fn prepare(&self) {
-        let is_requested = std::mem::take(&mut self.pool.lock().is_requested);
-        if is_requested && let Err(reason) = self.refill() {
+        let is_requested = mem::take(&mut self.pool.lock().is_requested);
+        if !is_requested {
+            return;
+        }
+
+        if let Err(reason) = self.refill() {
             tracing::debug!("prepare a segment: {reason}");
         }
     }
@@ -65,28 +72,41 @@ impl Spares {
     /// Returns a segment of at least this size.
     pub(super) fn take(&self, size: u64) -> io::Result<Spare> {
         let size = size.next_multiple_of(self.directory.block_bytes() as u64);
+
+        // A statement of its own releases the lock before `create` takes it.
         let ready = self.pool.lock().ready.pop_front();
-        let mut spare = ready.map_or_else(|| self.create(), Ok)?;
+        let mut spare = match ready {
+            Some(spare) => spare,
+            None => self.create()?,
+        };
+
         if size > spare.size {
             if let Err(reason) = spare.file.allocate(size) {
-                // The reserve must outlast an entry that is too large for the disk.
-                self.remove_if_failed(&spare.name, spare.file.truncate(spare.size))?;
+                // The reserve must outlast an entry that is too large for the disk. So the spare
+                // gives back what the failed call has allocated, and returns to the pool.
+                let restored = spare.file.truncate(spare.size);
+                self.remove_if_failed(&spare.name, restored)?;
                 self.pool.lock().ready.push_front(spare);
                 return Err(reason);
             }
-            // Libdqlite does not load a segment that ends within a torn batch.
-            self.remove_if_failed(&spare.name, spare.file.sync())?;
+
+            // The size is durable before the batch is written. Otherwise a crash could leave a
+            // file of 8 MiB with the beginning of a batch of 20 MiB, which both loaders refuse.
+            let synced = spare.file.sync();
+            self.remove_if_failed(&spare.name, synced)?;
             spare.size = size;
         }
+
         self.pool.lock().is_requested = true;
         Ok(spare)
     }
 
     pub(super) fn remove_all(&self) -> io::Result<()> {
-        let ready = std::mem::take(&mut self.pool.lock().ready);
-        ready
-            .iter()
-            .try_for_each(|spare| self.directory.remove(&spare.name))
+        let ready = mem::take(&mut self.pool.lock().ready);
+        for spare in &ready {
+            self.directory.remove(&spare.name)?;
+        }
+        Ok(())
     }
 
     fn refill(&self) -> io::Result<()> {
@@ -97,29 +117,45 @@ impl Spares {
         Ok(())
     }
 
+    /// Creates a spare of the usual size. Its name need not be durable, because it has no entry.
     fn create(&self) -> io::Result<Spare> {
         let name = {
             let mut pool = self.pool.lock();
             pool.created += 1;
             format!("{TEMPORARY_PREFIX}segment-{}", pool.created)
         };
-        let (file, size) = (self.directory.create(&name)?, self.segment_bytes);
-        let prepared = file.allocate(size).and_then(|()| self.initialize(file));
-        let file = self.remove_if_failed(&name, prepared)?;
-        Ok(Spare { name, file, size })
+
+        let empty = self.directory.create(&name)?;
+        let file = self.remove_if_failed(&name, self.initialize(empty))?;
+
+        Ok(Spare {
+            name,
+            file,
+            size: self.segment_bytes,
+        })
     }
 
-    /// The format is synced before any batch, because libdqlite refuses a torn batch without it.
+    /// Gives an empty file the size and the format of a segment, durably.
     fn initialize(&self, file: Box<dyn File>) -> io::Result<Box<dyn File>> {
-        let mut output = BlockWriter::new(file, Buffer::new(&*self.directory, WORD)?);
+        file.allocate(self.segment_bytes)?;
+
+        // The format is synced before any batch. Otherwise a crash could lose the first sector of
+        // the first batch and keep the second. Libdqlite refuses such a file for its format 0.
+        let buffer = Buffer::new(&*self.directory, WORD)?;
+        let mut output = BlockWriter::new(file, buffer);
         segment::write_format(&mut output)?;
         output.flush()?;
         output.file().sync()?;
-        Ok(output.into_parts().0)
+
+        let (file, _buffer) = output.into_parts();
+        Ok(file)
     }
 
     fn remove_if_failed<T>(&self, name: &str, result: io::Result<T>) -> io::Result<T> {
-        // The first error is reported. The next start removes the file in any case.
-        result.inspect_err(|_| drop(self.directory.remove(name)))
+        if result.is_err() {
+            // The first error is reported. The next start removes the file in any case.
+            let _ = self.directory.remove(name);
+        }
+        result
     }
 }
