@@ -1,20 +1,9 @@
 //! The data directory: its lock, the meaning of its files, and how they are written.
 //!
-//! ```text
-//! info.yaml     identity of the node, in the format of go-dqlite; written last on a first start
-//! cluster.yaml  last known members, in the format of go-dqlite
-//! cluster-id    the id of the cluster, once the node knows it
-//! last-backups  when each database was last backed up, for the metrics
-//! join          exists until the cluster has added the node
-//! forming       exists while the first start of raft is unfinished
-//! left          exists after this node has left or was removed
-//! former-*      the data that the node had before that, if it has joined again
-//! node.lock     locked while the node process runs
-//! copy.part     an incomplete copy of another member's data
-//! copy          a complete one that replaces raft's files
-//! ```
+//! The section "The data directory" of `docs/internals.md` lists all files.
 //!
-//! Files are written under a temporary name, synced and renamed, so they are complete or absent.
+//! This module writes a file under a temporary name, syncs it and renames it. So the file is
+//! complete or absent.
 //!
 //! A spare holds no raft data. So an identity without raft files only means lost data if the node
 //! was a voter or a stand-by; the directory of a spare starts as it is. Raft data without its
