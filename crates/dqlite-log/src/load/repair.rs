@@ -43,12 +43,17 @@ impl<T> Loaded<T> {
         // went first, the next load would take entry 9 for entry 5, behind `snapshot-1-4-MS`.
         self.repair_segments(directory)?;
 
+        // The data of a snapshot goes first, and each step is synced. Otherwise a crash could keep
+        // a damaged `snapshot-1-7-MS` without `checksum-1-7-MS`, and the next load would accept it.
         for name in &self.snapshot_files_to_set_aside {
             set_aside(directory, name)?;
+            directory.sync()?;
         }
         for name in &self.snapshot_files_to_remove {
             directory.remove(name)?;
+            directory.sync()?;
         }
+
         directory.sync()
     }
 

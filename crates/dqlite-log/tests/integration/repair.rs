@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use dqlite_log::names::SegmentName;
+use dqlite_log::names::{PAGES, SegmentName};
 use dqlite_log::{Entry, Loaded, Position, SimulatedDirectory, Writer};
 
 use crate::damage::{appends, changed, files, renamed};
@@ -148,4 +148,16 @@ fn open_segment_that_replaces_its_damaged_twin_stays() {
 fn entries_before_the_damage_of_a_closed_segment_stay() {
     let cut = damaged(&segment(&closed(5, 9), 1, 5..=9), &closed(5, 9));
     assert_survives_crashes(&[first_entries(), cut], 8);
+}
+
+#[test]
+fn damaged_snapshot_does_not_outlive_its_checksum() {
+    let log = segment(&closed(5, 9), 1, 5..=9);
+    let plain = damaged(&snapshot(1, 7), "snapshot-1-7-7");
+    let mut parts = vec![first_entries(), log, plain];
+    assert_survives_crashes(&parts, 9);
+
+    // Beside a page file, the snapshot is removed instead of set aside.
+    parts.push(Files::from([(PAGES.to_owned(), Vec::new())]));
+    assert_survives_crashes(&parts, 9);
 }
