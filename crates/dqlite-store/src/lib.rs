@@ -18,83 +18,62 @@
 //! that it has seen is committed. If leadership ends, the tip is lost, and so are the connections
 //! that may have seen it.
 
-mod authorizer;
-mod catch_up;
 mod checkpoint;
 mod commit;
-mod commit_delay;
 mod concurrent;
 mod connection;
-mod database;
 mod disk;
-mod ending;
 mod error;
-mod exclusive;
 mod format;
-mod functions;
-mod header;
 mod host;
 mod invariant;
-mod limits;
-mod overlay;
-mod page_cache;
-mod page_pool;
-mod read_set;
-mod repair;
-mod rowid_supply;
-mod rowids;
-mod schema_guard;
+mod page;
+mod sqlite;
 mod state;
 mod store;
 mod sync;
-mod transaction;
-mod upgrade;
-mod upload;
-#[cfg(target_os = "linux")]
-mod vacuum;
-mod vfs;
-mod view;
-mod watchers;
-mod write_lock;
+mod whole;
 
 pub use rusqlite;
-pub use write_lock::LockProbe;
 
-pub use crate::authorizer::{Action, ClientAuthorizer};
-pub use crate::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_BLOCKS};
+pub use crate::checkpoint::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_BLOCKS};
 pub use crate::checkpoint::inspect_snapshot;
+pub use crate::checkpoint::repair::{CheckPosition, Damage};
+pub use crate::commit::database::Watch;
+pub use crate::commit::pending::Ending;
+pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
+pub use crate::commit::write_lock::LockProbe;
 pub use crate::concurrent::inputs::Inputs;
-pub use crate::concurrent::uses::Use;
 pub use crate::connection::Connection;
-pub use crate::database::Watch;
+pub use crate::connection::rowid_supply::{
+    Claim, NewRows, ROWID_FUNCTION, Registration, Reserved, RowidSupply,
+};
+pub use crate::connection::upgrade::Restart;
 pub use crate::disk::PageFile;
-pub use crate::ending::Ending;
 pub use crate::error::{Error, in_database};
-pub use crate::exclusive::{IfExists, Target, Transfer};
 pub use crate::format::FormatError;
 pub use crate::format::entry::{Entry, check_entry, is_portable};
 pub use crate::format::snapshot::Snapshot;
-pub use crate::functions::{add_functions, built_in_function, is_own_function};
 pub use crate::host::{Host, Interrupt};
-#[cfg(target_os = "linux")]
-pub use crate::limits::temporary_file::set_data_directory;
-pub use crate::limits::{THREAD_STACK_BYTES, Violation, has_violation};
-pub use crate::page_pool::{PAGE_BYTES, Page, PageBuffer, prepare_blocks_with, release_free_pages};
-pub use crate::repair::{CheckPosition, Damage};
-pub use crate::rowid_supply::{
-    Claim, NewRows, ROWID_FUNCTION, Registration, Reserved, RowidSupply,
+pub use crate::page::pool::{
+    PAGE_BYTES, Page, PageBuffer, prepare_blocks_with, release_free_pages,
 };
+pub use crate::sqlite::authorizer::{Action, ClientAuthorizer};
+pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_function};
+#[cfg(target_os = "linux")]
+pub use crate::sqlite::limits::temporary_file::set_data_directory;
+pub use crate::sqlite::limits::{THREAD_STACK_BYTES, Violation, has_violation};
+pub use crate::sqlite::uses::Use;
+pub use crate::sqlite::vfs::change_counts::{ChangeCounts, Counts};
+#[cfg(target_os = "linux")]
+pub use crate::sqlite::vfs::crash::report_crashes;
+pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
+#[cfg(target_os = "linux")]
+pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::state::State;
 pub use crate::store::{Access, Settings, Statistics, Store};
-pub use crate::transaction::MAX_TRANSACTION_BYTES;
-pub use crate::upgrade::Restart;
-pub use crate::upload::Upload;
-pub use crate::vfs::change_counts::{ChangeCounts, Counts};
-#[cfg(target_os = "linux")]
-pub use crate::vfs::crash::report_crashes;
-pub use crate::vfs::extensions::{extension_names, load_extensions};
-#[cfg(target_os = "linux")]
-pub use crate::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
+pub use crate::whole::exclusive::{IfExists, Target, Transfer};
+pub use crate::whole::upload::Upload;
 
 /// The version of the linked SQLite, such as `3.53.4`.
 pub fn sqlite_version() -> &'static str {

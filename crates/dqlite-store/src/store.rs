@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::commit_delay::CommitDelay;
-use crate::database::{Database, Presence};
+use crate::commit::database::{Database, Presence};
+use crate::commit::delay::CommitDelay;
+use crate::commit::transaction::Changes;
+use crate::commit::write_lock::WriteLock;
 use crate::disk::{PageFile, forbid_access};
 use crate::error::Error;
 use crate::format::FormatError;
 use crate::format::entry::{Command, Entry, Frames};
 use crate::format::snapshot::Snapshot;
-use crate::header;
 use crate::host::Host;
 use crate::invariant::invariant;
+use crate::page::header;
 use crate::state::State;
 use crate::sync::lock;
-use crate::transaction::Changes;
-use crate::write_lock::WriteLock;
 
 /// The database in which a large restore collects its pages. The name is not UTF-8, so no client
 /// can open it.

@@ -10,9 +10,9 @@ use dqlite_log::File;
 use dqlite_log::names::PAGES;
 
 use super::cache::Cache;
-use super::table::Block;
+use super::link::Block;
 use crate::invariant::invariant;
-use crate::page_pool::{PAGE_BYTES, Page, PageBuffer};
+use crate::page::pool::{PAGE_BYTES, Page, PageBuffer};
 use crate::sync::lock;
 
 /// More damaged blocks are noted when these are repaired.

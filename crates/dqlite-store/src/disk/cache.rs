@@ -5,8 +5,8 @@
 
 use std::sync::Mutex;
 
-use super::table::Link;
-use crate::page_pool::{PAGE_BYTES, Page};
+use super::link::Link;
+use crate::page::pool::{PAGE_BYTES, Page};
 use crate::sync::lock;
 
 const SET_BLOCKS: usize = 16;

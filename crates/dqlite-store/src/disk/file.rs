@@ -11,11 +11,11 @@ use dqlite_log::{Directory, File};
 
 use super::blocks::{Blocks, check_access, offset};
 use super::cache::Cache;
+use super::link::{Block, Link};
 use super::root::{Root, RootEntry};
 use super::space::Space;
-use super::table::{Block, Link};
 use super::tree::Tree;
-use crate::page_pool::{PAGE_BYTES, Page};
+use crate::page::pool::{PAGE_BYTES, Page};
 use crate::sync::lock;
 
 /// The file `pages` of a data directory. It is created by the first checkpoint that needs it.

@@ -23,16 +23,16 @@
 mod blocks;
 mod cache;
 mod file;
+mod link;
 mod root;
 mod space;
 mod sweep;
-mod table;
 mod tree;
 mod writer;
 
 pub(crate) use self::blocks::forbid_access;
 pub use self::file::PageFile;
+pub(crate) use self::link::{Block, Place, page_checksum, page_hash};
 pub(crate) use self::root::{Root, RootEntry};
-pub(crate) use self::table::{Block, Place, page_checksum, page_hash};
 pub(crate) use self::tree::Tree;
 pub(crate) use self::writer::Update;

@@ -7,7 +7,7 @@
 
 use std::io::{self, Read};
 
-use super::table::{LINK_BYTES, Link};
+use super::link::{LINK_BYTES, Link};
 
 /// SQLite opens no database with a name of even half this length.
 const MAX_NAME_BYTES: u32 = 1024;

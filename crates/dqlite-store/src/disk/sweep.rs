@@ -13,9 +13,9 @@ use dqlite_log::snapshot;
 
 use super::blocks::{Blocks, offset};
 use super::file::PageFile;
+use super::link::{Block, Place};
 use super::root::Root;
 use super::space::{self, Slots};
-use super::table::{Block, Place};
 use crate::sync::lock;
 
 /// Checkpoints get a turn after so many holes.

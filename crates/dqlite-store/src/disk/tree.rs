@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use super::blocks::Blocks;
-use super::table::{Block, Link, Place};
-use crate::page_pool::Page;
+use super::link::{Block, Link, Place};
+use crate::page::pool::Page;
 
 pub(crate) struct Tree {
     blocks: Arc<Blocks>,

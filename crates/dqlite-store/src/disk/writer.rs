@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 
 use super::blocks::{Blocks, offset};
 use super::file::{Output, PageFile};
-use super::table::{Link, Place, page_hash, table_hash};
+use super::link::{Link, Place, page_hash, table_hash};
 use super::tree::Tree;
-use crate::page_pool::{PAGE_BYTES, Page, new_page};
+use crate::page::pool::{PAGE_BYTES, Page, new_page};
 
 /// The file is synced after so many blocks, so a commit finds no more of them in the disk's queue.
 const SYNC_BLOCKS: usize = 512;

@@ -28,8 +28,8 @@ use super::{
     FormatError, Problem, WORD_BYTES, check_page_count, check_page_number, put_name, read_array,
     read_name, read_word,
 };
-use crate::header;
-use crate::page_pool::{PAGE_BYTES, Page, new_page};
+use crate::page::header;
+use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
 
 const SUBJECT: &str = "an entry";

@@ -17,8 +17,8 @@ use super::{
     read_word,
 };
 use crate::error::in_database;
-use crate::header;
-use crate::page_pool::{PAGE_BYTES, Page, new_page};
+use crate::page::header;
+use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
 
 const SUBJECT: &str = "the snapshot";

@@ -1,0 +1,398 @@
+//! A SQLite connection to a database of the store.
+
+pub(crate) mod rowid_supply;
+pub(crate) mod upgrade;
+
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
+use std::time::Duration;
+
+use rusqlite::config::DbConfig;
+use rusqlite::limits::Limit;
+
+use self::rowid_supply::{Registration, RowidSupply};
+use self::upgrade::Restart;
+use crate::commit::database::Watch;
+use crate::commit::pending::Ending;
+use crate::commit::write_lock::LockProbe;
+use crate::error::Error;
+use crate::host::Interrupt;
+use crate::sqlite::authorizer::{ClientAuthorizer, Rules};
+use crate::sqlite::functions::{MAX_LENGTH_BYTES, add_functions};
+use crate::sqlite::limits::{Client, Violation, has_violation};
+use crate::sqlite::vfs;
+use crate::sqlite::vfs::change_counts::ChangeCounts;
+#[cfg(target_os = "linux")]
+use crate::sqlite::vfs::preupdate::{self, PreupdateHook};
+use crate::sqlite::view::schema_guard::SchemaGuard;
+use crate::sqlite::view::{View, Writes};
+use crate::store::{Access, Store};
+use crate::sync::lock;
+
+/// Instructions of SQLite's machine between two looks at the interrupt.
+const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 100;
+/// The page cache is small, because a miss mostly copies a page from the store's memory. Queries do
+/// not use it: any `mmap_size` lets them read all pages in place. Debian's default of
+/// `secure_delete` would rewrite and replicate each page of a dropped table.
+const SETTINGS: &str = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; \
+    PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -512; PRAGMA main.mmap_size = 1; \
+    PRAGMA secure_delete = FAST";
+
+/// The connection of one client.
+///
+/// Run one statement on [`Self::sqlite`], reset it, and call [`Self::finish_statement`]. Only that
+/// call makes changes visible, and only its result tells whether they are committed.
+pub struct Connection {
+    sqlite: rusqlite::Connection,
+    view: Arc<Mutex<View>>,
+    access: Access,
+    client_authorizer: Mutex<Option<ClientAuthorizer>>,
+    client: Arc<Client>,
+    change_counts: ChangeCounts,
+    /// `None` if the connection only reads.
+    rowids: Option<Arc<RowidSupply>>,
+}
+
+impl Connection {
+    /// Opens a database, which need not exist. Opening reads no page, not even the schema.
+    ///
+    /// A statement waits up to `busy_timeout` for the write lock, and then fails with
+    /// `SQLITE_BUSY`. An interrupt during the wait gives the same error.
+    pub fn open(
+        store: &Store,
+        name: &str,
+        access: Access,
+        busy_timeout: Duration,
+        interrupt: Arc<dyn Interrupt>,
+    ) -> Result<Self, Error> {
+        // These pragmas load the schema, so they run while the file is still empty.
+        let mut sqlite = vfs::open(name, access == Access::LeaderReadOnly)?;
+        sqlite.execute_batch(SETTINGS)?;
+        if vfs::extensions::are_loaded() {
+            // SQLite's default, which they expect: sqlite-vec walks a blob of 1.5 MiB per insert.
+            sqlite.execute_batch("PRAGMA cache_size = -2000")?;
+        }
+        sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
+        sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        sqlite.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_LENGTH_BYTES)?;
+
+        let view = View::open(
+            &store.shared,
+            name,
+            access,
+            busy_timeout,
+            Arc::clone(&interrupt),
+        )?;
+        let client = Arc::new(Client {
+            host: Arc::clone(&store.shared.host),
+            interrupt,
+            write_lock: view.write_lock(),
+            disabled_functions: Mutex::default(),
+        });
+        let view = Arc::new(Mutex::new(view));
+        vfs::attach(&sqlite, Arc::clone(&view))?;
+
+        let busy_view = Arc::clone(&view);
+        sqlite.busy_handler(Some(move |_| lock(&busy_view).should_retry()))?;
+        add_functions(&sqlite)?;
+        let polled = Arc::clone(&client);
+        // Some aggregates go on after a failed allocation, and report it only with their result.
+        let must_end = move || polled.must_end() || has_violation();
+        sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
+
+        let write_lock = client
+            .write_lock
+            .clone()
+            .filter(|_| access == Access::ReadWrite);
+        let rowids = write_lock.map(|it| RowidSupply::install(&sqlite, it));
+        let connection = Self {
+            rowids: rowids.transpose()?,
+            change_counts: ChangeCounts::install(&sqlite)?,
+            sqlite,
+            view,
+            access,
+            client_authorizer: Mutex::default(),
+            client,
+        };
+        connection.reset_schema()?;
+        Ok(connection)
+    }
+
+    /// SQLite's connection. Its authorizer, busy handler and progress handler must stay.
+    ///
+    /// SQLite names the column of `PRAGMA journal_mode` after its value, `wal`.
+    pub fn sqlite(&self) -> &rusqlite::Connection {
+        &self.sqlite
+    }
+
+    /// Lets `work` prepare or run a statement of the client, within the limits on stack, memory and
+    /// time. If the statement fails after a violation, `explain` gets the error, unless the failure
+    /// was a panic. The thread needs [`THREAD_STACK_BYTES`](crate::THREAD_STACK_BYTES).
+    pub fn limit<T, E>(
+        &self,
+        may_write: bool,
+        work: impl FnOnce() -> Result<T, E>,
+        explain: impl FnOnce(Violation, Option<E>) -> E,
+    ) -> Result<T, E> {
+        // `PRAGMA threads` would let a sort use threads that have no limits.
+        let _ = self.sqlite.set_limit(Limit::SQLITE_LIMIT_WORKER_THREADS, 0);
+        self.client.limit(may_write, work, explain)
+    }
+
+    /// Keeps the file of the temporary tables small. Call this after a statement that may have
+    /// created the file, or has filled it.
+    pub fn trim_temporary_database(&self) {
+        // With `secure_delete`, a DROP would copy the table into the journal. And SQLite undoes a
+        // write that has found no space only at the next read.
+        let sql = "PRAGMA temp.secure_delete = FAST; PRAGMA temp.schema_version";
+        if !self.has_only_main() {
+            // A failure only leaves the file larger.
+            let _ = self.sqlite.execute_batch(sql);
+        }
+    }
+
+    /// Runs VACUUM on the main database as a restore, within [`Self::limit`] and outside a
+    /// transaction. All members must be able to apply a [`Transfer::Reference`](crate::Transfer).
+    #[cfg(target_os = "linux")]
+    pub fn vacuum_by_restore(&self, store: &Store) -> Result<(), Error> {
+        use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+        assert_eq!(self.access, Access::ReadWrite, "a restore writes");
+        let (name, busy_timeout) = {
+            let view = lock(&self.view);
+            (view.name(), view.busy_timeout)
+        };
+        let target = crate::Target {
+            store,
+            name: &name,
+            busy_timeout,
+            interrupt: &*self.client.interrupt,
+        };
+        vfs::authorize(&self.sqlite, None)?;
+        // The session can outlive a panic, and must not do so without its authorizer.
+        let vacuumed = catch_unwind(AssertUnwindSafe(|| {
+            crate::whole::vacuum::run(&self.sqlite, target)
+        }));
+        self.authorize()?;
+        vacuumed.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// Shows the connection's place in the queue of the write lock; `None` if it only reads. Call
+    /// this on the thread that runs its statements.
+    pub fn lock_probe(&self) -> Option<LockProbe> {
+        self.client.write_lock.clone().map(LockProbe::new)
+    }
+
+    /// What the connection may do.
+    pub const fn access(&self) -> Access {
+        self.access
+    }
+
+    /// The size of the database.
+    pub fn bytes(&self) -> u64 {
+        u64::from(lock(&self.view).page_count()) * crate::PAGE_BYTES as u64
+    }
+
+    /// Makes these built-in functions fail in statements that write.
+    pub fn disable_functions(&self, names: Vec<String>) {
+        *lock(&self.client.disabled_functions) = names;
+    }
+
+    /// The results of `changes()` and `total_changes()`.
+    pub const fn change_counts(&self) -> &ChangeCounts {
+        &self.change_counts
+    }
+
+    /// Returns true if the connection may write, and the leadership of its opening has ended.
+    /// Its running statement is then interrupted, and it never writes again.
+    pub fn is_over(&self) -> bool {
+        self.client.is_over()
+    }
+
+    /// Returns true if the database was deleted since the opening. No statement can read it then,
+    /// nor a new database of the same name.
+    pub fn is_dropped(&self) -> bool {
+        lock(&self.view).is_dropped()
+    }
+
+    /// Returns true while the connection holds the write lock.
+    ///
+    /// `PRAGMA optimize` reads before it writes, and can fail with `SQLITE_BUSY_SNAPSHOT` outside a
+    /// transaction. The connection then has the lock: run the pragma again before
+    /// [`Self::finish_statement`].
+    pub fn is_writing(&self) -> bool {
+        lock(&self.view).is_writing()
+    }
+
+    /// Announces that the next statement writes. The statement then waits for the write lock before
+    /// it reads. Otherwise a write begins on the committed state, and mostly has to begin again on
+    /// the tip.
+    pub fn expect_write(&self) {
+        // A write to a temporary table needs no lock.
+        if self.access == Access::ReadWrite && self.has_only_main() {
+            lock(&self.view).expect_write();
+        }
+    }
+
+    /// Returns true if the connection has neither temporary tables nor an attached database.
+    pub fn has_only_main(&self) -> bool {
+        vfs::has_only_main(&self.sqlite)
+    }
+
+    /// Waits for the write lock on behalf of the next write, so that queries before it see the
+    /// state that it will change. Returns false if the open transaction reads an older state; its
+    /// write will then fail with `SQLITE_BUSY_SNAPSHOT`.
+    pub fn lock_tip(&self) -> Result<bool, Error> {
+        // The view reports any other reason at the end of the statement.
+        lock(&self.view).lock_tip().map_err(|_| Error::Busy)
+    }
+
+    /// Moves a read transaction to the newest state, after its write has failed with
+    /// `SQLITE_BUSY_SNAPSHOT`. It waits for the write lock. Call it before
+    /// [`Self::finish_statement`], and run the write again if it succeeds.
+    ///
+    /// `control` has the transaction's BEGIN and its statements about savepoints. If a page has
+    /// changed that the transaction has read, `repeat_queries` runs on the newest state, and
+    /// returns true if all results are the same. Otherwise the transaction keeps its state.
+    pub fn upgrade(
+        &self,
+        control: &[Box<str>],
+        repeat_queries: Option<impl FnOnce() -> bool>,
+    ) -> Result<(), Error> {
+        upgrade::run(&self.sqlite, &self.view, control, repeat_queries)
+    }
+
+    /// Call this at the start of a concurrent transaction. `None` if the connection only reads.
+    pub fn register_concurrent(&self) -> Option<Registration> {
+        let committed = lock(&self.view).committed_number();
+        Some(self.rowids()?.register(committed))
+    }
+
+    /// The number of the state that the open transaction has read. Later states have larger ones.
+    pub fn state_number(&self) -> Option<u64> {
+        lock(&self.view).state_number()
+    }
+
+    /// The source of the ids for concurrent inserts; `None` if the connection only reads.
+    pub fn rowids(&self) -> Option<&RowidSupply> {
+        self.rowids.as_deref()
+    }
+
+    /// Lets the statement of `work` write to private pages, without the write lock. All later
+    /// writes of the transaction must use this call. The transaction cannot commit: end it with
+    /// ROLLBACK or [`Self::restart`].
+    pub fn write_privately<T>(&self, work: impl FnOnce() -> T) -> T {
+        let set = |writes| {
+            lock(&self.view).writes = writes;
+            if let Some(rowids) = &self.rowids {
+                rowids.set_private(writes == Writes::Private);
+            }
+        };
+        set(Writes::Private);
+        let result = work();
+        set(Writes::Locked);
+        result
+    }
+
+    /// Waits for the write lock, and then rolls back, so that the transaction can be opened again
+    /// on the tip. Without the lock, the transaction stays as it is.
+    pub fn restart(&self) -> Result<Restart<'_>, Error> {
+        upgrade::restart(&self.sqlite, &self.view)
+    }
+
+    /// Wakes `waker` when a commit changes a page that the last statement may have read, or when
+    /// leadership ends. Returns `None` if there was such a commit already. No transaction is open.
+    pub fn watch(&self, waker: Waker) -> Option<Watch> {
+        lock(&self.view).watch(waker)
+    }
+
+    /// Makes `PRAGMA data_version` change only with the commits of others. Otherwise each deferred
+    /// transaction empties the page cache, to learn exactly which pages it reads.
+    pub fn keep_data_version(&self) {
+        lock(&self.view).keep_data_version();
+    }
+
+    /// Lets a client forbid more than the store does. SQLite prepares all statements again.
+    pub fn set_authorizer(&self, authorizer: Option<ClientAuthorizer>) -> rusqlite::Result<()> {
+        *lock(&self.client_authorizer) = authorizer;
+        self.authorize()
+    }
+
+    /// Sets or removes the hook. SQLite prepares all statements again, so that none skips it.
+    #[cfg(target_os = "linux")]
+    pub fn set_preupdate_hook(&self, hook: Option<PreupdateHook>) -> rusqlite::Result<()> {
+        preupdate::set_hook(&self.sqlite, hook)?;
+        self.authorize()
+    }
+
+    /// From now on, a transaction can begin to write only under this schema version, or under one
+    /// that this connection commits. Otherwise its statement fails before it changes anything.
+    pub fn expect_schema(&self, version: Option<u32>) {
+        lock(&self.view).schema_guard = SchemaGuard::Knows(version);
+    }
+
+    /// Returns the version of the schema if that is why the statement has failed. The connection
+    /// then holds the write lock, or writes privately: read the schema, expect it, and run the
+    /// statement again.
+    pub fn take_refused_schema(&self) -> Option<u32> {
+        let mut view = lock(&self.view);
+        let version = view.schema_guard.take_refused();
+        version.filter(|_| view.is_writing() || view.writes == Writes::Private)
+    }
+
+    /// Returns true in a write transaction, and from its commit to [`Self::finish_statement`].
+    /// What the connection writes meanwhile is published with it.
+    pub fn has_unpublished_writes(&self) -> bool {
+        lock(&self.view).has_unpublished_writes()
+    }
+
+    /// Sets the result of `last_insert_rowid()`, which a rollback does not restore.
+    pub fn set_last_insert_rowid(&self, rowid: i64) {
+        vfs::set_last_insert_rowid(&self.sqlite, rowid);
+    }
+
+    /// Call this after each statement once it is reset, and after a failed prepare.
+    ///
+    /// What SQLite has committed is published if the statement `succeeded`, and else discarded.
+    /// Unless a write transaction is still open, the write lock passes on, and the call waits until
+    /// all that the connection has seen is committed. An error replaces the statement's own result.
+    pub fn finish_statement(&self, succeeded: bool) -> Result<(), Error> {
+        self.wait(self.end_statement(succeeded))
+    }
+
+    /// The first half of [`Self::finish_statement`], which never blocks. Call [`Self::wait`] next.
+    pub fn end_statement(&self, succeeded: bool) -> Ending {
+        lock(&self.view).end_statement(succeeded, !self.sqlite.is_autocommit())
+    }
+
+    /// The second half of [`Self::finish_statement`].
+    pub fn wait(&self, ending: Ending) -> Result<(), Error> {
+        let mut view = lock(&self.view);
+        let result = view.wait(ending);
+        let has_stale_schema = view.take_stale_schema();
+        drop(view);
+        // The outcome of a commit matters more than a failure to clean up after it.
+        let reset = if has_stale_schema {
+            self.reset_schema()
+        } else {
+            Ok(())
+        };
+        result.and(reset)
+    }
+
+    /// Makes SQLite forget its schema, which no client may do, and then installs the authorizer.
+    fn reset_schema(&self) -> Result<(), Error> {
+        vfs::authorize(&self.sqlite, None)?;
+        let reset = self.sqlite.execute_batch("PRAGMA writable_schema = RESET");
+        self.authorize()?;
+        Ok(reset?)
+    }
+
+    fn authorize(&self) -> rusqlite::Result<()> {
+        let rules = Rules {
+            access: self.access,
+            client: lock(&self.client_authorizer).clone(),
+        };
+        vfs::authorize(&self.sqlite, Some(rules))
+    }
+}

@@ -1,0 +1,276 @@
+//! Gives the inserts of one connection ids that are not [in use](crate::concurrent::rowids).
+//!
+//! SQLite has no hook for the choice of a rowid. So a session adds a call of [`ROWID_FUNCTION`] to
+//! each row of an INSERT, and says before the statement what the function returns.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::{Connection, Error, Result, ffi};
+
+use crate::commit::write_lock::WriteLock;
+use crate::concurrent::rowids::Range;
+use crate::sqlite::vfs;
+use crate::sync::lock;
+
+/// Returns the rowid of a row, or NULL, which lets SQLite choose.
+///
+/// The first argument is the position of the row in VALUES, from 0. SQLite computes the id of a
+/// single row twice if the table has a BEFORE trigger, and both calls must agree. A row of a query
+/// has the position NULL. Other arguments are ignored.
+pub const ROWID_FUNCTION: &str = "_dqlite_rowid";
+/// A statement that needs more ids fails with `SQLITE_FULL`.
+const MAX_RESERVED: usize = 100_000;
+/// The writer's INSERT from a query begins where so many ids are free.
+const EXPECTED_QUERY_ROWS: usize = 100;
+
+/// The source of rowids of a connection that may write.
+pub struct RowidSupply {
+    write_lock: Arc<WriteLock>,
+    running: Mutex<Option<Running>>,
+    /// True while the connection writes to private pages. Such an insert takes no id from anybody.
+    is_private: AtomicBool,
+}
+
+/// The rows that an INSERT is about to add.
+pub struct NewRows {
+    /// The name of their table.
+    pub table: Arc<str>,
+    /// SQLite would give the first row the id behind this one.
+    pub largest_id: i64,
+    /// `None` if the rows come from a query.
+    pub count: Option<usize>,
+}
+
+/// Counts as an open concurrent transaction until it is dropped.
+pub struct Registration {
+    write_lock: Arc<WriteLock>,
+    oldest_state: u64,
+}
+
+/// The ids of one statement. They stay reserved until this value is dropped.
+pub struct Reserved {
+    write_lock: Arc<WriteLock>,
+    table: Arc<str>,
+    ids: Vec<i64>,
+}
+
+/// The ids of the writer's running INSERT. Nobody reserves them until this value is dropped.
+pub struct Claim<'a> {
+    supply: &'a RowidSupply,
+    /// The id of the first row, if SQLite's own choice would meet a reserved id.
+    skips_to: Option<i64>,
+}
+
+/// The running INSERT.
+struct Running {
+    ids: Ids,
+    /// The number of rows that its query has returned.
+    query_rows: usize,
+}
+
+enum Ids {
+    /// The ids of the first rows. SQLite chooses those of the others.
+    Listed(Vec<i64>),
+    /// Each row of a query reserves its id, which is above `largest_id`.
+    Reserving {
+        reserved: Reserved,
+        state: u64,
+        largest_id: i64,
+    },
+}
+
+impl RowidSupply {
+    pub(crate) fn install(sqlite: &Connection, write_lock: Arc<WriteLock>) -> Result<Arc<Self>> {
+        let supply = Arc::new(Self {
+            write_lock,
+            running: Mutex::default(),
+            is_private: AtomicBool::new(false),
+        });
+
+        let called = Arc::clone(&supply);
+        let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
+        sqlite.create_scalar_function(ROWID_FUNCTION, -1, flags, move |call| called.next(call))?;
+
+        let hooked = Arc::clone(&supply);
+        let hook = move |table: &[u8], rowid| {
+            if !hooked.is_private.load(Relaxed) {
+                lock(&hooked.write_lock.rowids).note_insert(table, rowid);
+            }
+        };
+        vfs::insert_hook::set(sqlite, Box::new(hook))?;
+        Ok(supply)
+    }
+
+    /// Returns true if inserts under the write lock may meet reserved ids.
+    pub fn has_concurrent_transactions(&self) -> bool {
+        lock(&self.write_lock.rowids).has_transactions()
+    }
+
+    /// Reserves the ids for the private INSERT of `work`, whose transaction reads the state with
+    /// the number `state`. Returns `None`, and does not call `work`, if no free ids are near.
+    pub fn reserve<T>(
+        &self,
+        rows: &NewRows,
+        state: u64,
+        work: impl FnOnce() -> T,
+    ) -> Option<(T, Reserved)> {
+        let mut reserved = Reserved {
+            write_lock: Arc::clone(&self.write_lock),
+            table: Arc::clone(&rows.table),
+            ids: Vec::new(),
+        };
+
+        if let Some(count) = rows.count {
+            reserved.add(state, rows.largest_id, count)?;
+            return Some((self.repeat(&reserved, work), reserved));
+        }
+
+        let reserving = Ids::Reserving {
+            reserved,
+            state,
+            largest_id: rows.largest_id,
+        };
+        match self.supply(reserving, work) {
+            (result, Ids::Reserving { reserved, .. }) => Some((result, reserved)),
+            (_, Ids::Listed(_)) => unreachable!("a statement keeps its kind of ids"),
+        }
+    }
+
+    /// Gives the reserved ids to the INSERT of `work`. The table must have none of them.
+    pub fn repeat<T>(&self, reserved: &Reserved, work: impl FnOnce() -> T) -> T {
+        self.supply(Ids::Listed(reserved.ids.clone()), work).0
+    }
+
+    /// Chooses consecutive ids that nobody has reserved. The connection holds the write lock.
+    /// `None` if the ids of the table run out, so that SQLite must choose at random.
+    pub fn claim(&self, rows: &NewRows) -> Option<Claim<'_>> {
+        let table = rows.table.as_bytes();
+        let of_sqlite = Range::behind(rows.largest_id, rows.count.unwrap_or(EXPECTED_QUERY_ROWS))?;
+
+        let mut rowids = lock(&self.write_lock.rowids);
+        let mut free = rowids.skip_reserved(table, of_sqlite)?;
+        if rows.count.is_none() {
+            free.last = i64::MAX;
+        }
+        rowids.claim(table, free);
+        drop(rowids);
+
+        Some(Claim {
+            supply: self,
+            skips_to: (free.first != of_sqlite.first).then_some(free.first),
+        })
+    }
+
+    /// `committed_state` is the number of a state that is committed before the first read.
+    pub(crate) fn register(&self, committed_state: u64) -> Registration {
+        lock(&self.write_lock.rowids).begin_transaction(committed_state);
+        Registration {
+            write_lock: Arc::clone(&self.write_lock),
+            oldest_state: committed_state,
+        }
+    }
+
+    pub(crate) fn set_private(&self, is_private: bool) {
+        self.is_private.store(is_private, Relaxed);
+    }
+
+    fn supply<T>(&self, ids: Ids, work: impl FnOnce() -> T) -> (T, Ids) {
+        *lock(&self.running) = Some(Running { ids, query_rows: 0 });
+        let result = work();
+        let running = lock(&self.running).take();
+        (result, running.expect("statements do not nest").ids)
+    }
+
+    /// The body of [`ROWID_FUNCTION`].
+    fn next(&self, call: &Context<'_>) -> Result<Option<i64>> {
+        let mut running = lock(&self.running);
+        let Some(running) = running.as_mut().filter(|_| !call.is_empty()) else {
+            let message = format!("{ROWID_FUNCTION}() is for the node's own use");
+            return Err(Error::UserFunctionError(message.into()));
+        };
+
+        let position = if let Some(position) = call.get::<Option<u32>>(0)? {
+            position as usize
+        } else {
+            running.query_rows += 1;
+            running.query_rows - 1
+        };
+
+        match &mut running.ids {
+            Ids::Listed(ids) => Ok(ids.get(position).copied()),
+            Ids::Reserving {
+                reserved,
+                state,
+                largest_id,
+            } => {
+                let full = || Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_FULL), None);
+                *largest_id = reserved.add(*state, *largest_id, 1).ok_or_else(full)?;
+                Ok(Some(*largest_id))
+            }
+        }
+    }
+}
+
+impl Reserved {
+    /// The table of the ids.
+    pub fn table(&self) -> &str {
+        &self.table
+    }
+
+    /// The ids, in the order of the rows.
+    pub fn ids(&self) -> &[i64] {
+        &self.ids
+    }
+
+    /// Returns true if a commit has inserted one of the ids since their reservation.
+    pub fn is_taken(&self) -> bool {
+        lock(&self.write_lock.rowids).is_taken(self.table.as_bytes(), &self.ids)
+    }
+
+    /// Reserves `count` more ids, and returns the last one.
+    fn add(&mut self, state: u64, largest_id: i64, count: usize) -> Option<i64> {
+        if self.ids.len() + count > MAX_RESERVED {
+            return None;
+        }
+        let table = self.table.as_bytes();
+        let range = lock(&self.write_lock.rowids).reserve(table, state, largest_id, count)?;
+        self.ids.extend(range.first..=range.last);
+        Some(range.last)
+    }
+}
+
+impl Claim<'_> {
+    /// Returns true if SQLite's own choice would meet a reserved id.
+    pub const fn must_skip(&self) -> bool {
+        self.skips_to.is_some()
+    }
+
+    /// Gives the first claimed id to the first row of the INSERT in `work`.
+    ///
+    /// SQLite chooses the ids of the other rows, so that they follow its rules. For example, a row
+    /// that `OR IGNORE` drops leaves its id to the next row, unless the table has AUTOINCREMENT.
+    pub fn skip<T>(&self, work: impl FnOnce() -> T) -> T {
+        let first = Vec::from_iter(self.skips_to);
+        self.supply.supply(Ids::Listed(first), work).0
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        lock(&self.write_lock.rowids).end_transaction(self.oldest_state);
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        lock(&self.write_lock.rowids).release(self.table.as_bytes(), &self.ids);
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        lock(&self.supply.write_lock.rowids).end_claim();
+    }
+}

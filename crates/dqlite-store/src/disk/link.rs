@@ -1,0 +1,193 @@
+//! The blocks of a tree, and the links to them. PURE.
+//!
+//! ```text
+//! table   up to 128 links, then zeros
+//! link    u32 slot, u32 slot of a second copy or 0, u64 checksum, 16 bytes of hash
+//! ```
+//!
+//! The *checksum* is XXH3 of the block, and finds damage. The *hash* is the first half of SHA-256,
+//! of a page or of the hashes in a table. Hashes ignore slots, so nodes can compare them.
+//!
+//! Tables and first pages are stored twice. The loss of one would cost more than its own content,
+//! and no peer has the slots in a table.
+
+use std::fmt;
+
+use sha2::{Digest as _, Sha256};
+use twox_hash::XxHash3_64;
+
+use crate::page::pool::PAGE_BYTES;
+
+/// The links in a full table.
+const FAN_OUT: u32 = 128;
+pub(super) const LINK_BYTES: usize = 32;
+
+type Bytes = [u8; PAGE_BYTES];
+
+/// Where a block is, and what it contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Link {
+    pub(super) slots: [u32; 2],
+    pub(crate) checksum: u64,
+    pub(crate) hash: u128,
+}
+
+/// A position in a tree. Level 0 has the pages; index 0 is the first block of a level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Place {
+    pub(crate) level: u8,
+    pub(crate) index: u32,
+}
+
+/// A stored page or table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Block {
+    pub(crate) place: Place,
+    pub(crate) link: Link,
+}
+
+/// The checksum of a page. Archives use the same, so an archiver needs only the tables.
+pub(crate) fn page_checksum(number: u32, page: &Bytes) -> u64 {
+    XxHash3_64::oneshot_with_seed(number.into(), page)
+}
+
+pub(crate) fn page_hash(page: &Bytes) -> u128 {
+    first_half(Sha256::new_with_prefix(page))
+}
+
+pub(super) fn table_hash(links: &[Link]) -> u128 {
+    let hashes: Vec<_> = links.iter().map(|link| link.hash.to_le_bytes()).collect();
+    first_half(Sha256::new_with_prefix(hashes.as_flattened()))
+}
+
+fn first_half(hasher: Sha256) -> u128 {
+    u128::from_le_bytes(*hasher.finalize().first_chunk().expect("32 bytes"))
+}
+
+impl Link {
+    pub(super) fn decode(bytes: &[u8; LINK_BYTES]) -> Self {
+        fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+            *bytes[offset..].first_chunk().expect("a link has the field")
+        }
+        Self {
+            slots: [0, 4].map(|offset| u32::from_le_bytes(field(bytes, offset))),
+            checksum: u64::from_le_bytes(field(bytes, 8)),
+            hash: u128::from_le_bytes(field(bytes, 16)),
+        }
+    }
+
+    pub(super) fn encode(self) -> [u8; LINK_BYTES] {
+        let mut bytes = [0; LINK_BYTES];
+        bytes[..8].copy_from_slice(self.slots.map(u32::to_le_bytes).as_flattened());
+        bytes[8..16].copy_from_slice(&self.checksum.to_le_bytes());
+        bytes[16..].copy_from_slice(&self.hash.to_le_bytes());
+        bytes
+    }
+
+    /// The slots of the block's copies.
+    pub(super) fn slots(self) -> impl Iterator<Item = u32> {
+        self.slots.into_iter().filter(|slot| *slot != 0)
+    }
+}
+
+impl Place {
+    pub(crate) const fn of_page(number: u32) -> Self {
+        Self {
+            level: 0,
+            index: number - 1,
+        }
+    }
+
+    /// The top of a tree with so many pages.
+    pub(crate) fn top(page_count: u32) -> Self {
+        let mut top = Self { level: 0, index: 0 };
+        while top.span() < page_count.into() {
+            top.level += 1;
+        }
+        top
+    }
+
+    /// The number of the first page at or below this place.
+    pub(crate) fn first_page(self) -> u32 {
+        u32::try_from(self.pages_before() + 1).unwrap_or(u32::MAX)
+    }
+
+    /// How many pages lie at or below this place, in a tree with `page_count` pages.
+    pub(crate) fn pages_within(self, page_count: u32) -> u64 {
+        u64::from(page_count)
+            .saturating_sub(self.pages_before())
+            .min(self.span())
+    }
+
+    /// The place on this level that leads to `self`.
+    pub(crate) fn ancestor(self, level: u8) -> Self {
+        let index = u64::from(self.index)
+            / Self {
+                level: level - self.level,
+                index: 0,
+            }
+            .span();
+        Self {
+            level,
+            index: u32::try_from(index).expect("a division"),
+        }
+    }
+
+    /// The places below this table, in a tree with `page_count` pages.
+    pub(crate) fn children(self, page_count: u32) -> impl Iterator<Item = Self> {
+        let (level, first) = (self.level - 1, self.index * FAN_OUT);
+        let places = (0..FAN_OUT).map(move |position| Self {
+            level,
+            index: first + position,
+        });
+        places.take_while(move |child| child.pages_within(page_count) > 0)
+    }
+
+    /// Reads the blocks below this table from its bytes.
+    pub(crate) fn parse_table(self, table: &Bytes, page_count: u32) -> Vec<Block> {
+        let links = table.as_chunks().0.iter().map(Link::decode);
+        let children = self.children(page_count).zip(links);
+        children
+            .map(|(place, link)| Block { place, link })
+            .collect()
+    }
+
+    /// Reads the block in this place from the bytes of the table above.
+    pub(super) fn find_in(self, table: &Bytes) -> Block {
+        let link = Link::decode(&table.as_chunks().0[(self.index % FAN_OUT) as usize]);
+        Block { place: self, link }
+    }
+
+    pub(crate) fn checksum(self, bytes: &Bytes) -> u64 {
+        page_checksum(
+            if self.level == 0 {
+                self.first_page()
+            } else {
+                0
+            },
+            bytes,
+        )
+    }
+
+    pub(crate) const fn is_stored_twice(self) -> bool {
+        self.level > 0 || self.index == 0
+    }
+
+    const fn span(self) -> u64 {
+        1 << (FAN_OUT.ilog2() * self.level as u32)
+    }
+
+    const fn pages_before(self) -> u64 {
+        (self.index as u64).saturating_mul(self.span())
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (first, last) = (self.first_page(), self.pages_before() + self.span());
+        match self.level {
+            0 => write!(formatter, "page {first}"),
+            _ => write!(formatter, "the table of pages {first} to {last}"),
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Functions that pad, repeat and reverse text. Lengths count characters.
+
+use rusqlite::functions::Context;
+use rusqlite::{Connection, Result};
+
+use super::add_pure;
+use super::arguments::{PART_BYTES, check_interrupt, integer, reserve_result, text};
+use crate::sqlite::limits::memory::Charge;
+
+pub(super) fn add(sqlite: &Connection) -> Result<()> {
+    add_pure(sqlite, "lpad", 3, |call| {
+        kept_and_padding(call).map(|(kept, padding)| padding + &kept)
+    })?;
+    add_pure(sqlite, "rpad", 3, |call| {
+        kept_and_padding(call).map(|(kept, padding)| kept + &padding)
+    })?;
+    add_pure(sqlite, "repeat", 2, |call| {
+        repeated(&text(call, 0)?, count(call, 1)?)
+    })?;
+    add_pure(sqlite, "reverse", 1, |call| {
+        let text = text(call, 0)?;
+        let mut charge = Charge::default();
+        reserve_result(&mut charge, text.len())?;
+        collect(text.chars().rev())
+    })
+}
+
+/// The text, cut to the wanted length, and what it then lacks.
+fn kept_and_padding(call: &Context<'_>) -> Result<(String, String)> {
+    let (length, fill) = (count(call, 1)?, text(call, 2)?);
+    let kept = collect(text(call, 0)?.chars().take(length))?;
+    let (lacking, fill_length) = (length - kept.chars().count(), fill.chars().count().max(1));
+    let mut padding = repeated(&fill, lacking / fill_length)?;
+    padding.extend(fill.chars().take(lacking % fill_length));
+    Ok((kept, padding))
+}
+
+fn repeated(text: &str, count: usize) -> Result<String> {
+    let mut charge = Charge::default();
+    reserve_result(&mut charge, text.len().saturating_mul(count))?;
+    Ok(text.repeat(count))
+}
+
+fn collect(characters: impl Iterator<Item = char>) -> Result<String> {
+    let (mut characters, mut text) = (characters.peekable(), String::new());
+    while characters.peek().is_some() {
+        check_interrupt()?;
+        text.extend(characters.by_ref().take(PART_BYTES));
+    }
+    Ok(text)
+}
+
+/// A negative number counts as 0.
+fn count(call: &Context<'_>, index: usize) -> Result<usize> {
+    Ok(usize::try_from(integer(call, index)?).unwrap_or(0))
+}

@@ -1,0 +1,297 @@
+//! One state of a database: the pages that have changed since a checkpoint, over that checkpoint.
+//!
+//! Only the methods that return `io::Result` read the disk, and raft's thread calls none of them.
+
+mod overlay;
+pub(crate) mod read_set;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fmt, io};
+
+use self::overlay::Overlay;
+use crate::disk::{Tree, Update, page_checksum, page_hash};
+use crate::page::pool::{PAGE_BYTES, Page, zero_page};
+
+/// The contents of a database at one moment. A clone is cheap and shares all pages.
+#[derive(Clone)]
+pub struct State {
+    /// The first page is always here, because raft's thread needs the header.
+    overlay: Overlay,
+    /// Has each page that the overlay lacks. Small data has no base.
+    base: Option<Arc<Tree>>,
+    page_count: u32,
+    /// The committed states of one line follow from each other by [`Self::with`].
+    line: u64,
+    /// The number of changes in the line. Each page of the overlay has the version that wrote it.
+    version: u64,
+    base_version: u64,
+}
+
+impl Default for State {
+    /// A state without pages, which begins a line.
+    fn default() -> Self {
+        Self {
+            overlay: Overlay::default(),
+            base: None,
+            page_count: 0,
+            line: new_line(),
+            version: 0,
+            base_version: 0,
+        }
+    }
+}
+
+impl State {
+    /// The size of the database file.
+    pub fn bytes(&self) -> u64 {
+        u64::from(self.page_count) * PAGE_BYTES as u64
+    }
+
+    /// The number of pages.
+    pub fn page_count(&self) -> u32 {
+        self.page_count
+    }
+
+    /// The pages in order. Together they are a SQLite file in WAL mode.
+    pub fn pages(&self) -> impl Iterator<Item = io::Result<Page>> {
+        (1..=self.page_count).filter_map(|number| self.page(number).transpose())
+    }
+
+    /// The page with this number, from 1; `None` behind the end.
+    pub fn page(&self, number: u32) -> io::Result<Option<Page>> {
+        match self.locate(number) {
+            None => Ok(None),
+            Some(Location::Memory(page)) => Ok(Some(Page::clone(page))),
+            Some(Location::Disk(base)) => base.page(number).map(Some),
+        }
+    }
+
+    /// The numbers and checksums of the pages that `other` lacks. This reads tables, but no page.
+    pub fn pages_not_in(&self, other: &Self) -> io::Result<Vec<(u32, u64)>> {
+        let mut pages = Vec::new();
+        self.visit_pages_not_in(other, |number, checksum| pages.push((number, checksum)))?;
+        Ok(pages)
+    }
+
+    /// Visits the pages of [`Self::pages_not_in`] in order, without that list.
+    pub fn visit_pages_not_in(
+        &self,
+        other: &Self,
+        mut visit: impl FnMut(u32, u64),
+    ) -> io::Result<()> {
+        for number in self.possible_differences(other)? {
+            let checksum = match self.locate(number) {
+                None => break,
+                _ if self.has_same_page(other, number)? => continue,
+                Some(Location::Memory(page)) => page_checksum(number, page),
+                Some(Location::Disk(base)) => base.page_link(number)?.checksum,
+            };
+            visit(number, checksum);
+        }
+        Ok(())
+    }
+
+    /// Finds the first page, and each page that has changed since the checkpoint.
+    pub(crate) fn page_in_memory(&self, number: u32) -> Option<&Page> {
+        self.overlay.get(number)
+    }
+
+    /// The page with the header. Each state of a database has one.
+    pub(crate) fn first_page(&self) -> &Page {
+        self.overlay
+            .get(1)
+            .expect("even a blank database has a page")
+    }
+
+    /// The state after a transaction that wrote `pages` and left `page_count` of them.
+    ///
+    /// As in a WAL, the last copy of a page counts, and pages behind the end are ignored.
+    pub(crate) fn with(&self, pages: impl Iterator<Item = (u32, Page)>, page_count: u32) -> Self {
+        let mut state = self.clone();
+        state.version += 1;
+        for (number, page) in pages.filter(|(number, _)| (1..=page_count).contains(number)) {
+            state.grow(number - 1);
+            state.set(number, page);
+        }
+        state.grow(page_count);
+        if page_count < state.page_count {
+            state.overlay.truncate(page_count);
+            state.page_count = page_count;
+        }
+        state
+    }
+
+    pub(crate) fn push(&mut self, page: Page) {
+        self.version += 1;
+        self.set(self.page_count + 1, page);
+    }
+
+    /// The same pages as the beginning of a new line.
+    pub(crate) fn fork(&self) -> Self {
+        let line = new_line();
+        Self {
+            line,
+            ..self.clone()
+        }
+    }
+
+    /// The pages that were written or removed since an earlier state, if memory can tell them.
+    pub(crate) fn changed_since(&self, before: &Self) -> Option<Vec<u32>> {
+        let is_known = (self.base_version..=self.version).contains(&before.version);
+        (self.line == before.line && is_known).then(|| {
+            let mut numbers = Vec::new();
+            self.overlay
+                .visit_newer(before.version, |number, _, _| numbers.push(number));
+            numbers.extend((self.page_count..before.page_count).map(|index| index + 1));
+            numbers
+        })
+    }
+
+    /// A sorted list that has at least all pages in which the two states differ.
+    pub(crate) fn possible_differences(&self, other: &Self) -> io::Result<Vec<u32>> {
+        if let Some(numbers) = self
+            .changed_since(other)
+            .or_else(|| other.changed_since(self))
+        {
+            return Ok(numbers);
+        }
+        let mut counts = [self.page_count, other.page_count];
+        counts.sort_unstable();
+        let mut numbers: Vec<u32> = (counts[0]..counts[1]).map(|index| index + 1).collect();
+        for state in [self, other] {
+            state
+                .overlay
+                .visit_newer(0, |number, _, _| numbers.push(number));
+        }
+        if let (Some(base), Some(other)) = (&self.base, &other.base) {
+            base.add_differences(other, &mut numbers)?;
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        Ok(numbers)
+    }
+
+    pub(crate) fn has_same_page(&self, other: &Self, number: u32) -> io::Result<bool> {
+        Ok(match (self.locate(number), other.locate(number)) {
+            (None, None) => true,
+            (None, _) | (_, None) => false,
+            (Some(Location::Memory(one)), Some(Location::Memory(other))) => one == other,
+            (Some(one), Some(other)) => one.hash(number)? == other.hash(number)?,
+        })
+    }
+
+    /// The state of a checkpoint that was read from the disk.
+    pub(crate) fn load(base: Arc<Tree>) -> io::Result<Self> {
+        let mut state = Self::default();
+        state.push(base.page(1)?);
+        state.page_count = base.page_count();
+        Ok(state.stored_as(Some(base)))
+    }
+
+    /// The tree of the last checkpoint.
+    pub(crate) const fn base(&self) -> Option<&Arc<Tree>> {
+        self.base.as_ref()
+    }
+
+    /// Returns true if the state differs from its base.
+    pub(crate) const fn is_changed(&self) -> bool {
+        self.version > self.base_version && self.page_count > 0
+    }
+
+    /// What a checkpoint must write; `None` if the base has all pages.
+    pub(crate) fn update(&self) -> Option<Update<'_>> {
+        self.is_changed().then(|| {
+            let mut pages = Vec::new();
+            self.overlay
+                .visit_newer(self.base_version, |number, _, page| {
+                    pages.push((number, page));
+                });
+            Update {
+                base: self.base.as_deref(),
+                pages,
+                page_count: self.page_count,
+            }
+        })
+    }
+
+    /// This state after a checkpoint has stored all its pages. Without a tree the pages are lost.
+    pub(crate) fn stored_as(&self, base: Option<Arc<Tree>>) -> Self {
+        self.on_base(base, self.version)
+    }
+
+    /// The same contents on the checkpoint of an earlier state, if that checkpoint frees pages.
+    pub(crate) fn rebased(&self, stored: &Self) -> Option<Self> {
+        let is_newer = (self.base_version + 1..=self.version).contains(&stored.version);
+        (self.line == stored.line && is_newer)
+            .then(|| self.on_base(stored.base.clone(), stored.version))
+    }
+
+    pub(crate) const fn is_in_line_with(&self, other: &Self) -> bool {
+        self.line == other.line
+    }
+
+    fn on_base(&self, base: Option<Arc<Tree>>, base_version: u64) -> Self {
+        let mut overlay = Overlay::default();
+        if let Some(first) = self.overlay.get(1) {
+            overlay.insert(1, base_version, Page::clone(first));
+        }
+        self.overlay
+            .visit_newer(base_version, |number, version, page| {
+                overlay.insert(number, version, Page::clone(page));
+            });
+        Self {
+            overlay,
+            base,
+            base_version,
+            ..*self
+        }
+    }
+
+    fn locate(&self, number: u32) -> Option<Location<'_>> {
+        let base = || {
+            self.base
+                .as_deref()
+                .filter(|_| (1..=self.page_count).contains(&number))
+        };
+        let in_memory = self.overlay.get(number).map(Location::Memory);
+        in_memory.or_else(|| base().map(Location::Disk))
+    }
+
+    fn set(&mut self, number: u32, page: Page) {
+        self.overlay.insert(number, self.version, page);
+        self.page_count = self.page_count.max(number);
+    }
+
+    /// The base may have old pages behind the end, so each new page goes into the overlay.
+    fn grow(&mut self, page_count: u32) {
+        while self.page_count < page_count {
+            self.set(self.page_count + 1, zero_page());
+        }
+    }
+}
+
+impl fmt::Debug for State {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "State({} pages)", self.page_count)
+    }
+}
+
+enum Location<'a> {
+    Memory(&'a Page),
+    Disk(&'a Tree),
+}
+
+impl Location<'_> {
+    fn hash(&self, number: u32) -> io::Result<impl Eq + use<>> {
+        match self {
+            Self::Memory(page) => Ok(page_hash(page)),
+            Self::Disk(base) => base.page_link(number).map(|link| link.hash),
+        }
+    }
+}
+
+fn new_line() -> u64 {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    LAST.fetch_add(1, Ordering::Relaxed)
+}

@@ -1,0 +1,209 @@
+//! Changes of a whole database: it is dropped, or gets the pages of another one or of a file.
+//!
+//! Each is one entry, so clients see the old database or the new one. Its author holds the write
+//! lock from a committed tip until the outcome.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::commit::database::{Database, Presence, replacing};
+use crate::commit::transaction::{Changes, SMALL_PAGES, fits_entry};
+use crate::commit::write_lock::{Ticket, WriteLock};
+use crate::error::{Error, in_database};
+use crate::host::{Host, Interrupt};
+use crate::page::header;
+use crate::page::pool::{PAGE_BYTES, Page};
+use crate::state::State;
+use crate::store::{Shared, Store};
+
+/// A larger entry would delay the commits of other databases.
+const PREFERRED_MAX_ENTRY_BYTES: u64 = 64 << 20;
+
+/// What happens to a database that has a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfExists {
+    /// The call fails with [`Error::NotEmpty`].
+    Fail,
+    /// The existing database is replaced.
+    Replace,
+}
+
+/// How the pages of a whole database reach the other nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transfer {
+    /// In one entry of format 1.
+    Entry,
+    /// The entry names a database that has the pages already. Such an entry is not
+    /// [portable](crate::is_portable).
+    Reference,
+}
+
+impl Transfer {
+    /// Chooses by the size. Fails with the reason why a member cannot apply a reference, if no
+    /// entry is large enough.
+    pub fn choose<E>(bytes: u64, check_members: impl FnOnce() -> Result<(), E>) -> Result<Self, E> {
+        if bytes <= PREFERRED_MAX_ENTRY_BYTES {
+            return Ok(Self::Entry);
+        }
+        match check_members() {
+            Ok(()) => Ok(Self::Reference),
+            Err(_) if fits_entry(bytes / PAGE_BYTES as u64) => Ok(Self::Entry),
+            Err(reason) => Err(reason),
+        }
+    }
+}
+
+/// A database to change as a whole.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    /// The store that has it.
+    pub store: &'a Store,
+    /// The name of the database.
+    pub name: &'a str,
+    /// How long to wait for its write lock.
+    pub busy_timeout: Duration,
+    /// Ends that wait.
+    pub interrupt: &'a dyn Interrupt,
+}
+
+impl Target<'_> {
+    /// Deletes the database. Its connections then fail with [`Error::Dropped`].
+    pub fn drop_database(self) -> Result<(), Error> {
+        let exclusive = self.lock(self.name.as_bytes())?;
+        let exists = exclusive.database.state(Presence::Opened).is_some();
+        exists.then_some(()).ok_or(Error::NoDatabase)?;
+        exclusive.commit(Changes::deletion(), None)
+    }
+
+    /// Gives the database the committed content of another one.
+    pub fn copy(self, source: &str, existing: IfExists, transfer: Transfer) -> Result<(), Error> {
+        let exclusive = self.lock_for(existing)?;
+        let state = self.store.stored_state(source).ok_or(Error::NoDatabase)?;
+        match transfer {
+            Transfer::Entry => exclusive.write(source.as_bytes(), &state),
+            Transfer::Reference => exclusive.refer_to(source.as_bytes()),
+        }
+    }
+
+    /// Fails if the database may not be replaced.
+    pub(crate) fn check(self, existing: IfExists) -> Result<(), Error> {
+        let state = self.store.state(self.name);
+        let has_schema = state.is_some_and(|state| header::has_schema(state.first_page()));
+        if existing == IfExists::Fail && has_schema {
+            return Err(Error::NotEmpty);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn lock_for(self, existing: IfExists) -> Result<Exclusive, Error> {
+        let exclusive = self.lock(self.name.as_bytes())?;
+        self.check(existing).map(|()| exclusive)
+    }
+
+    /// Takes the write lock of any database, and waits until its tip is committed.
+    pub(crate) fn lock(self, name: &[u8]) -> Result<Exclusive, Error> {
+        let (database, write_lock) = self.store.shared.open_whole(name)?;
+        let exclusive = Exclusive {
+            store: Arc::clone(&self.store.shared),
+            ticket: write_lock.acquire(self.busy_timeout, self.interrupt),
+            database,
+            write_lock,
+        };
+        if exclusive.write_lock.is_closed() {
+            return Err(Error::NotLeader);
+        }
+        exclusive.ticket.as_ref().ok_or(Error::Busy)?;
+        exclusive.settle().map(|()| exclusive)
+    }
+}
+
+/// Holds the write lock of a database.
+pub(crate) struct Exclusive {
+    store: Arc<Shared>,
+    database: Arc<Database>,
+    write_lock: Arc<WriteLock>,
+    ticket: Option<Ticket>,
+}
+
+impl Exclusive {
+    /// Commits all pages of a state in one entry.
+    pub(crate) fn write(&self, source: &[u8], state: &State) -> Result<(), Error> {
+        let before = self.database.committed().state;
+        if !fits_entry(state.page_count().into()) {
+            return Err(Error::TransactionTooLarge);
+        }
+        let grows = state.page_count() > before.page_count();
+        check_room(&*self.store.host, state.page_count() as usize, grows)?;
+        let pages: io::Result<_> = replacing(state, &before).pages().collect();
+        let pages = pages.map_err(|reason| Error::Damaged(in_database(source, &reason)))?;
+        self.commit(Changes::whole(&before, pages), None)
+    }
+
+    /// Commits an entry that takes the pages of another database.
+    pub(crate) fn refer_to(&self, source: &[u8]) -> Result<(), Error> {
+        let unchanged = Changes {
+            state: self.database.committed().state,
+            numbers: [].into(),
+        };
+        self.commit(unchanged, Some(source.to_owned()))
+    }
+
+    /// Moves the tip by these pages. The call waits only while too many pages are uncommitted.
+    pub(crate) fn append(&self, pages: Vec<(u32, Page)>, page_count: u32) -> Result<(), Error> {
+        let changes = Changes {
+            numbers: pages.iter().map(|(number, _)| *number).collect(),
+            state: self
+                .database
+                .tip()
+                .state
+                .with(pages.into_iter(), page_count),
+        };
+        check_room(&*self.store.host, changes.numbers.len(), true)?;
+        let published = self.database.publish(changes, &self.write_lock)?;
+        if published.became_ready {
+            self.store.announce(&self.database);
+        }
+        if published.has_backlog {
+            self.settle()?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the tip is committed. If that fails, the caller's own change has not begun.
+    pub(crate) fn settle(&self) -> Result<(), Error> {
+        let commit = self.database.tip().commit;
+        commit.map_or(Ok(()), |commit| commit.wait().or(Err(Error::NotLeader)))
+    }
+
+    /// Deletes what [`Self::append`] has written.
+    pub(crate) fn discard(&self) -> Result<(), Error> {
+        self.settle()?;
+        match self.database.state(Presence::Stored) {
+            Some(_) => self.commit(Changes::deletion(), None),
+            None => Ok(()),
+        }
+    }
+
+    fn commit(&self, changes: Changes, source: Option<Vec<u8>>) -> Result<(), Error> {
+        let commit = (self.database).publish_alone(changes, source, &self.write_lock)?;
+        self.store.announce(&self.database);
+        commit.wait()
+    }
+}
+
+impl Drop for Exclusive {
+    fn drop(&mut self) {
+        self.store.close(&self.database);
+    }
+}
+
+fn check_room(host: &dyn Host, pages: usize, grows: bool) -> Result<(), Error> {
+    if grows && !host.may_grow() {
+        return Err(Error::GrowthForbidden);
+    }
+    if pages >= SMALL_PAGES && !host.has_room((pages * PAGE_BYTES) as u64, grows) {
+        return Err(Error::LacksMemory);
+    }
+    Ok(())
+}
