@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::commit::database::{Database, Presence};
+use crate::commit::database::Database;
 use crate::commit::delay::CommitDelay;
 use crate::commit::transaction::Changes;
+use crate::commit::versions::Presence;
 use crate::commit::write_lock::WriteLock;
 use crate::disk::{PageFile, forbid_access};
 use crate::error::Error;

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use super::outcome::{Commit, Outcome};
 use super::transaction::Changes;
+use super::versions::{Presence, Version, Versions, Wakers};
 use super::watchers::Watchers;
 use super::write_lock::WriteLock;
 use crate::error::Error;
@@ -27,8 +28,6 @@ use crate::state::State;
 use crate::state::read_set::ReadSet;
 use crate::sync::lock;
 
-/// Transactions share an entry only up to this size.
-const MAX_BATCH_PAGES: usize = (4 << 20) / PAGE_BYTES;
 /// With more uncommitted pages, the next writer waits.
 const MAX_BACKLOG_PAGES: usize = (16 << 20) / PAGE_BYTES;
 
@@ -42,26 +41,6 @@ pub(crate) struct Database {
     snapshots: AtomicU64,
 }
 
-/// Whether a database exists.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Presence {
-    /// Only readers have asked for it, or it was deleted.
-    Absent,
-    /// The database was opened for writing on this node, and is still blank.
-    Opened,
-    /// An entry or a snapshot has brought pages.
-    Stored,
-}
-
-/// A state with its identity.
-pub(crate) struct Version {
-    pub(crate) state: State,
-    /// Never used for two states of a database.
-    pub(crate) number: u64,
-    /// `None` if the state is committed.
-    pub(crate) commit: Option<Commit>,
-}
-
 /// The result of [`Database::publish`].
 pub(crate) struct Published {
     pub(crate) number: u64,
@@ -69,107 +48,6 @@ pub(crate) struct Published {
     /// The database had no entry to propose before, and has one now.
     pub(crate) became_ready: bool,
     pub(crate) has_backlog: bool,
-}
-
-/// The transactions of one entry.
-struct Batch {
-    changes: Changes,
-    /// If set, the entry has no pages, and names the database whose committed pages it takes.
-    source: Option<Vec<u8>>,
-    number: u64,
-    transactions: u32,
-    commit: Commit,
-}
-
-struct Versions {
-    presence: Presence,
-    committed: State,
-    /// The newest checkpoint of the committed line. States that were on their way move to it.
-    stored: Option<State>,
-    committed_number: u64,
-    last_number: u64,
-    proposed: Option<Arc<Batch>>,
-    proposed_at: Instant,
-    queued: VecDeque<Batch>,
-    /// The write lock of the current term; created by the first writer.
-    write_lock: Option<Arc<WriteLock>>,
-    /// `None` until a connection waits for a commit.
-    watchers: Option<Watchers>,
-}
-
-impl Versions {
-    fn batches(&self) -> impl DoubleEndedIterator<Item = &Batch> {
-        self.proposed.as_deref().into_iter().chain(&self.queued)
-    }
-
-    fn is_ready(&self) -> bool {
-        self.proposed.is_none() && !self.queued.is_empty()
-    }
-
-    /// Adds a transaction to the last batch or to a new one, and returns that.
-    fn enqueue(&mut self, changes: Changes, number: u64) -> &mut Batch {
-        let fits = |last: &&mut Batch| {
-            last.changes.numbers.len() + changes.numbers.len() <= MAX_BATCH_PAGES
-        };
-        if let Some(last) = self.queued.back_mut().filter(fits) {
-            invariant(last.source.is_none(), "a reference is never grouped");
-            last.changes.merge(changes);
-            last.number = number;
-            last.transactions += 1;
-        } else {
-            self.queued.push_back(Batch {
-                changes,
-                source: None,
-                number,
-                transactions: 1,
-                commit: Commit::default(),
-            });
-        }
-        self.queued.back_mut().expect("it has the transaction")
-    }
-
-    fn rebased(&self, state: State) -> State {
-        let rebased = self
-            .stored
-            .as_ref()
-            .and_then(|stored| state.rebased(stored));
-        rebased.unwrap_or(state)
-    }
-
-    fn next_number(&mut self) -> u64 {
-        self.last_number += 1;
-        self.last_number
-    }
-
-    fn version(&self, batch: Option<&Batch>) -> Version {
-        Version {
-            state: batch
-                .map_or(&self.committed, |batch| &batch.changes.state)
-                .clone(),
-            number: batch.map_or(self.committed_number, |batch| batch.number),
-            commit: batch.map(|batch| batch.commit.clone()),
-        }
-    }
-
-    /// Ends the writers and their batches. The caller frees the result after the lock.
-    #[must_use]
-    fn abandon(&mut self) -> impl Sized + use<> {
-        let mut woken = Wakers::default();
-        if let Some(write_lock) = self.write_lock.take() {
-            write_lock.close();
-            woken
-                .0
-                .extend(self.watchers.iter_mut().flat_map(Watchers::take_all));
-        }
-        let (proposed, queued) = (self.proposed.take(), mem::take(&mut self.queued));
-        if let Some(batch) = &proposed {
-            batch.commit.end(Outcome::Unknown);
-        }
-        for batch in &queued {
-            batch.commit.end(Outcome::Refused);
-        }
-        (proposed, queued, woken)
-    }
 }
 
 impl Database {
@@ -464,16 +342,6 @@ pub(crate) fn replacing(new: &State, before: &State) -> State {
 struct Change {
     _woken: Wakers,
     _before: State,
-}
-
-/// Watchers that are woken when this value is dropped, after the lock is released.
-#[derive(Default)]
-struct Wakers(Vec<Waker>);
-
-impl Drop for Wakers {
-    fn drop(&mut self) {
-        self.0.drain(..).for_each(Waker::wake);
-    }
 }
 
 /// A wait for a commit; see [`Connection::watch`](crate::Connection::watch).

@@ -19,5 +19,6 @@ pub(crate) mod delay;
 pub(crate) mod outcome;
 pub(crate) mod pending;
 pub(crate) mod transaction;
+pub(crate) mod versions;
 mod watchers;
 pub(crate) mod write_lock;

@@ -7,8 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::commit::database::{Database, Presence, replacing};
+use crate::commit::database::{Database, replacing};
 use crate::commit::transaction::{Changes, SMALL_PAGES, fits_entry};
+use crate::commit::versions::Presence;
 use crate::commit::write_lock::{Ticket, WriteLock};
 use crate::error::{Error, in_database};
 use crate::host::{Host, Interrupt};
