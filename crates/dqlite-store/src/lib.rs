@@ -40,13 +40,13 @@ pub use crate::checkpoint::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_B
 pub use crate::checkpoint::inspect_snapshot;
 pub use crate::checkpoint::repair::{CheckPosition, Damage};
 pub use crate::commit::database::Watch;
-pub use crate::commit::pending::Ending;
+pub use crate::commit::pending::PendingCommit;
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::commit::write_lock::LockProbe;
 pub use crate::concurrent::inputs::Inputs;
 pub use crate::connection::Connection;
 pub use crate::connection::rowid_supply::{
-    Claim, NewRows, ROWID_FUNCTION, Registration, Reserved, RowidSupply,
+    ConcurrentRegistration, NewRows, ROWID_FUNCTION, ReservedRowids, RowidClaim, RowidSupply,
 };
 pub use crate::connection::upgrade::Restart;
 pub use crate::disk::PageFile;
@@ -56,7 +56,7 @@ pub use crate::format::entry::{Entry, check_entry, is_portable};
 pub use crate::format::snapshot::Snapshot;
 pub use crate::host::{Host, Interrupt};
 pub use crate::page::pool::{
-    PAGE_BYTES, Page, PageBuffer, prepare_blocks_with, release_free_pages,
+    PAGE_BYTES, Page, PageBuffer, prepare_chunks_with, release_free_pages,
 };
 pub use crate::sqlite::authorizer::{Action, ClientAuthorizer};
 pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_function};
@@ -72,7 +72,7 @@ pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
 pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::state::State;
 pub use crate::store::{Access, Settings, Statistics, Store};
-pub use crate::whole::exclusive::{IfExists, Target, Transfer};
+pub use crate::whole::exclusive::{IfExists, TargetDatabase, Transfer};
 pub use crate::whole::upload::Upload;
 
 /// The version of the linked SQLite, such as `3.53.4`.

@@ -45,7 +45,7 @@ impl Machine {
         memory: Arc<MemoryBudget>,
         directory: Arc<dyn Directory>,
     ) -> Self {
-        dqlite_store::prepare_blocks_with(memory_advice::use_huge_page);
+        dqlite_store::prepare_chunks_with(memory_advice::use_huge_page);
         let page_file = Arc::new(PageFile::new(Arc::clone(&directory), sizes.cache_bytes));
         memory.set_page_file(&page_file);
         let host = Arc::new(StoreHost {
@@ -96,7 +96,7 @@ pub(crate) fn store_offer(offer: &dyn Snapshot) -> io::Result<(dqlite_store::Sna
     let offer: &StoreSnapshot = (offer as &dyn Any)
         .downcast_ref()
         .expect("the machine made it");
-    offer.store_with(Store::store)
+    offer.store_with(Store::store_pages)
 }
 
 impl StateMachine for Machine {

@@ -141,7 +141,7 @@ impl Maintenance {
                     self.state.warn("page_repaired", text);
                     continue;
                 }
-                Ok(false) if damage.is_table() && self.may_join_again() => {
+                Ok(false) if damage.is_inner_node() && self.may_join_again() => {
                     return self.join_again(&damage);
                 }
                 Ok(false) => "no other member has supplied it".to_owned(),

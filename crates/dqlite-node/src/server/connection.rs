@@ -181,7 +181,7 @@ impl Client<'_> {
         loop {
             self.channel.receive(request, session.client_state())?;
             match request.kind() {
-                RequestKind::OPEN if connection.is_over() => {
+                RequestKind::OPEN if connection.has_lost_leadership() => {
                     self.fail(not_leader());
                     return Ok(());
                 }

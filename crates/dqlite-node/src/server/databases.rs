@@ -2,7 +2,7 @@
 
 use dqlite_proto::database_name::check_database;
 use dqlite_proto::{AnyRequest, Code, Failure, Response, ValueRef, Violation, databases_reply};
-use dqlite_store::{Error, IfExists, PAGE_BYTES, Target, Transfer, Upload};
+use dqlite_store::{Error, IfExists, PAGE_BYTES, TargetDatabase, Transfer, Upload};
 
 use super::Shared;
 use super::permission::Permission;
@@ -148,14 +148,14 @@ impl Leader<'_> {
     }
 
     /// Waits until this node may write.
-    fn target<'a>(&'a self, name: &'a str) -> Result<Target<'a>, Failure> {
+    fn target<'a>(&'a self, name: &'a str) -> Result<TargetDatabase<'a>, Failure> {
         let name = checked_name(name.as_bytes())?;
         // With the lease, a refusal rests on the newest state, too.
         if !self.replica.affiliation.is_sound() || !self.replica.wait_for_lease() {
             return Err(not_leader());
         }
         check_disks(self.replica)?;
-        Ok(Target {
+        Ok(TargetDatabase {
             store: &self.replica.store,
             name,
             busy_timeout: self.shared.busy_timeout,

@@ -161,7 +161,7 @@ fn confirm_leader(replica: &Replica, connection: &Connection) -> Result<(), Fail
     let is_confirmed = replica.has_lease() || has_state() || replica.wait_for_lease();
 
     // The node may have lost its leadership and won it again. That lease is not the connection's.
-    if is_confirmed && !connection.is_over() {
+    if is_confirmed && !connection.has_lost_leadership() {
         Ok(())
     } else {
         Err(not_leader())

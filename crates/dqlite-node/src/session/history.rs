@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, DefaultHasher, Hasher as _, RandomState};
 
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Failure, Params, ParamsRef, Response};
-use dqlite_store::{Inputs, Reserved};
+use dqlite_store::{Inputs, ReservedRowids};
 
 use super::verbs::Write;
 
@@ -49,7 +49,7 @@ pub(super) struct Step {
     pub(super) params: Params,
     pub(super) is_query: bool,
     pub(super) inputs: Inputs,
-    pub(super) rowids: Option<Reserved>,
+    pub(super) rowids: Option<ReservedRowids>,
     pub(super) reply: Reply,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct Run<'a> {
     pub(super) params: ParamsRef<'a>,
     pub(super) is_query: bool,
     pub(super) inputs: Inputs,
-    pub(super) rowids: Option<Reserved>,
+    pub(super) rowids: Option<ReservedRowids>,
     pub(super) instructions: u32,
 }
 

@@ -256,7 +256,7 @@ impl<'a> Session<'a> {
     fn barrier(&self) -> Result<(), Failure> {
         self.refuse_if_local()?;
         let is_confirmed = self.executor.replica.barrier().is_ok();
-        if !is_confirmed || self.executor.connection.is_over() {
+        if !is_confirmed || self.executor.connection.has_lost_leadership() {
             return Err(not_leader());
         }
         self.reply(&Response::Empty)

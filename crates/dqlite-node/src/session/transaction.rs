@@ -17,7 +17,7 @@ use std::mem;
 
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::{Code, Failure, TransactionStatus};
-use dqlite_store::{Counts, Registration};
+use dqlite_store::{ConcurrentRegistration, Counts};
 
 use super::failures::{aborted, failure};
 use super::history::{History, Reads, Reply, Run};
@@ -35,7 +35,7 @@ pub(super) enum Transaction {
     /// time. It goes on as a deferred one. But a failed upgrade is a conflict, and rolls it back.
     Unrepeatable {
         reads: Reads,
-        registration: Registration,
+        registration: ConcurrentRegistration,
     },
     /// The transaction has the write lock.
     Locked,
@@ -53,7 +53,7 @@ pub(super) struct Concurrent {
     pub(super) history: History,
     pub(super) at_begin: SessionValues,
     /// Keeps the reserved rowids until the second run has inserted their rows.
-    registration: Registration,
+    registration: ConcurrentRegistration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,7 +145,11 @@ impl Transaction {
     }
 
     /// Makes the transaction that `BEGIN CONCURRENT` has just opened a concurrent one.
-    pub(super) fn make_concurrent(&mut self, at_begin: SessionValues, registration: Registration) {
+    pub(super) fn make_concurrent(
+        &mut self,
+        at_begin: SessionValues,
+        registration: ConcurrentRegistration,
+    ) {
         if let Self::Deferred(Reads::Repeatable(history)) = self {
             *self = Self::Concurrent(Concurrent {
                 phase: Phase::Reading,

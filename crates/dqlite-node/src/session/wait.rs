@@ -51,7 +51,7 @@ impl Session<'_> {
             return Ok(true);
         };
         // Leadership may have ended before the watch began, and nothing would wake the thread then.
-        if connection.is_over() {
+        if connection.has_lost_leadership() {
             return Ok(true);
         }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dqlite_proto::Role;
 use dqlite_store::rusqlite::{self, OptionalExtension as _};
-use dqlite_store::{Access, Connection, Ending, Error, Interrupt, Store};
+use dqlite_store::{Access, Connection, Error, Interrupt, PendingCommit, Store};
 
 use super::history::{DATABASES, Row};
 use super::scenario::{SERVERS, pick};
@@ -49,7 +49,7 @@ pub(super) struct Sessions {
 
 enum Wait {
     /// For the commit of a statement, with the number of its row if it has succeeded.
-    Commit(Ending, Option<i64>),
+    Commit(PendingCommit, Option<i64>),
     Barrier(mpsc::Receiver<Result<(), dqlite_raft::Error>>),
 }
 
@@ -162,7 +162,7 @@ impl World {
                     self.release(server, request, connection, None);
                 }
                 Wait::Barrier(ref result) if let Ok(confirmed) = result.try_recv() => {
-                    if confirmed.is_ok() && !connection.is_over() {
+                    if confirmed.is_ok() && !connection.has_lost_leadership() {
                         self.read(server, request, connection);
                     }
                 }
@@ -237,7 +237,7 @@ impl World {
 
     fn connect(&mut self, server: usize, request: Request) -> Option<Connection> {
         let (idle, key) = (&mut self.sessions[server].idle, request.key());
-        idle.retain(|(_, connection, _)| !connection.is_over());
+        idle.retain(|(_, connection, _)| !connection.has_lost_leadership());
         match idle.iter().position(|(it, ..)| *it == key) {
             Some(found) => Some(idle.swap_remove(found).1),
             None => open(&self.servers[server].running().machine.store, key),

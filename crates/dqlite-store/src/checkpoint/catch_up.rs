@@ -9,7 +9,7 @@ use std::mem;
 use std::sync::Arc;
 
 use super::STEP_BYTES;
-use crate::disk::{Block, Place, Root, RootEntry, Tree};
+use crate::disk::{Block, Root, RootEntry, Tree, TreePosition};
 use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
 use crate::page::header;
@@ -36,7 +36,7 @@ pub struct BlockRequest {
 pub type FetchBlocks<'a> = &'a mut dyn FnMut(&BlockRequest) -> io::Result<Vec<u8>>;
 
 impl Snapshot {
-    /// The requested blocks, one after the other. Only a stored snapshot has tables.
+    /// The requested blocks, one after the other. Only a stored snapshot has inner nodes.
     pub fn read_blocks(&self, request: &BlockRequest) -> io::Result<Vec<u8>> {
         let lacking = || io::Error::other("no such block");
         let state = self.state(&request.database).ok_or_else(lacking)?;
@@ -44,8 +44,8 @@ impl Snapshot {
         for &index in &request.indexes {
             let block = match (request.level, state.base()) {
                 (0, _) => state.page(index.wrapping_add(1)),
-                (level, Some(base)) if level <= base.top().place.level => {
-                    base.read(Place { level, index }).map(Some)
+                (level, Some(base)) if level <= base.top().position.level => {
+                    base.read(TreePosition { level, index }).map(Some)
                 }
                 _ => Ok(None),
             };
@@ -61,7 +61,7 @@ impl Store {
     pub fn catch_up(&self, mut root: &[u8], fetch: FetchBlocks<'_>) -> io::Result<Snapshot> {
         let root = Root::read(&mut root)?;
         let earlier = lock(&self.partial_copy).take();
-        let mut copy = Copy {
+        let mut copy = CatchUp {
             store: self,
             snapshot: earlier.unwrap_or_else(|| self.snapshot()),
             fetch,
@@ -76,7 +76,7 @@ impl Store {
     }
 }
 
-struct Copy<'a, 'f> {
+struct CatchUp<'a, 'f> {
     store: &'a Store,
     snapshot: Snapshot,
     fetch: FetchBlocks<'f>,
@@ -85,7 +85,7 @@ struct Copy<'a, 'f> {
     unstored_bytes: u64,
 }
 
-impl Copy<'_, '_> {
+impl CatchUp<'_, '_> {
     fn run(&mut self, root: &Root) -> io::Result<()> {
         let own = |it: &RootEntry| {
             let state = self.snapshot.state(&it.name).map(State::fork);
@@ -115,32 +115,32 @@ impl Copy<'_, '_> {
         if state.page_count() > database.page_count {
             *state = state.with([].into_iter(), database.page_count);
         }
-        let (place, link) = (Place::top(database.page_count), database.top);
-        let above_top = place.ancestor(place.level + 1);
+        let (position, link) = (TreePosition::top(database.page_count), database.top);
+        let above_top = position.ancestor(position.level + 1);
         self.compare(
             database,
             own.as_ref(),
             above_top,
-            vec![Block { place, link }],
+            vec![Block { position, link }],
         )?;
         self.fetch_pages(database)
     }
 
-    /// Fetches what differs below `table`, whose children on the other node are `theirs`.
+    /// Fetches what differs below `inner node`, whose children on the other node are `theirs`.
     fn compare(
         &mut self,
         database: &RootEntry,
         own: Option<&Arc<Tree>>,
-        table: Place,
+        node: TreePosition,
         theirs: Vec<Block>,
     ) -> io::Result<()> {
-        let ours = own.map_or(Ok(Vec::new()), |own| own.children(table))?;
+        let ours = own.map_or(Ok(Vec::new()), |own| own.children(node))?;
         let mut ours = ours.iter().map(|block| block.link.hash);
         let differing: Vec<_> = theirs
             .into_iter()
             .filter(|it| ours.next() != Some(it.link.hash))
             .collect();
-        if table.level == 1 {
+        if node.level == 1 {
             if self.wanted.len() + differing.len() > MAX_REQUESTED_BLOCKS {
                 self.fetch_pages(database)?;
             }
@@ -151,8 +151,8 @@ impl Copy<'_, '_> {
             .iter()
             .zip(self.fetch_blocks(database, &differing)?)
         {
-            let children = block.place.parse_table(&bytes, database.page_count);
-            self.compare(database, own, block.place, children)?;
+            let children = block.position.parse_inner_node(&bytes, database.page_count);
+            self.compare(database, own, block.position, children)?;
         }
         Ok(())
     }
@@ -163,11 +163,11 @@ impl Copy<'_, '_> {
             return Ok(());
         };
         let pages = self.fetch_blocks(database, &wanted)?;
-        let numbers = wanted.iter().map(|block| block.place.first_page());
+        let numbers = wanted.iter().map(|block| block.position.first_page());
         let state = self.snapshot.state_mut(&database.name);
         *state = state.with(
             numbers.zip(pages),
-            state.page_count().max(last.place.first_page()),
+            state.page_count().max(last.position.first_page()),
         );
         self.unstored_bytes += (wanted.len() * PAGE_BYTES) as u64;
         if self.unstored_bytes >= STEP_BYTES {
@@ -184,15 +184,16 @@ impl Copy<'_, '_> {
         };
         let bytes = (self.fetch)(&BlockRequest {
             database: database.name.clone(),
-            level: first.place.level,
-            indexes: blocks.iter().map(|block| block.place.index).collect(),
+            level: first.position.level,
+            indexes: blocks.iter().map(|block| block.position.index).collect(),
         })?;
         let mut received = bytes.as_chunks().0.iter();
-        let check = |Block { place, link }: &Block| {
+        let check = |Block { position, link }: &Block| {
             let bytes = received
                 .next()
-                .filter(|it| place.checksum(it) == link.checksum);
-            let wrong = || io::Error::other(format!("{place} has arrived with a wrong checksum"));
+                .filter(|it| position.checksum(it) == link.checksum);
+            let wrong =
+                || io::Error::other(format!("{position} has arrived with a wrong checksum"));
             bytes.map(new_page).ok_or_else(wrong)
         };
         blocks.iter().map(check).collect()

@@ -42,7 +42,7 @@ impl Store {
     }
 
     /// Stores the changed pages of a snapshot, and releases their memory. Returns the root.
-    pub fn store(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
+    pub fn store_pages(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
         self.write_pages(snapshot)?;
         for (name, stored) in snapshot.databases() {
             self.rebase(name, stored);
@@ -55,7 +55,7 @@ impl Store {
 
     /// Stores a snapshot whose root becomes the next snapshot file.
     pub fn checkpoint(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
-        let root = self.store(snapshot)?;
+        let root = self.store_pages(snapshot)?;
         // A node that applies entries again no longer catches up.
         lock(&self.partial_copy).take();
         let mut root_bytes = lock(&self.root_bytes);
@@ -80,7 +80,7 @@ impl Store {
 
     /// Reads a snapshot of format 1. Large data goes to the page file as it arrives.
     pub fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Snapshot> {
-        let mut relieve = |snapshot: &mut Snapshot| {
+        let mut spill = |snapshot: &mut Snapshot| {
             if !self.is_paged(snapshot.bytes()) {
                 return Ok(());
             }
@@ -96,8 +96,8 @@ impl Store {
                 written => written,
             }
         };
-        let mut snapshot = Snapshot::read_in_steps(input, STEP_BYTES, &mut relieve)?;
-        relieve(&mut snapshot).map_err(disk_failure)?;
+        let mut snapshot = Snapshot::read_in_steps(input, STEP_BYTES, &mut spill)?;
+        spill(&mut snapshot).map_err(disk_failure)?;
         Ok(snapshot)
     }
 

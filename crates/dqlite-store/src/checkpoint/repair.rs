@@ -26,7 +26,7 @@ pub struct CheckPosition {
 }
 
 impl Snapshot {
-    /// Reads up to `pages` stored pages and their tables from the disk. Returns the damage, and the
+    /// Reads up to `pages` stored pages and their inner nodes from the disk. Returns the damage, and the
     /// next position unless the check is complete.
     pub fn check(
         &self,
@@ -80,9 +80,9 @@ impl Store {
             snapshot.databases().find_map(|(name, state)| {
                 let tree = state
                     .base()
-                    .filter(|it| it.block(block.place).ok() == Some(block))?;
-                let is_replaced = !block.place.is_stored_twice()
-                    && state.page_in_memory(block.place.first_page()).is_some();
+                    .filter(|it| it.block(block.position).ok() == Some(block))?;
+                let is_replaced = !block.position.is_stored_twice()
+                    && state.page_in_memory(block.position.first_page()).is_some();
                 (!is_replaced).then(|| Damage {
                     database: name.to_owned(),
                     block,
@@ -106,13 +106,13 @@ impl Store {
         if let Some(copy) = self.page_file.intact_copy(block) {
             return self.page_file.rewrite(block, &copy).map(|()| true);
         }
-        if damage.is_table() {
+        if damage.is_inner_node() {
             return Ok(false);
         }
         let answers = ask_peers(BlockRequest {
             database: database.clone(),
             level: 0,
-            indexes: vec![block.place.index],
+            indexes: vec![block.position.index],
         });
         let mut pages = answers.flat_map(<[u8; PAGE_BYTES]>::try_from);
         match pages.find(|page| page_hash(page) == block.link.hash) {
@@ -123,16 +123,20 @@ impl Store {
 }
 
 impl Damage {
-    /// Returns true for a table. Only this node has a copy of it.
-    pub const fn is_table(&self) -> bool {
-        self.block.place.level > 0
+    /// Returns true for an inner node. Only this node has a copy of it.
+    pub const fn is_inner_node(&self) -> bool {
+        self.block.position.level > 0
     }
 }
 
 impl fmt::Display for Damage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = String::from_utf8_lossy(&self.database);
-        write!(formatter, "{} of the database {name:?}", self.block.place)
+        write!(
+            formatter,
+            "{} of the database {name:?}",
+            self.block.position
+        )
     }
 }
 

@@ -322,7 +322,7 @@ impl Database {
         let after = versions.rebased(state.unwrap_or_else(|| self.blank.fork()));
         versions
             .stored
-            .take_if(|stored| !stored.is_in_line_with(&after));
+            .take_if(|stored| !stored.has_lineage_of(&after));
         let woken =
             (versions.watchers.as_mut()).map(|it| it.commit(&versions.committed, &after, number));
         Change {

@@ -50,7 +50,7 @@ pub(super) struct Batch {
 pub(super) struct Versions {
     pub(super) presence: Presence,
     pub(super) committed: State,
-    /// The newest checkpoint of the committed line. States that were on their way move to it.
+    /// The newest checkpoint of the committed lineage. States that were on their way move to it.
     pub(super) stored: Option<State>,
     pub(super) committed_number: u64,
     pub(super) last_number: u64,

@@ -11,13 +11,13 @@ use std::task::Waker;
 
 use crate::page::header;
 use crate::state::State;
-use crate::state::read_set::{ReadSet, slot};
+use crate::state::read_set::{ReadSet, bucket};
 
 /// The watchers of one database, from its first one on.
 pub(crate) struct Watchers {
     /// The number of the committed state at that time. Earlier changes are unknown.
     known_since: u64,
-    /// For each slot of pages, the number of the last state that has changed it.
+    /// For each bucket of pages, the number of the last state that has changed it.
     changed_in: Vec<u64>,
     waiting: BTreeMap<u64, (ReadSet, Waker)>,
     /// The pages that any waiting session has read.
@@ -41,8 +41,9 @@ impl Watchers {
     pub(crate) fn add(&mut self, mut pages: ReadSet, number: u64, waker: Waker) -> Option<u64> {
         // The first page has the version of the schema.
         pages.insert(1);
-        let has_changed = |slot: usize| self.changed_in.get(slot).is_some_and(|it| *it > number);
-        if number < self.known_since || pages.slots().any(has_changed) {
+        let has_changed =
+            |bucket: usize| self.changed_in.get(bucket).is_some_and(|it| *it > number);
+        if number < self.known_since || pages.buckets().any(has_changed) {
             return None;
         }
         self.watched.extend(&pages);
@@ -74,10 +75,10 @@ impl Watchers {
         };
         let mut changed = ReadSet::default();
         for page in pages.into_iter().filter(counts) {
-            if slot(page) >= self.changed_in.len() {
-                self.changed_in.resize(slot(page) + 1, 0);
+            if bucket(page) >= self.changed_in.len() {
+                self.changed_in.resize(bucket(page) + 1, 0);
             }
-            self.changed_in[slot(page)] = number;
+            self.changed_in[bucket(page)] = number;
             if self.watched.remove(page) {
                 changed.insert(page);
             }

@@ -31,8 +31,8 @@ pub(crate) struct WriteLock {
 #[derive(Default)]
 struct Queue {
     /// The first one holds the lock. So nobody can overtake a waiter that is about to wake.
-    tickets: VecDeque<(u64, Thread)>,
-    last_ticket: u64,
+    writers: VecDeque<(u64, Thread)>,
+    last_number: u64,
     /// From the first to the last time at which a writer has waited for the present holder.
     waits: Option<Range<Instant>>,
 }
@@ -44,7 +44,7 @@ pub struct LockProbe {
 }
 
 /// A place in the queue. Dropping the first one hands the lock to the next.
-pub(crate) struct Ticket {
+pub(crate) struct WriteGuard {
     write_lock: Arc<WriteLock>,
     number: u64,
 }
@@ -55,27 +55,27 @@ impl WriteLock {
         self: &Arc<Self>,
         timeout: Duration,
         interrupt: &dyn Interrupt,
-    ) -> Option<Ticket> {
-        let ticket = self.enqueue();
-        if !self.is_closed() && ticket.is_first() {
-            return Some(ticket);
+    ) -> Option<WriteGuard> {
+        let guard = self.enqueue();
+        if !self.is_closed() && guard.is_first() {
+            return Some(guard);
         }
         let start = Instant::now();
-        let ticket = self.wait(ticket, start, timeout, interrupt);
+        let guard = self.wait(guard, start, timeout, interrupt);
         interrupt.waited_for_lock(start.elapsed());
-        ticket
+        guard
     }
 
     fn wait(
         &self,
-        ticket: Ticket,
+        guard: WriteGuard,
         start: Instant,
         timeout: Duration,
         interrupt: &dyn Interrupt,
-    ) -> Option<Ticket> {
+    ) -> Option<WriteGuard> {
         while !self.is_closed() {
-            if ticket.is_first() {
-                return Some(ticket);
+            if guard.is_first() {
+                return Some(guard);
             }
             let left = timeout.saturating_sub(start.elapsed());
             if left.is_zero() || interrupt.is_requested() {
@@ -92,7 +92,7 @@ impl WriteLock {
     /// Ends the lock for good. The next leadership has a new one, which no old session can hold.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        for (_, thread) in lock(&self.queue).tickets.iter().skip(1) {
+        for (_, thread) in lock(&self.queue).writers.iter().skip(1) {
             thread.unpark();
         }
     }
@@ -103,19 +103,19 @@ impl WriteLock {
 
     /// The number of writers behind the one that holds the lock.
     pub(crate) fn waiters(&self) -> u32 {
-        let waiters = lock(&self.queue).tickets.len().saturating_sub(1);
+        let waiters = lock(&self.queue).writers.len().saturating_sub(1);
         waiters.try_into().unwrap_or(u32::MAX)
     }
 
-    fn enqueue(self: &Arc<Self>) -> Ticket {
+    fn enqueue(self: &Arc<Self>) -> WriteGuard {
         let mut queue = lock(&self.queue);
-        queue.last_ticket += 1;
-        let number = queue.last_ticket;
-        queue.tickets.push_back((number, thread::current()));
-        if queue.tickets.len() > 1 {
+        queue.last_number += 1;
+        let number = queue.last_number;
+        queue.writers.push_back((number, thread::current()));
+        if queue.writers.len() > 1 {
             queue.note_wait();
         }
-        Ticket {
+        WriteGuard {
             write_lock: Arc::clone(self),
             number,
         }
@@ -139,18 +139,18 @@ impl LockProbe {
     /// 0 while the connection holds the lock, and more while it waits.
     pub fn position(&self) -> Option<usize> {
         let queue = lock(&self.write_lock.queue);
-        queue.tickets.iter().position(|it| it.1.id() == self.thread)
+        queue.writers.iter().position(|it| it.1.id() == self.thread)
     }
 
     /// For how long writers have waited for this connection, if it holds the lock.
     pub fn blocked_for(&self) -> Option<Duration> {
         let queue = lock(&self.write_lock.queue);
-        let is_holder = queue.tickets.front()?.1.id() == self.thread;
+        let is_holder = queue.writers.front()?.1.id() == self.thread;
         let waits = queue
             .waits
             .as_ref()
             .filter(|_| is_holder && !self.write_lock.is_closed())?;
-        if queue.tickets.len() > 1 {
+        if queue.writers.len() > 1 {
             return Some(waits.start.elapsed());
         }
         (waits.end.elapsed() < RETRY_TIME).then(|| waits.end - waits.start)
@@ -166,32 +166,32 @@ impl fmt::Debug for LockProbe {
     }
 }
 
-impl Ticket {
+impl WriteGuard {
     fn is_first(&self) -> bool {
         let queue = lock(&self.write_lock.queue);
         queue
-            .tickets
+            .writers
             .front()
             .is_some_and(|(number, _)| *number == self.number)
     }
 }
 
-impl Drop for Ticket {
+impl Drop for WriteGuard {
     fn drop(&mut self) {
         let mut queue = lock(&self.write_lock.queue);
         let position = queue
-            .tickets
+            .writers
             .partition_point(|(number, _)| *number < self.number);
-        queue.tickets.remove(position);
+        queue.writers.remove(position);
         if position == 0 {
             queue.waits = None;
             // Under the lock of the queue, so that no insert of the next writer is forgotten.
             lock(&self.write_lock.rowids).end_write();
         }
-        if position > 0 || queue.tickets.len() > 1 {
+        if position > 0 || queue.writers.len() > 1 {
             queue.note_wait();
         }
-        let next = queue.tickets.front().filter(|_| position == 0).cloned();
+        let next = queue.writers.front().filter(|_| position == 0).cloned();
         drop(queue);
         if let Some((_, thread)) = next {
             thread.unpark();

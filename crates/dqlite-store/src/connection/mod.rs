@@ -10,10 +10,10 @@ use std::time::Duration;
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 
-use self::rowid_supply::{Registration, RowidSupply};
+use self::rowid_supply::{ConcurrentRegistration, RowidSupply};
 use self::upgrade::Restart;
 use crate::commit::database::Watch;
-use crate::commit::pending::Ending;
+use crate::commit::pending::PendingCommit;
 use crate::commit::write_lock::LockProbe;
 use crate::error::Error;
 use crate::host::Interrupt;
@@ -162,7 +162,7 @@ impl Connection {
             let view = lock(&self.view);
             (view.name(), view.busy_timeout)
         };
-        let target = crate::Target {
+        let target = crate::TargetDatabase {
             store,
             name: &name,
             busy_timeout,
@@ -205,8 +205,8 @@ impl Connection {
 
     /// Returns true if the connection may write, and the leadership of its opening has ended.
     /// Its running statement is then interrupted, and it never writes again.
-    pub fn is_over(&self) -> bool {
-        self.client.is_over()
+    pub fn has_lost_leadership(&self) -> bool {
+        self.client.has_lost_leadership()
     }
 
     /// Returns true if the database was deleted since the opening. No statement can read it then,
@@ -263,7 +263,7 @@ impl Connection {
     }
 
     /// Call this at the start of a concurrent transaction. `None` if the connection only reads.
-    pub fn register_concurrent(&self) -> Option<Registration> {
+    pub fn register_concurrent(&self) -> Option<ConcurrentRegistration> {
         let committed = lock(&self.view).committed_number();
         Some(self.rowids()?.register(committed))
     }
@@ -361,14 +361,14 @@ impl Connection {
     }
 
     /// The first half of [`Self::finish_statement`], which never blocks. Call [`Self::wait`] next.
-    pub fn end_statement(&self, succeeded: bool) -> Ending {
+    pub fn end_statement(&self, succeeded: bool) -> PendingCommit {
         lock(&self.view).end_statement(succeeded, !self.sqlite.is_autocommit())
     }
 
     /// The second half of [`Self::finish_statement`].
-    pub fn wait(&self, ending: Ending) -> Result<(), Error> {
+    pub fn wait(&self, pending: PendingCommit) -> Result<(), Error> {
         let mut view = lock(&self.view);
-        let result = view.wait(ending);
+        let result = view.wait(pending);
         let has_stale_schema = view.take_stale_schema();
         drop(view);
         // The outcome of a commit matters more than a failure to clean up after it.

@@ -44,20 +44,20 @@ pub struct NewRows {
 }
 
 /// Counts as an open concurrent transaction until it is dropped.
-pub struct Registration {
+pub struct ConcurrentRegistration {
     write_lock: Arc<WriteLock>,
     oldest_state: u64,
 }
 
 /// The ids of one statement. They stay reserved until this value is dropped.
-pub struct Reserved {
+pub struct ReservedRowids {
     write_lock: Arc<WriteLock>,
     table: Arc<str>,
     ids: Vec<i64>,
 }
 
 /// The ids of the writer's running INSERT. Nobody reserves them until this value is dropped.
-pub struct Claim<'a> {
+pub struct RowidClaim<'a> {
     supply: &'a RowidSupply,
     /// The id of the first row, if SQLite's own choice would meet a reserved id.
     skips_to: Option<i64>,
@@ -75,7 +75,7 @@ enum Ids {
     Listed(Vec<i64>),
     /// Each row of a query reserves its id, which is above `largest_id`.
     Reserving {
-        reserved: Reserved,
+        reserved: ReservedRowids,
         state: u64,
         largest_id: i64,
     },
@@ -115,8 +115,8 @@ impl RowidSupply {
         rows: &NewRows,
         state: u64,
         work: impl FnOnce() -> T,
-    ) -> Option<(T, Reserved)> {
-        let mut reserved = Reserved {
+    ) -> Option<(T, ReservedRowids)> {
+        let mut reserved = ReservedRowids {
             write_lock: Arc::clone(&self.write_lock),
             table: Arc::clone(&rows.table),
             ids: Vec::new(),
@@ -139,13 +139,13 @@ impl RowidSupply {
     }
 
     /// Gives the reserved ids to the INSERT of `work`. The table must have none of them.
-    pub fn repeat<T>(&self, reserved: &Reserved, work: impl FnOnce() -> T) -> T {
+    pub fn repeat<T>(&self, reserved: &ReservedRowids, work: impl FnOnce() -> T) -> T {
         self.supply(Ids::Listed(reserved.ids.clone()), work).0
     }
 
     /// Chooses consecutive ids that nobody has reserved. The connection holds the write lock.
     /// `None` if the ids of the table run out, so that SQLite must choose at random.
-    pub fn claim(&self, rows: &NewRows) -> Option<Claim<'_>> {
+    pub fn claim(&self, rows: &NewRows) -> Option<RowidClaim<'_>> {
         let table = rows.table.as_bytes();
         let of_sqlite = Range::behind(rows.largest_id, rows.count.unwrap_or(EXPECTED_QUERY_ROWS))?;
 
@@ -157,16 +157,16 @@ impl RowidSupply {
         rowids.claim(table, free);
         drop(rowids);
 
-        Some(Claim {
+        Some(RowidClaim {
             supply: self,
             skips_to: (free.first != of_sqlite.first).then_some(free.first),
         })
     }
 
     /// `committed_state` is the number of a state that is committed before the first read.
-    pub(crate) fn register(&self, committed_state: u64) -> Registration {
+    pub(crate) fn register(&self, committed_state: u64) -> ConcurrentRegistration {
         lock(&self.write_lock.rowids).begin_transaction(committed_state);
-        Registration {
+        ConcurrentRegistration {
             write_lock: Arc::clone(&self.write_lock),
             oldest_state: committed_state,
         }
@@ -213,7 +213,7 @@ impl RowidSupply {
     }
 }
 
-impl Reserved {
+impl ReservedRowids {
     /// The table of the ids.
     pub fn table(&self) -> &str {
         &self.table
@@ -241,7 +241,7 @@ impl Reserved {
     }
 }
 
-impl Claim<'_> {
+impl RowidClaim<'_> {
     /// Returns true if SQLite's own choice would meet a reserved id.
     pub const fn must_skip(&self) -> bool {
         self.skips_to.is_some()
@@ -257,19 +257,19 @@ impl Claim<'_> {
     }
 }
 
-impl Drop for Registration {
+impl Drop for ConcurrentRegistration {
     fn drop(&mut self) {
         lock(&self.write_lock.rowids).end_transaction(self.oldest_state);
     }
 }
 
-impl Drop for Reserved {
+impl Drop for ReservedRowids {
     fn drop(&mut self) {
         lock(&self.write_lock.rowids).release(self.table.as_bytes(), &self.ids);
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for RowidClaim<'_> {
     fn drop(&mut self) {
         lock(&self.supply.write_lock.rowids).end_claim();
     }

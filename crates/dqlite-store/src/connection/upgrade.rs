@@ -30,8 +30,8 @@ pub(crate) fn run(
         return Err(Error::BusySnapshot);
     }
     // The view reports any other reason at the end of the statement.
-    let origin = lock(view).begin_upgrade().map_err(|_| busy())?;
-    if origin.is_unchanged {
+    let former = lock(view).begin_upgrade().map_err(|_| busy())?;
+    if former.is_unchanged {
         return reopen(sqlite, control);
     }
     let repeat_queries = repeat_queries.ok_or(Error::BusySnapshot)?;
@@ -39,7 +39,7 @@ pub(crate) fn run(
     if limits::with_timeout(REPEAT_TIMEOUT, repeat_queries) {
         return Ok(());
     }
-    lock(view).return_to(origin);
+    lock(view).return_to(former);
     reopen(sqlite, control)?;
     Err(Error::BusySnapshot)
 }

@@ -50,7 +50,7 @@ pub(super) fn check_access() {
 
 /// Returns true for most pages of a scan or a copy. They replace no cached page, so they leave the
 /// cache to the other queries. The few that do bring a table that is scanned often into the cache.
-fn is_passing(index: u32) -> bool {
+fn is_part_of_scan(index: u32) -> bool {
     let (last, length) = RUN.get();
     let is_next = (1..=RUN_GAP_PAGES).contains(&index.wrapping_sub(last));
     let length = if is_next { length.wrapping_add(1) } else { 0 };
@@ -70,8 +70,8 @@ impl Blocks {
             return Ok(result);
         }
         let page = self.read(block)?;
-        let is_passing = block.place.level == 0 && is_passing(block.place.index);
-        self.cache.insert(&block.link, &page, !is_passing);
+        let is_part_of_scan = block.position.level == 0 && is_part_of_scan(block.position.index);
+        self.cache.insert(&block.link, &page, !is_part_of_scan);
         Ok(read(&page))
     }
 
@@ -87,7 +87,7 @@ impl Blocks {
     pub(super) fn read_copy(&self, block: &Block, slot: u32) -> io::Result<Page> {
         let (mut bytes, offset) = (PageBuffer::unfilled(), offset(slot));
         let reason = match self.file.read_at(&mut *bytes, offset) {
-            Ok(()) if block.place.checksum(&bytes) == block.link.checksum => {
+            Ok(()) if block.position.checksum(&bytes) == block.link.checksum => {
                 return Ok(Page::new(bytes));
             }
             Ok(()) => format!("wrong checksum in {PAGES} at byte {offset}"),
@@ -99,7 +99,7 @@ impl Blocks {
         }
         Err(io::Error::other(format!(
             "{} is damaged: {reason}",
-            block.place
+            block.position
         )))
     }
 }

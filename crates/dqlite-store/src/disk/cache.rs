@@ -52,7 +52,7 @@ impl Cache {
     }
 }
 
-/// Two tables can have the same hash and other slots, so the key includes the checksum.
+/// Two inner nodes can have the same hash and other slots, so the key includes the checksum.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "the two halves of the hash"

@@ -1,15 +1,15 @@
 //! The blocks of a tree, and the links to them. PURE.
 //!
 //! ```text
-//! table   up to 128 links, then zeros
+//! inner node   up to 128 links, then zeros
 //! link    u32 slot, u32 slot of a second copy or 0, u64 checksum, 16 bytes of hash
 //! ```
 //!
 //! The *checksum* is XXH3 of the block, and finds damage. The *hash* is the first half of SHA-256,
-//! of a page or of the hashes in a table. Hashes ignore slots, so nodes can compare them.
+//! of a page or of the hashes in an inner node. Hashes ignore slots, so nodes can compare them.
 //!
-//! Tables and first pages are stored twice. The loss of one would cost more than its own content,
-//! and no peer has the slots in a table.
+//! Inner nodes and first pages are stored twice. The loss of one would cost more than its own content,
+//! and no peer has the slots in an inner node.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ use twox_hash::XxHash3_64;
 
 use crate::page::pool::PAGE_BYTES;
 
-/// The links in a full table.
+/// The links in a full inner node.
 const FAN_OUT: u32 = 128;
 pub(super) const LINK_BYTES: usize = 32;
 
@@ -34,19 +34,19 @@ pub(crate) struct Link {
 
 /// A position in a tree. Level 0 has the pages; index 0 is the first block of a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Place {
+pub(crate) struct TreePosition {
     pub(crate) level: u8,
     pub(crate) index: u32,
 }
 
-/// A stored page or table.
+/// A stored page or inner node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Block {
-    pub(crate) place: Place,
+    pub(crate) position: TreePosition,
     pub(crate) link: Link,
 }
 
-/// The checksum of a page. Archives use the same, so an archiver needs only the tables.
+/// The checksum of a page. Archives use the same, so an archiver needs only the inner nodes.
 pub(crate) fn page_checksum(number: u32, page: &Bytes) -> u64 {
     XxHash3_64::oneshot_with_seed(number.into(), page)
 }
@@ -55,7 +55,7 @@ pub(crate) fn page_hash(page: &Bytes) -> u128 {
     first_half(Sha256::new_with_prefix(page))
 }
 
-pub(super) fn table_hash(links: &[Link]) -> u128 {
+pub(super) fn inner_node_hash(links: &[Link]) -> u128 {
     let hashes: Vec<_> = links.iter().map(|link| link.hash.to_le_bytes()).collect();
     first_half(Sha256::new_with_prefix(hashes.as_flattened()))
 }
@@ -90,7 +90,7 @@ impl Link {
     }
 }
 
-impl Place {
+impl TreePosition {
     pub(crate) const fn of_page(number: u32) -> Self {
         Self {
             level: 0,
@@ -107,19 +107,19 @@ impl Place {
         top
     }
 
-    /// The number of the first page at or below this place.
+    /// The number of the first page at or below this position.
     pub(crate) fn first_page(self) -> u32 {
         u32::try_from(self.pages_before() + 1).unwrap_or(u32::MAX)
     }
 
-    /// How many pages lie at or below this place, in a tree with `page_count` pages.
+    /// How many pages lie at or below this position, in a tree with `page_count` pages.
     pub(crate) fn pages_within(self, page_count: u32) -> u64 {
         u64::from(page_count)
             .saturating_sub(self.pages_before())
             .min(self.span())
     }
 
-    /// The place on this level that leads to `self`.
+    /// The position on this level that leads to `self`.
     pub(crate) fn ancestor(self, level: u8) -> Self {
         let index = u64::from(self.index)
             / Self {
@@ -133,29 +133,32 @@ impl Place {
         }
     }
 
-    /// The places below this table, in a tree with `page_count` pages.
+    /// The positions below this inner node, in a tree with `page_count` pages.
     pub(crate) fn children(self, page_count: u32) -> impl Iterator<Item = Self> {
         let (level, first) = (self.level - 1, self.index * FAN_OUT);
-        let places = (0..FAN_OUT).map(move |position| Self {
+        let positions = (0..FAN_OUT).map(move |nth| Self {
             level,
-            index: first + position,
+            index: first + nth,
         });
-        places.take_while(move |child| child.pages_within(page_count) > 0)
+        positions.take_while(move |child| child.pages_within(page_count) > 0)
     }
 
-    /// Reads the blocks below this table from its bytes.
-    pub(crate) fn parse_table(self, table: &Bytes, page_count: u32) -> Vec<Block> {
-        let links = table.as_chunks().0.iter().map(Link::decode);
+    /// Reads the blocks below this inner node from its bytes.
+    pub(crate) fn parse_inner_node(self, node: &Bytes, page_count: u32) -> Vec<Block> {
+        let links = node.as_chunks().0.iter().map(Link::decode);
         let children = self.children(page_count).zip(links);
         children
-            .map(|(place, link)| Block { place, link })
+            .map(|(position, link)| Block { position, link })
             .collect()
     }
 
-    /// Reads the block in this place from the bytes of the table above.
-    pub(super) fn find_in(self, table: &Bytes) -> Block {
-        let link = Link::decode(&table.as_chunks().0[(self.index % FAN_OUT) as usize]);
-        Block { place: self, link }
+    /// Reads the block in this position from the bytes of the inner node above.
+    pub(super) fn find_in(self, node: &Bytes) -> Block {
+        let link = Link::decode(&node.as_chunks().0[(self.index % FAN_OUT) as usize]);
+        Block {
+            position: self,
+            link,
+        }
     }
 
     pub(crate) fn checksum(self, bytes: &Bytes) -> u64 {
@@ -182,7 +185,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for TreePosition {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (first, last) = (self.first_page(), self.pages_before() + self.span());
         match self.level {

@@ -1,11 +1,11 @@
 //! The page file: the checkpoints of all databases, in slots of 4 KiB that are never updated.
 //!
 //! ```text
-//! root ─► table ─► table ─► page      a root is raft's snapshot file; raft's log is the redo log
+//! root ─► inner node ─► inner node ─► page      a root is raft's snapshot file; raft's log is the redo log
 //! ```
 //!
-//! A checkpoint writes the changed pages and the tables above them to free slots. Old and new trees
-//! share all other blocks. No free list is stored: a *sweep* walks the tables of all trees.
+//! A checkpoint writes the changed pages and the inner nodes above them to free slots. Old and new trees
+//! share all other blocks. No free list is stored: a *sweep* walks the inner nodes of all trees.
 //!
 //! These invariants hold:
 //!
@@ -32,7 +32,7 @@ mod writer;
 
 pub(crate) use self::blocks::forbid_access;
 pub use self::file::PageFile;
-pub(crate) use self::link::{Block, Place, page_checksum, page_hash};
+pub(crate) use self::link::{Block, TreePosition, page_checksum, page_hash};
 pub(crate) use self::root::{Root, RootEntry};
 pub(crate) use self::tree::Tree;
 pub(crate) use self::writer::Update;

@@ -13,7 +13,7 @@ use dqlite_log::snapshot;
 
 use super::blocks::{Blocks, offset};
 use super::file::PageFile;
-use super::link::{Block, Place};
+use super::link::{Block, TreePosition};
 use super::root::Root;
 use super::space::{self, Slots};
 use crate::sync::lock;
@@ -35,7 +35,7 @@ struct Marker<'a> {
     blocks: &'a Blocks,
     garbage: Slots,
     kept_pages: u64,
-    /// Trees share most tables, and each table is read once.
+    /// Trees share most inner nodes, and each inner node is read once.
     seen: HashSet<Block>,
 }
 
@@ -94,8 +94,8 @@ impl PageFile {
             };
             let root = read.ok().map(|(_, root)| root);
             for database in root.iter().flat_map(|root| &root.databases) {
-                let (place, link) = (Place::top(database.page_count), database.top);
-                marker.mark(Block { place, link }, database.page_count)?;
+                let (position, link) = (TreePosition::top(database.page_count), database.top);
+                marker.mark(Block { position, link }, database.page_count)?;
             }
             roots.push(root);
         }
@@ -130,14 +130,14 @@ impl Marker<'_> {
     fn mark(&mut self, block: Block, page_count: u32) -> io::Result<()> {
         for slot in block.link.slots() {
             let is_first_visit = self.garbage.remove(slot);
-            if is_first_visit && block.place.level == 0 {
+            if is_first_visit && block.position.level == 0 {
                 self.kept_pages += 1;
             }
         }
-        if block.place.level > 0 && self.seen.insert(block) {
+        if block.position.level > 0 && self.seen.insert(block) {
             let cached = self.blocks.cache.with(&block.link, Clone::clone);
-            let table = cached.map_or_else(|| self.blocks.read(&block), Ok)?;
-            for child in block.place.parse_table(&table, page_count) {
+            let node = cached.map_or_else(|| self.blocks.read(&block), Ok)?;
+            for child in block.position.parse_inner_node(&node, page_count) {
                 self.mark(child, page_count)?;
             }
         }

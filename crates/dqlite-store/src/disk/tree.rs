@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use super::blocks::Blocks;
-use super::link::{Block, Link, Place};
+use super::link::{Block, Link, TreePosition};
 use crate::page::pool::Page;
 
 pub(crate) struct Tree {
@@ -18,10 +18,10 @@ pub(crate) struct Tree {
 
 impl Tree {
     pub(super) fn new(blocks: Arc<Blocks>, link: Link, page_count: u32) -> Self {
-        let place = Place::top(page_count);
+        let position = TreePosition::top(page_count);
         Self {
             blocks,
-            top: Block { place, link },
+            top: Block { position, link },
             page_count,
             top_bytes: OnceLock::new(),
         }
@@ -36,58 +36,54 @@ impl Tree {
     }
 
     pub(crate) fn page(&self, number: u32) -> io::Result<Page> {
-        self.read(Place::of_page(number))
+        self.read(TreePosition::of_page(number))
     }
 
     pub(crate) fn page_link(&self, number: u32) -> io::Result<Link> {
-        Ok(self.block(Place::of_page(number))?.link)
+        Ok(self.block(TreePosition::of_page(number))?.link)
     }
 
-    /// Returns true if the tree has a block in this place.
-    pub(crate) fn contains(&self, place: Place) -> bool {
-        place.level <= self.top.place.level && place.pages_within(self.page_count) > 0
+    /// Returns true if the tree has a block in this position.
+    pub(crate) fn contains(&self, position: TreePosition) -> bool {
+        position.level <= self.top.position.level && position.pages_within(self.page_count) > 0
     }
 
-    /// Reads a page or a table.
-    pub(crate) fn read(&self, place: Place) -> io::Result<Page> {
-        self.with(&self.block(place)?, Page::clone)
+    /// Reads a page or an inner node.
+    pub(crate) fn read(&self, position: TreePosition) -> io::Result<Page> {
+        self.with(&self.block(position)?, Page::clone)
     }
 
-    /// Follows the links from the top to a place.
-    pub(crate) fn block(&self, place: Place) -> io::Result<Block> {
-        if !self.contains(place) {
-            return Err(io::Error::other(format!("the checkpoint lacks {place}")));
+    /// Follows the links from the top to a position.
+    pub(crate) fn block(&self, position: TreePosition) -> io::Result<Block> {
+        if !self.contains(position) {
+            return Err(io::Error::other(format!("the checkpoint lacks {position}")));
         }
-        let mut levels = (place.level..self.top.place.level).rev();
-        levels.try_fold(self.top, |table, level| {
-            self.with(&table, |bytes| place.ancestor(level).find_in(bytes))
+        let mut levels = (position.level..self.top.position.level).rev();
+        levels.try_fold(self.top, |node, level| {
+            self.with(&node, |bytes| position.ancestor(level).find_in(bytes))
         })
     }
 
-    /// The blocks right below a place, which may lie above the top or behind the end.
-    pub(crate) fn children(&self, place: Place) -> io::Result<Vec<Block>> {
-        if self.contains(place) {
-            let table = self.read(place)?;
-            return Ok(place.parse_table(&table, self.page_count));
+    /// The blocks right below a position, which may lie above the top or behind the end.
+    pub(crate) fn children(&self, position: TreePosition) -> io::Result<Vec<Block>> {
+        if self.contains(position) {
+            let node = self.read(position)?;
+            return Ok(position.parse_inner_node(&node, self.page_count));
         }
-        let is_above_top = place.index == 0 && place.level == self.top.place.level + 1;
+        let is_above_top = position.index == 0 && position.level == self.top.position.level + 1;
         Ok(Vec::from_iter(is_above_top.then_some(self.top)))
     }
 
     /// Adds the pages that both trees have with different contents. Equal subtrees are skipped.
     pub(crate) fn add_differences(&self, other: &Self, numbers: &mut Vec<u32>) -> io::Result<()> {
-        let level = self.top.place.level.min(other.top.place.level) + 1;
-        let mut tables = vec![Place { level, index: 0 }];
-        while let Some(table) = tables.pop() {
-            for (one, other) in self
-                .children(table)?
-                .into_iter()
-                .zip(other.children(table)?)
-            {
-                match one.place.level {
+        let level = self.top.position.level.min(other.top.position.level) + 1;
+        let mut nodes = vec![TreePosition { level, index: 0 }];
+        while let Some(node) = nodes.pop() {
+            for (one, other) in self.children(node)?.into_iter().zip(other.children(node)?) {
+                match one.position.level {
                     _ if one.link.hash == other.link.hash => {}
-                    0 => numbers.push(one.place.first_page()),
-                    _ => tables.push(one.place),
+                    0 => numbers.push(one.position.first_page()),
+                    _ => nodes.push(one.position),
                 }
             }
         }
@@ -96,10 +92,11 @@ impl Tree {
 
     /// Reads all copies of the blocks that begin at this page, past the cache. Returns the damage.
     pub(crate) fn check(&self, number: u32) -> Vec<io::Error> {
-        let places = (0..=self.top.place.level).map(|level| Place::of_page(number).ancestor(level));
-        // A lost table is reported once, with its own place.
-        let blocks = places
-            .filter(|place| place.first_page() == number)
+        let positions = (0..=self.top.position.level)
+            .map(|level| TreePosition::of_page(number).ancestor(level));
+        // A lost inner node is reported once, with its own position.
+        let blocks = positions
+            .filter(|position| position.first_page() == number)
             .flat_map(|it| self.block(it));
         let copies = blocks.flat_map(|block| block.link.slots().map(move |slot| (block, slot)));
         copies
@@ -108,7 +105,7 @@ impl Tree {
     }
 
     fn with<T>(&self, block: &Block, read: impl Fn(&Page) -> T) -> io::Result<T> {
-        if block.place != self.top.place {
+        if block.position != self.top.position {
             return self.blocks.with(block, read);
         }
         if let Some(bytes) = self.top_bytes.get() {

@@ -1,4 +1,4 @@
-//! Writes new trees: the changed pages, and the tables above them.
+//! Writes new trees: the changed pages, and the inner nodes above them.
 
 use std::io;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::blocks::{Blocks, offset};
 use super::file::{Output, PageFile};
-use super::link::{Link, Place, page_hash, table_hash};
+use super::link::{Link, TreePosition, inner_node_hash, page_hash};
 use super::tree::Tree;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
 
@@ -56,7 +56,7 @@ impl Writer<'_> {
     fn write_all(&mut self, updates: &[Update<'_>]) -> io::Result<Vec<Link>> {
         let mut tops = Vec::new();
         for update in updates {
-            let top = Place::top(update.page_count);
+            let top = TreePosition::top(update.page_count);
             tops.push(self.link(update, top, &update.pages, || match update.base {
                 Some(base) => base.block(top).map(|block| block.link),
                 None => Err(lacks(top)),
@@ -65,35 +65,35 @@ impl Writer<'_> {
         self.flush().map(|()| tops)
     }
 
-    /// Writes the block in a place if `pages` or the new size change it, and else keeps `old`.
+    /// Writes the block in a position if `pages` or the new size change it, and else keeps `old`.
     fn link(
         &mut self,
         update: &Update<'_>,
-        place: Place,
+        position: TreePosition,
         pages: &[(u32, &Page)],
         old: impl FnOnce() -> io::Result<Link>,
     ) -> io::Result<Link> {
         let old_count = update.base.map_or(0, Tree::page_count);
         if pages.is_empty()
-            && place.pages_within(old_count) == place.pages_within(update.page_count)
+            && position.pages_within(old_count) == position.pages_within(update.page_count)
         {
             return old();
         }
-        // The copies of a table lie on both sides of its children, so one bad sector spares one.
+        // The copies of an inner node lie on both sides of its children, so one bad sector spares one.
         let first_slot = self.allocate()?;
         let (bytes, hash) = match pages {
-            _ if place.level > 0 => self.table(update, place, pages)?,
+            _ if position.level > 0 => self.node(update, position, pages)?,
             [(_, page)] => (Page::clone(page), page_hash(page)),
-            _ => return Err(lacks(place)),
+            _ => return Err(lacks(position)),
         };
-        let second_slot = if place.is_stored_twice() {
+        let second_slot = if position.is_stored_twice() {
             self.allocate()?
         } else {
             0
         };
         let link = Link {
             slots: [first_slot, second_slot],
-            checksum: place.checksum(&bytes),
+            checksum: position.checksum(&bytes),
             hash,
         };
         self.blocks.cache.insert(&link, &bytes, true);
@@ -105,36 +105,32 @@ impl Writer<'_> {
         Ok(link)
     }
 
-    fn table(
+    fn node(
         &mut self,
         update: &Update<'_>,
-        place: Place,
+        position: TreePosition,
         mut pages: &[(u32, &Page)],
     ) -> io::Result<(Page, u128)> {
-        // A lost table does no harm if all pages below it are new.
+        // A lost inner node does no harm if all pages below it are new.
         let old = update
             .base
-            .map_or(Ok(Vec::new()), |base| base.children(place));
+            .map_or(Ok(Vec::new()), |base| base.children(position));
         let mut links = Vec::new();
-        for (position, child) in place.children(update.page_count).enumerate() {
-            let is_below = |it: &&(u32, _)| Place::of_page(it.0).ancestor(child.level) == child;
+        for (nth, child) in position.children(update.page_count).enumerate() {
+            let is_below =
+                |it: &&(u32, _)| TreePosition::of_page(it.0).ancestor(child.level) == child;
             let below;
             (below, pages) = pages.split_at(pages.iter().take_while(is_below).count());
-            links.push(self.link(update, child, below, || {
-                match &old {
-                    Ok(old) => old
-                        .get(position)
-                        .map(|it| it.link)
-                        .ok_or_else(|| lacks(child)),
-                    Err(reason) => Err(io::Error::other(reason.to_string())),
-                }
+            links.push(self.link(update, child, below, || match &old {
+                Ok(old) => old.get(nth).map(|it| it.link).ok_or_else(|| lacks(child)),
+                Err(reason) => Err(io::Error::other(reason.to_string())),
             })?);
         }
         let mut bytes = [0; PAGE_BYTES];
         for (bytes, link) in bytes.as_chunks_mut().0.iter_mut().zip(&links) {
             *bytes = link.encode();
         }
-        Ok((new_page(&bytes), table_hash(&links)))
+        Ok((new_page(&bytes), inner_node_hash(&links)))
     }
 
     fn allocate(&mut self) -> io::Result<u32> {
@@ -158,8 +154,8 @@ impl Writer<'_> {
     }
 }
 
-fn lacks(place: Place) -> io::Error {
+fn lacks(position: TreePosition) -> io::Error {
     io::Error::other(format!(
-        "neither memory nor the last checkpoint has {place}"
+        "neither memory nor the last checkpoint has {position}"
     ))
 }

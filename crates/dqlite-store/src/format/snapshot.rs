@@ -36,7 +36,7 @@ pub struct Snapshot {
 }
 
 /// Takes the pages of an incomplete snapshot out of memory. An error is one of the disk.
-pub(crate) type Relieve<'a> = &'a mut dyn FnMut(&mut Snapshot) -> io::Result<()>;
+pub(crate) type Spill<'a> = &'a mut dyn FnMut(&mut Snapshot) -> io::Result<()>;
 
 impl Snapshot {
     pub(crate) fn new(states: impl IntoIterator<Item = (Vec<u8>, State)>) -> Self {
@@ -51,18 +51,18 @@ impl Snapshot {
         Self::read_in_steps(input, u64::MAX, &mut |_| Ok(()))
     }
 
-    /// Reads a snapshot, and calls `relieve` each time that so many bytes of pages have arrived.
+    /// Reads a snapshot, and calls `spill` each time that so many bytes of pages have arrived.
     pub(crate) fn read_in_steps(
         input: &mut dyn Read,
         step_bytes: u64,
-        relieve: Relieve<'_>,
+        spill: Spill<'_>,
     ) -> io::Result<Self> {
         let mut reader = Reader {
             input: BufReader::with_capacity(BUFFER_BYTES, input),
             snapshot: Self::default(),
             read_bytes: 0,
             step_bytes,
-            relieve,
+            spill,
         };
         let general = |problem: Problem| io::Error::other(problem.of(SUBJECT));
         for _ in 0..read_head(&mut reader.input).map_err(general)? {
@@ -158,7 +158,7 @@ struct Reader<'a, R> {
     snapshot: Snapshot,
     read_bytes: u64,
     step_bytes: u64,
-    relieve: Relieve<'a>,
+    spill: Spill<'a>,
 }
 
 impl<R: BufRead> Reader<'_, R> {
@@ -174,7 +174,7 @@ impl<R: BufRead> Reader<'_, R> {
                 .push(read_page(&mut self.input)?);
             self.read_bytes += PAGE_BYTES as u64;
             if self.read_bytes.is_multiple_of(self.step_bytes) {
-                (self.relieve)(&mut self.snapshot).map_err(Problem::Disk)?;
+                (self.spill)(&mut self.snapshot).map_err(Problem::Disk)?;
             }
         }
         let mut state = self.snapshot.databases.remove(name).unwrap_or_default();

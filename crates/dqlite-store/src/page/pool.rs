@@ -12,19 +12,19 @@ use crate::sync::lock;
 /// The size of a page. Upstream supports no other.
 pub const PAGE_BYTES: usize = 4096;
 /// The size of a huge page.
-const BLOCK_BYTES: usize = 2 << 20;
-/// Addresses are reserved for so many blocks at a time. A block takes no memory before its first
+const CHUNK_BYTES: usize = 2 << 20;
+/// Addresses are reserved for so many chunks at a time. A chunk takes no memory before its first
 /// use.
-const RESERVED_BLOCKS: usize = 16;
+const RESERVED_CHUNKS: usize = 16;
 
 static POOL: Pool = Pool::new();
-static PREPARE_BLOCK: OnceLock<fn(&mut [u8])> = OnceLock::new();
+static PREPARE_CHUNK: OnceLock<fn(&mut [u8])> = OnceLock::new();
 
-type Slot = &'static mut [u8; PAGE_BYTES];
+type Buffer = &'static mut [u8; PAGE_BYTES];
 
 /// The bytes of one page. Readable memory follows them, as SQLite requires of a mapped file.
 #[derive(PartialEq, Eq)]
-pub struct PageBuffer(Option<Slot>);
+pub struct PageBuffer(Option<Buffer>);
 
 /// A page that stays in memory while anything holds it.
 pub type Page = Arc<PageBuffer>;
@@ -39,10 +39,10 @@ pub(crate) fn zero_page() -> Page {
     Arc::clone(&ZEROS)
 }
 
-/// Passes each new block of the pool to this function, which can back it with a huge page. Only the
+/// Passes each new chunk of the pool to this function, which can back it with a huge page. Only the
 /// first call of a process counts.
-pub fn prepare_blocks_with(prepare: fn(&mut [u8])) {
-    PREPARE_BLOCK.get_or_init(|| prepare);
+pub fn prepare_chunks_with(prepare: fn(&mut [u8])) {
+    PREPARE_CHUNK.get_or_init(|| prepare);
 }
 
 /// Lets `release` return unused pages to the system. The pages are sorted, and fill whole system
@@ -80,13 +80,13 @@ impl Deref for PageBuffer {
     type Target = [u8; PAGE_BYTES];
 
     fn deref(&self) -> &Self::Target {
-        self.0.as_ref().expect("only `drop` takes the slot")
+        self.0.as_ref().expect("only `drop` takes the buffer")
     }
 }
 
 impl DerefMut for PageBuffer {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        self.0.as_mut().expect("only `drop` takes the slot")
+        self.0.as_mut().expect("only `drop` takes the buffer")
     }
 }
 
@@ -96,11 +96,11 @@ impl Drop for PageBuffer {
     }
 }
 
-/// The unused slots, in the order of preference.
+/// The unused buffers, in the order of preference.
 struct Pool {
-    free: Mutex<Vec<Slot>>,
+    free: Mutex<Vec<Buffer>>,
     /// The system has their memory.
-    released: Mutex<Vec<Slot>>,
+    released: Mutex<Vec<Buffer>>,
     reserved: Mutex<Vec<&'static mut [u8]>>,
 }
 
@@ -113,44 +113,44 @@ impl Pool {
         }
     }
 
-    fn take(&self) -> Slot {
+    fn take(&self) -> Buffer {
         let mut lists = [&self.free, &self.released].into_iter();
         let used_before = lists.find_map(|list| lock(list).pop());
         used_before.unwrap_or_else(|| self.grow())
     }
 
-    fn grow(&self) -> Slot {
-        let block = self.next_block();
-        if let Some(prepare) = PREPARE_BLOCK.get() {
-            prepare(block);
+    fn grow(&self) -> Buffer {
+        let chunk = self.next_chunk();
+        if let Some(prepare) = PREPARE_CHUNK.get() {
+            prepare(chunk);
         }
-        let mut slots = block.as_chunks_mut().0.iter_mut();
-        let first = slots.next().expect("a block has many slots");
-        lock(&self.free).extend(slots.rev());
+        let mut buffers = chunk.as_chunks_mut().0.iter_mut();
+        let first = buffers.next().expect("a chunk has many buffers");
+        lock(&self.free).extend(buffers.rev());
         first
     }
 
-    fn next_block(&self) -> &'static mut [u8] {
+    fn next_chunk(&self) -> &'static mut [u8] {
         let mut reserved = lock(&self.reserved);
         if reserved.is_empty() {
-            let bytes = vec![0_u8; (RESERVED_BLOCKS + 1) * BLOCK_BYTES + PAGE_BYTES].leak();
-            let start = bytes.as_ptr().align_offset(BLOCK_BYTES);
-            reserved.extend(bytes[start..].chunks_mut(BLOCK_BYTES).take(RESERVED_BLOCKS));
+            let bytes = vec![0_u8; (RESERVED_CHUNKS + 1) * CHUNK_BYTES + PAGE_BYTES].leak();
+            let start = bytes.as_ptr().align_offset(CHUNK_BYTES);
+            reserved.extend(bytes[start..].chunks_mut(CHUNK_BYTES).take(RESERVED_CHUNKS));
         }
         reserved.pop().expect("it was just filled")
     }
 
-    /// A page of the system can have several slots, all of which must be free.
-    fn release(&self, system_page_bytes: usize, release: impl FnOnce(&mut [Slot])) {
-        let mut slots = mem::take(&mut *lock(&self.free));
-        slots.sort_unstable_by_key(|slot| slot.as_ptr());
-        let system_page = |slot: &Slot| slot.as_ptr().addr() / system_page_bytes;
+    /// A page of the system can have several buffers, all of which must be free.
+    fn release(&self, system_page_bytes: usize, release: impl FnOnce(&mut [Buffer])) {
+        let mut buffers = mem::take(&mut *lock(&self.free));
+        buffers.sort_unstable_by_key(|buffer| buffer.as_ptr());
+        let system_page = |buffer: &Buffer| buffer.as_ptr().addr() / system_page_bytes;
         let (mut released, mut kept, mut page) = (Vec::new(), Vec::new(), Vec::new());
-        for slot in slots {
-            if page.last().map(system_page) != Some(system_page(&slot)) {
+        for buffer in buffers {
+            if page.last().map(system_page) != Some(system_page(&buffer)) {
                 kept.append(&mut page);
             }
-            page.push(slot);
+            page.push(buffer);
             if page.len() * PAGE_BYTES == system_page_bytes {
                 released.append(&mut page);
             }
@@ -167,34 +167,34 @@ mod tests {
 
     use super::*;
 
-    fn fill(slots: &mut [Slot], byte: u8) {
-        for slot in slots {
-            slot.fill(byte);
+    fn fill(buffers: &mut [Buffer], byte: u8) {
+        for buffer in buffers {
+            buffer.fill(byte);
         }
     }
 
-    fn take_filled(pool: &Pool, count: usize) -> Vec<Slot> {
-        let mut slots: Vec<_> = (0..count).map(|_| pool.take()).collect();
-        fill(&mut slots, 7);
-        slots
+    fn take_filled(pool: &Pool, count: usize) -> Vec<Buffer> {
+        let mut buffers: Vec<_> = (0..count).map(|_| pool.take()).collect();
+        fill(&mut buffers, 7);
+        buffers
     }
 
-    fn all_have(slots: &[Slot], byte: u8) -> bool {
-        slots.iter().all(|slot| **slot == [byte; PAGE_BYTES])
+    fn all_have(buffers: &[Buffer], byte: u8) -> bool {
+        buffers.iter().all(|buffer| **buffer == [byte; PAGE_BYTES])
     }
 
     #[test]
-    fn release_spares_each_page_of_the_system_that_has_a_used_slot() {
+    fn release_spares_each_page_of_the_system_that_has_a_used_buffer() {
         for system_page_bytes in [PAGE_BYTES, 64 << 10] {
             let (pool, mut used) = (Pool::new(), Vec::new());
-            for (index, slot) in take_filled(&pool, 1024).into_iter().enumerate() {
+            for (index, buffer) in take_filled(&pool, 1024).into_iter().enumerate() {
                 if index % 100 == 3 {
-                    used.push(slot);
+                    used.push(buffer);
                 } else {
-                    lock(&pool.free).push(slot);
+                    lock(&pool.free).push(buffer);
                 }
             }
-            pool.release(system_page_bytes, |slots| fill(slots, 0));
+            pool.release(system_page_bytes, |buffers| fill(buffers, 0));
             let (free, released) = (lock(&pool.free), lock(&pool.released));
             let spared = used.len() * system_page_bytes / PAGE_BYTES;
             assert_eq!(used.len() + free.len(), spared);
@@ -204,15 +204,15 @@ mod tests {
     }
 
     #[test]
-    fn released_slots_are_used_before_the_pool_grows() {
+    fn released_buffers_are_used_before_the_pool_grows() {
         let (pool, count) = (
             Pool::new(),
-            (RESERVED_BLOCKS + 1) * BLOCK_BYTES / PAGE_BYTES,
+            (RESERVED_CHUNKS + 1) * CHUNK_BYTES / PAGE_BYTES,
         );
-        let addresses = |slots: &[Slot]| slots.iter().map(|slot| slot.as_ptr()).collect();
-        let slots = take_filled(&pool, count);
-        let before: BTreeSet<_> = addresses(&slots);
-        lock(&pool.free).extend(slots);
+        let addresses = |buffers: &[Buffer]| buffers.iter().map(|buffer| buffer.as_ptr()).collect();
+        let buffers = take_filled(&pool, count);
+        let before: BTreeSet<_> = addresses(&buffers);
+        lock(&pool.free).extend(buffers);
         pool.release(PAGE_BYTES, |_| ());
         assert!(before == addresses(&take_filled(&pool, count)));
     }

@@ -21,21 +21,21 @@ pub struct State {
     /// Has each page that the overlay lacks. Small data has no base.
     base: Option<Arc<Tree>>,
     page_count: u32,
-    /// The committed states of one line follow from each other by [`Self::with`].
-    line: u64,
-    /// The number of changes in the line. Each page of the overlay has the version that wrote it.
+    /// The committed states of one lineage follow from each other by [`Self::with`].
+    lineage: u64,
+    /// The number of changes in the lineage. Each page of the overlay has the version that wrote it.
     version: u64,
     base_version: u64,
 }
 
 impl Default for State {
-    /// A state without pages, which begins a line.
+    /// A state without pages, which begins a lineage.
     fn default() -> Self {
         Self {
             overlay: Overlay::default(),
             base: None,
             page_count: 0,
-            line: new_line(),
+            lineage: new_lineage(),
             version: 0,
             base_version: 0,
         }
@@ -67,7 +67,7 @@ impl State {
         }
     }
 
-    /// The numbers and checksums of the pages that `other` lacks. This reads tables, but no page.
+    /// The numbers and checksums of the pages that `other` lacks. This reads inner nodes, but no page.
     pub fn pages_not_in(&self, other: &Self) -> io::Result<Vec<(u32, u64)>> {
         let mut pages = Vec::new();
         self.visit_pages_not_in(other, |number, checksum| pages.push((number, checksum)))?;
@@ -127,11 +127,11 @@ impl State {
         self.set(self.page_count + 1, page);
     }
 
-    /// The same pages as the beginning of a new line.
+    /// The same pages as the beginning of a new lineage.
     pub(crate) fn fork(&self) -> Self {
-        let line = new_line();
+        let lineage = new_lineage();
         Self {
-            line,
+            lineage,
             ..self.clone()
         }
     }
@@ -139,7 +139,7 @@ impl State {
     /// The pages that were written or removed since an earlier state, if memory can tell them.
     pub(crate) fn changed_since(&self, before: &Self) -> Option<Vec<u32>> {
         let is_known = (self.base_version..=self.version).contains(&before.version);
-        (self.line == before.line && is_known).then(|| {
+        (self.lineage == before.lineage && is_known).then(|| {
             let mut numbers = Vec::new();
             self.overlay
                 .visit_newer(before.version, |number, _, _| numbers.push(number));
@@ -223,12 +223,12 @@ impl State {
     /// The same contents on the checkpoint of an earlier state, if that checkpoint frees pages.
     pub(crate) fn rebased(&self, stored: &Self) -> Option<Self> {
         let is_newer = (self.base_version + 1..=self.version).contains(&stored.version);
-        (self.line == stored.line && is_newer)
+        (self.lineage == stored.lineage && is_newer)
             .then(|| self.on_base(stored.base.clone(), stored.version))
     }
 
-    pub(crate) const fn is_in_line_with(&self, other: &Self) -> bool {
-        self.line == other.line
+    pub(crate) const fn has_lineage_of(&self, other: &Self) -> bool {
+        self.lineage == other.lineage
     }
 
     fn on_base(&self, base: Option<Arc<Tree>>, base_version: u64) -> Self {
@@ -291,7 +291,7 @@ impl Location<'_> {
     }
 }
 
-fn new_line() -> u64 {
+fn new_lineage() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     LAST.fetch_add(1, Ordering::Relaxed)
 }

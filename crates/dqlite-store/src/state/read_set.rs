@@ -19,7 +19,7 @@ impl ReadSet {
         self.0[word] |= bit;
     }
 
-    /// Removes all pages that share a slot with this page. Returns true if there was any.
+    /// Removes all pages that share a bucket with this page. Returns true if there was any.
     pub(crate) fn remove(&mut self, number: u32) -> bool {
         let was_contained = self.contains(number);
         if was_contained {
@@ -48,7 +48,7 @@ impl ReadSet {
         self.0.iter().zip(&other.0).any(|(a, b)| a & b != 0)
     }
 
-    pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = usize> {
         let words = self.0.iter().enumerate().filter(|(_, word)| **word != 0);
         words.flat_map(|(index, word)| {
             let bits = (0..64).filter(move |bit| word >> bit & 1 != 0);
@@ -76,12 +76,12 @@ impl ReadSet {
 }
 
 /// The number of the bit of a page.
-pub(crate) const fn slot(number: u32) -> usize {
+pub(crate) const fn bucket(number: u32) -> usize {
     number as usize % BITS
 }
 
 const fn position(number: u32) -> (usize, u64) {
-    (slot(number) / 64, 1 << (slot(number) % 64))
+    (bucket(number) / 64, 1 << (bucket(number) % 64))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::commit::database::{Database, replacing};
 use crate::commit::transaction::{Changes, SMALL_PAGES, fits_entry};
 use crate::commit::versions::Presence;
-use crate::commit::write_lock::{Ticket, WriteLock};
+use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::{Error, in_database};
 use crate::host::{Host, Interrupt};
 use crate::page::header;
@@ -57,7 +57,7 @@ impl Transfer {
 
 /// A database to change as a whole.
 #[derive(Clone, Copy)]
-pub struct Target<'a> {
+pub struct TargetDatabase<'a> {
     /// The store that has it.
     pub store: &'a Store,
     /// The name of the database.
@@ -68,7 +68,7 @@ pub struct Target<'a> {
     pub interrupt: &'a dyn Interrupt,
 }
 
-impl Target<'_> {
+impl TargetDatabase<'_> {
     /// Deletes the database. Its connections then fail with [`Error::Dropped`].
     pub fn drop_database(self) -> Result<(), Error> {
         let exclusive = self.lock(self.name.as_bytes())?;
@@ -107,15 +107,15 @@ impl Target<'_> {
         let (database, write_lock) = self.store.shared.open_whole(name)?;
         let exclusive = Exclusive {
             store: Arc::clone(&self.store.shared),
-            ticket: write_lock.acquire(self.busy_timeout, self.interrupt),
+            guard: write_lock.acquire(self.busy_timeout, self.interrupt),
             database,
             write_lock,
         };
         if exclusive.write_lock.is_closed() {
             return Err(Error::NotLeader);
         }
-        exclusive.ticket.as_ref().ok_or(Error::Busy)?;
-        exclusive.settle().map(|()| exclusive)
+        exclusive.guard.as_ref().ok_or(Error::Busy)?;
+        exclusive.wait_for_tip().map(|()| exclusive)
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) struct Exclusive {
     store: Arc<Shared>,
     database: Arc<Database>,
     write_lock: Arc<WriteLock>,
-    ticket: Option<Ticket>,
+    guard: Option<WriteGuard>,
 }
 
 impl Exclusive {
@@ -166,20 +166,20 @@ impl Exclusive {
             self.store.announce(&self.database);
         }
         if published.has_backlog {
-            self.settle()?;
+            self.wait_for_tip()?;
         }
         Ok(())
     }
 
     /// Waits until the tip is committed. If that fails, the caller's own change has not begun.
-    pub(crate) fn settle(&self) -> Result<(), Error> {
+    pub(crate) fn wait_for_tip(&self) -> Result<(), Error> {
         let commit = self.database.tip().commit;
         commit.map_or(Ok(()), |commit| commit.wait().or(Err(Error::NotLeader)))
     }
 
     /// Deletes what [`Self::append`] has written.
     pub(crate) fn discard(&self) -> Result<(), Error> {
-        self.settle()?;
+        self.wait_for_tip()?;
         match self.database.state(Presence::Stored) {
             Some(_) => self.commit(Changes::deletion(), None),
             None => Ok(()),

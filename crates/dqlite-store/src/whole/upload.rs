@@ -3,7 +3,7 @@
 //! A small file becomes one entry. A large one is replicated as it arrives, in ordinary entries of
 //! the database [`STAGING`]; the last entry moves that to its name.
 
-use super::exclusive::{Exclusive, IfExists, Target, Transfer};
+use super::exclusive::{Exclusive, IfExists, TargetDatabase, Transfer};
 use crate::error::Error;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
@@ -12,7 +12,7 @@ use crate::store::STAGING;
 
 /// A file on its way into a database. If it is dropped before its end, nothing has changed.
 pub struct Upload<'a> {
-    target: Target<'a>,
+    target: TargetDatabase<'a>,
     existing: IfExists,
     page_count: u32,
     received_pages: u32,
@@ -25,7 +25,7 @@ pub struct Upload<'a> {
 impl<'a> Upload<'a> {
     /// Prepares for a file of this size.
     pub fn begin(
-        target: Target<'a>,
+        target: TargetDatabase<'a>,
         bytes: u64,
         existing: IfExists,
         transfer: Transfer,
@@ -80,7 +80,7 @@ impl<'a> Upload<'a> {
     /// Replaces the database. All pages must have arrived.
     pub fn finish(self) -> Result<(), Error> {
         if let Some(staging) = &self.staging {
-            staging.settle()?;
+            staging.wait_for_tip()?;
         }
         self.replace(&self.target.lock_for(self.existing)?)
     }
@@ -89,7 +89,9 @@ impl<'a> Upload<'a> {
     pub(crate) fn replace(&self, exclusive: &Exclusive) -> Result<(), Error> {
         assert!(self.is_complete(), "pages are missing");
         match &self.staging {
-            Some(staging) => staging.settle().and_then(|()| exclusive.refer_to(STAGING)),
+            Some(staging) => staging
+                .wait_for_tip()
+                .and_then(|()| exclusive.refer_to(STAGING)),
             None => exclusive.write(self.target.name.as_bytes(), &self.kept),
         }
     }

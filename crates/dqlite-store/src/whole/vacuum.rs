@@ -8,7 +8,7 @@ use std::io::{self, Read as _};
 
 use rusqlite::{Connection, ffi};
 
-use super::exclusive::{IfExists, Target, Transfer};
+use super::exclusive::{IfExists, TargetDatabase, Transfer};
 use super::upload::Upload;
 use crate::error::Error;
 use crate::sqlite::{limits, vfs};
@@ -16,7 +16,7 @@ use crate::sqlite::{limits, vfs};
 const PIECE_BYTES: u64 = 1 << 20;
 
 /// The caller has removed the authorizer, which forbids `VACUUM INTO`.
-pub(crate) fn run(sqlite: &Connection, target: Target<'_>) -> Result<(), Error> {
+pub(crate) fn run(sqlite: &Connection, target: TargetDatabase<'_>) -> Result<(), Error> {
     let exclusive = target.lock(target.name.as_bytes())?;
     let file = vfs::vacuum_into_temporary_file(sqlite)?;
     let bytes = file.metadata().map_err(|it| failed(&it))?.len();

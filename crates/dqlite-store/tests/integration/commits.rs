@@ -127,7 +127,7 @@ fn lost_leadership_makes_proposed_transactions_unknown_and_refuses_the_others() 
     assert!(matches!(queued.join().unwrap(), Err(Error::NotLeader)));
     assert!(matches!(waiting.join().unwrap(), Err(Error::NotLeader)));
     assert!(matches!(running.join().unwrap(), Err(Error::NotLeader)));
-    assert!(open.connection.is_over() && !reader.connection.is_over());
+    assert!(open.connection.has_lost_leadership() && !reader.connection.has_lost_leadership());
     assert_eq!(reader.value(ALL), "");
     let switch = Arc::new(Switch::default());
     let opened = Connection::open(&node.store, NAME, Access::ReadWrite, TIMEOUT, switch);

@@ -184,7 +184,7 @@ impl Model {
             follower.store.restore(&snapshot.unwrap());
         } else if leader.store.page_file().is_used() && self.random.u8(..3) == 0 {
             let mut offer = leader.store.snapshot();
-            let root = leader.store.store(&mut offer).unwrap();
+            let root = leader.store.store_pages(&mut offer).unwrap();
             let copy = follower
                 .store
                 .catch_up(&root, &mut |it| offer.read_blocks(it));
@@ -220,7 +220,7 @@ impl Model {
 
 fn maybe_store(node: &Node, random: &mut Rng) {
     if node.store.is_paged(1) && random.u8(..4) == 0 {
-        node.store.store(&mut node.store.snapshot()).unwrap();
+        node.store.store_pages(&mut node.store.snapshot()).unwrap();
         node.store.sweep().unwrap();
     }
 }

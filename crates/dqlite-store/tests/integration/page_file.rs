@@ -109,7 +109,7 @@ fn repair(node: &Node, peer: Option<&Node>) -> Vec<bool> {
 }
 
 #[test]
-fn checkpoint_writes_only_the_changed_page_and_the_tables_above_it() {
+fn checkpoint_writes_only_the_changed_page_and_the_inner_nodes_above_it() {
     let directory = SimulatedDirectory::new(0);
     let node = with_pages(&directory, 1000);
     checkpoint(&node, &directory, 1).unwrap();
@@ -190,30 +190,30 @@ fn crash_at_any_call_leaves_two_intact_roots() {
 fn space_comes_back_when_neither_roots_nor_readers_need_it() {
     let directory = SimulatedDirectory::new(0);
     let node = with_pages(&directory, 6000);
-    let settle = |index| {
+    let wait_for_tip = |index| {
         checkpoint(&node, &directory, index).unwrap();
         node.store.sweep().unwrap();
         used_slots(&directory)
     };
-    assert!(settle(1) > 6000 && !node.store.wants_checkpoint());
+    assert!(wait_for_tip(1) > 6000 && !node.store.wants_checkpoint());
     let reader = node.writer();
     reader.script("BEGIN; SELECT * FROM sqlite_schema");
     node.writer().script("DELETE FROM t; VACUUM");
     for index in [2, 3] {
         assert!(node.store.wants_checkpoint());
-        assert!(settle(index) > 6000);
+        assert!(wait_for_tip(index) > 6000);
     }
     assert!(!node.store.wants_checkpoint());
     assert!(node.store.sweep().unwrap() > 6000 * PAGE_BYTES as u64);
     assert_eq!(reader.value("SELECT count(*) FROM t"), "6000");
     reader.script("COMMIT");
     assert!(node.store.page_file().has_garbage().unwrap());
-    assert!(settle(4) < 1100);
+    assert!(wait_for_tip(4) < 1100);
     assert!(node.store.sweep().unwrap() < 10 * PAGE_BYTES as u64);
 
     let size = slots(&directory).len();
     node.writer().script(&insert_pages(5000));
-    settle(5);
+    wait_for_tip(5);
     assert_eq!(slots(&directory).len(), size);
     assert_eq!(
         restart(&directory)
@@ -362,16 +362,16 @@ fn check_finds_each_damaged_block_and_second_copies_need_no_peer() {
             "slot {slot}"
         );
     }
-    // Both copies of three tables and of the first page.
+    // Both copies of three inner nodes and of the first page.
     assert_eq!(repaired_alone, 8);
 }
 
 #[test]
-fn sweep_that_meets_a_lost_table_frees_nothing() {
+fn sweep_that_meets_a_lost_inner_node_frees_nothing() {
     let directory = SimulatedDirectory::new(0);
     checkpoint(&with_pages(&directory, 3000), &directory, 1).unwrap();
     let intact = slots(&directory);
-    // The top takes the first slot, and its first table the second.
+    // The top takes the first slot, and its first inner node the second.
     let copies = (0..intact.len()).filter(|slot| intact[*slot] == intact[2]);
     copies.for_each(|slot| flip_bit(&directory, slot));
     let node = Node::paged(&directory);
@@ -399,7 +399,7 @@ fn member_fetches_only_the_pages_that_differ_and_resumes() {
     let (leader, member) = (with_pages(&leader, 1000), Node::paged(&member));
     let catch_up = |max_pages: usize| {
         let (mut offer, mut pages) = (leader.store.snapshot(), 0);
-        let root = leader.store.store(&mut offer).unwrap();
+        let root = leader.store.store_pages(&mut offer).unwrap();
         let copied = member.store.catch_up(&root, &mut |request| {
             if pages >= max_pages {
                 return Err(io::ErrorKind::TimedOut.into());
@@ -436,7 +436,7 @@ fn member_refuses_blocks_with_other_content() {
     let directory = SimulatedDirectory::new(0);
     let leader = with_pages(&directory, 200);
     let mut offer = leader.store.snapshot();
-    let mut root = leader.store.store(&mut offer).unwrap();
+    let mut root = leader.store.store_pages(&mut offer).unwrap();
     for level in 0..3 {
         let member = Node::paged(&SimulatedDirectory::new(0));
         let copied = member.store.catch_up(&root, &mut |request| {
@@ -468,7 +468,7 @@ fn format_1_passes_through_the_page_file_unchanged() {
 fn root_of_another_node_is_no_snapshot() {
     let directory = SimulatedDirectory::new(0);
     let node = with_pages(&directory, 1);
-    let root = node.store.store(&mut node.store.snapshot()).unwrap();
+    let root = node.store.store_pages(&mut node.store.snapshot()).unwrap();
     let error = node.store.read_snapshot(&mut &root[..]).unwrap_err();
     assert!(error.to_string().contains("its format is 2"), "{error}");
 }

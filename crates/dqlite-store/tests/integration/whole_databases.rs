@@ -3,15 +3,17 @@
 use std::thread;
 use std::time::Duration;
 
-use dqlite_store::{Access, Error, IfExists, PAGE_BYTES, Target, Transfer, Upload, is_portable};
+use dqlite_store::{
+    Access, Error, IfExists, PAGE_BYTES, TargetDatabase, Transfer, Upload, is_portable,
+};
 
 use crate::node::{NAME, Node, Switch, TIMEOUT, insert_pages, snapshot_bytes, wait_until};
 
 const BOTH: [Transfer; 2] = [Transfer::Entry, Transfer::Reference];
 const OLD: &str = "CREATE TABLE t (a); INSERT INTO t VALUES ('old')";
 
-fn target<'a>(node: &'a Node, name: &'a str) -> Target<'a> {
-    Target {
+fn target<'a>(node: &'a Node, name: &'a str) -> TargetDatabase<'a> {
+    TargetDatabase {
         store: &node.store,
         name,
         busy_timeout: TIMEOUT,
@@ -72,7 +74,7 @@ fn drop_waits_for_an_open_write_transaction() {
     let node = Node::with_script(OLD);
     let writer = node.writer();
     writer.script("BEGIN; INSERT INTO t VALUES (1)");
-    let impatient = Target {
+    let impatient = TargetDatabase {
         busy_timeout: Duration::ZERO,
         ..target(&node, NAME)
     };

@@ -78,7 +78,7 @@ fn unsafe_only_in_allowed_files() {
         "compat/libdqlite-sys/src/",
         "crates/dqlite-raft-sys/src/",
         "crates/dqlite-raft/src/",
-        "crates/dqlite-store/src/vfs/",
+        "crates/dqlite-store/src/sqlite/vfs/",
         "crates/dqlite-python/src/values/arrow/import.rs",
     ];
     let misplaced: Vec<_> = sources(&[".rs"])

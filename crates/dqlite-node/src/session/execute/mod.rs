@@ -371,7 +371,7 @@ impl<'a> Executor<'a> {
                 }
                 Err(failures::cancelled(why))
             }
-            (Code::INTERRUPT | Code::BUSY, None) if self.connection.is_over() => {
+            (Code::INTERRUPT | Code::BUSY, None) if self.connection.has_lost_leadership() => {
                 Err(failures::not_leader())
             }
             (Code::AUTH, _) if self.is_local() => Err(failures::read_only()),

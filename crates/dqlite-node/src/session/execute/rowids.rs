@@ -4,7 +4,7 @@ use std::cell::RefMut;
 
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::{self, Statement};
-use dqlite_store::{NewRows, Reserved, RowidSupply, Use};
+use dqlite_store::{NewRows, ReservedRowids, RowidSupply, Use};
 
 use super::step::Call;
 use super::{Attempt, Executor};
@@ -21,7 +21,7 @@ enum IfOutdated {
 }
 
 /// The result of a statement on private pages, and the ids that it has reserved.
-type PrivateRun = (Result<Observed, Failure>, Option<Reserved>);
+type PrivateRun = (Result<Observed, Failure>, Option<ReservedRowids>);
 
 impl<'a> Executor<'a> {
     /// Steps a statement whose writes hold the lock. An INSERT skips the rowids that concurrent
@@ -112,7 +112,7 @@ impl<'a> Executor<'a> {
     /// Steps the second run of an INSERT with the ids of its first run. `None` if one is taken.
     pub(super) fn repeat_insert(
         &self,
-        reserved: &Reserved,
+        reserved: &ReservedRowids,
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Observed>, Failure> {
         let mut plan = self.plan(call.sql)?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{ParamsRef, ValueRef};
 use dqlite_store::rusqlite::{Connection, Result, Statement};
-use dqlite_store::{NewRows, Reserved, Use, is_own_function};
+use dqlite_store::{NewRows, ReservedRowids, Use, is_own_function};
 
 use self::insert::{Key, Shape};
 use self::tables::Table;
@@ -187,7 +187,7 @@ impl Insert<'_> {
 
     /// Returns true if the ids are for this table, and no row has had one of them. A taken id must
     /// never reach a conflict clause, which would replace the other row or ignore the new one.
-    pub(super) fn can_use(&mut self, reserved: &Reserved) -> Result<bool> {
+    pub(super) fn can_use(&mut self, reserved: &ReservedRowids) -> Result<bool> {
         if reserved.table() != &*self.table || reserved.is_taken() {
             return Ok(false);
         }

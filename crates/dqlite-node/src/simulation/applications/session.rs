@@ -243,7 +243,8 @@ impl Session<'_> {
     /// Its node, unless that has ended or was replaced as the leader.
     fn node(&self) -> Result<Node, Lost> {
         let is_replaced = self.access == Access::ReadWrite
-            && (self.connection.is_over() || self.environment.leader() != Some(self.server));
+            && (self.connection.has_lost_leadership()
+                || self.environment.leader() != Some(self.server));
         let node = self.environment.node(self.server);
         node.filter(|node| node.start == self.start && !is_replaced)
             .ok_or(Lost)

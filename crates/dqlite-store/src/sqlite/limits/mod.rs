@@ -69,13 +69,13 @@ struct Running {
 
 impl Client {
     /// Returns true if the leadership has ended in which the connection was opened.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn has_lost_leadership(&self) -> bool {
         self.write_lock.as_deref().is_some_and(WriteLock::is_closed)
     }
 
     #[inline]
     pub(crate) fn must_end(&self) -> bool {
-        self.is_over()
+        self.has_lost_leadership()
             || self.interrupt.is_requested()
             || DEADLINE
                 .get()

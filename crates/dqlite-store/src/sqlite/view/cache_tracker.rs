@@ -6,7 +6,7 @@ use crate::state::read_set::ReadSet;
 
 /// Describes the page cache and the schema of one connection.
 #[derive(Default)]
-pub(crate) struct PageCache {
+pub(crate) struct CacheTracker {
     /// The number of the state in the cache, apart from staged changes.
     pub(crate) number: Option<u64>,
     /// SQLite empties its page cache when it finds another counter. SQLite compares only with the
@@ -34,7 +34,7 @@ pub(crate) enum Purpose {
     Upgrade,
 }
 
-impl PageCache {
+impl CacheTracker {
     /// Call this before SQLite begins to read the state with this number.
     pub(crate) fn begin(&mut self, number: u64, purpose: Purpose) {
         let is_outdated = self.number.replace(number) != Some(number);

@@ -2,7 +2,7 @@
 
 use super::cache_tracker::Purpose;
 use super::private_pages::PrivatePages;
-use super::{Activity, Origin, Refusal, View, Writes};
+use super::{Activity, FormerState, Refusal, View, Writes};
 use crate::commit::transaction::Transaction;
 use crate::error::Error;
 use crate::invariant::invariant;
@@ -31,16 +31,16 @@ impl View {
         }
         let state = match (&self.staged, self.returns_to.take()) {
             (Some(staged), _) => staged.state.clone(),
-            (None, Some(origin)) => {
-                self.cache.begin(origin.number, Purpose::Upgrade);
-                origin.state
+            (None, Some(former)) => {
+                self.cache.begin(former.number, Purpose::Upgrade);
+                former.state
             }
             (None, None) => self.newest_state()?,
         };
         invariant(
             self.is_writing()
                 || self.cache.number <= Some(self.database.committed_number())
-                || self.is_over(),
+                || self.has_lost_leadership(),
             "only the holder of the write lock sees uncommitted states",
         );
         self.state = Some(state);
@@ -101,14 +101,14 @@ impl View {
     }
 
     /// Takes the write lock for an outdated read transaction. Its next SHARED lock shows the tip.
-    pub(crate) fn begin_upgrade(&mut self) -> Result<Origin, Refusal> {
+    pub(crate) fn begin_upgrade(&mut self) -> Result<FormerState, Refusal> {
         self.lock_for_upgrade()?;
         let (state, number) = (self.state.clone().zip(self.cache.number)).ok_or(Refusal::Gone)?;
         self.check_not_dropped()?;
         let tip = self.database.tip();
         self.seen = tip.commit.or(self.seen.take());
         self.purpose = Purpose::Upgrade;
-        Ok(Origin {
+        Ok(FormerState {
             is_unchanged: self.cache.pages.is_unchanged(&state, &tip.state),
             state,
             number,
@@ -116,8 +116,8 @@ impl View {
     }
 
     /// Makes the next SHARED lock show the state that the transaction had before.
-    pub(crate) fn return_to(&mut self, origin: Origin) {
-        self.returns_to = Some(origin);
+    pub(crate) fn return_to(&mut self, former: FormerState) {
+        self.returns_to = Some(former);
     }
 
     fn reads_older_state(&self) -> bool {
@@ -129,13 +129,13 @@ impl View {
         let write_lock = self.write_lock.clone();
         let write_lock = write_lock.filter(|_| self.access == Access::ReadWrite);
         let write_lock = write_lock.ok_or(Refusal::ReadOnly)?;
-        if self.ticket.is_none() {
-            self.ticket = write_lock.acquire(self.busy_timeout, &*self.interrupt);
+        if self.guard.is_none() {
+            self.guard = write_lock.acquire(self.busy_timeout, &*self.interrupt);
         }
         if write_lock.is_closed() {
             return Err(self.fail(Error::NotLeader));
         }
-        self.ticket.as_ref().map(drop).ok_or(Refusal::Busy)
+        self.guard.as_ref().map(drop).ok_or(Refusal::Busy)
     }
 
     /// Chooses the state for a new transaction, and invalidates a cache of another one.

@@ -23,13 +23,13 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use self::cache_tracker::{PageCache, Purpose};
+use self::cache_tracker::{CacheTracker, Purpose};
 use self::private_pages::PrivatePages;
 use self::schema_guard::SchemaGuard;
 use crate::commit::database::{Database, Watch};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::{Changes, Transaction};
-use crate::commit::write_lock::{Ticket, WriteLock};
+use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::Error;
 use crate::host::Interrupt;
 use crate::page::pool::Page;
@@ -79,7 +79,7 @@ pub(crate) struct View {
     pub(crate) busy_timeout: Duration,
     interrupt: Arc<dyn Interrupt>,
     activity: Activity,
-    cache: PageCache,
+    cache: CacheTracker,
     /// The pages that SQLite is reading in place: a few for each open cursor.
     fetched: Vec<Page>,
     /// How often the database had been deleted when the view was opened.
@@ -89,9 +89,9 @@ pub(crate) struct View {
     /// The purpose of the next SHARED lock.
     purpose: Purpose,
     /// The state for the next SHARED lock, after an upgrade has failed.
-    returns_to: Option<Origin>,
+    returns_to: Option<FormerState>,
     /// Present while the view holds the write lock.
-    ticket: Option<Ticket>,
+    guard: Option<WriteGuard>,
     /// The number of the tip on which the view has begun to write.
     base: u64,
     /// What SQLite has committed during the present statement.
@@ -105,7 +105,7 @@ pub(crate) struct View {
 }
 
 /// The state that a read transaction has left for the tip.
-pub(crate) struct Origin {
+pub(crate) struct FormerState {
     state: State,
     number: u64,
     /// True if no page that the transaction has read is another one in the tip.
@@ -132,11 +132,11 @@ impl View {
             busy_timeout,
             interrupt,
             activity: Activity::Idle,
-            cache: PageCache::default(),
+            cache: CacheTracker::default(),
             fetched: Vec::new(),
             purpose: Purpose::Statement,
             returns_to: None,
-            ticket: None,
+            guard: None,
             base: 0,
             staged: None,
             seen: None,
@@ -160,7 +160,7 @@ impl View {
     }
 
     pub(crate) fn is_writing(&self) -> bool {
-        self.ticket.is_some()
+        self.guard.is_some()
     }
 
     pub(crate) fn committed_number(&self) -> u64 {
@@ -191,7 +191,7 @@ impl View {
         Ok(())
     }
 
-    fn is_over(&self) -> bool {
+    fn has_lost_leadership(&self) -> bool {
         self.write_lock.as_deref().is_some_and(WriteLock::is_closed)
     }
 

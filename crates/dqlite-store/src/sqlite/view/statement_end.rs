@@ -5,7 +5,7 @@ use std::mem;
 use super::cache_tracker::Purpose;
 use super::{Activity, View};
 use crate::commit::outcome::Commit;
-use crate::commit::pending::{Awaited, Ending};
+use crate::commit::pending::{Awaited, PendingCommit};
 use crate::commit::transaction::Changes;
 use crate::error::Error;
 use crate::invariant::invariant;
@@ -33,7 +33,7 @@ impl View {
     }
 
     /// Does the part of the end of a statement that does not wait.
-    pub(crate) fn end_statement(&mut self, succeeded: bool, in_transaction: bool) -> Ending {
+    pub(crate) fn end_statement(&mut self, succeeded: bool, in_transaction: bool) -> PendingCommit {
         self.purpose = if in_transaction {
             Purpose::Transaction
         } else {
@@ -47,28 +47,28 @@ impl View {
         match self.staged.take() {
             Some(changes) if succeeded => {
                 let refused = |error| Awaited::Seen(None, Some(error));
-                return Ending(self.publish(changes).unwrap_or_else(refused));
+                return PendingCommit(self.publish(changes).unwrap_or_else(refused));
             }
             Some(_) => self.cache.forget(),
             None => {}
         }
         let is_open = matches!(self.activity, Activity::Writing(_));
-        if self.is_over() && (is_open || !succeeded) {
-            self.ticket = None;
-            return Ending(Awaited::Seen(None, Some(Error::NotLeader)));
+        if self.has_lost_leadership() && (is_open || !succeeded) {
+            self.guard = None;
+            return PendingCommit(Awaited::Seen(None, Some(Error::NotLeader)));
         }
-        self.ticket.take_if(|_| !is_open);
-        Ending(Awaited::Seen(self.seen.take_if(|_| !is_open), failure))
+        self.guard.take_if(|_| !is_open);
+        PendingCommit(Awaited::Seen(self.seen.take_if(|_| !is_open), failure))
     }
 
     /// Waits for raft, and returns the result of the statement.
-    pub(crate) fn wait(&mut self, Ending(awaited): Ending) -> Result<(), Error> {
+    pub(crate) fn wait(&mut self, PendingCommit(awaited): PendingCommit) -> Result<(), Error> {
         invariant(
-            self.seen.is_none() || self.is_writing() || self.is_over(),
+            self.seen.is_none() || self.is_writing() || self.has_lost_leadership(),
             "a transaction waits for all that it has seen",
         );
         match awaited {
-            Awaited::Published { commit, _ticket } => {
+            Awaited::Published { commit, _guard } => {
                 commit.wait().inspect_err(|_| self.cache.forget())
             }
             Awaited::Seen(commit, failure) => {
@@ -90,15 +90,15 @@ impl View {
     /// Moves the tip, and passes the write lock on if another writer may follow at once.
     fn publish(&mut self, changes: Changes) -> Result<Awaited, Error> {
         invariant(
-            self.is_writing() || self.is_over(),
+            self.is_writing() || self.has_lost_leadership(),
             "only the holder of the write lock moves the tip",
         );
         invariant(
-            self.database.tip().number == self.base || self.is_over(),
+            self.database.tip().number == self.base || self.has_lost_leadership(),
             "a transaction continues the tip",
         );
         let is_open = matches!(self.activity, Activity::Writing(_));
-        let ticket = self.ticket.take_if(|_| !is_open);
+        let guard = self.guard.take_if(|_| !is_open);
         let write_lock = self.write_lock.as_deref().ok_or(Error::NotLeader);
         let schema_version = header::schema_version(changes.state.first_page());
         let group_commit = self.store.settings.group_commit;
@@ -112,13 +112,13 @@ impl View {
         }
         self.schema_guard.follow(schema_version);
         self.seen = None;
-        let ticket = ticket.filter(|_| !group_commit || published.has_backlog);
+        let guard = guard.filter(|_| !group_commit || published.has_backlog);
         let ready = published.became_ready.then_some(&self.database);
-        let next_writers = if ticket.is_some() { 0 } else { next_writers };
+        let next_writers = if guard.is_some() { 0 } else { next_writers };
         self.store.announce_transaction(ready, next_writers);
         Ok(Awaited::Published {
             commit: published.commit,
-            _ticket: ticket,
+            _guard: guard,
         })
     }
 }
