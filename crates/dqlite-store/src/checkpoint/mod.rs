@@ -1,20 +1,51 @@
-//! Decides the form of a checkpoint, and reads and writes both forms.
+//! Checkpoints: how the committed states reach the disk, and come back from it.
 //!
 //! While the data is small, a checkpoint is a snapshot of format 1, and all pages stay in memory.
-//! Once the data has exceeded the threshold, the pages go to the page file, and the snapshot is a
-//! root. A store crosses the threshold once.
+//! Once the data has exceeded the threshold, the pages go to the [page file](crate::disk), and the
+//! snapshot is a root. A store crosses the threshold once.
+//!
+//! This file decides the form, and reads and writes both forms. [`catch_up`] builds the checkpoint
+//! of another member from the pages that differ. [`repair`] finds and mends damaged blocks.
+//!
+//! # Why a crash loses nothing
+//!
+//! Each commit is durable in raft's log before any checkpoint has it. A start loads the newest
+//! snapshot file, and applies the entries behind it. So a checkpoint only has to keep this true:
+//! the newest snapshot file has intact blocks, and the log has all entries behind it.
+//!
+//! Let root A have the entries up to 100, while a checkpoint writes root B with those up to 200.
+//!
+//! | step | a start after a crash in this step |
+//! | --- | --- |
+//! | 1. [`Store::snapshot`] takes the committed states. | A, and the log from 101 |
+//! | 2. [`Store::checkpoint`] writes the changed blocks, and syncs. | the same |
+//! | 3. The states in memory move to the new trees. | the same |
+//! | 4. The node writes B as a snapshot file. | A until B has its name, and then B |
+//! | 5. The node removes old entries, and the root before A. | B, and the log from 201 |
+//! | 6. [`Store::sweep`] frees the slots that no tree reaches. | the same |
+//!
+//! * Step 2 writes only free slots, so even a torn write harms no block of A. No root names the new
+//!   blocks yet, and no free list is stored, so the first sweep after a start simply frees them.
+//! * After step 3, memory may have no tree of A any more. A sweep still keeps the blocks of A,
+//!   because it also reads the roots in the directory.
+//! * Step 4 follows the sync of step 2. In the other order, B could survive a power failure without
+//!   its blocks. A snapshot file gets its name only when it is complete and synced.
+//! * Step 5 follows step 4. In the other order, nothing would have the entries from 101 to 200.
+//! * Step 6 syncs the directory before it frees a slot, so a removed root cannot come back.
+//!
+//! An error in a step leaves the same on disk as a crash, and the next checkpoint begins again.
 
 pub(crate) mod catch_up;
 pub(crate) mod repair;
 
 use std::io::{self, ErrorKind, Read};
-use std::sync::Arc;
 
 use dqlite_log::snapshot::disk_failure;
 
 use crate::disk::{PageFile, Root, RootEntry};
 use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
+use crate::invariant::invariant;
 use crate::page::pool::PAGE_BYTES;
 use crate::state::State;
 use crate::store::Store;
@@ -37,29 +68,48 @@ impl Store {
     /// Returns true while a snapshot file is no root yet, or keeps much data that was deleted.
     pub fn wants_checkpoint(&self) -> bool {
         let bytes = self.bytes();
-        let is_outdated = |root: &Option<u64>| root.is_none_or(|old| old > bytes + STEP_BYTES);
-        self.is_paged(bytes) && lock(&self.root_bytes).iter().any(is_outdated)
+        if !self.is_paged(bytes) {
+            return false;
+        }
+
+        // Both snapshot files keep their blocks. So deleted data is freed only after two
+        // checkpoints, which an idle node would never make.
+        let is_outdated = |root_bytes: &Option<u64>| match *root_bytes {
+            Some(root_bytes) => root_bytes > bytes + STEP_BYTES,
+            None => true,
+        };
+        lock(&self.root_bytes).iter().any(is_outdated)
     }
 
     /// Stores the changed pages of a snapshot, and releases their memory. Returns the root.
+    ///
+    /// No sweep frees the blocks of the root while the caller keeps `snapshot`.
     pub fn store_pages(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
         self.write_pages(snapshot)?;
+
+        // Memory gives up a page only now that the page is synced.
         for (name, stored) in snapshot.databases() {
+            invariant(!stored.is_changed(), "a root has each page of its states");
             self.rebase(name, stored);
         }
-        let trees = snapshot
-            .databases()
-            .filter_map(|(name, it)| Some((name, &**it.base()?)));
+
+        let trees = snapshot.databases().filter_map(|(name, state)| {
+            let tree = state.base()?;
+            Some((name, &**tree))
+        });
         Ok(self.page_file.root(trees).encode())
     }
 
     /// Stores a snapshot whose root becomes the next snapshot file.
     pub fn checkpoint(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
         let root = self.store_pages(snapshot)?;
+
         // A node that applies entries again no longer catches up.
         lock(&self.partial_copy).take();
+
         let mut root_bytes = lock(&self.root_bytes);
-        *root_bytes = [root_bytes[1], Some(snapshot.bytes())];
+        let [_, former_newest] = *root_bytes;
+        *root_bytes = [former_newest, Some(snapshot.bytes())];
         Ok(root)
     }
 
@@ -68,37 +118,50 @@ impl Store {
     pub fn sweep(&self) -> io::Result<u64> {
         let kept = self.page_file.sweep()?;
 
-        let bytes = |root: Root| root.databases.iter().map(entry_bytes).sum::<u64>();
-        let roots = kept.roots.into_iter().rev();
-        let mut sizes = roots.map(|root| root.map(bytes));
-        let newest = sizes.next().flatten();
-        // A third root exists until a checkpoint has removed it, and also keeps deleted data.
-        let older = sizes.reduce(|one, other| Some(one?.max(other?)));
+        // The sweep has read the roots, so it corrects what `checkpoint` has only expected.
+        let mut newest_first = kept
+            .roots
+            .iter()
+            .rev()
+            .map(|root| root.as_ref().map(data_bytes));
+        let newest = newest_first.next().flatten();
+
+        // A third root exists until a checkpoint has removed it, and also keeps deleted data. So
+        // the largest of the older roots counts, or `None` if one of those files is no root.
+        let older = newest_first.reduce(|one, other| Some(one?.max(other?)));
         *lock(&self.root_bytes) = [older.unwrap_or(newest), newest];
+
         Ok(kept.pages * PAGE_BYTES as u64)
     }
 
     /// Reads a snapshot of format 1. Large data goes to the page file as it arrives.
     pub fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Snapshot> {
-        let mut spill = |snapshot: &mut Snapshot| {
-            if !self.is_paged(snapshot.bytes()) {
-                return Ok(());
-            }
-            // An earlier attempt may have left as much garbage as there is data.
-            let swept = if self.page_file.is_used() {
-                Ok(())
-            } else {
-                self.sweep().map(drop)
-            };
-            match swept.and_then(|()| self.write_pages(snapshot)) {
-                // A node whose disk has no room for the migration starts if its memory has.
-                Err(_) if self.shared.host.has_room(STEP_BYTES, true) => Ok(()),
-                written => written,
-            }
-        };
+        let mut spill = |snapshot: &mut Snapshot| self.spill(snapshot);
         let mut snapshot = Snapshot::read_in_steps(input, STEP_BYTES, &mut spill)?;
-        spill(&mut snapshot).map_err(disk_failure)?;
+
+        // These are the pages behind the last full step.
+        self.spill(&mut snapshot).map_err(disk_failure)?;
         Ok(snapshot)
+    }
+
+    /// Moves the pages of a snapshot that is being read to the page file, if the data is large.
+    fn spill(&self, snapshot: &mut Snapshot) -> io::Result<()> {
+        if !self.is_paged(snapshot.bytes()) {
+            return Ok(());
+        }
+
+        let mut write = || {
+            // An attempt of an earlier process may have left as much garbage as there is data.
+            if !self.page_file.is_used() {
+                self.sweep()?;
+            }
+            self.write_pages(snapshot)
+        };
+        match write() {
+            // A node whose disk has no room for the migration starts if its memory has.
+            Err(_) if self.shared.host.has_room(STEP_BYTES, true) => Ok(()),
+            written => written,
+        }
     }
 
     /// Reads a snapshot file of the store's own directory, in either format.
@@ -107,22 +170,33 @@ impl Store {
         if !is_root {
             return self.read_snapshot(&mut input);
         }
+
         let snapshot = load_root(&self.page_file, &mut input)?;
+        // The size of the older root is unknown until the first sweep.
         *lock(&self.root_bytes) = [Some(snapshot.bytes()); 2];
         Ok(snapshot)
     }
 
+    /// Gives each changed state of a snapshot a synced tree. After an error, no state has changed.
     pub(crate) fn write_pages(&self, snapshot: &mut Snapshot) -> io::Result<()> {
         let updates: Vec<_> = snapshot
             .databases()
-            .filter_map(|it| it.1.update())
+            .filter_map(|(_, state)| state.update())
             .collect();
+        // Even a root without databases needs the file, so the first checkpoint always creates it.
         if updates.is_empty() && self.page_file.is_used() {
             return Ok(());
         }
-        let trees = self.page_file.write(&updates)?;
-        let changed = snapshot.states_mut().filter(|state| state.is_changed());
-        for (state, tree) in changed.zip(trees) {
+
+        let mut trees = self.page_file.write(&updates)?.into_iter();
+
+        // The trees have the order of the updates, which is that of the changed states.
+        for state in snapshot.states_mut().filter(|state| state.is_changed()) {
+            let tree = trees.next().expect("each changed state had an update");
+            invariant(
+                tree.page_count() == state.page_count(),
+                "a state gets the tree of its own pages",
+            );
             *state = state.stored_as(Some(tree));
         }
         Ok(())
@@ -139,12 +213,15 @@ pub fn inspect_snapshot(
     if is_root {
         return load_root(page_file, &mut input).map(Some);
     }
-    Snapshot::read_in_steps(&mut input, STEP_BYTES, &mut |snapshot| {
-        snapshot
-            .states_mut()
-            .for_each(|state| *state = state.stored_as(None));
+
+    // Only the form is checked, so each step throws its pages away.
+    let mut discard = |snapshot: &mut Snapshot| {
+        for state in snapshot.states_mut() {
+            *state = state.stored_as(None);
+        }
         Ok(())
-    })?;
+    };
+    Snapshot::read_in_steps(&mut input, STEP_BYTES, &mut discard)?;
     Ok(None)
 }
 
@@ -154,25 +231,33 @@ fn peek_format(input: &mut dyn Read) -> io::Result<(bool, impl Read)> {
     input
         .take(Root::FORMAT.len() as u64)
         .read_to_end(&mut format)?;
-    Ok((format == Root::FORMAT, io::Cursor::new(format).chain(input)))
+
+    let is_root = format == Root::FORMAT;
+    let whole_input = io::Cursor::new(format).chain(input);
+    Ok((is_root, whole_input))
 }
 
+/// Reads a root, and the first page of each of its databases.
 fn load_root(page_file: &PageFile, input: &mut dyn Read) -> io::Result<Snapshot> {
     let root = Root::read(input)?;
-    let trees = page_file
-        .load(&root)
-        .map_err(|reason| match reason.kind() {
-            ErrorKind::NotFound => reason,
-            _ => disk_failure(reason),
-        })?;
-    let load = |(RootEntry { name, .. }, tree): (_, Arc<_>)| match State::load(tree) {
-        Ok(state) => Ok((name, state)),
-        Err(reason) => Err(in_database(&name, &reason)),
+
+    let trees = match page_file.load(&root) {
+        Ok(trees) => trees,
+        // A root without its page file counts as damaged. Other errors are those of the disk.
+        Err(reason) if reason.kind() == ErrorKind::NotFound => return Err(reason),
+        Err(reason) => return Err(disk_failure(reason)),
     };
-    let states = root.databases.into_iter().zip(trees).map(load);
-    Ok(Snapshot::new(states.collect::<io::Result<Vec<_>>>()?))
+
+    let mut states = Vec::new();
+    for (database, tree) in root.databases.into_iter().zip(trees) {
+        let state = State::load(tree).map_err(|reason| in_database(&database.name, &reason))?;
+        states.push((database.name, state));
+    }
+    Ok(Snapshot::new(states))
 }
 
-fn entry_bytes(database: &RootEntry) -> u64 {
-    u64::from(database.page_count) * PAGE_BYTES as u64
+/// The size of the databases that a root names.
+fn data_bytes(root: &Root) -> u64 {
+    let bytes = |database: &RootEntry| u64::from(database.page_count) * PAGE_BYTES as u64;
+    root.databases.iter().map(bytes).sum()
 }

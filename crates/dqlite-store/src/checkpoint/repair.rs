@@ -1,4 +1,6 @@
 //! Finds damage in the page file, and writes damaged blocks again.
+//!
+//! A repair writes the same content to the same slots, so no link and no root changes.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -26,41 +28,40 @@ pub struct CheckPosition {
 }
 
 impl Snapshot {
-    /// Reads up to `pages` stored pages and their inner nodes from the disk. Returns the damage, and the
-    /// next position unless the check is complete.
+    /// Reads up to `pages` stored pages and their inner nodes from the disk. Returns the damage,
+    /// and the next position unless the check is complete.
     pub fn check(
         &self,
         from: &CheckPosition,
         mut pages: u32,
     ) -> (Vec<io::Error>, Option<CheckPosition>) {
         let mut damage = Vec::new();
-        for (name, state) in self
+
+        // The position is a name, so it stays valid while databases are created and dropped.
+        let remaining = self
             .databases()
-            .skip_while(|(name, _)| *name < &from.database[..])
-        {
+            .skip_while(|(name, _)| *name < &from.database[..]);
+        for (name, state) in remaining {
             let Some(tree) = state.base() else { continue };
-            let checked = if name == from.database {
+            let checked_before = if name == from.database {
                 from.checked_pages
             } else {
                 0
             };
-            for checked_pages in checked..tree.page_count() {
+
+            for checked_pages in checked_before..tree.page_count() {
                 if pages == 0 {
-                    let database = name.to_owned();
-                    return (
-                        damage,
-                        Some(CheckPosition {
-                            database,
-                            checked_pages,
-                        }),
-                    );
+                    let next = CheckPosition {
+                        database: name.to_owned(),
+                        checked_pages,
+                    };
+                    return (damage, Some(next));
                 }
+
                 pages -= 1;
-                damage.extend(
-                    tree.check(checked_pages + 1)
-                        .iter()
-                        .map(|it| in_database(name, it)),
-                );
+                for reason in tree.check(checked_pages + 1) {
+                    damage.push(in_database(name, &reason));
+                }
             }
         }
         (damage, None)
@@ -75,21 +76,9 @@ impl Store {
         if blocks.is_empty() {
             return Vec::new();
         }
+
         let snapshot = self.snapshot();
-        let find = |block: Block| {
-            snapshot.databases().find_map(|(name, state)| {
-                let tree = state
-                    .base()
-                    .filter(|it| it.block(block.position).ok() == Some(block))?;
-                let is_replaced = !block.position.is_stored_twice()
-                    && state.page_in_memory(block.position.first_page()).is_some();
-                (!is_replaced).then(|| Damage {
-                    database: name.to_owned(),
-                    block,
-                    _tree: Arc::clone(tree),
-                })
-            })
-        };
+        let find = |block| Damage::find(&snapshot, block);
         blocks.into_iter().filter_map(find).collect()
     }
 
@@ -100,32 +89,63 @@ impl Store {
         damage: &Damage,
         ask_peers: impl FnOnce(BlockRequest) -> I,
     ) -> io::Result<bool> {
-        let Damage {
-            database, block, ..
-        } = damage;
+        let block = &damage.block;
         if let Some(copy) = self.page_file.intact_copy(block) {
-            return self.page_file.rewrite(block, &copy).map(|()| true);
+            self.page_file.rewrite(block, &copy)?;
+            return Ok(true);
         }
+
+        // An inner node has the slots of this page file, so a peer's bytes are different.
         if damage.is_inner_node() {
             return Ok(false);
         }
-        let answers = ask_peers(BlockRequest {
-            database: database.clone(),
+
+        let request = BlockRequest {
+            database: damage.database.clone(),
             level: 0,
             indexes: vec![block.position.index],
-        });
-        let mut pages = answers.flat_map(<[u8; PAGE_BYTES]>::try_from);
-        match pages.find(|page| page_hash(page) == block.link.hash) {
-            Some(page) => self.page_file.rewrite(block, &page).map(|()| true),
-            None => Ok(false),
+        };
+        for answer in ask_peers(request) {
+            // A peer may be ahead or behind, and have another version of the page.
+            if let Ok(page) = <[u8; PAGE_BYTES]>::try_from(answer)
+                && page_hash(&page) == block.link.hash
+            {
+                self.page_file.rewrite(block, &page)?;
+                return Ok(true);
+            }
         }
+        Ok(false)
     }
 }
 
 impl Damage {
-    /// Returns true for an inner node. Only this node has a copy of it.
+    /// Returns true for an inner node of the page tree. No peer has a copy of it.
     pub const fn is_inner_node(&self) -> bool {
         self.block.position.level > 0
+    }
+
+    /// Finds the database that still needs a damaged block.
+    fn find(snapshot: &Snapshot, block: Block) -> Option<Self> {
+        for (name, state) in snapshot.databases() {
+            let Some(tree) = state.base() else { continue };
+            if tree.block(block.position).ok() != Some(block) {
+                continue;
+            }
+
+            // A page that was written since the checkpoint is read from memory, and the next
+            // checkpoint replaces its block. The first page is always in memory, so that rule
+            // does not hold for it.
+            let is_replaced = !block.position.is_stored_twice()
+                && state.page_in_memory(block.position.first_page()).is_some();
+            if !is_replaced {
+                return Some(Self {
+                    database: name.to_owned(),
+                    block,
+                    _tree: Arc::clone(tree),
+                });
+            }
+        }
+        None
     }
 }
 

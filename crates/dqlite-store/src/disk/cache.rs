@@ -13,42 +13,65 @@ const SET_BLOCKS: usize = 16;
 
 type Key = [u64; 2];
 
-pub(super) struct Cache(Vec<Mutex<Vec<(Key, Page)>>>);
+/// The blocks of one set, the most recently used one first.
+type Set = Vec<(Key, Page)>;
+
+pub(super) struct Cache {
+    sets: Vec<Mutex<Set>>,
+}
 
 impl Cache {
     pub(super) fn new(bytes: u64) -> Self {
-        let sets = bytes / (SET_BLOCKS * PAGE_BYTES) as u64;
-        Self((0..sets.max(1)).map(|_| Mutex::default()).collect())
+        let set_count = (bytes / (SET_BLOCKS * PAGE_BYTES) as u64).max(1);
+        let sets = (0..set_count).map(|_| Mutex::default()).collect();
+        Self { sets }
     }
 
+    /// Looks at a block under the lock of its set; `None` if the cache lacks the block.
     pub(super) fn with<T>(&self, link: &Link, read: impl FnOnce(&Page) -> T) -> Option<T> {
-        let (key, mut set) = (key(link), lock(self.set(link)));
+        let key = key(link);
+        let mut set = lock(self.set(link));
         let index = set.iter().position(|(other, _)| *other == key)?;
+
+        // The block becomes the most recently used one.
         set[..=index].rotate_right(1);
-        Some(read(&set[0].1))
+        let (_, bytes) = &set[0];
+        Some(read(bytes))
     }
 
     /// A new block begins in the middle of the order, so a scan leaves the other half alone.
     pub(super) fn insert(&self, link: &Link, page: &Page, may_evict: bool) {
-        let (key, mut set) = (key(link), lock(self.set(link)));
-        let has_room = may_evict || set.len() < SET_BLOCKS;
-        if has_room && set.iter().all(|(other, _)| *other != key) {
-            set.truncate(SET_BLOCKS - 1);
-            let index = set.len().min(SET_BLOCKS / 2);
-            set.insert(index, (key, Page::clone(page)));
+        let key = key(link);
+        let mut set = lock(self.set(link));
+        if set.len() >= SET_BLOCKS && !may_evict {
+            return;
         }
+        // Two threads can miss the same block, and both read it.
+        if set.iter().any(|(other, _)| *other == key) {
+            return;
+        }
+
+        set.truncate(SET_BLOCKS - 1);
+        let index = set.len().min(SET_BLOCKS / 2);
+        set.insert(index, (key, Page::clone(page)));
     }
 
     /// Returns false if the cache was empty.
     pub(super) fn clear(&self) -> bool {
-        let blocks = self.0.iter().map(|set| lock(set).drain(..).count());
-        blocks.sum::<usize>() > 0
+        let mut had_blocks = false;
+        for set in &self.sets {
+            let mut set = lock(set);
+            had_blocks |= !set.is_empty();
+            set.clear();
+        }
+        had_blocks
     }
 
     /// A multiplication chooses the set, because it costs less than a division.
     #[expect(clippy::cast_possible_truncation, reason = "below the length")]
-    fn set(&self, link: &Link) -> &Mutex<Vec<(Key, Page)>> {
-        &self.0[((u128::from(link.checksum) * self.0.len() as u128) >> 64) as usize]
+    fn set(&self, link: &Link) -> &Mutex<Set> {
+        let index = (u128::from(link.checksum) * self.sets.len() as u128) >> 64;
+        &self.sets[index as usize]
     }
 }
 

@@ -11,10 +11,11 @@ use dqlite_log::{Directory, File};
 
 use super::blocks::{Blocks, check_access, offset};
 use super::cache::Cache;
-use super::link::{Block, Link};
+use super::link::{Block, Link, page_hash};
 use super::root::{Root, RootEntry};
 use super::space::Space;
 use super::tree::Tree;
+use crate::invariant::invariant;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::sync::lock;
 
@@ -22,11 +23,15 @@ use crate::sync::lock;
 pub struct PageFile {
     pub(super) directory: Arc<dyn Directory>,
     cache_bytes: u64,
+    /// Set when the file is first opened.
     blocks: OnceLock<Arc<Blocks>>,
-    /// Held from the first slot that a writer takes until the writer's trees exist.
+    /// Held from the first slot that a writer takes until the writer's trees exist. So a sweep,
+    /// which begins under this lock, never sees a new slot without its tree.
     output: Mutex<Option<Output>>,
+    /// Each tree in memory, for sweeps. Locked after `output`.
     pub(super) trees: Mutex<Vec<Weak<Tree>>>,
-    /// The snapshots that the last sweep has found. The lock lets one sweep run at a time.
+    /// The snapshots that the last sweep has found. The lock lets one sweep run at a time, and is
+    /// taken before `output`.
     pub(super) swept: Mutex<BTreeSet<SnapshotName>>,
     /// The slots that may be written before the next sweep is due.
     pub(super) sweep_budget: AtomicU32,
@@ -75,54 +80,81 @@ impl PageFile {
     /// The trees of a root of this directory. Call this before the first sweep or write.
     pub(crate) fn load(&self, root: &Root) -> io::Result<Vec<Arc<Tree>>> {
         let blocks = self.open()?;
+
+        // If the file was cut, the root still has links to slots behind its end. A writer that
+        // appended there would put new blocks into slots that a tree reaches.
         self.slots.fetch_max(root.slots, Ordering::Relaxed);
-        let tree = |it: &RootEntry| self.add_tree(blocks, it.top, it.page_count);
-        Ok(root.databases.iter().map(tree).collect())
+
+        let mut trees = Vec::with_capacity(root.databases.len());
+        for database in &root.databases {
+            trees.push(self.add_tree(blocks, database.top, database.page_count));
+        }
+        Ok(trees)
     }
 
+    /// The root that names these trees. The caller gives them in the order of their names.
     pub(crate) fn root<'a>(&self, trees: impl Iterator<Item = (&'a [u8], &'a Tree)>) -> Root {
-        let entry = |(name, tree): (&[u8], &Tree)| RootEntry {
-            name: name.to_owned(),
-            page_count: tree.page_count(),
-            top: tree.top().link,
-        };
-        Root {
-            slots: self.slots.load(Ordering::Relaxed),
-            databases: trees.map(entry).collect(),
+        let slots = self.slots.load(Ordering::Relaxed);
+
+        let mut databases = Vec::new();
+        for (name, tree) in trees {
+            databases.push(RootEntry {
+                name: name.to_owned(),
+                page_count: tree.page_count(),
+                top: tree.top().link,
+            });
         }
+
+        // `Root::read` refuses another order, so the node could not start from this root.
+        let is_sorted = databases.is_sorted_by(|one, next| one.name < next.name);
+        invariant(is_sorted, "the names in a root are in order");
+        Root { slots, databases }
     }
 
     /// The blocks that had a damaged copy since the last call.
     pub(crate) fn take_damaged(&self) -> BTreeSet<Block> {
-        let taken = self
-            .blocks
-            .get()
-            .map(|it| mem::take(&mut *lock(&it.damaged)));
-        taken.unwrap_or_default()
+        match self.blocks.get() {
+            Some(blocks) => mem::take(&mut *lock(&blocks.damaged)),
+            None => BTreeSet::new(),
+        }
     }
 
     /// Reads a block past the cache, and else from the cache, which may still have a lost block.
     pub(crate) fn intact_copy(&self, block: &Block) -> Option<Page> {
         let blocks = self.blocks.get()?;
-        let cached = || blocks.cache.with(&block.link, Page::clone);
-        blocks.read(block).ok().or_else(cached)
+        match blocks.read(block) {
+            Ok(bytes) => Some(bytes),
+            Err(_) => blocks.cache.with(&block.link, Page::clone),
+        }
     }
 
-    /// Writes all copies of a block again. The caller holds a tree that has the block.
+    /// Writes all copies of a block again. The caller holds a tree that has the block. Otherwise a
+    /// sweep could free the slots, and this call would overwrite the block of a later checkpoint.
     pub(crate) fn rewrite(&self, block: &Block, bytes: &[u8; PAGE_BYTES]) -> io::Result<()> {
+        debug_assert!(
+            block.position.checksum(bytes) == block.link.checksum
+                || page_hash(bytes) == block.link.hash,
+            "a repair restores the same content"
+        );
+
         self.with_output(|output, blocks| {
             for slot in block.link.slots() {
                 output.file.write_at(bytes, offset(slot))?;
             }
             output.file.sync()?;
+
+            // Only a synced repair ends the damage.
             lock(&blocks.damaged).remove(block);
             Ok(())
         })
     }
 
+    /// Creates a tree that sweeps know of. No tree is created in any other way.
     pub(super) fn add_tree(&self, blocks: &Arc<Blocks>, top: Link, page_count: u32) -> Arc<Tree> {
         let tree = Arc::new(Tree::new(Arc::clone(blocks), top, page_count));
+
         let mut trees = lock(&self.trees);
+        // Dropped trees leave the list only when it would grow, so that most calls walk no list.
         if trees.len() == trees.capacity() {
             trees.retain(|tree| tree.strong_count() > 0);
         }
@@ -141,15 +173,22 @@ impl PageFile {
         work: impl FnOnce(&mut Output, &Arc<Blocks>) -> io::Result<T>,
     ) -> io::Result<T> {
         check_access();
+
         let mut output = lock(&self.output);
         let output = match &mut *output {
             Some(output) => output,
             none => none.insert(self.open_output()?),
         };
-        let result = work(output, self.open()?);
-        self.slots.store(output.space.end(), Ordering::Relaxed);
+        // The output comes first, because it creates the file.
+        let blocks = self.open()?;
+
+        let result = work(output, blocks);
+
+        // Work that has failed may have taken slots, too.
+        let space = &output.space;
+        self.slots.store(space.end(), Ordering::Relaxed);
         self.reusable_slots
-            .store(output.space.reusable_slots(), Ordering::Relaxed);
+            .store(space.reusable_slots(), Ordering::Relaxed);
         result
     }
 
@@ -157,6 +196,8 @@ impl PageFile {
         if let Some(blocks) = self.blocks.get() {
             return Ok(blocks);
         }
+
+        // Nothing is known of the free slots yet, so the file counts as having garbage.
         let blocks = Blocks {
             file: self.directory.open(PAGES)?,
             cache: Cache::new(self.cache_bytes),
@@ -167,6 +208,7 @@ impl PageFile {
     }
 
     fn open_output(&self) -> io::Result<Output> {
+        // A file that was in use and has vanished is an error. An empty one would hide the loss.
         let file = match self.directory.edit(PAGES) {
             Err(reason) if reason.kind() == ErrorKind::NotFound && !self.is_used() => {
                 self.directory.create(PAGES)?;
@@ -174,11 +216,15 @@ impl PageFile {
             }
             opened => opened?,
         };
+
         // A process that was killed may have created the file without making its name durable.
         self.directory.sync()?;
-        let slots = u32::try_from(file.size()?.div_ceil(PAGE_BYTES as u64));
-        let slots = slots.or(Err(ErrorKind::FileTooLarge))?;
-        let space = Space::new(slots.max(self.slots.load(Ordering::Relaxed)));
+
+        // All slots count as allocated until a sweep has found the free ones.
+        let slots_in_file = file.size()?.div_ceil(PAGE_BYTES as u64);
+        let slots_in_file = u32::try_from(slots_in_file).or(Err(ErrorKind::FileTooLarge))?;
+        let slots_in_roots = self.slots.load(Ordering::Relaxed);
+        let space = Space::new(slots_in_file.max(slots_in_roots));
         Ok(Output { file, space })
     }
 }

@@ -1,15 +1,19 @@
-//! The blocks of a tree, and the links to them. PURE.
+//! The blocks of a tree, their positions, and the links to them. PURE.
 //!
 //! ```text
 //! inner node   up to 128 links, then zeros
-//! link    u32 slot, u32 slot of a second copy or 0, u64 checksum, 16 bytes of hash
+//! link         u32 slot, u32 slot of a second copy or 0, u64 checksum, 16 bytes of hash
 //! ```
 //!
-//! The *checksum* is XXH3 of the block, and finds damage. The *hash* is the first half of SHA-256,
-//! of a page or of the hashes in an inner node. Hashes ignore slots, so nodes can compare them.
+//! The shape of a tree follows from its number of pages alone. With 300 pages, level 0 has the
+//! pages, level 1 has three inner nodes with 128, 128 and 44 links, and level 2 has the top.
 //!
-//! Inner nodes and first pages are stored twice. The loss of one would cost more than its own content,
-//! and no peer has the slots in an inner node.
+//! The *checksum* is XXH3 of the block, and finds damage. The *hash* is the first half of SHA-256,
+//! of a page or of the hashes in an inner node. Hashes ignore slots, so members can compare them.
+//!
+//! Inner nodes and first pages are stored twice. The loss of one would cost more than its own
+//! content, and no peer has the slots in an inner node. Messages call an inner node a "table of
+//! pages".
 
 use std::fmt;
 
@@ -27,6 +31,7 @@ type Bytes = [u8; PAGE_BYTES];
 /// Where a block is, and what it contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Link {
+    /// The second slot is 0 if the block has one copy.
     pub(super) slots: [u32; 2],
     pub(crate) checksum: u64,
     pub(crate) hash: u128,
@@ -46,7 +51,8 @@ pub(crate) struct Block {
     pub(crate) link: Link,
 }
 
-/// The checksum of a page. Archives use the same, so an archiver needs only the inner nodes.
+/// The checksum of a page. Archives use the same, so an archiver needs only the inner nodes. The
+/// number is the seed, so that a page with the right bytes at a wrong position counts as damaged.
 pub(crate) fn page_checksum(number: u32, page: &Bytes) -> u64 {
     XxHash3_64::oneshot_with_seed(number.into(), page)
 }
@@ -114,19 +120,16 @@ impl TreePosition {
 
     /// How many pages lie at or below this position, in a tree with `page_count` pages.
     pub(crate) fn pages_within(self, page_count: u32) -> u64 {
-        u64::from(page_count)
-            .saturating_sub(self.pages_before())
-            .min(self.span())
+        let pages_from_here = u64::from(page_count).saturating_sub(self.pages_before());
+        pages_from_here.min(self.span())
     }
 
     /// The position on this level that leads to `self`.
     pub(crate) fn ancestor(self, level: u8) -> Self {
-        let index = u64::from(self.index)
-            / Self {
-                level: level - self.level,
-                index: 0,
-            }
-            .span();
+        let levels_up = u32::from(level - self.level);
+        let descendants = 1_u64 << (FAN_OUT.ilog2() * levels_up);
+
+        let index = u64::from(self.index) / descendants;
         Self {
             level,
             index: u32::try_from(index).expect("a division"),
@@ -135,26 +138,32 @@ impl TreePosition {
 
     /// The positions below this inner node, in a tree with `page_count` pages.
     pub(crate) fn children(self, page_count: u32) -> impl Iterator<Item = Self> {
-        let (level, first) = (self.level - 1, self.index * FAN_OUT);
-        let positions = (0..FAN_OUT).map(move |nth| Self {
+        let level = self.level - 1;
+        let first_index = self.index * FAN_OUT;
+
+        let all = (0..FAN_OUT).map(move |nth| Self {
             level,
-            index: first + nth,
+            index: first_index + nth,
         });
-        positions.take_while(move |child| child.pages_within(page_count) > 0)
+        all.take_while(move |child| child.pages_within(page_count) > 0)
     }
 
     /// Reads the blocks below this inner node from its bytes.
     pub(crate) fn parse_inner_node(self, node: &Bytes, page_count: u32) -> Vec<Block> {
-        let links = node.as_chunks().0.iter().map(Link::decode);
-        let children = self.children(page_count).zip(links);
+        let (links, _) = node.as_chunks();
+
+        let mut children = Vec::new();
+        for (position, link) in self.children(page_count).zip(links) {
+            let link = Link::decode(link);
+            children.push(Block { position, link });
+        }
         children
-            .map(|(position, link)| Block { position, link })
-            .collect()
     }
 
     /// Reads the block in this position from the bytes of the inner node above.
     pub(super) fn find_in(self, node: &Bytes) -> Block {
-        let link = Link::decode(&node.as_chunks().0[(self.index % FAN_OUT) as usize]);
+        let (links, _) = node.as_chunks();
+        let link = Link::decode(&links[(self.index % FAN_OUT) as usize]);
         Block {
             position: self,
             link,
@@ -162,20 +171,20 @@ impl TreePosition {
     }
 
     pub(crate) fn checksum(self, bytes: &Bytes) -> u64 {
-        page_checksum(
-            if self.level == 0 {
-                self.first_page()
-            } else {
-                0
-            },
-            bytes,
-        )
+        // No page has the number 0, so that seed is free for inner nodes.
+        let seed = if self.level == 0 {
+            self.first_page()
+        } else {
+            0
+        };
+        page_checksum(seed, bytes)
     }
 
     pub(crate) const fn is_stored_twice(self) -> bool {
         self.level > 0 || self.index == 0
     }
 
+    /// How many pages lie at or below a position of this level in a full tree.
     const fn span(self) -> u64 {
         1 << (FAN_OUT.ilog2() * self.level as u32)
     }
@@ -187,7 +196,8 @@ impl TreePosition {
 
 impl fmt::Display for TreePosition {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (first, last) = (self.first_page(), self.pages_before() + self.span());
+        let first = self.first_page();
+        let last = self.pages_before() + self.span();
         match self.level {
             0 => write!(formatter, "page {first}"),
             _ => write!(formatter, "the table of pages {first} to {last}"),

@@ -1,20 +1,31 @@
 //! The page file: the checkpoints of all databases, in slots of 4 KiB that are never updated.
 //!
 //! ```text
-//! root ─► inner node ─► inner node ─► page      a root is raft's snapshot file; raft's log is the redo log
+//! root ─► inner node ─► inner node ─► page
 //! ```
 //!
-//! A checkpoint writes the changed pages and the inner nodes above them to free slots. Old and new trees
-//! share all other blocks. No free list is stored: a *sweep* walks the inner nodes of all trees.
+//! A *block* is a page or an inner node, and a *slot* is the space for one block in the file. The
+//! blocks of one state form a [`tree`], in which each [`link`] names the slots and the checksum of
+//! a block. A [`root`] has a link to the top of each database's tree. The root is not in the page
+//! file: it is raft's snapshot file, and raft's log is the redo log.
 //!
-//! These invariants hold:
+//! The [`writer`] puts the changed pages and the inner nodes above them into free slots, which it
+//! gets from the [`space`]. Old and new trees share all other blocks. No free list is stored: a
+//! [`sweep`] walks the inner nodes of all trees. Reads pass through [`blocks`] and its [`cache`].
+//! [`PageFile`] owns what they all share. [`checkpoint`](crate::checkpoint) has the steps of a
+//! checkpoint, and says what a crash at each step leaves.
 //!
-//! 1. A slot is written only while no tree reaches it. A repair restores the same content.
-//! 2. A sweep keeps the trees in memory, and the trees of all roots in the directory.
-//! 3. A tree exists only after its blocks are synced, so a retry never trusts a failed sync.
-//! 4. Each block is checked against its link before anything uses it.
-//! 5. Raft's thread never touches the file, and takes no lock that is held during its I/O.
-//! 6. A sweep that meets an error frees nothing.
+//! | invariant | kept by |
+//! | --- | --- |
+//! | 1. A slot is written only while no tree reaches it. | `Space`, `Writer::flush` |
+//! | 2. A sweep keeps the trees in memory, and those of all roots on disk. | `PageFile::sweep` |
+//! | 3. A tree exists only after its blocks are synced. | `PageFile::write` |
+//! | 4. Each block is checked against its link before anything uses it. | `Blocks::read_copy` |
+//! | 5. Raft's thread never touches the file, nor a lock held during its I/O. | `check_access` |
+//! | 6. A sweep that meets an error frees nothing. | `PageFile::sweep` |
+//!
+//! A repair is the one exception to 1, and restores the same content. Invariant 4 is about bytes
+//! from the disk, so a breach is an error for the caller, and not an assertion.
 //!
 //! Files that are updated in place would need an undo store for readers, and checksums that survive
 //! a crash together with their pages. With `mmap`, an I/O error would be a signal, and the kernel

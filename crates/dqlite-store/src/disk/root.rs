@@ -23,6 +23,7 @@ pub(crate) struct Root {
 pub(crate) struct RootEntry {
     pub(crate) name: Vec<u8>,
     pub(crate) page_count: u32,
+    /// The link to the top of the database's tree.
     pub(crate) top: Link,
 }
 
@@ -32,30 +33,36 @@ impl Root {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let count = |length: usize| u32::try_from(length).expect("a short list").to_le_bytes();
+
         let mut bytes = Self::FORMAT.to_vec();
-        bytes.extend([self.slots.to_le_bytes(), count(self.databases.len())].as_flattened());
+        bytes.extend(self.slots.to_le_bytes());
+        bytes.extend(count(self.databases.len()));
+
         for database in &self.databases {
-            bytes.extend(
-                [
-                    database.page_count.to_le_bytes(),
-                    count(database.name.len()),
-                ]
-                .as_flattened(),
-            );
+            bytes.extend(database.page_count.to_le_bytes());
+            bytes.extend(count(database.name.len()));
             bytes.extend(&database.name);
             bytes.extend(database.top.encode());
         }
         bytes
     }
 
-    /// Reads a root, up to the end of the input.
+    /// Reads a root, up to the end of the input. The input comes from a disk or a peer, and may
+    /// have any bytes.
     pub(crate) fn read(input: &mut dyn Read) -> io::Result<Self> {
         if read_array(input)? != Self::FORMAT {
             return Err(io::Error::other("the snapshot is no root"));
         }
-        let (slots, count) = (read_number(input)?, read_number(input)?);
-        let databases = (0..count).map(|_| read_entry(input));
-        let databases: Vec<_> = databases.collect::<io::Result<_>>()?;
+        let slots = read_number(input)?;
+        let count = read_number(input)?;
+
+        // The list grows with the input, because a damaged count could claim any amount of memory.
+        let mut databases = Vec::new();
+        for _ in 0..count {
+            databases.push(read_entry(input)?);
+        }
+
+        // A strict order also excludes two databases of one name.
         if !databases.is_sorted_by(|one, next| one.name < next.name) {
             return Err(io::Error::other("the names in the root are out of order"));
         }
@@ -69,17 +76,20 @@ impl Root {
 }
 
 fn read_entry(input: &mut dyn Read) -> io::Result<RootEntry> {
-    let (page_count, name_bytes) = (read_number(input)?, read_number(input)?);
+    let page_count = read_number(input)?;
+    let name_bytes = read_number(input)?;
     if page_count == 0 || name_bytes > MAX_NAME_BYTES {
         return Err(io::Error::other(format!(
             "the root has a database with {page_count} pages and a name of {name_bytes} bytes"
         )));
     }
+
     let mut name = vec![0; name_bytes as usize];
     input.read_exact(&mut name)?;
     if name.contains(&0) {
         return Err(io::Error::other("a name in the root has a NUL"));
     }
+
     let top = Link::decode(&read_array::<LINK_BYTES>(input)?);
     Ok(RootEntry {
         name,
@@ -94,5 +104,6 @@ fn read_number(input: &mut dyn Read) -> io::Result<u32> {
 
 fn read_array<const N: usize>(input: &mut dyn Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    input.read_exact(&mut bytes).map(|()| bytes)
+    input.read_exact(&mut bytes)?;
+    Ok(bytes)
 }

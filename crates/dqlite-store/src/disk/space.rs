@@ -2,9 +2,19 @@
 //!
 //! Only memory knows them, so after a start the file grows until the first sweep. Free slots that
 //! the next checkpoints will not need become *holes*, which take no space.
+//!
+//! Each slot below the end is in one of three states:
+//!
+//! ```text
+//! allocated ── release ──► free ── release, add_holes ──► hole
+//!     ▲─────── allocate ────┘                              │
+//!     ▲─────── allocate ───────────────────────────────────┘
+//! ```
 
 use std::io;
 use std::ops::Range;
+
+use crate::invariant::invariant;
 
 /// A sweep is due when this part of the used slots was written, so its cost follows the changes.
 const BUDGET_PARTS: u32 = 8;
@@ -13,7 +23,7 @@ const MIN_BUDGET_SLOTS: u32 = 1024;
 const LONG_RUN_SLOTS: u32 = 256;
 const MAX_RESERVE_SLOTS: u32 = 16 << 10;
 
-/// A set of slots.
+/// A set of slots, with one bit for each.
 #[derive(Clone, Default)]
 pub(super) struct Slots {
     words: Vec<u64>,
@@ -21,6 +31,7 @@ pub(super) struct Slots {
     first_word: usize,
 }
 
+/// The state of each slot. A slot below the end that is in neither set is allocated.
 pub(super) struct Space {
     /// The free slots outside holes.
     free: Slots,
@@ -34,11 +45,27 @@ pub(super) fn sweep_budget(used: u32) -> u32 {
     MIN_BUDGET_SLOTS.max(used / BUDGET_PARTS)
 }
 
+/// The index of a slot's word, and its bit in that word.
+const fn locate(slot: u32) -> (usize, u64) {
+    (slot as usize / 64, 1 << (slot % 64))
+}
+
 impl Slots {
     /// Returns true if the set had the slot.
+    pub(super) fn contains(&self, slot: u32) -> bool {
+        let (index, bit) = locate(slot);
+        self.word(index) & bit != 0
+    }
+
+    /// Returns true if the set had the slot.
     pub(super) fn remove(&mut self, slot: u32) -> bool {
-        let (word, bit) = (self.words.get_mut(slot as usize / 64), 1 << (slot % 64));
-        word.is_some_and(|word| std::mem::replace(word, *word & !bit) & bit != 0)
+        if !self.contains(slot) {
+            return false;
+        }
+
+        let (index, bit) = locate(slot);
+        self.words[index] &= !bit;
+        true
     }
 
     pub(super) fn count(&self) -> u32 {
@@ -46,26 +73,32 @@ impl Slots {
     }
 
     fn insert(&mut self, slot: u32) {
-        let index = slot as usize / 64;
-        self.words.resize(self.words.len().max(index + 1), 0);
-        self.words[index] |= 1 << (slot % 64);
+        let (index, bit) = locate(slot);
+        if index >= self.words.len() {
+            self.words.resize(index + 1, 0);
+        }
+
+        self.words[index] |= bit;
         self.first_word = self.first_word.min(index);
     }
 
+    /// Removes the lowest slot.
     fn pop_first(&mut self) -> Option<u32> {
-        self.first_word += self.words[self.first_word..]
-            .iter()
-            .take_while(|it| **it == 0)
-            .count();
-        let bit = self.words.get(self.first_word)?.trailing_zeros();
-        let slot = u32::try_from(self.first_word * 64).expect("a slot") + bit;
-        self.remove(slot).then_some(slot)
+        while self.words.get(self.first_word) == Some(&0) {
+            self.first_word += 1;
+        }
+        let word = self.words.get(self.first_word)?;
+
+        let slot = u32::try_from(self.first_word * 64).expect("a slot") + word.trailing_zeros();
+        self.remove(slot);
+        Some(slot)
     }
 
     fn word(&self, index: usize) -> u64 {
         self.words.get(index).copied().unwrap_or(0)
     }
 
+    /// The slots in ascending order.
     fn iter(&self) -> impl Iterator<Item = u32> {
         let words = (0..).zip(&self.words).filter(|(_, word)| **word != 0);
         words.flat_map(|(index, word): (u32, _)| {
@@ -75,6 +108,7 @@ impl Slots {
         })
     }
 
+    /// The ranges of adjacent slots, in ascending order.
     fn runs(&self) -> Vec<Range<u32>> {
         let mut runs: Vec<Range<u32>> = Vec::new();
         for slot in self.iter() {
@@ -106,25 +140,37 @@ impl Space {
         self.free.count()
     }
 
+    /// Returns true if the slot may have a block.
+    pub(super) fn is_allocated(&self, slot: u32) -> bool {
+        (1..self.end).contains(&slot) && !self.free.contains(slot) && !self.holes.contains(slot)
+    }
+
     /// Takes the lowest free slot. Holes come next, and then the end of the file.
     pub(super) fn allocate(&mut self) -> io::Result<u32> {
         if let Some(slot) = self.free.pop_first().or_else(|| self.holes.pop_first()) {
+            // A slot that was in both sets, or behind the end, would be given out a second time.
+            invariant(self.is_allocated(slot), "a slot is free in one way only");
             return Ok(slot);
         }
-        self.end = self.end.checked_add(1).ok_or(io::ErrorKind::FileTooLarge)?;
-        Ok(self.end - 1)
+
+        let slot = self.end;
+        self.end = slot.checked_add(1).ok_or(io::ErrorKind::FileTooLarge)?;
+        Ok(slot)
     }
 
     /// The slots that may have a block.
     pub(super) fn allocated(&self) -> Slots {
-        let word = |index| !(self.free.word(index) | self.holes.word(index));
-        let words = (0..self.end.div_ceil(64) as usize).map(word).collect();
+        let word_count = self.end.div_ceil(64) as usize;
+        let allocated_word = |index| !(self.free.word(index) | self.holes.word(index));
         let mut slots = Slots {
-            words,
+            words: (0..word_count).map(allocated_word).collect(),
             first_word: 0,
         };
+
+        // The complement also has slot 0, and the part of the last word that lies behind the end.
         slots.remove(0);
-        for slot in self.end..=(self.end - 1) | 63 {
+        let last_in_word = (self.end - 1) | 63;
+        for slot in self.end..=last_in_word {
             slots.remove(slot);
         }
         slots
@@ -136,17 +182,31 @@ impl Space {
     /// Short runs fragment the file, and updates use them again. So they become holes only if the
     /// reserve has twice the budget, as after a drop of a database that was mixed with others.
     pub(super) fn release(&mut self, garbage: &Slots, budget: u32) -> Vec<Range<u32>> {
-        garbage.iter().for_each(|slot| self.free.insert(slot));
-        let (mut reserve, mut holes) = (0_u32, Vec::new());
-        for Range { start, end } in self.free.runs() {
-            let wanted = match end - start {
-                LONG_RUN_SLOTS.. => budget.min(MAX_RESERVE_SLOTS),
-                _ => 2 * budget,
-            };
-            let kept = wanted.saturating_sub(reserve).min(end - start);
-            reserve += kept;
-            holes.extend(Some(start + kept..end).filter(|run| !run.is_empty()));
+        for slot in garbage.iter() {
+            invariant(self.is_allocated(slot), "a released slot was allocated");
+            self.free.insert(slot);
         }
+
+        // The lowest free slots form the reserve, so that the end of the file can become free.
+        let mut reserve = 0_u32;
+        let mut holes = Vec::new();
+        for run in self.free.runs() {
+            let length = run.end - run.start;
+            let wanted_reserve = if length >= LONG_RUN_SLOTS {
+                budget.min(MAX_RESERVE_SLOTS)
+            } else {
+                2 * budget
+            };
+
+            let kept = wanted_reserve.saturating_sub(reserve).min(length);
+            reserve += kept;
+            if kept < length {
+                holes.push(run.start + kept..run.end);
+            }
+        }
+
+        // These slots count as allocated until their holes are punched. Otherwise a checkpoint
+        // could write a block there in between, and the hole would erase the block.
         for slot in holes.iter().cloned().flatten() {
             self.free.remove(slot);
         }
@@ -155,15 +215,17 @@ impl Space {
 
     /// Records holes. Returns true if the file can end earlier.
     pub(super) fn add_holes(&mut self, holes: Vec<Range<u32>>) -> bool {
-        holes
-            .into_iter()
-            .flatten()
-            .for_each(|slot| self.holes.insert(slot));
-        let end = self.end;
+        for slot in holes.into_iter().flatten() {
+            invariant(self.is_allocated(slot), "no writer can take a future hole");
+            self.holes.insert(slot);
+        }
+
+        // Slot 0 is never a hole, so the loop ends there at the latest.
+        let old_end = self.end;
         while self.holes.remove(self.end - 1) {
             self.end -= 1;
         }
-        self.end < end
+        self.end < old_end
     }
 }
 

@@ -58,32 +58,50 @@ impl Tree {
         if !self.contains(position) {
             return Err(io::Error::other(format!("the checkpoint lacks {position}")));
         }
-        let mut levels = (position.level..self.top.position.level).rev();
-        levels.try_fold(self.top, |node, level| {
-            self.with(&node, |bytes| position.ancestor(level).find_in(bytes))
-        })
+
+        let mut block = self.top;
+        for level in (position.level..self.top.position.level).rev() {
+            block = self.with(&block, |node| position.ancestor(level).find_in(node))?;
+        }
+        Ok(block)
     }
 
     /// The blocks right below a position, which may lie above the top or behind the end.
+    ///
+    /// Trees of different heights meet above the top. If a tree grows from 128 to 129 pages, its
+    /// old top becomes the first child of the new top.
     pub(crate) fn children(&self, position: TreePosition) -> io::Result<Vec<Block>> {
         if self.contains(position) {
             let node = self.read(position)?;
             return Ok(position.parse_inner_node(&node, self.page_count));
         }
-        let is_above_top = position.index == 0 && position.level == self.top.position.level + 1;
-        Ok(Vec::from_iter(is_above_top.then_some(self.top)))
+
+        let is_parent_of_top = position.index == 0 && position.level == self.top.position.level + 1;
+        if is_parent_of_top {
+            Ok(vec![self.top])
+        } else {
+            Ok(Vec::new())
+        }
     }
 
     /// Adds the pages that both trees have with different contents. Equal subtrees are skipped.
     pub(crate) fn add_differences(&self, other: &Self, numbers: &mut Vec<u32>) -> io::Result<()> {
+        // The walk begins right above the lower top. The pages that both trees have lie below it.
         let level = self.top.position.level.min(other.top.position.level) + 1;
-        let mut nodes = vec![TreePosition { level, index: 0 }];
-        while let Some(node) = nodes.pop() {
-            for (one, other) in self.children(node)?.into_iter().zip(other.children(node)?) {
-                match one.position.level {
-                    _ if one.link.hash == other.link.hash => {}
-                    0 => numbers.push(one.position.first_page()),
-                    _ => nodes.push(one.position),
+        let mut differing_nodes = vec![TreePosition { level, index: 0 }];
+
+        while let Some(node) = differing_nodes.pop() {
+            let our_children = self.children(node)?;
+            let their_children = other.children(node)?;
+
+            for (ours, theirs) in our_children.into_iter().zip(their_children) {
+                if ours.link.hash == theirs.link.hash {
+                    continue;
+                }
+                if ours.position.level == 0 {
+                    numbers.push(ours.position.first_page());
+                } else {
+                    differing_nodes.push(ours.position);
                 }
             }
         }
@@ -92,25 +110,36 @@ impl Tree {
 
     /// Reads all copies of the blocks that begin at this page, past the cache. Returns the damage.
     pub(crate) fn check(&self, number: u32) -> Vec<io::Error> {
-        let positions = (0..=self.top.position.level)
-            .map(|level| TreePosition::of_page(number).ancestor(level));
-        // A lost inner node is reported once, with its own position.
-        let blocks = positions
-            .filter(|position| position.first_page() == number)
-            .flat_map(|it| self.block(it));
-        let copies = blocks.flat_map(|block| block.link.slots().map(move |slot| (block, slot)));
-        copies
-            .filter_map(|(block, slot)| self.blocks.read_copy(&block, slot).err())
-            .collect()
+        let mut damage = Vec::new();
+        for level in 0..=self.top.position.level {
+            // An inner node is checked once, together with its first page.
+            let position = TreePosition::of_page(number).ancestor(level);
+            if position.first_page() != number {
+                continue;
+            }
+
+            // A lost inner node is reported once, and not again for each block below it.
+            let Ok(block) = self.block(position) else {
+                continue;
+            };
+            for slot in block.link.slots() {
+                if let Err(reason) = self.blocks.read_copy(&block, slot) {
+                    damage.push(reason);
+                }
+            }
+        }
+        damage
     }
 
     fn with<T>(&self, block: &Block, read: impl Fn(&Page) -> T) -> io::Result<T> {
         if block.position != self.top.position {
             return self.blocks.with(block, read);
         }
+
         if let Some(bytes) = self.top_bytes.get() {
             return Ok(read(bytes));
         }
+
         let bytes = self.blocks.with(block, Page::clone)?;
         Ok(read(self.top_bytes.get_or_init(|| bytes)))
     }

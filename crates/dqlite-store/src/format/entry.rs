@@ -52,11 +52,17 @@ impl Entry {
         let (numbers, pages): (Vec<u32>, Vec<Page>) = pages
             .map(|(number, page)| (number, Page::clone(page)))
             .unzip();
+
         let mut head = vec![FORMAT, TYPE_FRAMES, 0, 0, 0, 0, 0, 0];
         put_name(&mut head, name);
-        let words = [0, 1 << 32, pages.len() as u64 | (PAGE_BYTES as u64) << 32];
-        let words = words.into_iter().chain(numbers.into_iter().map(u64::from));
+
+        let unused = 0;
+        let is_commit = 1 << 32;
+        let count_and_page_size = pages.len() as u64 | (PAGE_BYTES as u64) << 32;
+        let words = [unused, is_commit, count_and_page_size].into_iter();
+        let words = words.chain(numbers.into_iter().map(u64::from));
         head.extend(words.flat_map(u64::to_le_bytes));
+
         Self { head, pages }
     }
 
@@ -64,8 +70,10 @@ impl Entry {
         let mut head = vec![FORMAT, TYPE_REFERENCE, 0, 0, 0, 0, 0, 0];
         put_name(&mut head, name);
         put_name(&mut head, source);
-        let pages = Vec::new();
-        Self { head, pages }
+        Self {
+            head,
+            pages: Vec::new(),
+        }
     }
 }
 
@@ -76,9 +84,10 @@ impl Content for Entry {
 
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         output.write_all(&self.head)?;
-        self.pages
-            .iter()
-            .try_for_each(|page| output.write_all(page.as_slice()))
+        for page in &self.pages {
+            output.write_all(page.as_slice())?;
+        }
+        Ok(())
     }
 }
 
@@ -108,18 +117,31 @@ pub(crate) enum Command<'a> {
 impl<'a> Command<'a> {
     pub(crate) fn parse(mut input: &'a [u8]) -> Result<Self, FormatError> {
         let general = |problem: Problem| problem.of(SUBJECT);
+
         let [format, kind, ..] = read_array::<WORD_BYTES>(&mut input).map_err(general)?;
-        let mut name = || read_name(&mut input).map_err(general);
-        match (format, kind) {
-            (FORMAT, TYPE_FRAMES) => Self::frames(name()?, input),
-            (FORMAT, TYPE_REFERENCE) => Ok(Self::Reference {
-                database: name()?,
-                source: name()?,
-            }),
-            (FORMAT, TYPE_OPEN | TYPE_CHECKPOINT) => name().map(|_| Self::Nothing),
-            (FORMAT, TYPE_UNDO) => (read_word(&mut input).map(|_| Self::Nothing)).map_err(general),
-            (FORMAT, _) => Err(general(Problem::Type(kind))),
-            _ => Err(general(Problem::Format(format.into()))),
+        if format != FORMAT {
+            return Err(general(Problem::Format(format.into())));
+        }
+
+        match kind {
+            TYPE_FRAMES => {
+                let database = read_name(&mut input).map_err(general)?;
+                Self::frames(database, input)
+            }
+            TYPE_REFERENCE => {
+                let database = read_name(&mut input).map_err(general)?;
+                let source = read_name(&mut input).map_err(general)?;
+                Ok(Self::Reference { database, source })
+            }
+            TYPE_OPEN | TYPE_CHECKPOINT => {
+                read_name(&mut input).map_err(general)?;
+                Ok(Self::Nothing)
+            }
+            TYPE_UNDO => {
+                read_word(&mut input).map_err(general)?;
+                Ok(Self::Nothing)
+            }
+            _ => Err(general(Problem::Type(kind))),
         }
     }
 
@@ -129,6 +151,7 @@ impl<'a> Command<'a> {
         if pages.is_empty() {
             return Ok(Self::Nothing);
         }
+
         Ok(Self::Frames(Frames {
             database,
             numbers,
@@ -151,34 +174,52 @@ impl<'a> Frames<'a> {
 
     /// The state after this entry; `None` if it deletes the database.
     pub(crate) fn apply_to(&self, before: &State) -> Result<Option<State>, FormatError> {
-        let first = self.pages().filter(|(number, _)| *number == 1).last();
-        let page_count = first.map_or(before.page_count(), |(_, page)| header::page_count(page));
+        // An entry of upstream can have a page twice, and the last copy counts.
+        let first_page = self.pages().filter(|(number, _)| *number == 1).last();
+        let page_count = match first_page {
+            Some((_, page)) => header::page_count(page),
+            None => before.page_count(),
+        };
         check_page_count(page_count, before.page_count(), self.pages.len())
             .map_err(|problem| problem.of_database(SUBJECT, &self.database))?;
+
         let pages = self.pages().map(|(number, page)| (number, new_page(page)));
-        Ok((page_count > 0).then(|| before.with(pages, page_count)))
+        if page_count == 0 {
+            return Ok(None);
+        }
+        Ok(Some(before.with(pages, page_count)))
     }
 }
 
+/// Reads what follows the name in an entry with pages. Returns the numbers and the pages.
 fn read_pages(mut input: &[u8]) -> Result<(Vec<u32>, &[[u8; PAGE_BYTES]]), Problem> {
     let [.., is_commit, _, _, _] = read_array::<{ 2 * WORD_BYTES }>(&mut input)?;
     let count = u32::from_le_bytes(read_array(&mut input)?) as usize;
     let [low, high, _, _] = read_array(&mut input)?;
+    let page_bytes = usize::from(u16::from_le_bytes([low, high]));
+
     if is_commit == 0 {
         return Err(Problem::NoCommit);
     }
-    if count > 0 && usize::from(u16::from_le_bytes([low, high])) != PAGE_BYTES {
+    if count > 0 && page_bytes != PAGE_BYTES {
         return Err(Problem::PageSize);
     }
+    // After this check, the count is safe for an allocation and as an index.
     if count > input.len() / (WORD_BYTES + PAGE_BYTES) {
         return Err(Problem::Truncated);
     }
-    let numbers = (0..count).map(|_| check_page_number(read_word(&mut input)?));
-    let numbers: Vec<u32> = numbers.collect::<Result<_, _>>()?;
+
+    let mut numbers = Vec::with_capacity(count);
+    for _ in 0..count {
+        numbers.push(check_page_number(read_word(&mut input)?)?);
+    }
     let pages = &input.as_chunks().0[..count];
-    let mut numbered = numbers.iter().zip(pages);
-    if numbered.any(|(number, page)| *number == 1 && !header::has_our_page_size(page)) {
-        return Err(Problem::PageSize);
+
+    // SQLite believes the header, and would read the file in pages of another size.
+    for (number, page) in numbers.iter().zip(pages) {
+        if *number == 1 && !header::has_our_page_size(page) {
+            return Err(Problem::PageSize);
+        }
     }
     Ok((numbers, pages))
 }

@@ -1,6 +1,9 @@
 //! Format 1 of upstream's entries and snapshots: what the two have in common.
 //!
 //! Both consist of little-endian words of 8 bytes. A name ends with NUL and fills whole words.
+//!
+//! [`entry`] has the entries of raft's log, and [`snapshot`] the states of all databases. Both are
+//! read from disks and from the network, so each size is checked before it takes memory.
 
 pub(crate) mod entry;
 pub(crate) mod snapshot;
@@ -99,12 +102,15 @@ fn read_name(input: &mut impl Read) -> Result<Vec<u8>, Problem> {
 
 fn put_name(output: &mut Vec<u8>, name: &[u8]) {
     output.extend(name);
+    // At least one NUL follows, so a name of 8 bytes takes two words.
     output.extend(&[0; WORD_BYTES][name.len() % WORD_BYTES..]);
 }
 
 fn check_page_number(number: u64) -> Result<u32, Problem> {
-    let checked = u32::try_from(number).ok().filter(|number| *number > 0);
-    checked.ok_or(Problem::PageNumber(number))
+    match u32::try_from(number) {
+        Ok(checked) if checked > 0 => Ok(checked),
+        _ => Err(Problem::PageNumber(number)),
+    }
 }
 
 /// Refuses a size that would take memory out of proportion to the input.

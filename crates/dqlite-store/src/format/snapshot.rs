@@ -65,15 +65,18 @@ impl Snapshot {
             spill,
         };
         let general = |problem: Problem| io::Error::other(problem.of(SUBJECT));
-        for _ in 0..read_head(&mut reader.input).map_err(general)? {
+
+        let database_count = read_head(&mut reader.input).map_err(general)?;
+        for _ in 0..database_count {
             let name = read_name(&mut reader.input).map_err(general)?;
-            reader
-                .read_database(&name)
-                .map_err(|problem| match problem {
-                    Problem::Disk(reason) => disk_failure(reason),
-                    problem => io::Error::other(problem.of_database(SUBJECT, &name)),
-                })?;
+            match reader.read_database(&name) {
+                Ok(()) => {}
+                // A full disk must not make the snapshot count as damaged.
+                Err(Problem::Disk(reason)) => return Err(disk_failure(reason)),
+                Err(problem) => return Err(io::Error::other(problem.of_database(SUBJECT, &name))),
+            }
         }
+
         match reader.input.bytes().next() {
             None => Ok(reader.snapshot),
             Some(Ok(_)) => Err(general(Problem::TrailingBytes)),
@@ -119,19 +122,22 @@ impl Snapshot {
 /// The uncompressed bytes of format 1.
 impl Content for Snapshot {
     fn size(&self) -> u64 {
-        let heads = self
-            .databases()
-            .map(|(name, state)| database_head(name, state).len());
-        (2 * WORD_BYTES + heads.sum::<usize>()) as u64 + self.bytes()
+        let mut head_bytes = 2 * WORD_BYTES;
+        for (name, state) in self.databases() {
+            head_bytes += database_head(name, state).len();
+        }
+        head_bytes as u64 + self.bytes()
     }
 
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         let head = [FORMAT, self.databases.len() as u64];
         output.write_all(head.map(u64::to_le_bytes).as_flattened())?;
+
         for (name, state) in self.databases() {
             output.write_all(&database_head(name, state))?;
             for page in state.pages() {
-                output.write_all(page.map_err(|it| in_database(name, &it))?.as_slice())?;
+                let page = page.map_err(|reason| in_database(name, &reason))?;
+                output.write_all(page.as_slice())?;
             }
         }
         Ok(())
@@ -139,9 +145,15 @@ impl Content for Snapshot {
 }
 
 fn database_head(name: &[u8], state: &State) -> Vec<u8> {
+    let wal_bytes = 0;
+
     let mut head = Vec::new();
     put_name(&mut head, name);
-    head.extend([state.bytes(), 0].map(u64::to_le_bytes).as_flattened());
+    head.extend(
+        [state.bytes(), wal_bytes]
+            .map(u64::to_le_bytes)
+            .as_flattened(),
+    );
     head
 }
 
@@ -164,28 +176,40 @@ struct Reader<'a, R> {
 impl<R: BufRead> Reader<'_, R> {
     /// Leaves out a database that has no pages or was deleted.
     fn read_database(&mut self, name: &[u8]) -> Result<(), Problem> {
-        let (main_bytes, wal_bytes) = (read_word(&mut self.input)?, read_word(&mut self.input)?);
-        let page_count = u32::try_from(main_bytes / PAGE_BYTES as u64).ok();
-        let page_count = page_count.filter(|_| main_bytes.is_multiple_of(PAGE_BYTES as u64));
+        let main_bytes = read_word(&mut self.input)?;
+        let wal_bytes = read_word(&mut self.input)?;
+        let page_count = match u32::try_from(main_bytes / PAGE_BYTES as u64) {
+            Ok(page_count) if main_bytes.is_multiple_of(PAGE_BYTES as u64) => page_count,
+            _ => return Err(Problem::FileSize("main file", main_bytes)),
+        };
+
+        // If a name appears twice, the last database counts. Its state grows inside the snapshot,
+        // so that `spill` can take its pages.
         self.snapshot.databases.remove(name);
-        for _ in 0..page_count.ok_or(Problem::FileSize("main file", main_bytes))? {
-            self.snapshot
-                .state_mut(name)
-                .push(read_page(&mut self.input)?);
+        for _ in 0..page_count {
+            let page = read_page(&mut self.input)?;
+            self.snapshot.state_mut(name).push(page);
+
             self.read_bytes += PAGE_BYTES as u64;
             if self.read_bytes.is_multiple_of(self.step_bytes) {
                 (self.spill)(&mut self.snapshot).map_err(Problem::Disk)?;
             }
         }
+
         let mut state = self.snapshot.databases.remove(name).unwrap_or_default();
         if wal_bytes > 0 {
             state = read_wal(&mut self.input, wal_bytes, state)?;
         }
-        match state.page_in_memory(1) {
-            None => {}
-            Some(first) if !header::has_our_page_size(first) => return Err(Problem::PageSize),
-            Some(first) if state.page_count() == 1 && header::page_count(first) == 0 => {}
-            Some(_) => drop(self.snapshot.databases.insert(name.to_owned(), state)),
+
+        let Some(first_page) = state.page_in_memory(1) else {
+            return Ok(());
+        };
+        if !header::has_our_page_size(first_page) {
+            return Err(Problem::PageSize);
+        }
+        let is_deleted = state.page_count() == 1 && header::page_count(first_page) == 0;
+        if !is_deleted {
+            self.snapshot.databases.insert(name.to_owned(), state);
         }
         Ok(())
     }
@@ -193,13 +217,15 @@ impl<R: BufRead> Reader<'_, R> {
 
 /// Returns the state after the transactions of the WAL.
 fn read_wal(input: &mut impl BufRead, bytes: u64, main: State) -> Result<State, Problem> {
-    let frame_bytes = bytes.checked_sub(WAL_HEADER_BYTES as u64);
-    let frame_bytes = frame_bytes.filter(|bytes| bytes.is_multiple_of(FRAME_BYTES));
-    let frames = frame_bytes.ok_or(Problem::FileSize("WAL", bytes))? / FRAME_BYTES;
+    let frames = match bytes.checked_sub(WAL_HEADER_BYTES as u64) {
+        Some(frame_bytes) if frame_bytes.is_multiple_of(FRAME_BYTES) => frame_bytes / FRAME_BYTES,
+        _ => return Err(Problem::FileSize("WAL", bytes)),
+    };
     read_array::<WAL_HEADER_BYTES>(input)?;
     if frames == 0 {
         return Ok(main);
     }
+
     let mut pages = BTreeMap::new();
     // Only the last frame of a transaction has the size of the database.
     let mut page_count = 0;
@@ -209,6 +235,7 @@ fn read_wal(input: &mut impl BufRead, bytes: u64, main: State) -> Result<State, 
         page_count = header::field(&frame, 4);
         pages.insert(number, read_page(input)?);
     }
+
     if page_count == 0 {
         return Err(Problem::NoCommit);
     }
@@ -216,6 +243,7 @@ fn read_wal(input: &mut impl BufRead, bytes: u64, main: State) -> Result<State, 
     Ok(main.with(pages.into_iter(), page_count))
 }
 
+/// Copies a page straight from the buffer if all of it is there, which saves a second copy.
 fn read_page(input: &mut impl BufRead) -> Result<Page, Problem> {
     match input.fill_buf().map(<[u8]>::first_chunk) {
         Ok(Some(bytes)) => {

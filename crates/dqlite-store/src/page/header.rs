@@ -41,6 +41,7 @@ pub(crate) fn blank() -> Page {
     page[PAGE_SIZE].copy_from_slice(&OUR_PAGE_SIZE);
     page[PAYLOAD_FRACTIONS].copy_from_slice(&[64, 32, 32]);
     page[SCHEMA_TABLE].copy_from_slice(&EMPTY_TABLE);
+
     set_field(&mut page, PAGE_COUNT, 1);
     set_field(
         &mut page,
@@ -54,34 +55,38 @@ pub(crate) fn blank() -> Page {
 /// A blank first page that claims this size. With 0, it deletes the database.
 pub(crate) fn blank_of(page_count: u32) -> Page {
     let mut page = blank();
-    set_field(
-        Arc::make_mut(&mut page).as_mut_slice(),
-        PAGE_COUNT,
-        page_count,
-    );
+    let bytes = Arc::make_mut(&mut page).as_mut_slice();
+    set_field(bytes, PAGE_COUNT, page_count);
     page
 }
 
 /// Checks the first page of a file with so many pages.
 pub(crate) fn check_file(first: &Bytes, pages: u32) -> Result<(), &'static str> {
-    let knows_size = change_counter(first) == field(first, VERSION_VALID_FOR);
     if !first.starts_with(MAGIC) {
-        Err("the file is not a SQLite database")
-    } else if !has_our_page_size(first) {
-        Err("the page size of the file is not 4096")
-    } else if field(first, TEXT_ENCODING) > 1 {
-        Err("the encoding of the file is not UTF-8")
-    } else if knows_size && ![0, pages].contains(&page_count(first)) {
-        Err("the file has another size than its header says")
-    } else {
-        Ok(())
+        return Err("the file is not a SQLite database");
     }
+    if !has_our_page_size(first) {
+        return Err("the page size of the file is not 4096");
+    }
+    if field(first, TEXT_ENCODING) > 1 {
+        return Err("the encoding of the file is not UTF-8");
+    }
+
+    // Old versions of SQLite leave the size in the header as it is, or at 0.
+    let claimed_pages = page_count(first);
+    let knows_size = claimed_pages != 0 && change_counter(first) == field(first, VERSION_VALID_FOR);
+    if knows_size && claimed_pages != pages {
+        return Err("the file has another size than its header says");
+    }
+    Ok(())
 }
 
 /// The first page of a file that replaces a database. Its schema version is new to all connections.
 pub(crate) fn replacing(first: &Bytes, page_count: u32, before: &Bytes) -> Page {
     let mut page = stored(first, before);
     let bytes = Arc::make_mut(&mut page).as_mut_slice();
+
+    // If both files had the version 7, a connection would keep its schema of the old file.
     let version = field(first, SCHEMA_VERSION).max(field(before, SCHEMA_VERSION));
     set_field(bytes, SCHEMA_VERSION, version.wrapping_add(1));
     set_field(bytes, PAGE_COUNT, page_count);
@@ -90,8 +95,10 @@ pub(crate) fn replacing(first: &Bytes, page_count: u32, before: &Bytes) -> Page 
 
 /// Returns true if `sqlite_schema` has a row.
 pub(crate) fn has_schema(first: &Bytes) -> bool {
-    let (kind, cells) = (first[SCHEMA_TABLE.start], &first[SCHEMA_TABLE][3..5]);
-    kind != EMPTY_TABLE[0] || cells != [0, 0]
+    let table_header = &first[SCHEMA_TABLE];
+    let is_leaf = table_header[0] == EMPTY_TABLE[0];
+    let has_cells = table_header[3..5] != [0, 0];
+    !is_leaf || has_cells
 }
 
 /// Returns true if one schema version stands for two schemas, as after a database was created anew.
@@ -122,6 +129,8 @@ pub(crate) fn show(stored: &Bytes, change_counter: u32, offset: usize, copy: &mu
     let mut header = [0; SCHEMA_TABLE.start];
     header.copy_from_slice(&stored[..SCHEMA_TABLE.start]);
     stamp(&mut header, FORMAT_JOURNAL, change_counter);
+
+    // The copy may begin behind the header, or end within it.
     let shown = header.get(offset..).unwrap_or_default();
     let bytes = shown.len().min(copy.len());
     copy[..bytes].copy_from_slice(&shown[..bytes]);
@@ -130,11 +139,8 @@ pub(crate) fn show(stored: &Bytes, change_counter: u32, offset: usize, copy: &mu
 /// The first page as it is stored. The result equals `before` if SQLite has only counted a change.
 pub(crate) fn stored(written: &Bytes, before: &Bytes) -> Page {
     let mut page = new_page(written);
-    stamp(
-        Arc::make_mut(&mut page).as_mut_slice(),
-        FORMAT_WAL,
-        change_counter(before),
-    );
+    let bytes = Arc::make_mut(&mut page).as_mut_slice();
+    stamp(bytes, FORMAT_WAL, change_counter(before));
     page
 }
 
@@ -159,6 +165,7 @@ fn set_field(page: &mut [u8], offset: usize, value: u32) {
     page[offset..offset + 4].copy_from_slice(&value.to_be_bytes());
 }
 
+/// Sets the fields in which the stored header differs from the one that SQLite sees.
 fn stamp(page: &mut [u8], format: u8, change_counter: u32) {
     page[FILE_FORMAT].fill(format);
     set_field(page, CHANGE_COUNTER, change_counter);

@@ -20,6 +20,7 @@ const RESERVED_CHUNKS: usize = 16;
 static POOL: Pool = Pool::new();
 static PREPARE_CHUNK: OnceLock<fn(&mut [u8])> = OnceLock::new();
 
+/// The memory of one page. The pool never frees its chunks, so a buffer lives for ever.
 type Buffer = &'static mut [u8; PAGE_BYTES];
 
 /// The bytes of one page. Readable memory follows them, as SQLite requires of a mapped file.
@@ -101,6 +102,7 @@ struct Pool {
     free: Mutex<Vec<Buffer>>,
     /// The system has their memory.
     released: Mutex<Vec<Buffer>>,
+    /// The chunks that were never used.
     reserved: Mutex<Vec<&'static mut [u8]>>,
 }
 
@@ -114,16 +116,24 @@ impl Pool {
     }
 
     fn take(&self) -> Buffer {
-        let mut lists = [&self.free, &self.released].into_iter();
-        let used_before = lists.find_map(|list| lock(list).pop());
-        used_before.unwrap_or_else(|| self.grow())
+        // Each list is unlocked before the next one is locked.
+        for list in [&self.free, &self.released] {
+            let used_before = lock(list).pop();
+            if let Some(buffer) = used_before {
+                return buffer;
+            }
+        }
+        self.grow()
     }
 
+    /// Splits a new chunk into buffers, and returns the first one.
     fn grow(&self) -> Buffer {
         let chunk = self.next_chunk();
         if let Some(prepare) = PREPARE_CHUNK.get() {
             prepare(chunk);
         }
+
+        // The free list is a stack. In reverse order, later pages get ascending addresses.
         let mut buffers = chunk.as_chunks_mut().0.iter_mut();
         let first = buffers.next().expect("a chunk has many buffers");
         lock(&self.free).extend(buffers.rev());
@@ -133,6 +143,7 @@ impl Pool {
     fn next_chunk(&self) -> &'static mut [u8] {
         let mut reserved = lock(&self.reserved);
         if reserved.is_empty() {
+            // The surplus is for the alignment, and for readable memory behind the last page.
             let bytes = vec![0_u8; (RESERVED_CHUNKS + 1) * CHUNK_BYTES + PAGE_BYTES].leak();
             let start = bytes.as_ptr().align_offset(CHUNK_BYTES);
             reserved.extend(bytes[start..].chunks_mut(CHUNK_BYTES).take(RESERVED_CHUNKS));
@@ -142,20 +153,27 @@ impl Pool {
 
     /// A page of the system can have several buffers, all of which must be free.
     fn release(&self, system_page_bytes: usize, release: impl FnOnce(&mut [Buffer])) {
+        // The buffers leave the list, so no page can get one while the system takes its memory.
         let mut buffers = mem::take(&mut *lock(&self.free));
         buffers.sort_unstable_by_key(|buffer| buffer.as_ptr());
+
         let system_page = |buffer: &Buffer| buffer.as_ptr().addr() / system_page_bytes;
-        let (mut released, mut kept, mut page) = (Vec::new(), Vec::new(), Vec::new());
+        let mut released = Vec::new();
+        let mut kept = Vec::new();
+        let mut of_one_page = Vec::new();
         for buffer in buffers {
-            if page.last().map(system_page) != Some(system_page(&buffer)) {
-                kept.append(&mut page);
+            let begins_page = of_one_page.last().map(system_page) != Some(system_page(&buffer));
+            if begins_page {
+                kept.append(&mut of_one_page);
             }
-            page.push(buffer);
-            if page.len() * PAGE_BYTES == system_page_bytes {
-                released.append(&mut page);
+
+            of_one_page.push(buffer);
+            if of_one_page.len() * PAGE_BYTES == system_page_bytes {
+                released.append(&mut of_one_page);
             }
         }
-        lock(&self.free).extend(kept.into_iter().chain(page));
+        lock(&self.free).extend(kept.into_iter().chain(of_one_page));
+
         release(&mut released);
         lock(&self.released).append(&mut released);
     }

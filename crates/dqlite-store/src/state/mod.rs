@@ -1,5 +1,17 @@
 //! One state of a database: the pages that have changed since a checkpoint, over that checkpoint.
 //!
+//! ```text
+//! overlay   1 . . 4 . . 7 8     in memory, each page with the version that wrote it
+//! base      1 2 3 4 5 6         a tree in the page file
+//! ```
+//!
+//! A state never changes. A transaction makes a new one, whose [`overlay`] shares all other pages.
+//! A [`read_set`] tells whether two states differ in a page that somebody has read.
+//!
+//! The states that follow from each other by transactions form a *lineage*, in which the *version*
+//! counts up. Within a lineage, the versions in the overlay tell what has changed between two
+//! states, without a comparison of pages. A copy, a snapshot or a deletion begins a new lineage.
+//!
 //! Only the methods that return `io::Result` read the disk, and raft's thread calls none of them.
 
 mod overlay;
@@ -11,6 +23,7 @@ use std::{fmt, io};
 
 use self::overlay::Overlay;
 use crate::disk::{Tree, Update, page_checksum, page_hash};
+use crate::invariant::invariant;
 use crate::page::pool::{PAGE_BYTES, Page, zero_page};
 
 /// The contents of a database at one moment. A clone is cheap and shares all pages.
@@ -21,10 +34,13 @@ pub struct State {
     /// Has each page that the overlay lacks. Small data has no base.
     base: Option<Arc<Tree>>,
     page_count: u32,
-    /// The committed states of one lineage follow from each other by [`Self::with`].
+    /// The committed states of one lineage follow from each other by [`Self::with`]. A tip that is
+    /// lost may share its version with another state, so no checkpoint is ever made of a tip.
     lineage: u64,
-    /// The number of changes in the lineage. Each page of the overlay has the version that wrote it.
+    /// The number of changes in the lineage. Each page of the overlay has the version that wrote
+    /// it.
     version: u64,
+    /// The version whose pages the base has.
     base_version: u64,
 }
 
@@ -67,7 +83,8 @@ impl State {
         }
     }
 
-    /// The numbers and checksums of the pages that `other` lacks. This reads inner nodes, but no page.
+    /// The numbers and checksums of the pages that `other` lacks. This reads inner nodes, but no
+    /// page.
     pub fn pages_not_in(&self, other: &Self) -> io::Result<Vec<(u32, u64)>> {
         let mut pages = Vec::new();
         self.visit_pages_not_in(other, |number, checksum| pages.push((number, checksum)))?;
@@ -81,11 +98,17 @@ impl State {
         mut visit: impl FnMut(u32, u64),
     ) -> io::Result<()> {
         for number in self.possible_differences(other)? {
-            let checksum = match self.locate(number) {
-                None => break,
-                _ if self.has_same_page(other, number)? => continue,
-                Some(Location::Memory(page)) => page_checksum(number, page),
-                Some(Location::Disk(base)) => base.page_link(number)?.checksum,
+            // The numbers are sorted, so all further ones lie behind the end, too.
+            let Some(location) = self.locate(number) else {
+                break;
+            };
+            if self.has_same_page(other, number)? {
+                continue;
+            }
+
+            let checksum = match location {
+                Location::Memory(page) => page_checksum(number, page),
+                Location::Disk(base) => base.page_link(number)?.checksum,
             };
             visit(number, checksum);
         }
@@ -110,10 +133,14 @@ impl State {
     pub(crate) fn with(&self, pages: impl Iterator<Item = (u32, Page)>, page_count: u32) -> Self {
         let mut state = self.clone();
         state.version += 1;
-        for (number, page) in pages.filter(|(number, _)| (1..=page_count).contains(number)) {
-            state.grow(number - 1);
-            state.set(number, page);
+
+        for (number, page) in pages {
+            if (1..=page_count).contains(&number) {
+                state.grow(number - 1);
+                state.set(number, page);
+            }
         }
+
         state.grow(page_count);
         if page_count < state.page_count {
             state.overlay.truncate(page_count);
@@ -122,6 +149,7 @@ impl State {
         state
     }
 
+    /// Appends a page to a state that is being read from a file.
     pub(crate) fn push(&mut self, page: Page) {
         self.version += 1;
         self.set(self.page_count + 1, page);
@@ -129,49 +157,59 @@ impl State {
 
     /// The same pages as the beginning of a new lineage.
     pub(crate) fn fork(&self) -> Self {
-        let lineage = new_lineage();
         Self {
-            lineage,
+            lineage: new_lineage(),
             ..self.clone()
         }
     }
 
     /// The pages that were written or removed since an earlier state, if memory can tell them.
     pub(crate) fn changed_since(&self, before: &Self) -> Option<Vec<u32>> {
+        // The overlay has forgotten what was written up to the checkpoint. With a base of version
+        // 10, it cannot tell the changes since version 8.
         let is_known = (self.base_version..=self.version).contains(&before.version);
-        (self.lineage == before.lineage && is_known).then(|| {
-            let mut numbers = Vec::new();
-            self.overlay
-                .visit_newer(before.version, |number, _, _| numbers.push(number));
-            numbers.extend((self.page_count..before.page_count).map(|index| index + 1));
-            numbers
-        })
+        if !self.has_lineage_of(before) || !is_known {
+            return None;
+        }
+
+        let mut numbers = Vec::new();
+        self.overlay
+            .visit_newer(before.version, |number, _, _| numbers.push(number));
+
+        let removed = (self.page_count..before.page_count).map(|index| index + 1);
+        numbers.extend(removed);
+        Some(numbers)
     }
 
     /// A sorted list that has at least all pages in which the two states differ.
     pub(crate) fn possible_differences(&self, other: &Self) -> io::Result<Vec<u32>> {
-        if let Some(numbers) = self
-            .changed_since(other)
-            .or_else(|| other.changed_since(self))
-        {
+        if let Some(numbers) = self.changed_since(other) {
             return Ok(numbers);
         }
-        let mut counts = [self.page_count, other.page_count];
-        counts.sort_unstable();
-        let mut numbers: Vec<u32> = (counts[0]..counts[1]).map(|index| index + 1).collect();
+        if let Some(numbers) = other.changed_since(self) {
+            return Ok(numbers);
+        }
+
+        // The versions tell nothing. So a page may differ if only one state has it, if either state
+        // has it in memory, or if the two bases differ in it.
+        let smaller = self.page_count.min(other.page_count);
+        let larger = self.page_count.max(other.page_count);
+        let mut numbers: Vec<u32> = (smaller..larger).map(|index| index + 1).collect();
         for state in [self, other] {
             state
                 .overlay
                 .visit_newer(0, |number, _, _| numbers.push(number));
         }
-        if let (Some(base), Some(other)) = (&self.base, &other.base) {
-            base.add_differences(other, &mut numbers)?;
+        if let (Some(base), Some(other_base)) = (&self.base, &other.base) {
+            base.add_differences(other_base, &mut numbers)?;
         }
+
         numbers.sort_unstable();
         numbers.dedup();
         Ok(numbers)
     }
 
+    /// Compares a page of two states. A stored page is not read, because its link has its hash.
     pub(crate) fn has_same_page(&self, other: &Self, number: u32) -> io::Result<bool> {
         Ok(match (self.locate(number), other.locate(number)) {
             (None, None) => true,
@@ -201,17 +239,19 @@ impl State {
 
     /// What a checkpoint must write; `None` if the base has all pages.
     pub(crate) fn update(&self) -> Option<Update<'_>> {
-        self.is_changed().then(|| {
-            let mut pages = Vec::new();
-            self.overlay
-                .visit_newer(self.base_version, |number, _, page| {
-                    pages.push((number, page));
-                });
-            Update {
-                base: self.base.as_deref(),
-                pages,
-                page_count: self.page_count,
-            }
+        if !self.is_changed() {
+            return None;
+        }
+
+        let mut pages = Vec::new();
+        self.overlay
+            .visit_newer(self.base_version, |number, _, page| {
+                pages.push((number, page));
+            });
+        Some(Update {
+            base: self.base.as_deref(),
+            pages,
+            page_count: self.page_count,
         })
     }
 
@@ -221,17 +261,41 @@ impl State {
     }
 
     /// The same contents on the checkpoint of an earlier state, if that checkpoint frees pages.
+    ///
+    /// Commits go on during a checkpoint. If version 10 is stored and this state has version 13,
+    /// the result keeps only the pages of versions 11 to 13 in memory.
     pub(crate) fn rebased(&self, stored: &Self) -> Option<Self> {
-        let is_newer = (self.base_version + 1..=self.version).contains(&stored.version);
-        (self.lineage == stored.lineage && is_newer)
-            .then(|| self.on_base(stored.base.clone(), stored.version))
+        // The database may have been replaced, or a newer checkpoint may have ended first.
+        let frees_pages = (self.base_version + 1..=self.version).contains(&stored.version);
+        if !self.has_lineage_of(stored) || !frees_pages {
+            return None;
+        }
+
+        invariant(
+            stored.base.is_some() && stored.base_version == stored.version,
+            "a state forgets only pages that a tree has",
+        );
+        Some(self.on_base(stored.base.clone(), stored.version))
     }
 
     pub(crate) const fn has_lineage_of(&self, other: &Self) -> bool {
         self.lineage == other.lineage
     }
 
+    /// Returns true if `other` is a later state of the same lineage.
+    pub(crate) const fn precedes(&self, other: &Self) -> bool {
+        self.has_lineage_of(other) && self.version < other.version
+    }
+
+    /// This state without the pages up to `base_version`, which `base` has.
     fn on_base(&self, base: Option<Arc<Tree>>, base_version: u64) -> Self {
+        invariant(
+            (self.base_version..=self.version).contains(&base_version),
+            "a base moves forward, and never past its state",
+        );
+
+        // The first page stays in memory. With the version of the base, it counts as unchanged.
+        // If it is newer, the visit below gives it its own version again.
         let mut overlay = Overlay::default();
         if let Some(first) = self.overlay.get(1) {
             overlay.insert(1, base_version, Page::clone(first));
@@ -240,6 +304,7 @@ impl State {
             .visit_newer(base_version, |number, version, page| {
                 overlay.insert(number, version, Page::clone(page));
             });
+
         Self {
             overlay,
             base,
@@ -249,13 +314,15 @@ impl State {
     }
 
     fn locate(&self, number: u32) -> Option<Location<'_>> {
-        let base = || {
-            self.base
-                .as_deref()
-                .filter(|_| (1..=self.page_count).contains(&number))
-        };
-        let in_memory = self.overlay.get(number).map(Location::Memory);
-        in_memory.or_else(|| base().map(Location::Disk))
+        if let Some(page) = self.overlay.get(number) {
+            return Some(Location::Memory(page));
+        }
+
+        // The base still has the pages by which the database has shrunk since.
+        if !(1..=self.page_count).contains(&number) {
+            return None;
+        }
+        self.base.as_deref().map(Location::Disk)
     }
 
     fn set(&mut self, number: u32, page: Page) {
@@ -263,7 +330,9 @@ impl State {
         self.page_count = self.page_count.max(number);
     }
 
-    /// The base may have old pages behind the end, so each new page goes into the overlay.
+    /// Fills the database with zeros up to this size. Each new page goes into the overlay, because
+    /// the base may have old pages there: a database that shrinks from 9 to 5 pages and grows again
+    /// must not get its old page 6 back.
     fn grow(&mut self, page_count: u32) {
         while self.page_count < page_count {
             self.set(self.page_count + 1, zero_page());

@@ -17,10 +17,18 @@ pub(crate) struct Overlay {
     depth: u32,
 }
 
+/// A node has only the children that exist. With the mask `0b1010`, they have the digits 1 and 3.
 #[derive(Clone, Default)]
 struct Node {
     mask: u64,
-    children: Vec<(u64, Child)>,
+    children: Vec<Entry>,
+}
+
+#[derive(Clone)]
+struct Entry {
+    /// No page at or below this child is newer.
+    version: u64,
+    child: Child,
 }
 
 #[derive(Clone)]
@@ -31,37 +39,54 @@ enum Child {
 
 impl Overlay {
     pub(crate) fn get(&self, number: u32) -> Option<&Page> {
-        let (mut node, mut depth) = (&*self.root, self.depth);
         if !self.reaches(number) {
             return None;
         }
+
+        let mut node = &*self.root;
+        let mut depth = self.depth;
         loop {
-            match &node.children[node.find(digit(number, depth)).ok()?].1 {
+            let index = node.find(digit(number, depth)).ok()?;
+            match &node.children[index].child {
                 Child::Page(page) => return Some(page),
-                Child::Node(child) => (node, depth) = (child, depth - 1),
+                Child::Node(child) => node = child,
             }
+            depth -= 1;
         }
     }
 
     pub(crate) fn insert(&mut self, number: u32, version: u64, page: Page) {
+        // The tree grows at its top: the old root becomes the first child of a new one.
         while !self.reaches(number) {
-            if let Some(newest) = self.root.children.iter().map(|child| child.0).max() {
-                let children = vec![(newest, Child::Node(Arc::clone(&self.root)))];
-                self.root = Arc::new(Node { mask: 1, children });
+            if let Some(newest) = self.root.children.iter().map(|entry| entry.version).max() {
+                let old_root = Entry {
+                    version: newest,
+                    child: Child::Node(Arc::clone(&self.root)),
+                };
+                self.root = Arc::new(Node {
+                    mask: 1,
+                    children: vec![old_root],
+                });
             }
             self.depth += 1;
         }
+
+        // `make_mut` copies each node of the path that another state shares.
         let mut node = Arc::make_mut(&mut self.root);
         for depth in (1..=self.depth).rev() {
-            let child = node.entry(digit(number, depth), || Child::Node(Arc::default()));
-            child.0 = child.0.max(version);
-            let Child::Node(next) = &mut child.1 else {
+            let entry = node.entry(digit(number, depth), || Child::Node(Arc::default()));
+            entry.version = entry.version.max(version);
+            let Child::Node(next) = &mut entry.child else {
                 unreachable!("only the lowest nodes have pages");
             };
             node = Arc::make_mut(next);
         }
-        let child = node.entry(digit(number, 0), || Child::Page(Page::clone(&page)));
-        *child = (version, Child::Page(page));
+
+        let entry = node.entry(digit(number, 0), || Child::Page(Page::clone(&page)));
+        *entry = Entry {
+            version,
+            child: Child::Page(page),
+        };
     }
 
     /// Removes the pages behind this one.
@@ -69,14 +94,20 @@ impl Overlay {
         if !self.reaches(last) {
             return;
         }
+
+        // Each node on the path to the last page loses the children to the right of the path.
         let mut node = Arc::make_mut(&mut self.root);
         for depth in (0..=self.depth).rev() {
             let digit = digit(last, depth);
             node.mask &= u64::MAX >> (63 - digit);
             node.children.truncate(node.mask.count_ones() as usize);
-            match node.find(digit).map(|index| &mut node.children[index].1) {
-                Ok(Child::Node(next)) => node = Arc::make_mut(next),
-                _ => return,
+
+            let Ok(index) = node.find(digit) else {
+                return;
+            };
+            match &mut node.children[index].child {
+                Child::Node(next) => node = Arc::make_mut(next),
+                Child::Page(_) => return,
             }
         }
     }
@@ -90,6 +121,7 @@ impl Overlay {
         self.root.visit_newer(0, version, &mut visit);
     }
 
+    /// Returns true if the tree is high enough for this page.
     const fn reaches(&self, number: u32) -> bool {
         number as u64 >> (BITS * (self.depth + 1)) == 0
     }
@@ -98,20 +130,30 @@ impl Overlay {
 impl Node {
     /// The index of a child, or the index at which the child belongs.
     const fn find(&self, digit: u32) -> Result<usize, usize> {
-        let index = (self.mask & ((1 << digit) - 1)).count_ones() as usize;
-        if self.mask >> digit & 1 == 1 {
-            Ok(index)
+        let bit = 1 << digit;
+        let children_before = (self.mask & (bit - 1)).count_ones() as usize;
+        if self.mask & bit == 0 {
+            Err(children_before)
         } else {
-            Err(index)
+            Ok(children_before)
         }
     }
 
-    fn entry(&mut self, digit: u32, create: impl FnOnce() -> Child) -> &mut (u64, Child) {
-        let index = self.find(digit).unwrap_or_else(|index| {
-            self.mask |= 1 << digit;
-            self.children.insert(index, (0, create()));
-            index
-        });
+    fn entry(&mut self, digit: u32, create: impl FnOnce() -> Child) -> &mut Entry {
+        let index = match self.find(digit) {
+            Ok(index) => index,
+            Err(index) => {
+                self.mask |= 1 << digit;
+                self.children.insert(
+                    index,
+                    Entry {
+                        version: 0,
+                        child: create(),
+                    },
+                );
+                index
+            }
+        };
         &mut self.children[index]
     }
 
@@ -121,19 +163,24 @@ impl Node {
         after: u64,
         visit: &mut impl FnMut(u32, u64, &'a Page),
     ) {
-        let mut mask = self.mask;
-        for (version, child) in &self.children {
-            let number = prefix << BITS | mask.trailing_zeros();
-            mask &= mask - 1;
-            match child {
-                _ if *version <= after => {}
-                Child::Page(page) => visit(number, *version, page),
+        let mut digits_left = self.mask;
+        for entry in &self.children {
+            // The lowest bit that is left is the digit of this child.
+            let number = prefix << BITS | digits_left.trailing_zeros();
+            digits_left &= digits_left - 1;
+
+            if entry.version <= after {
+                continue;
+            }
+            match &entry.child {
+                Child::Page(page) => visit(number, entry.version, page),
                 Child::Node(node) => node.visit_newer(number, after, visit),
             }
         }
     }
 }
 
+/// The part of a page's number that chooses the child at this depth; 0 is the lowest node.
 const fn digit(number: u32, depth: u32) -> u32 {
     number >> (BITS * depth) & 63
 }

@@ -16,17 +16,19 @@ impl ReadSet {
         if word >= self.0.len() {
             self.0.resize(word + 1, 0);
         }
+
         self.0[word] |= bit;
     }
 
     /// Removes all pages that share a bucket with this page. Returns true if there was any.
     pub(crate) fn remove(&mut self, number: u32) -> bool {
-        let was_contained = self.contains(number);
-        if was_contained {
-            let (word, bit) = position(number);
-            self.0[word] &= !bit;
+        if !self.contains(number) {
+            return false;
         }
-        was_contained
+
+        let (word, bit) = position(number);
+        self.0[word] &= !bit;
+        true
     }
 
     pub(crate) fn extend(&mut self, other: &Self) {
@@ -41,13 +43,14 @@ impl ReadSet {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        !self.intersects(self)
+        self.0.iter().all(|word| *word == 0)
     }
 
     pub(crate) fn intersects(&self, other: &Self) -> bool {
         self.0.iter().zip(&other.0).any(|(a, b)| a & b != 0)
     }
 
+    /// The buckets of the pages in the set.
     pub(crate) fn buckets(&self) -> impl Iterator<Item = usize> {
         let words = self.0.iter().enumerate().filter(|(_, word)| **word != 0);
         words.flat_map(|(index, word)| {
@@ -61,12 +64,23 @@ impl ReadSet {
     /// The first page always counts, because it has the version of the schema. A page that cannot
     /// be compared counts as changed.
     pub(crate) fn is_unchanged(&self, before: &State, after: &State) -> bool {
-        let is_same = |number: u32| match number {
-            1 => header::is_same_content(before.first_page(), after.first_page()),
-            _ => !self.contains(number) || before.has_same_page(after, number).unwrap_or(false),
+        let Ok(candidates) = before.possible_differences(after) else {
+            return false;
         };
-        let numbers = before.possible_differences(after);
-        numbers.is_ok_and(|numbers| numbers.into_iter().all(is_same))
+
+        for number in candidates {
+            let is_same = if number == 1 {
+                header::is_same_content(before.first_page(), after.first_page())
+            } else if self.contains(number) {
+                before.has_same_page(after, number).unwrap_or(false)
+            } else {
+                true
+            };
+            if !is_same {
+                return false;
+            }
+        }
+        true
     }
 
     fn contains(&self, number: u32) -> bool {
@@ -75,11 +89,12 @@ impl ReadSet {
     }
 }
 
-/// The number of the bit of a page.
+/// The number of a page's bit. All pages with that bit form a *bucket*.
 pub(crate) const fn bucket(number: u32) -> usize {
     number as usize % BITS
 }
 
+/// The index of a page's word, and its bit in that word.
 const fn position(number: u32) -> (usize, u64) {
     (bucket(number) / 64, 1 << (bucket(number) % 64))
 }
