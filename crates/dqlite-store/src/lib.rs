@@ -17,6 +17,37 @@
 //! entry is on its way form the next entry. No client hears the end of a transaction before all
 //! that it has seen is committed. If leadership ends, the tip is lost, and so are the connections
 //! that may have seen it.
+//!
+//! # The source
+//!
+//! A module imports only those above it in this table. Each folder's header says more.
+//!
+//! | module | has |
+//! | --- | --- |
+//! | `page` | the memory of pages, and SQLite's header |
+//! | `disk` | the page file: trees of blocks, and the sweep |
+//! | `state` | immutable states, and their differences |
+//! | `format` | the bytes of entries and of snapshots |
+//! | `concurrent` | the rowids and inputs that a concurrent transaction keeps |
+//! | `commit` | the write lock, the tip, and the batches on their way to raft |
+//! | `store` | all databases, as raft's state machine |
+//! | `checkpoint` | writing, loading, fetching and repairing checkpoints |
+//! | `sqlite` | all that SQLite calls: the file system, limits and functions |
+//! | `whole` | drop, copy and restore of a whole database |
+//! | `connection` | what a session calls |
+//!
+//! # Locks
+//!
+//! A thread takes these locks in this order:
+//!
+//! 1. The view of its connection. Only that connection uses it, so the thread may wait under it.
+//! 2. The write lock of a database. It is a queue, and each wait for it has a timeout.
+//! 3. The catalog of the store.
+//! 4. The versions of one database.
+//! 5. The mutex of the write lock's queue, and then that of its rowids.
+//!
+//! Raft's thread takes neither 1 nor 2, and nobody waits or reads the disk under the others.
+//! The page file has its own order: the sweep's lock, the writer's lock, and the list of trees.
 
 mod checkpoint;
 mod commit;

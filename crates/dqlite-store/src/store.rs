@@ -63,7 +63,8 @@ pub struct Statistics {
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
     pub(crate) page_file: Arc<PageFile>,
-    /// The size of the data in the two newest snapshot files; `None` for one that is no root.
+    /// The size of the data in the two newest snapshot files, the older one first; `None` for one
+    /// that is no root.
     pub(crate) root_bytes: Mutex<[Option<u64>; 2]>,
     /// What a failed attempt to catch up has fetched.
     pub(crate) partial_copy: Mutex<Option<Snapshot>>,
@@ -79,6 +80,7 @@ pub(crate) struct Shared {
     statistics: Mutex<Statistics>,
 }
 
+/// What raft's thread should propose next, and when.
 #[derive(Default)]
 struct Outbox {
     /// Databases that may have an entry to propose.
@@ -88,6 +90,7 @@ struct Outbox {
     reported_delay: Option<Instant>,
 }
 
+/// The databases by name, also those that do not exist and that a connection has asked for.
 struct Catalog {
     databases: BTreeMap<Vec<u8>, Arc<Database>>,
     blank: State,
@@ -104,6 +107,7 @@ impl Store {
             blank,
             is_leader: false,
         };
+
         let shared = Shared {
             settings,
             host,
@@ -138,10 +142,8 @@ impl Store {
     /// The committed state of a database. As on upstream, one that was only opened has one page.
     pub fn state(&self, name: &str) -> Option<State> {
         let catalog = lock(&self.shared.catalog);
-        catalog
-            .databases
-            .get(name.as_bytes())?
-            .state(Presence::Opened)
+        let database = catalog.databases.get(name.as_bytes())?;
+        database.state(Presence::Opened)
     }
 
     /// The committed state; `None` for a database that was only opened.
@@ -159,22 +161,26 @@ impl Store {
     /// Accepts writers. All entries of earlier leaderships must have been applied.
     pub fn lead(&self) {
         let mut catalog = lock(&self.shared.catalog);
-        let mut tips = catalog.databases.values().map(|it| it.tip());
+        let mut tips = catalog.databases.values().map(|database| database.tip());
         invariant(
             catalog.is_leader || tips.all(|tip| tip.commit.is_none()),
             "the end of a leadership discards the tip",
         );
-        // A restore does not outlive its leader.
-        let left = catalog.databases.get(STAGING).cloned();
-        let left = left.filter(|staging| staging.state(Presence::Stored).is_some());
-        if let Some(staging) = &left {
+
+        // A restore does not outlive its leader. The deletion of its pages is queued before any
+        // session can open a database, so it needs no place in the write lock's queue.
+        let staging = catalog.databases.get(STAGING).cloned();
+        let unfinished = staging.filter(|staging| staging.state(Presence::Stored).is_some());
+        if let Some(staging) = &unfinished {
             let write_lock = staging.open_for_writing(Presence::Absent);
             let published = staging.publish_alone(Changes::deletion(), None, &write_lock);
             invariant(published.is_ok(), "a new write lock is open");
         }
         catalog.is_leader = true;
+
+        // The host is never called under a shared lock.
         drop(catalog);
-        if let Some(staging) = &left {
+        if let Some(staging) = &unfinished {
             self.shared.announce(staging);
         }
     }
@@ -182,7 +188,10 @@ impl Store {
     /// Forgets what is not committed, wakes all waiters, and ends all connections that may write.
     /// Call it when leadership has ended or a proposal has failed.
     pub fn follow(&self) {
+        // The flag comes first. Otherwise a session could open a database that the loop has passed,
+        // and get a new write lock that nobody closes.
         lock(&self.shared.catalog).is_leader = false;
+
         for database in self.databases() {
             database.abandon();
         }
@@ -200,6 +209,7 @@ impl Store {
     /// The next entry to propose. Each database has at most one on its way.
     pub fn next_entry(&self) -> Option<Entry> {
         loop {
+            // A database in the list may have nothing to propose any more, as after a snapshot.
             let database = lock(&self.shared.outbox).ready.pop_front()?;
             if let Some(entry) = forbid_access(|| database.propose()) {
                 lock(&self.shared.outbox).delay.record_proposal();
@@ -223,9 +233,12 @@ impl Store {
     }
 
     fn apply_reference(&self, database: &[u8], source: &[u8]) {
-        let [database, source] =
-            [database, source].map(|name| lock(&self.shared.catalog).database(name));
+        let database = lock(&self.shared.catalog).database(database);
+        let source = lock(&self.shared.catalog).database(source);
         let state = source.state(Presence::Stored);
+
+        // A restore moves its pages. The staging database is emptied first, because the second step
+        // wakes the author of the restore, who deletes what it still finds there.
         if source.name == STAGING {
             source.forget();
         }
@@ -234,20 +247,30 @@ impl Store {
 
     fn apply_frames(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
         let database = lock(&self.shared.catalog).database(&frames.database);
+
         let record = |transactions, round| self.record_commit(&database, transactions, round);
-        let applied = database.apply_own(frames, record);
-        applied.map_or_else(|| database.apply_foreign(frames), Ok)
+        if database.apply_own(frames, record) {
+            return Ok(());
+        }
+        database.apply_foreign(frames)
     }
 
     fn record_commit(&self, database: &Arc<Database>, transactions: u32, round: Duration) {
-        let ready = database.is_ready().then(|| Arc::clone(database));
+        // Transactions that have ended during the round did not announce their database, because
+        // it had an entry on its way.
+        let is_ready = database.is_ready();
+
         let mut outbox = lock(&self.shared.outbox);
-        outbox.ready.extend(ready);
+        if is_ready {
+            outbox.ready.push_back(Arc::clone(database));
+        }
         outbox
             .delay
             .record_commit(transactions, round, Instant::now());
         drop(outbox);
-        if let transactions @ 2.. = u64::from(transactions) {
+
+        if transactions > 1 {
+            let transactions = u64::from(transactions);
             let mut statistics = lock(&self.shared.statistics);
             statistics.groups += 1;
             statistics.grouped_transactions += transactions;
@@ -262,15 +285,20 @@ impl Store {
 
     /// Replaces all databases. Readers keep their states.
     pub fn restore(&self, snapshot: &Snapshot) {
+        // The new databases are held until the end. Otherwise `Shared::close` could remove one that
+        // has no pages yet from the catalog, and the loop would miss it.
         let mut catalog = lock(&self.shared.catalog);
-        let _created: Vec<_> = snapshot
+        let held: Vec<_> = snapshot
             .databases()
             .map(|(name, _)| catalog.database(name))
             .collect();
         drop(catalog);
+
+        // A database that the snapshot lacks is deleted.
         for database in self.databases() {
             forbid_access(|| database.restore(snapshot.state(&database.name)));
         }
+        drop(held);
     }
 
     /// Moves a database to the checkpoint of one of its committed states.
@@ -281,25 +309,27 @@ impl Store {
         }
     }
 
+    /// A copy of the list, so that the caller does not work under the lock of the catalog.
     fn databases(&self) -> Vec<Arc<Database>> {
-        lock(&self.shared.catalog)
-            .databases
-            .values()
-            .cloned()
-            .collect()
+        let catalog = lock(&self.shared.catalog);
+        catalog.databases.values().cloned().collect()
     }
 
     fn sizes_of(&self, presence: Presence) -> Vec<(String, u64)> {
-        let size = |(name, state): (Vec<u8>, State)| {
-            (String::from_utf8_lossy(&name).into_owned(), state.bytes())
-        };
-        let states = self.states(presence).filter(|(name, _)| name != STAGING);
-        states.map(size).collect()
+        let mut sizes = Vec::new();
+        for (name, state) in self.states(presence) {
+            if name != STAGING {
+                sizes.push((String::from_utf8_lossy(&name).into_owned(), state.bytes()));
+            }
+        }
+        sizes
     }
 
     fn states(&self, presence: Presence) -> impl Iterator<Item = (Vec<u8>, State)> {
-        let databases = self.databases().into_iter();
-        databases.filter_map(move |one| one.state(presence).map(|state| (one.name.clone(), state)))
+        self.databases().into_iter().filter_map(move |database| {
+            let state = database.state(presence)?;
+            Some((database.name.clone(), state))
+        })
     }
 }
 
@@ -319,16 +349,19 @@ impl Shared {
     ) -> Result<(Arc<Database>, Option<Arc<WriteLock>>), Error> {
         let mut catalog = lock(&self.catalog);
         let presence = match access {
-            Access::ReadWrite => Some(Presence::Opened),
-            Access::LeaderReadOnly => Some(Presence::Absent),
-            Access::ReadOnly => None,
+            Access::ReadOnly => return Ok((catalog.database(name.as_bytes()), None)),
+            Access::ReadWrite => Presence::Opened,
+            // Such a connection never takes the write lock. The lock tells it when leadership ends.
+            Access::LeaderReadOnly => Presence::Absent,
         };
-        if presence.is_some() && !catalog.is_leader {
+
+        // The catalog stays locked from this check on, so `follow` closes each lock given out here.
+        if !catalog.is_leader {
             return Err(Error::NotLeader);
         }
         let database = catalog.database(name.as_bytes());
-        let write_lock = presence.map(|presence| database.open_for_writing(presence));
-        Ok((database, write_lock))
+        let write_lock = database.open_for_writing(presence);
+        Ok((database, Some(write_lock)))
     }
 
     /// Returns a database and its write lock, but does not create it.
@@ -337,15 +370,22 @@ impl Shared {
         if !catalog.is_leader {
             return Err(Error::NotLeader);
         }
+
         let database = catalog.database(name);
         let write_lock = database.open_for_writing(Presence::Absent);
         Ok((database, write_lock))
     }
 
-    /// Forgets a database that does not exist, if the caller is its last user.
+    /// Forgets a database that does not exist, if the caller is its last user. Otherwise each name
+    /// that a client has ever asked for would stay in memory.
     pub(crate) fn close(&self, database: &Arc<Database>) {
+        /// The catalog, and the caller.
+        const LAST_OWNERS: usize = 2;
+
+        // A new user needs the lock of the catalog, so the count cannot rise from there.
         let mut catalog = lock(&self.catalog);
-        if Arc::strong_count(database) == 2 && database.state(Presence::Opened).is_none() {
+        let is_last_user = Arc::strong_count(database) == LAST_OWNERS;
+        if is_last_user && database.state(Presence::Opened).is_none() {
             catalog.databases.remove(&database.name);
         }
     }
@@ -360,15 +400,23 @@ impl Shared {
     /// is the database of the transaction, if the database had no entry to propose before, and has
     /// one now.
     pub(crate) fn announce_transaction(&self, ready: Option<&Arc<Database>>, next_writers: u32) {
-        let (now, mut outbox) = (Instant::now(), lock(&self.outbox));
-        outbox.ready.extend(ready.cloned());
+        let now = Instant::now();
+        let mut outbox = lock(&self.outbox);
+        if let Some(database) = ready {
+            outbox.ready.push_back(Arc::clone(database));
+        }
         if self.settings.group_commit {
             outbox.delay.record_transaction(next_writers, now);
         }
+
+        // If raft's thread already waits until the right time, it need not wake. But a transaction
+        // can also end the delay for an entry of another database, so `ready` alone does not tell.
         let until = outbox.delay.until(now);
-        let is_known = until.is_some() && until == outbox.reported_delay;
-        if !outbox.ready.is_empty() && !is_known {
-            drop(outbox);
+        let host_knows_delay = until.is_some() && until == outbox.reported_delay;
+        let must_wake = !outbox.ready.is_empty() && !host_knows_delay;
+        drop(outbox);
+
+        if must_wake {
             self.host.entry_ready();
         }
     }
@@ -379,6 +427,7 @@ impl Catalog {
         if let Some(database) = self.databases.get(name) {
             return Arc::clone(database);
         }
+
         let database = Arc::new(Database::new(name, &self.blank));
         self.databases
             .insert(name.to_owned(), Arc::clone(&database));

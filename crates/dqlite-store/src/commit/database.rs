@@ -5,6 +5,9 @@
 //!  readers      in raft's      batches that wait; the last one is the tip
 //!               hands
 //! ```
+//!
+//! Sessions publish, and raft's thread proposes and applies. A database has at most one entry on
+//! its way, so all transactions that end during a round of raft share the next one.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -33,6 +36,7 @@ const MAX_BACKLOG_PAGES: usize = (16 << 20) / PAGE_BYTES;
 
 pub(crate) struct Database {
     pub(crate) name: Vec<u8>,
+    /// The state of a database that does not exist.
     blank: State,
     versions: Mutex<Versions>,
     /// How often the database was deleted. The count changes under the lock of the versions.
@@ -47,6 +51,7 @@ pub(crate) struct Published {
     pub(crate) commit: Commit,
     /// The database had no entry to propose before, and has one now.
     pub(crate) became_ready: bool,
+    /// Too many pages are uncommitted, so the writer should keep the write lock until its commit.
     pub(crate) has_backlog: bool,
 }
 
@@ -64,6 +69,7 @@ impl Database {
             write_lock: None,
             watchers: None,
         };
+
         Self {
             name: name.to_owned(),
             blank: blank.clone(),
@@ -113,11 +119,15 @@ impl Database {
         waker: Waker,
     ) -> Option<Watch> {
         let mut versions = lock(&self.versions);
-        let committed = versions.committed_number;
-        let watchers = (versions.watchers).get_or_insert_with(|| Watchers::new(committed));
+        let committed_number = versions.committed_number;
+        let watchers = versions
+            .watchers
+            .get_or_insert_with(|| Watchers::new(committed_number));
+
+        let id = watchers.add(pages, number.unwrap_or(committed_number), waker)?;
         Some(Watch {
-            id: watchers.add(pages, number.unwrap_or(committed), waker)?,
             database: Arc::clone(self),
+            id,
         })
     }
 
@@ -136,19 +146,16 @@ impl Database {
         write_lock: &WriteLock,
     ) -> Result<Published, Error> {
         let mut versions = lock(&self.versions);
-        if write_lock.is_closed() {
-            return Err(Error::NotLeader);
-        }
-        let is_current = versions
-            .write_lock
-            .as_deref()
-            .is_some_and(|it| std::ptr::eq(it, write_lock));
-        invariant(is_current, "only a writer of this leadership moves the tip");
+        versions.check_leadership(write_lock)?;
+
+        // A checkpoint may have ended since the transaction began.
         changes.state = versions.rebased(changes.state);
+
         let was_ready = versions.is_ready();
         let number = versions.next_number();
         let commit = versions.enqueue(changes, number).commit.clone();
-        let backlog: usize = versions
+
+        let backlog_pages: usize = versions
             .batches()
             .map(|batch| batch.changes.numbers.len())
             .sum();
@@ -156,7 +163,7 @@ impl Database {
             number,
             commit,
             became_ready: versions.is_ready() && !was_ready,
-            has_backlog: backlog > MAX_BACKLOG_PAGES,
+            has_backlog: backlog_pages > MAX_BACKLOG_PAGES,
         })
     }
 
@@ -169,10 +176,9 @@ impl Database {
         write_lock: &WriteLock,
     ) -> Result<Commit, Error> {
         let mut versions = lock(&self.versions);
-        if write_lock.is_closed() {
-            return Err(Error::NotLeader);
-        }
+        versions.check_leadership(write_lock)?;
         invariant(versions.batches().next().is_none(), "the tip is committed");
+
         let number = versions.next_number();
         let batch = versions.enqueue(changes, number);
         batch.source = source;
@@ -189,66 +195,108 @@ impl Database {
         if !versions.is_ready() {
             return None;
         }
+
+        // The batch leaves the queue, so no later transaction can join it.
         let batch = Arc::new(versions.queued.pop_front()?);
         versions.proposed = Some(Arc::clone(&batch));
         versions.proposed_at = Instant::now();
+
+        // An entry can have 100,000 pages, and readers need the lock meanwhile.
         drop(versions);
-        Some(match &batch.source {
+        let entry = match &batch.source {
             Some(source) => Entry::reference(&self.name, source),
             None => Entry::new(&self.name, batch.changes.pages()),
-        })
+        };
+        Some(entry)
     }
 
-    /// Commits the proposed batch if this is its entry. `before_waking` gets the number of its
-    /// transactions and the time since its proposal.
+    /// Commits the proposed batch if this is its entry, and else returns false. `before_waking`
+    /// gets the number of its transactions and the time since its proposal.
     pub(crate) fn apply_own(
         &self,
         frames: &Frames<'_>,
         before_waking: impl FnOnce(u32, Duration),
-    ) -> Option<()> {
-        // Only this thread makes proposals, so the comparison needs no lock.
-        let batch = lock(&self.versions).proposed.clone()?;
-        let pages = batch
+    ) -> bool {
+        let Some(batch) = lock(&self.versions).proposed.clone() else {
+            return false;
+        };
+
+        // An entry does not say who has proposed it, so its pages must tell. Only this thread makes
+        // proposals, so the comparison needs no lock.
+        let proposed_pages = batch
             .changes
             .pages()
             .map(|(number, page)| (number, &***page));
-        if !pages.eq(frames.pages()) {
-            return None;
+        if !proposed_pages.eq(frames.pages()) {
+            return false;
         }
+
+        // The batch has the resulting state already, so the leader copies no page.
         let state = &batch.changes.state;
-        let kept = (header::page_count(state.first_page()) > 0).then_some(state);
+        let is_deletion = header::page_count(state.first_page()) == 0;
+        let state = if is_deletion { None } else { Some(state) };
+
         let mut versions = lock(&self.versions);
-        // Another thread may have ended the leadership meanwhile.
-        versions.proposed.take()?;
-        let _change = self.commit(&mut versions, kept.cloned(), batch.number);
+        // Another thread may have ended the leadership meanwhile. The entry is then a foreign one.
+        let Some(proposed) = versions.proposed.take() else {
+            return false;
+        };
+        invariant(
+            Arc::ptr_eq(&proposed, &batch),
+            "only raft's thread proposes",
+        );
+        let aftermath = self.commit(&mut versions, state.cloned(), batch.number);
         let round = versions.proposed_at.elapsed();
         drop(versions);
+
+        // The state is committed before its writers wake, so each can read its own write. The
+        // commit delay hears of the commit first, too: a woken writer may write again at once, and
+        // must then count as one that has returned.
         before_waking(batch.transactions, round);
         batch.commit.end(Outcome::Committed);
-        Some(())
+
+        // Clients wait for the outcome, so waking the watchers and freeing old pages come last.
+        drop(aftermath);
+        true
     }
 
     /// Applies an entry that gives this database the pages of `source`, if that still exists.
     pub(crate) fn apply_reference(&self, source: Option<State>) {
         let mut versions = lock(&self.versions);
-        let own = versions.proposed.take_if(|batch| batch.source.is_some());
-        let _abandoned = own.is_none().then(|| versions.abandon());
-        let change = source.map(|source| {
-            let (state, number) = (
-                replacing(&source.fork(), &versions.committed),
-                versions.next_number(),
-            );
-            self.commit(&mut versions, Some(state), number)
-        });
-        drop(versions);
-        if let Some(batch) = own {
-            let outcome = change.as_ref().map(|_| Outcome::Committed);
-            batch.commit.end(outcome.unwrap_or(Outcome::NoSource));
+
+        // Any reference but our own replaces the state on which the local writers have built.
+        let own_batch = versions.proposed.take_if(|batch| batch.source.is_some());
+        let abandoned = if own_batch.is_some() {
+            None
+        } else {
+            Some(versions.abandon())
+        };
+
+        // The source may have been deleted between the proposal and now. All members find the same.
+        let mut outcome = Outcome::NoSource;
+        let mut aftermath = None;
+        if let Some(source) = source {
+            // The two databases go separate ways from here, so the copy begins a lineage.
+            let state = replacing(&source.fork(), &versions.committed);
+            let number = versions.next_number();
+            aftermath = Some(self.commit(&mut versions, Some(state), number));
+            outcome = Outcome::Committed;
         }
+        drop(versions);
+
+        if let Some(batch) = own_batch {
+            batch.commit.end(outcome);
+        }
+
+        // Both wake watchers and free pages, which must not delay the lock or the writer.
+        drop(aftermath);
+        drop(abandoned);
     }
 
     /// Applies the entry of another leader, or of an earlier leadership.
     pub(crate) fn apply_foreign(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
+        // The pages are copied without the lock. Only this thread commits, so the committed
+        // content stays the same meanwhile. An entry that cannot be applied changes nothing.
         let state = frames.apply_to(&self.committed().state)?;
         self.replace(lock(&self.versions), state);
         Ok(())
@@ -256,18 +304,27 @@ impl Database {
 
     /// Commits a state that no writer here has made; `None` deletes the database.
     fn replace(&self, mut versions: MutexGuard<'_, Versions>, state: Option<State>) {
-        let _abandoned = versions.abandon();
+        // The tip does not follow from the new state. If its batches were still proposed, their
+        // pages would overwrite a part of the new state, and corrupt the database.
+        let abandoned = versions.abandon();
         let number = versions.next_number();
-        let _change = self.commit(&mut versions, state, number);
+        let aftermath = self.commit(&mut versions, state, number);
+
+        // A woken watcher takes the lock at once, and freeing a large state takes long.
         drop(versions);
+        drop(aftermath);
+        drop(abandoned);
     }
 
     /// Deletes the database, but keeps its write lock, whose holder has nothing uncommitted.
     pub(crate) fn forget(&self) {
         let mut versions = lock(&self.versions);
         let number = versions.next_number();
-        let _change = self.commit(&mut versions, None, number);
+        let aftermath = self.commit(&mut versions, None, number);
+
+        // As in `replace`, watchers wake and pages are freed without the lock.
         drop(versions);
+        drop(aftermath);
     }
 
     /// Commits the state of a snapshot.
@@ -278,13 +335,18 @@ impl Database {
     /// page shows only some such deletions, so each connection forgets its schema.
     pub(crate) fn restore(&self, state: Option<&State>) {
         let before = self.committed().state;
-        if state
-            .is_some_and(|it| header::reuses_schema_version(before.first_page(), it.first_page()))
-        {
+        let shows_deletion = state.is_some_and(|state| {
+            header::reuses_schema_version(before.first_page(), state.first_page())
+        });
+        if shows_deletion {
             self.replace(lock(&self.versions), None);
         }
 
+        // The snapshot can be restored again, and each time other commits follow it. So each
+        // restore begins a lineage.
         let state = state.map(State::fork);
+
+        // The count rises under the same lock, so no view gets the new state with the old count.
         let versions = lock(&self.versions);
         self.snapshots.fetch_add(1, Ordering::Release);
         self.replace(versions, state);
@@ -293,24 +355,39 @@ impl Database {
     /// Lets the committed state forget the pages that a checkpoint has stored.
     pub(crate) fn rebase(&self, stored: &State) {
         let mut versions = lock(&self.versions);
-        if let Some(rebased) = versions.committed.rebased(stored) {
-            let _before = mem::replace(&mut versions.committed, rebased);
-            versions.stored = Some(stored.clone());
-            drop(versions);
-        }
+        let Some(rebased) = versions.committed.rebased(stored) else {
+            return;
+        };
+
+        // The content is the same, so the number stays, and no connection empties its cache.
+        let before = mem::replace(&mut versions.committed, rebased);
+        versions.stored = Some(stored.clone());
+
+        // This may free all pages of the checkpoint, which takes too long for the lock.
+        drop(versions);
+        drop(before);
     }
 
     /// Forgets what is not committed. If raft commits it after all, it arrives as a foreign entry.
     pub(crate) fn abandon(&self) {
-        let _abandoned = lock(&self.versions).abandon();
+        let mut versions = lock(&self.versions);
+        let abandoned = versions.abandon();
+
+        // As in `replace`, watchers wake and pages are freed without the lock.
+        drop(versions);
+        drop(abandoned);
     }
 
-    /// Sets the committed state; `None` deletes the database.
-    fn commit(&self, versions: &mut Versions, state: Option<State>, number: u64) -> Change {
+    /// Sets the committed state; `None` deletes the database. The caller drops the result after it
+    /// has released the lock.
+    fn commit(&self, versions: &mut Versions, state: Option<State>, number: u64) -> Aftermath {
         invariant(
             number > versions.committed_number,
             "commits keep their order",
         );
+        versions.committed_number = number;
+
+        // A database that was only opened has given its connections nothing that could be wrong.
         if state.is_none() && versions.presence == Presence::Stored {
             self.deletions.fetch_add(1, Ordering::Release);
         }
@@ -318,29 +395,39 @@ impl Database {
             Some(_) => Presence::Stored,
             None => Presence::Absent,
         };
-        versions.committed_number = number;
+
+        // A checkpoint may have ended while the entry was on its way.
         let after = versions.rebased(state.unwrap_or_else(|| self.blank.fork()));
+        invariant(
+            !after.precedes(&versions.committed),
+            "the committed state never goes back in its lineage",
+        );
+        // The checkpoint of a former lineage is of no more use, and would keep its blocks.
         versions
             .stored
             .take_if(|stored| !stored.has_lineage_of(&after));
-        let woken =
-            (versions.watchers.as_mut()).map(|it| it.commit(&versions.committed, &after, number));
-        Change {
-            _woken: Wakers(woken.unwrap_or_default()),
+
+        let wakers = match &mut versions.watchers {
+            Some(watchers) => watchers.commit(&versions.committed, &after, number),
+            None => Vec::new(),
+        };
+        Aftermath {
+            _wakers: Wakers(wakers),
             _before: mem::replace(&mut versions.committed, after),
         }
     }
 }
 
-/// `new` as the successor of `before`.
+/// `new` as the successor of `before`: its header gets a schema version that no connection knows.
 pub(crate) fn replacing(new: &State, before: &State) -> State {
     let first = header::replacing(new.first_page(), new.page_count(), before.first_page());
     new.with([(1, first)].into_iter(), new.page_count())
 }
 
-/// A step of the committed state. The old one is freed with it, after the lock.
-struct Change {
-    _woken: Wakers,
+/// What remains to do after a commit. Dropping it wakes the watchers, and frees the former state.
+#[must_use]
+struct Aftermath {
+    _wakers: Wakers,
     _before: State,
 }
 
@@ -353,8 +440,10 @@ pub struct Watch {
 impl Watch {
     /// Returns true once its waker is woken, or about to be.
     pub fn has_ended(&self) -> bool {
-        let versions = lock(&self.database.versions);
-        !versions.watchers.iter().any(|it| it.contains(self.id))
+        match &lock(&self.database.versions).watchers {
+            Some(watchers) => !watchers.contains(self.id),
+            None => true,
+        }
     }
 }
 

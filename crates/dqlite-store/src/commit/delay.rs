@@ -26,17 +26,22 @@ pub(crate) struct CommitDelay {
     waiting_since: Option<Instant>,
     /// The writers that were queued behind the last of them.
     next_writers: u32,
+    /// The writers that should come back soon.
     expected: Option<Expected>,
+    /// How reliably they have come back in the last rounds.
     confidence: u8,
 }
 
 /// The writers of the last round, until they have written again.
 struct Expected {
     since: Instant,
+    /// The writers that got their answer.
     answered: u32,
     /// The writers that were waiting for the next round already.
     others: u32,
+    /// How many of the answered writers have written again.
     returned: u32,
+    /// The time from the proposal to the commit of their entry.
     round: Duration,
 }
 
@@ -44,7 +49,8 @@ impl Expected {
     /// The expected writers' share of the time for all writers. That time is a round and a half,
     /// because half of the rounds are saved, and with those rounds CPU time that slows the writers.
     fn deadline(&self) -> Instant {
-        let share = self.round * 3 / 2 * self.answered / (self.answered + self.others);
+        let time_for_all = self.round * 3 / 2;
+        let share = time_for_all * self.answered / (self.answered + self.others);
         self.since + share.min(MAX_DELAY)
     }
 }
@@ -52,21 +58,33 @@ impl Expected {
 impl CommitDelay {
     /// Returns the time until which entries wait, unless more transactions end the wait before.
     pub(crate) fn until(&self, now: Instant) -> Option<Instant> {
-        let has_queue = self.next_writers >= MIN_QUEUE && self.next_writers > self.waiting;
-        let for_queue = self.waiting_since.filter(|_| has_queue);
-        let for_return = (self.expected.as_ref())
-            .filter(|it| self.confidence >= MIN_CONFIDENCE && it.answered + it.others > 1);
-        let until =
-            (for_queue.map(|since| since + MAX_DELAY)).max(for_return.map(Expected::deadline));
+        let until = self.deadline_for_queue().max(self.deadline_for_return());
         until.filter(|until| now < *until)
+    }
+
+    /// The first reason to wait: more writers queue for the write lock than wait for an entry.
+    fn deadline_for_queue(&self) -> Option<Instant> {
+        let since = self.waiting_since?;
+        let has_queue = self.next_writers >= MIN_QUEUE && self.next_writers > self.waiting;
+        has_queue.then(|| since + MAX_DELAY)
+    }
+
+    /// The second reason to wait: the writers of the last round are about to write again.
+    fn deadline_for_return(&self) -> Option<Instant> {
+        let expected = self.expected.as_ref()?;
+        // A single writer has nobody to share an entry with.
+        let is_group = expected.answered + expected.others > 1;
+        (is_group && self.confidence >= MIN_CONFIDENCE).then(|| expected.deadline())
     }
 
     /// A transaction has ended, and so many writers wait for its lock.
     pub(crate) fn record_transaction(&mut self, next_writers: u32, now: Instant) {
         self.expire(now);
+
         self.waiting += 1;
         self.waiting_since.get_or_insert(now);
         self.next_writers = next_writers;
+
         if let Some(expected) = &mut self.expected {
             expected.returned += 1;
             if expected.returned == expected.answered {
@@ -77,12 +95,15 @@ impl CommitDelay {
     }
 
     pub(crate) const fn record_proposal(&mut self) {
-        (self.waiting, self.waiting_since) = (0, None);
+        self.waiting = 0;
+        self.waiting_since = None;
     }
 
     /// An entry with so many transactions is committed, `round` after its proposal.
     pub(crate) fn record_commit(&mut self, transactions: u32, round: Duration, now: Instant) {
         self.expire(now);
+
+        // Entries of several databases can be committed together, and their writers add up.
         let expected = self.expected.get_or_insert(Expected {
             since: now,
             answered: 0,
@@ -93,8 +114,14 @@ impl CommitDelay {
         expected.answered += transactions;
     }
 
+    /// Gives up on the expected writers if their time has passed.
     fn expire(&mut self, now: Instant) {
-        if self.expected.take_if(|it| it.deadline() <= now).is_some() {
+        let is_late = self
+            .expected
+            .as_ref()
+            .is_some_and(|expected| expected.deadline() <= now);
+        if is_late {
+            self.expected = None;
             self.confidence /= 2;
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! 1. A writer waits in the [`write_lock`] of its database, and then sees the tip.
 //! 2. A [`transaction`] collects the pages that SQLite writes, and turns them into changes.
-//! 3. The [`database`] publishes the changes: they join a batch, and become the new tip. The write
-//!    lock usually passes on here, before raft has seen anything.
+//! 3. The [`database`] publishes the changes: they join a batch in its [`versions`], and become the
+//!    new tip. The write lock usually passes on here, before raft has seen anything.
 //! 4. Raft's thread proposes the oldest batch as one entry, unless [`delay`] expects more writers.
 //! 5. Raft's thread applies the entry. The state of the batch becomes the committed state, and the
 //!    batch gets its [`outcome`].

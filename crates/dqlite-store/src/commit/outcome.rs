@@ -5,14 +5,17 @@ use std::sync::{Arc, OnceLock};
 use crate::error::Error;
 use crate::invariant::invariant;
 
-/// Each batch has its own, so that only its waiters wake.
+/// The outcome of one batch, once it is known. Each batch has its own, so that only its waiters
+/// wake.
 #[derive(Clone, Default)]
 pub(crate) struct Commit(Arc<OnceLock<Outcome>>);
 
 #[derive(Clone, Copy)]
 pub(crate) enum Outcome {
     Committed,
+    /// The entry was proposed when the leadership ended. Another leader may commit it.
     Unknown,
+    /// The batch was never proposed, so it has no effect.
     Refused,
     /// The entry is committed, but the database that it copies was deleted before.
     NoSource,
@@ -33,6 +36,7 @@ impl Commit {
         self.0.get().is_some()
     }
 
+    /// Sets the outcome, and wakes all waiters.
     pub(crate) fn end(&self, outcome: Outcome) {
         let is_first = self.0.set(outcome).is_ok();
         invariant(is_first, "a batch has one outcome");

@@ -13,20 +13,30 @@ pub(crate) enum Awaited {
     Published {
         commit: Commit,
         /// The write lock, if it is kept until they are committed.
-        _guard: Option<WriteGuard>,
+        guard: Option<WriteGuard>,
     },
-    /// The uncommitted state that the statement has seen, and the statement's failure.
-    Seen(Option<Commit>, Option<Error>),
+    /// The statement has published nothing.
+    Seen {
+        /// The uncommitted state that the statement has seen, if it must wait for that now.
+        commit: Option<Commit>,
+        failure: Option<Error>,
+    },
 }
 
 impl PendingCommit {
+    /// A statement that has failed, and has nothing to wait for.
+    pub(crate) const fn failed(error: Error) -> Self {
+        Self(Awaited::Seen {
+            commit: None,
+            failure: Some(error),
+        })
+    }
+
     /// Returns true if [`Connection::wait`](crate::Connection::wait) returns at once.
     pub fn is_decided(&self) -> bool {
         match &self.0 {
-            Awaited::Published { commit, .. } | Awaited::Seen(Some(commit), _) => {
-                commit.has_ended()
-            }
-            Awaited::Seen(None, _) => true,
+            Awaited::Published { commit, .. } => commit.has_ended(),
+            Awaited::Seen { commit, .. } => commit.as_ref().is_none_or(Commit::has_ended),
         }
     }
 }

@@ -53,14 +53,15 @@ impl Changes {
         self.state = later.state;
     }
 
+    /// The pages for the entry, in order. Those by which a later transaction of the batch has
+    /// shrunk the database are left out.
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &Page)> {
-        let page = |number| {
-            self.state
-                .page_in_memory(number)
-                .expect("no checkpoint has it yet")
-        };
         let numbers = self.numbers.range(..=self.state.page_count());
-        numbers.map(move |number| (*number, page(*number)))
+        numbers.map(|&number| {
+            // A checkpoint takes only committed pages out of memory, and these are not committed.
+            let page = self.state.page_in_memory(number);
+            (number, page.expect("no checkpoint has it yet"))
+        })
     }
 }
 
@@ -75,6 +76,7 @@ pub(crate) struct Transaction {
     change_counter: Option<u32>,
     /// Pages of earlier transactions of the same statement, which go into the same entry.
     earlier_pages: usize,
+    /// With so many pages, the host is asked for memory again.
     next_room_check: usize,
 }
 
@@ -115,12 +117,16 @@ impl Transaction {
         // A damaged page can be overwritten.
         let before = self.base.page(number).unwrap_or(None);
         let page = match &before {
+            // SQLite counts each commit in the header. The counter stays with the view, so that
+            // the first page is replicated only if something else in it has changed.
             Some(before) if number == 1 => {
                 self.change_counter = Some(header::change_counter(bytes));
                 header::stored(bytes, before)
             }
             _ => new_page(bytes),
         };
+
+        // This precedes the limits, because SQLite rolls back by writing the old contents.
         if before.as_ref() == Some(&page) {
             self.written.remove(&number);
             return Ok(());
@@ -128,8 +134,11 @@ impl Transaction {
         if !self.written.contains_key(&number) {
             self.check_limits(number, host)?;
         }
-        self.written
-            .extend((self.page_count + 1..number).map(|hole| (hole, zero_page())));
+
+        // A full cache can make SQLite write page 12 before the pages 10 and 11 exist.
+        for hole in self.page_count + 1..number {
+            self.written.insert(hole, zero_page());
+        }
         self.written.insert(number, page);
         self.page_count = self.page_count.max(number);
         Ok(())
@@ -143,11 +152,13 @@ impl Transaction {
     /// Returns the changes and SQLite's new change counter; `None` if SQLite has written nothing.
     pub(crate) fn commit(self) -> Option<(Changes, u32)> {
         let change_counter = self.change_counter?;
+
         let mut numbers: BTreeSet<u32> = self.written.keys().copied().collect();
         if numbers.is_empty() {
             // A write always goes through raft. Clients rely on that to confirm the leader.
             numbers.insert(1);
         }
+
         let state = self.base.with(self.written.into_iter(), self.page_count);
         debug_assert_eq!(header::page_count(state.first_page()), self.page_count);
         Some((Changes { state, numbers }, change_counter))
@@ -155,14 +166,17 @@ impl Transaction {
 
     /// Checks that the transaction may have this page, too.
     fn check_limits(&mut self, number: u32, host: &dyn Host) -> Result<(), Error> {
+        // A page behind the end also adds the holes before it.
         let added = number.saturating_sub(self.page_count).max(1) as usize;
         let pages = self.earlier_pages + self.written.len() + added;
+
         if !fits_entry(pages as u64) {
             return Err(Error::TransactionTooLarge);
         }
         if number > self.base.page_count() && !host.may_grow() {
             return Err(Error::GrowthForbidden);
         }
+
         if pages >= self.next_room_check {
             self.next_room_check = pages + ROOM_INTERVAL_PAGES;
             let grows = self.page_count.max(number) > self.base.page_count();

@@ -1,4 +1,7 @@
 //! The committed state of one database, and the batches that wait for raft.
+//!
+//! All of this lies under one lock, which raft's thread and each statement take. So old states are
+//! freed, and watchers are woken, only after the unlock: see [`Abandoned`] and [`Wakers`].
 
 use std::collections::VecDeque;
 use std::mem;
@@ -10,6 +13,7 @@ use super::outcome::{Commit, Outcome};
 use super::transaction::Changes;
 use super::watchers::Watchers;
 use super::write_lock::WriteLock;
+use crate::error::Error;
 use crate::invariant::invariant;
 use crate::page::pool::PAGE_BYTES;
 use crate::state::State;
@@ -39,23 +43,29 @@ pub(crate) struct Version {
 
 /// The transactions of one entry.
 pub(super) struct Batch {
+    /// The state after its last transaction, and the pages of all its transactions.
     pub(super) changes: Changes,
     /// If set, the entry has no pages, and names the database whose committed pages it takes.
     pub(super) source: Option<Vec<u8>>,
+    /// The number of the state after its last transaction.
     pub(super) number: u64,
     pub(super) transactions: u32,
     pub(super) commit: Commit,
 }
 
+/// The states of a database, from the committed one to the tip.
 pub(super) struct Versions {
     pub(super) presence: Presence,
     pub(super) committed: State,
     /// The newest checkpoint of the committed lineage. States that were on their way move to it.
     pub(super) stored: Option<State>,
     pub(super) committed_number: u64,
+    /// The last number that a state has got. The numbers of a lost tip are not used again.
     pub(super) last_number: u64,
+    /// The batch whose entry raft has. It is shared, so that its pages are read without the lock.
     pub(super) proposed: Option<Arc<Batch>>,
     pub(super) proposed_at: Instant,
+    /// The batches behind it, the oldest first. Only the last one takes more transactions.
     pub(super) queued: VecDeque<Batch>,
     /// The write lock of the current term; created by the first writer.
     pub(super) write_lock: Option<Arc<WriteLock>>,
@@ -64,42 +74,71 @@ pub(super) struct Versions {
 }
 
 impl Versions {
+    /// The uncommitted batches, the oldest first.
     pub(super) fn batches(&self) -> impl DoubleEndedIterator<Item = &Batch> {
         self.proposed.as_deref().into_iter().chain(&self.queued)
     }
 
+    /// Returns true if there is a batch to propose, and no entry is on its way.
     pub(super) fn is_ready(&self) -> bool {
         self.proposed.is_none() && !self.queued.is_empty()
     }
 
+    /// Fails if the leadership of a writer has ended. The write lock closes under the lock of the
+    /// versions, so no batch can be added behind those that [`Self::abandon`] has ended.
+    pub(super) fn check_leadership(&self, write_lock: &WriteLock) -> Result<(), Error> {
+        if write_lock.is_closed() {
+            return Err(Error::NotLeader);
+        }
+
+        let is_current = self
+            .write_lock
+            .as_deref()
+            .is_some_and(|current| std::ptr::eq(current, write_lock));
+        invariant(is_current, "only a writer of this leadership moves the tip");
+        Ok(())
+    }
+
     /// Adds a transaction to the last batch or to a new one, and returns that.
     pub(super) fn enqueue(&mut self, changes: Changes, number: u64) -> &mut Batch {
-        let fits = |last: &&mut Batch| {
-            last.changes.numbers.len() + changes.numbers.len() <= MAX_BATCH_PAGES
-        };
-        if let Some(last) = self.queued.back_mut().filter(fits) {
-            invariant(last.source.is_none(), "a reference is never grouped");
-            last.changes.merge(changes);
-            last.number = number;
-            last.transactions += 1;
-        } else {
-            self.queued.push_back(Batch {
+        let tip_number = self
+            .batches()
+            .next_back()
+            .map_or(self.committed_number, |tip| tip.number);
+        invariant(
+            number > tip_number,
+            "the numbers rise from the committed state to the tip",
+        );
+
+        let pages = changes.numbers.len();
+        match self.queued.back_mut() {
+            Some(last) if last.changes.numbers.len() + pages <= MAX_BATCH_PAGES => {
+                // The entry of a reference has no pages, so these changes would be lost.
+                invariant(last.source.is_none(), "a reference is never grouped");
+                last.changes.merge(changes);
+                last.number = number;
+                last.transactions += 1;
+            }
+            _ => self.queued.push_back(Batch {
                 changes,
                 source: None,
                 number,
                 transactions: 1,
                 commit: Commit::default(),
-            });
+            }),
         }
         self.queued.back_mut().expect("it has the transaction")
     }
 
+    /// Moves a state to the newest checkpoint, if the state was made before that had ended.
+    ///
+    /// Without this, a database that is always being written would never free a page: each
+    /// transaction continues the tip, which would keep the base that it once began with.
     pub(super) fn rebased(&self, state: State) -> State {
-        let rebased = self
-            .stored
-            .as_ref()
-            .and_then(|stored| state.rebased(stored));
-        rebased.unwrap_or(state)
+        let Some(stored) = &self.stored else {
+            return state;
+        };
+        state.rebased(stored).unwrap_or(state)
     }
 
     pub(super) fn next_number(&mut self) -> u64 {
@@ -107,35 +146,59 @@ impl Versions {
         self.last_number
     }
 
+    /// The state of a batch, or else the committed one.
     pub(super) fn version(&self, batch: Option<&Batch>) -> Version {
-        Version {
-            state: batch
-                .map_or(&self.committed, |batch| &batch.changes.state)
-                .clone(),
-            number: batch.map_or(self.committed_number, |batch| batch.number),
-            commit: batch.map(|batch| batch.commit.clone()),
+        match batch {
+            Some(batch) => Version {
+                state: batch.changes.state.clone(),
+                number: batch.number,
+                commit: Some(batch.commit.clone()),
+            },
+            None => Version {
+                state: self.committed.clone(),
+                number: self.committed_number,
+                commit: None,
+            },
         }
     }
 
     /// Ends the writers and their batches. The caller frees the result after the lock.
     #[must_use]
-    pub(super) fn abandon(&mut self) -> impl Sized + use<> {
-        let mut woken = Wakers::default();
+    pub(super) fn abandon(&mut self) -> Abandoned {
+        // The write lock closes before the outcomes wake anybody, so a session that hears of the
+        // failure also finds that its leadership has ended. The watchers must learn of that, too.
+        // A follower has no write lock, and comes here for each entry: its watchers stay.
+        let mut wakers = Wakers::default();
         if let Some(write_lock) = self.write_lock.take() {
             write_lock.close();
-            woken
-                .0
-                .extend(self.watchers.iter_mut().flat_map(Watchers::take_all));
+            if let Some(watchers) = &mut self.watchers {
+                wakers.0 = watchers.take_all();
+            }
         }
-        let (proposed, queued) = (self.proposed.take(), mem::take(&mut self.queued));
+
+        let proposed = self.proposed.take();
         if let Some(batch) = &proposed {
             batch.commit.end(Outcome::Unknown);
         }
+
+        let queued = mem::take(&mut self.queued);
         for batch in &queued {
             batch.commit.end(Outcome::Refused);
         }
-        (proposed, queued, woken)
+
+        Abandoned {
+            _proposed: proposed,
+            _queued: queued,
+            _wakers: wakers,
+        }
     }
+}
+
+/// What [`Versions::abandon`] has taken. Dropping it frees the pages, and wakes the watchers.
+pub(super) struct Abandoned {
+    _proposed: Option<Arc<Batch>>,
+    _queued: VecDeque<Batch>,
+    _wakers: Wakers,
 }
 
 /// Watchers that are woken when this value is dropped, after the lock is released.
@@ -144,6 +207,8 @@ pub(super) struct Wakers(pub(super) Vec<Waker>);
 
 impl Drop for Wakers {
     fn drop(&mut self) {
-        self.0.drain(..).for_each(Waker::wake);
+        for waker in self.0.drain(..) {
+            waker.wake();
+        }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Watchers {
     /// For each bucket of pages, the number of the last state that has changed it.
     changed_in: Vec<u64>,
     waiting: BTreeMap<u64, (ReadSet, Waker)>,
-    /// The pages that any waiting session has read.
+    /// At least the pages that any waiting session has read. A page leaves when it changes.
     watched: ReadSet,
     last_id: u64,
 }
@@ -41,11 +41,15 @@ impl Watchers {
     pub(crate) fn add(&mut self, mut pages: ReadSet, number: u64, waker: Waker) -> Option<u64> {
         // The first page has the version of the schema.
         pages.insert(1);
+
+        // A query reads state 7, a writer commits state 8, and only then does the session wait.
+        // No later commit need come, so the session must not wait if state 8 concerns it.
         let has_changed =
             |bucket: usize| self.changed_in.get(bucket).is_some_and(|it| *it > number);
         if number < self.known_since || pages.buckets().any(has_changed) {
             return None;
         }
+
         self.watched.extend(&pages);
         self.last_id += 1;
         self.waiting.insert(self.last_id, (pages, waker));
@@ -69,20 +73,27 @@ impl Watchers {
             self.known_since = number;
             return self.take_all();
         };
-        // Almost every commit changes the size of the file or its free pages.
-        let counts = |page: &u32| {
-            *page != 1 || !header::is_same_content(before.first_page(), after.first_page())
-        };
+
         let mut changed = ReadSet::default();
-        for page in pages.into_iter().filter(counts) {
-            if bucket(page) >= self.changed_in.len() {
-                self.changed_in.resize(bucket(page) + 1, 0);
+        for page in pages {
+            // Almost every commit changes the size of the file or its free pages.
+            if page == 1 && header::is_same_content(before.first_page(), after.first_page()) {
+                continue;
             }
-            self.changed_in[bucket(page)] = number;
+
+            let bucket = bucket(page);
+            if bucket >= self.changed_in.len() {
+                self.changed_in.resize(bucket + 1, 0);
+            }
+            self.changed_in[bucket] = number;
+
+            // All watchers of the page are woken below, so nobody watches it afterwards.
             if self.watched.remove(page) {
                 changed.insert(page);
             }
         }
+
+        // The watchers are searched only if the commit concerns one of them.
         if changed.is_empty() {
             return Vec::new();
         }

@@ -1,4 +1,10 @@
 //! The write lock of a database during one leadership: a fair queue with a timeout.
+//!
+//! A writer holds the lock while its [`WriteGuard`] is the first in the queue. Only the holder sees
+//! the tip and moves it. [`view`](crate::sqlite::view) decides when a guard is dropped.
+//!
+//! The end of a leadership closes the lock, and takes it from nobody. A session that is stuck in a
+//! statement thus keeps a lock that means nothing, and the next leadership begins with a new one.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -10,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use crate::concurrent::rowids::Rowids;
 use crate::host::Interrupt;
+use crate::invariant::invariant;
 use crate::sync::lock;
 
 /// Each waiter wakes to look for an interrupt. In a long queue it does so less often, or the
@@ -31,10 +38,16 @@ pub(crate) struct WriteLock {
 #[derive(Default)]
 struct Queue {
     /// The first one holds the lock. So nobody can overtake a waiter that is about to wake.
-    writers: VecDeque<(u64, Thread)>,
+    writers: VecDeque<Writer>,
     last_number: u64,
     /// From the first to the last time at which a writer has waited for the present holder.
     waits: Option<Range<Instant>>,
+}
+
+struct Writer {
+    /// The number of its guard. The numbers rise along the queue.
+    number: u64,
+    thread: Thread,
 }
 
 /// Tells other threads about the place of one connection in the queue.
@@ -56,16 +69,19 @@ impl WriteLock {
         timeout: Duration,
         interrupt: &dyn Interrupt,
     ) -> Option<WriteGuard> {
+        // A writer that finds the lock free reads no clock, and reports no wait.
         let guard = self.enqueue();
         if !self.is_closed() && guard.is_first() {
             return Some(guard);
         }
+
         let start = Instant::now();
-        let guard = self.wait(guard, start, timeout, interrupt);
+        let acquired = self.wait(guard, start, timeout, interrupt);
         interrupt.waited_for_lock(start.elapsed());
-        guard
+        acquired
     }
 
+    /// Parks the thread until the guard is the first. A guard that gives up leaves the queue here.
     fn wait(
         &self,
         guard: WriteGuard,
@@ -77,10 +93,14 @@ impl WriteLock {
             if guard.is_first() {
                 return Some(guard);
             }
+
             let left = timeout.saturating_sub(start.elapsed());
             if left.is_zero() || interrupt.is_requested() {
                 break;
             }
+
+            // If the holder has passed the lock on since the check above, the thread has its token
+            // already, and does not park.
             let interval = INTERRUPT_INTERVAL_PER_WAITER
                 .saturating_mul(self.waiters())
                 .clamp(MIN_INTERRUPT_INTERVAL, MAX_INTERRUPT_INTERVAL);
@@ -91,9 +111,11 @@ impl WriteLock {
 
     /// Ends the lock for good. The next leadership has a new one, which no old session can hold.
     pub(crate) fn close(&self) {
+        // The flag comes first. Otherwise a waiter could wake, find the lock open, and park again.
         self.is_closed.store(true, Ordering::Release);
-        for (_, thread) in lock(&self.queue).writers.iter().skip(1) {
-            thread.unpark();
+
+        for waiter in lock(&self.queue).writers.iter().skip(1) {
+            waiter.thread.unpark();
         }
     }
 
@@ -111,10 +133,13 @@ impl WriteLock {
         let mut queue = lock(&self.queue);
         queue.last_number += 1;
         let number = queue.last_number;
-        queue.writers.push_back((number, thread::current()));
+        let thread = thread::current();
+        queue.writers.push_back(Writer { number, thread });
+
         if queue.writers.len() > 1 {
             queue.note_wait();
         }
+
         WriteGuard {
             write_lock: Arc::clone(self),
             number,
@@ -125,7 +150,8 @@ impl WriteLock {
 impl Queue {
     fn note_wait(&mut self) {
         let now = Instant::now();
-        self.waits.get_or_insert(now..now).end = now;
+        let waits = self.waits.get_or_insert(now..now);
+        waits.end = now;
     }
 }
 
@@ -139,21 +165,28 @@ impl LockProbe {
     /// 0 while the connection holds the lock, and more while it waits.
     pub fn position(&self) -> Option<usize> {
         let queue = lock(&self.write_lock.queue);
-        queue.writers.iter().position(|it| it.1.id() == self.thread)
+        queue
+            .writers
+            .iter()
+            .position(|writer| writer.thread.id() == self.thread)
     }
 
     /// For how long writers have waited for this connection, if it holds the lock.
     pub fn blocked_for(&self) -> Option<Duration> {
         let queue = lock(&self.write_lock.queue);
-        let is_holder = queue.writers.front()?.1.id() == self.thread;
-        let waits = queue
-            .waits
-            .as_ref()
-            .filter(|_| is_holder && !self.write_lock.is_closed())?;
+        let holder = queue.writers.front()?;
+        if holder.thread.id() != self.thread || self.write_lock.is_closed() {
+            return None;
+        }
+
+        let waits = queue.waits.as_ref()?;
         if queue.writers.len() > 1 {
             return Some(waits.start.elapsed());
         }
-        (waits.end.elapsed() < RETRY_TIME).then(|| waits.end - waits.start)
+
+        // All waiters have given up.
+        let may_return = waits.end.elapsed() < RETRY_TIME;
+        may_return.then(|| waits.end - waits.start)
     }
 }
 
@@ -172,7 +205,7 @@ impl WriteGuard {
         queue
             .writers
             .front()
-            .is_some_and(|(number, _)| *number == self.number)
+            .is_some_and(|first| first.number == self.number)
     }
 }
 
@@ -181,19 +214,33 @@ impl Drop for WriteGuard {
         let mut queue = lock(&self.write_lock.queue);
         let position = queue
             .writers
-            .partition_point(|(number, _)| *number < self.number);
-        queue.writers.remove(position);
-        if position == 0 {
-            queue.waits = None;
-            // Under the lock of the queue, so that no insert of the next writer is forgotten.
-            lock(&self.write_lock.rowids).end_write();
+            .partition_point(|writer| writer.number < self.number);
+        let is_own = queue
+            .writers
+            .remove(position)
+            .is_some_and(|writer| writer.number == self.number);
+        invariant(is_own, "a guard stays in the queue until it is dropped");
+
+        // A waiter has given up, and the holder stays the same.
+        if position > 0 {
+            queue.note_wait();
+            return;
         }
-        if position > 0 || queue.writers.len() > 1 {
+
+        // This is done under the lock of the queue. Otherwise the next writer could begin at once,
+        // and its first inserts would be forgotten, too.
+        lock(&self.write_lock.rowids).end_write();
+
+        // The remaining waiters wait for a new holder from now on.
+        queue.waits = None;
+        if queue.writers.len() > 1 {
             queue.note_wait();
         }
-        let next = queue.writers.front().filter(|_| position == 0).cloned();
+
+        // The next writer wakes after the unlock, because its first step is to lock the queue.
+        let next = queue.writers.front().map(|writer| writer.thread.clone());
         drop(queue);
-        if let Some((_, thread)) = next {
+        if let Some(thread) = next {
             thread.unpark();
         }
     }

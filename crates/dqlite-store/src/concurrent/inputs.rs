@@ -60,13 +60,24 @@ impl Inputs {
 /// Records a new value, or replaces it with the value of the first run.
 pub(crate) fn exchange(source: Source, value: &mut [u8]) {
     MODE.with_borrow_mut(|mode| match mode {
-        Some(Mode::Recording(inputs)) if inputs.bytes() + value.len() > MAX_BYTES => *mode = None,
-        Some(Mode::Recording(inputs)) => inputs.0[source as usize].extend(&*value),
-        Some(Mode::Repeating(inputs)) if inputs.0[source as usize].len() >= value.len() => {
-            let read = inputs.0[source as usize].read_exact(value);
-            read.expect("the queue has enough bytes");
+        Some(Mode::Recording(inputs)) => {
+            if inputs.bytes() + value.len() > MAX_BYTES {
+                // The recording ends, and `record` returns no values.
+                *mode = None;
+            } else {
+                inputs.0[source as usize].extend(&*value);
+            }
         }
-        _ => {}
+        Some(Mode::Repeating(inputs)) => {
+            // A second run that reads more than the first one keeps the new value.
+            let recorded = &mut inputs.0[source as usize];
+            if recorded.len() >= value.len() {
+                recorded
+                    .read_exact(value)
+                    .expect("the queue has enough bytes");
+            }
+        }
+        None => {}
     });
 }
 

@@ -98,6 +98,7 @@ impl Rowids {
             "the inserts that an open transaction lacks are kept"
         );
 
+        // A step past one kind of used ids can land on the other kind, so both are repeated.
         let mut range = Range::behind(largest, count)?;
         loop {
             range = self.skip_reserved(table, range)?;

@@ -1,4 +1,11 @@
-//! A SQLite connection to a database of the store.
+//! A SQLite connection to a database of the store: all that a session calls.
+//!
+//! A [`Connection`] joins SQLite's connection with its [`view`](crate::sqlite::view), which has the
+//! state and the write lock. SQLite locks the view in each call on its file, so no method here runs
+//! SQL while it has locked the view.
+//!
+//! [`upgrade`] moves an open transaction to the tip. [`rowid_supply`] gives inserts the ids that
+//! concurrent transactions need.
 
 pub(crate) mod rowid_supply;
 pub(crate) mod upgrade;
@@ -92,21 +99,24 @@ impl Connection {
         let view = Arc::new(Mutex::new(view));
         vfs::attach(&sqlite, Arc::clone(&view))?;
 
+        // The handler never sleeps. The view has waited for the write lock already.
         let busy_view = Arc::clone(&view);
         sqlite.busy_handler(Some(move |_| lock(&busy_view).should_retry()))?;
         add_functions(&sqlite)?;
+
         let polled = Arc::clone(&client);
         // Some aggregates go on after a failed allocation, and report it only with their result.
         let must_end = move || polled.must_end() || has_violation();
         sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
 
-        let write_lock = client
-            .write_lock
-            .clone()
-            .filter(|_| access == Access::ReadWrite);
-        let rowids = write_lock.map(|it| RowidSupply::install(&sqlite, it));
+        let rowids = match &client.write_lock {
+            Some(write_lock) if access == Access::ReadWrite => {
+                Some(RowidSupply::install(&sqlite, Arc::clone(write_lock))?)
+            }
+            _ => None,
+        };
         let connection = Self {
-            rowids: rowids.transpose()?,
+            rowids,
             change_counts: ChangeCounts::install(&sqlite)?,
             sqlite,
             view,
@@ -114,6 +124,8 @@ impl Connection {
             client_authorizer: Mutex::default(),
             client,
         };
+
+        // SQLite still has the schema of the empty file.
         connection.reset_schema()?;
         Ok(connection)
     }
@@ -158,6 +170,7 @@ impl Connection {
         use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
         assert_eq!(self.access, Access::ReadWrite, "a restore writes");
+
         let (name, busy_timeout) = {
             let view = lock(&self.view);
             (view.name(), view.busy_timeout)
@@ -168,6 +181,7 @@ impl Connection {
             busy_timeout,
             interrupt: &*self.client.interrupt,
         };
+
         vfs::authorize(&self.sqlite, None)?;
         // The session can outlive a panic, and must not do so without its authorizer.
         let vacuumed = catch_unwind(AssertUnwindSafe(|| {
@@ -288,6 +302,7 @@ impl Connection {
                 rowids.set_private(writes == Writes::Private);
             }
         };
+
         set(Writes::Private);
         let result = work();
         set(Writes::Locked);
@@ -336,8 +351,11 @@ impl Connection {
     /// statement again.
     pub fn take_refused_schema(&self) -> Option<u32> {
         let mut view = lock(&self.view);
-        let version = view.schema_guard.take_refused();
-        version.filter(|_| view.is_writing() || view.writes == Writes::Private)
+        let version = view.schema_guard.take_refused()?;
+
+        // Otherwise the schema could change again before the second run.
+        let has_fixed_state = view.is_writing() || view.writes == Writes::Private;
+        has_fixed_state.then_some(version)
     }
 
     /// Returns true in a write transaction, and from its commit to [`Self::finish_statement`].
@@ -370,13 +388,14 @@ impl Connection {
         let mut view = lock(&self.view);
         let result = view.wait(pending);
         let has_stale_schema = view.take_stale_schema();
+        // The reset runs SQL, which may lock the view.
         drop(view);
+
+        if !has_stale_schema {
+            return result;
+        }
         // The outcome of a commit matters more than a failure to clean up after it.
-        let reset = if has_stale_schema {
-            self.reset_schema()
-        } else {
-            Ok(())
-        };
+        let reset = self.reset_schema();
         result.and(reset)
     }
 
@@ -384,6 +403,8 @@ impl Connection {
     fn reset_schema(&self) -> Result<(), Error> {
         vfs::authorize(&self.sqlite, None)?;
         let reset = self.sqlite.execute_batch("PRAGMA writable_schema = RESET");
+
+        // The authorizer returns even if the reset has failed.
         self.authorize()?;
         Ok(reset?)
     }

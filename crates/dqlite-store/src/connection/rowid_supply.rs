@@ -151,6 +151,7 @@ impl RowidSupply {
 
         let mut rowids = lock(&self.write_lock.rowids);
         let mut free = rowids.skip_reserved(table, of_sqlite)?;
+        // A query can return any number of rows, so the claim has no end.
         if rows.count.is_none() {
             free.last = i64::MAX;
         }
@@ -234,6 +235,7 @@ impl ReservedRowids {
         if self.ids.len() + count > MAX_RESERVED {
             return None;
         }
+
         let table = self.table.as_bytes();
         let range = lock(&self.write_lock.rowids).reserve(table, state, largest_id, count)?;
         self.ids.extend(range.first..=range.last);

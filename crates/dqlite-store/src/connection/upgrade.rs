@@ -29,16 +29,21 @@ pub(crate) fn run(
     if sqlite.transaction_state(None::<&str>)? != TransactionState::Read {
         return Err(Error::BusySnapshot);
     }
+
     // The view reports any other reason at the end of the statement.
     let former = lock(view).begin_upgrade().map_err(|_| busy())?;
     if former.is_unchanged {
         return reopen(sqlite, control);
     }
+
+    // A changed page need not change a result: another row of the page may have been updated.
     let repeat_queries = repeat_queries.ok_or(Error::BusySnapshot)?;
     reopen(sqlite, control)?;
     if limits::with_timeout(REPEAT_TIMEOUT, repeat_queries) {
         return Ok(());
     }
+
+    // A result differs. The client may go on reading, so the transaction gets its state back.
     lock(view).return_to(former);
     reopen(sqlite, control)?;
     Err(Error::BusySnapshot)
@@ -49,6 +54,7 @@ pub(crate) fn restart<'a>(
     sqlite: &'a Connection,
     view: &Mutex<View>,
 ) -> Result<Restart<'a>, Error> {
+    // The lock comes first, so that a timeout leaves the transaction as it is.
     lock(view).lock_for_upgrade().map_err(|_| busy())?;
     Restart::after_rollback(sqlite)
 }
@@ -62,6 +68,7 @@ pub struct Restart<'a> {
 
 impl<'a> Restart<'a> {
     fn after_rollback(sqlite: &'a Connection) -> Result<Self, Error> {
+        // The rollback resets the setting, and must also happen if the setting cannot be read.
         let defers = sqlite.query_row("PRAGMA defer_foreign_keys", [], |row| row.get(0));
         roll_back(sqlite)?;
         Ok(Self {
@@ -73,20 +80,30 @@ impl<'a> Restart<'a> {
     /// Opens the transaction with its BEGIN and its statements about savepoints, on the state that
     /// the view shows next. After an error there is no transaction.
     pub fn open<'s>(&self, control: impl IntoIterator<Item = &'s str>) -> Result<(), Error> {
+        if let Err(error) = self.begin(control) {
+            roll_back(self.sqlite)?;
+            return Err(error.into());
+        }
+        Ok(())
+    }
+
+    fn begin<'s>(&self, control: impl IntoIterator<Item = &'s str>) -> rusqlite::Result<()> {
         let sqlite = self.sqlite;
-        let open = || {
-            (control.into_iter()).try_for_each(|sql| sqlite.execute_batch(sql))?;
-            assert!(
-                !sqlite.is_autocommit(),
-                "no statement has opened the transaction"
-            );
-            if self.defers_foreign_keys {
-                sqlite.execute_batch("PRAGMA defer_foreign_keys = ON")?;
-            }
-            // The transaction must have its state before the write lock can pass on.
-            sqlite.query_row("PRAGMA schema_version", [], |_| Ok(()))
-        };
-        Ok(open().or_else(|error| roll_back(sqlite).and(Err(error)))?)
+        for sql in control {
+            sqlite.execute_batch(sql)?;
+        }
+        assert!(
+            !sqlite.is_autocommit(),
+            "no statement has opened the transaction"
+        );
+
+        if self.defers_foreign_keys {
+            sqlite.execute_batch("PRAGMA defer_foreign_keys = ON")?;
+        }
+
+        // A deferred BEGIN reads nothing. But the transaction must have its state before the write
+        // lock can pass on, or it would get a later one than was compared.
+        sqlite.query_row("PRAGMA schema_version", [], |_| Ok(()))
     }
 }
 

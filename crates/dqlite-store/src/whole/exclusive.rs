@@ -13,6 +13,7 @@ use crate::commit::versions::Presence;
 use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::{Error, in_database};
 use crate::host::{Host, Interrupt};
+use crate::invariant::invariant;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::state::State;
@@ -47,6 +48,7 @@ impl Transfer {
         if bytes <= PREFERRED_MAX_ENTRY_BYTES {
             return Ok(Self::Entry);
         }
+
         match check_members() {
             Ok(()) => Ok(Self::Reference),
             Err(_) if fits_entry(bytes / PAGE_BYTES as u64) => Ok(Self::Entry),
@@ -72,8 +74,10 @@ impl TargetDatabase<'_> {
     /// Deletes the database. Its connections then fail with [`Error::Dropped`].
     pub fn drop_database(self) -> Result<(), Error> {
         let exclusive = self.lock(self.name.as_bytes())?;
-        let exists = exclusive.database.state(Presence::Opened).is_some();
-        exists.then_some(()).ok_or(Error::NoDatabase)?;
+        if exclusive.database.state(Presence::Opened).is_none() {
+            return Err(Error::NoDatabase);
+        }
+
         exclusive.commit(Changes::deletion(), None)
     }
 
@@ -81,6 +85,7 @@ impl TargetDatabase<'_> {
     pub fn copy(self, source: &str, existing: IfExists, transfer: Transfer) -> Result<(), Error> {
         let exclusive = self.lock_for(existing)?;
         let state = self.store.stored_state(source).ok_or(Error::NoDatabase)?;
+
         match transfer {
             Transfer::Entry => exclusive.write(source.as_bytes(), &state),
             Transfer::Reference => exclusive.refer_to(source.as_bytes()),
@@ -97,14 +102,19 @@ impl TargetDatabase<'_> {
         Ok(())
     }
 
+    /// Takes the write lock of the database, and fails if the database may not be replaced.
     pub(crate) fn lock_for(self, existing: IfExists) -> Result<Exclusive, Error> {
+        // The check follows the lock. Otherwise a writer could create a table in between.
         let exclusive = self.lock(self.name.as_bytes())?;
-        self.check(existing).map(|()| exclusive)
+        self.check(existing)?;
+        Ok(exclusive)
     }
 
     /// Takes the write lock of any database, and waits until its tip is committed.
     pub(crate) fn lock(self, name: &[u8]) -> Result<Exclusive, Error> {
         let (database, write_lock) = self.store.shared.open_whole(name)?;
+
+        // The value exists before the checks, because its `drop` closes the database.
         let exclusive = Exclusive {
             store: Arc::clone(&self.store.shared),
             guard: write_lock.acquire(self.busy_timeout, self.interrupt),
@@ -114,8 +124,13 @@ impl TargetDatabase<'_> {
         if exclusive.write_lock.is_closed() {
             return Err(Error::NotLeader);
         }
-        exclusive.guard.as_ref().ok_or(Error::Busy)?;
-        exclusive.wait_for_tip().map(|()| exclusive)
+        if exclusive.guard.is_none() {
+            return Err(Error::Busy);
+        }
+
+        // The former holder has passed the lock on before its commit.
+        exclusive.wait_for_tip()?;
+        Ok(exclusive)
     }
 }
 
@@ -136,6 +151,8 @@ impl Exclusive {
         }
         let grows = state.page_count() > before.page_count();
         check_room(&*self.store.host, state.page_count() as usize, grows)?;
+
+        // The pages of the source may lie in the page file, and an entry needs them in memory.
         let pages: io::Result<_> = replacing(state, &before).pages().collect();
         let pages = pages.map_err(|reason| Error::Damaged(in_database(source, &reason)))?;
         self.commit(Changes::whole(&before, pages), None)
@@ -143,6 +160,7 @@ impl Exclusive {
 
     /// Commits an entry that takes the pages of another database.
     pub(crate) fn refer_to(&self, source: &[u8]) -> Result<(), Error> {
+        // The new state is made when the entry is applied, from what the source has then.
         let unchanged = Changes {
             state: self.database.committed().state,
             numbers: [].into(),
@@ -152,19 +170,21 @@ impl Exclusive {
 
     /// Moves the tip by these pages. The call waits only while too many pages are uncommitted.
     pub(crate) fn append(&self, pages: Vec<(u32, Page)>, page_count: u32) -> Result<(), Error> {
+        let numbers = pages.iter().map(|(number, _)| *number).collect();
+        let tip = self.database.tip().state;
         let changes = Changes {
-            numbers: pages.iter().map(|(number, _)| *number).collect(),
-            state: self
-                .database
-                .tip()
-                .state
-                .with(pages.into_iter(), page_count),
+            numbers,
+            state: tip.with(pages.into_iter(), page_count),
         };
+        drop(tip);
         check_room(&*self.store.host, changes.numbers.len(), true)?;
+
         let published = self.database.publish(changes, &self.write_lock)?;
         if published.became_ready {
             self.store.announce(&self.database);
         }
+
+        // The client sends faster than raft commits, so its pages would fill the memory.
         if published.has_backlog {
             self.wait_for_tip()?;
         }
@@ -173,8 +193,12 @@ impl Exclusive {
 
     /// Waits until the tip is committed. If that fails, the caller's own change has not begun.
     pub(crate) fn wait_for_tip(&self) -> Result<(), Error> {
-        let commit = self.database.tip().commit;
-        commit.map_or(Ok(()), |commit| commit.wait().or(Err(Error::NotLeader)))
+        let Some(commit) = self.database.tip().commit else {
+            return Ok(());
+        };
+
+        // The outcome of the tip may be unknown, but the caller's change surely has no effect.
+        commit.wait().map_err(|_| Error::NotLeader)
     }
 
     /// Deletes what [`Self::append`] has written.
@@ -187,8 +211,16 @@ impl Exclusive {
     }
 
     fn commit(&self, changes: Changes, source: Option<Vec<u8>>) -> Result<(), Error> {
-        let commit = (self.database).publish_alone(changes, source, &self.write_lock)?;
+        invariant(
+            self.guard.is_some(),
+            "only the holder of the write lock replaces a database",
+        );
+        let commit = self
+            .database
+            .publish_alone(changes, source, &self.write_lock)?;
         self.store.announce(&self.database);
+
+        // The lock is kept until the outcome, so no writer builds on this batch or joins it.
         commit.wait()
     }
 }

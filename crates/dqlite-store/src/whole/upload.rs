@@ -30,19 +30,25 @@ impl<'a> Upload<'a> {
         existing: IfExists,
         transfer: Transfer,
     ) -> Result<Self, Error> {
-        let page_count = u32::try_from(bytes / PAGE_BYTES as u64).ok();
-        let page_count = page_count
-            .filter(|count| *count > 0 && bytes.is_multiple_of(PAGE_BYTES as u64))
-            .ok_or(Error::BadFile("no database has the size of the file"))?;
+        let page_count = match u32::try_from(bytes / PAGE_BYTES as u64) {
+            Ok(count) if count > 0 && bytes.is_multiple_of(PAGE_BYTES as u64) => count,
+            _ => return Err(Error::BadFile("no database has the size of the file")),
+        };
+
+        // This only saves a useless transfer. The check that counts is made under the write lock.
         target.check(existing)?;
-        let staging = (transfer == Transfer::Reference).then(|| target.lock(STAGING));
+
+        let staging = match transfer {
+            Transfer::Entry => None,
+            Transfer::Reference => Some(target.lock(STAGING)?),
+        };
         Ok(Self {
             target,
             existing,
             page_count,
             received_pages: 0,
             kept: State::default(),
-            staging: staging.transpose()?,
+            staging,
         })
     }
 
@@ -53,14 +59,15 @@ impl<'a> Upload<'a> {
 
     /// Adds the next pages.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let (before, (pages, rest)) = (self.received_pages, bytes.as_chunks());
-        if pages.is_empty() || !rest.is_empty() || pages.len() > (self.page_count - before) as usize
-        {
+        let (pages, rest) = bytes.as_chunks();
+        let missing_pages = (self.page_count - self.received_pages) as usize;
+        if pages.is_empty() || !rest.is_empty() || pages.len() > missing_pages {
             return Err(Error::BadFile("the pages do not fit the size of the file"));
         }
-        if before == 0 {
+        if self.received_pages == 0 {
             header::check_file(&pages[0], self.page_count).map_err(Error::BadFile)?;
         }
+
         let mut staged = Vec::new();
         for page in pages.iter().map(new_page) {
             self.received_pages += 1;
@@ -70,30 +77,37 @@ impl<'a> Upload<'a> {
                 self.kept.push(page);
             }
         }
+
         let Some(staging) = &self.staging else {
             return Ok(());
         };
+        // Followers take the size of a database from its first page, so each entry has one.
         staged.push((1, self.staged_first_page()));
         staging.append(staged, self.received_pages)
     }
 
     /// Replaces the database. All pages must have arrived.
     pub fn finish(self) -> Result<(), Error> {
+        // The database is locked only after this wait, so that its writers are not kept waiting.
         if let Some(staging) = &self.staging {
             staging.wait_for_tip()?;
         }
-        self.replace(&self.target.lock_for(self.existing)?)
+
+        let exclusive = self.target.lock_for(self.existing)?;
+        self.replace(&exclusive)
     }
 
     /// Replaces the database, whose write lock the caller has.
     pub(crate) fn replace(&self, exclusive: &Exclusive) -> Result<(), Error> {
         assert!(self.is_complete(), "pages are missing");
-        match &self.staging {
-            Some(staging) => staging
-                .wait_for_tip()
-                .and_then(|()| exclusive.refer_to(STAGING)),
-            None => exclusive.write(self.target.name.as_bytes(), &self.kept),
-        }
+        let Some(staging) = &self.staging else {
+            return exclusive.write(self.target.name.as_bytes(), &self.kept);
+        };
+
+        // A reference takes the committed pages. Entries of two databases have no order of their
+        // own, so without the wait the reference could overtake the last pages.
+        staging.wait_for_tip()?;
+        exclusive.refer_to(STAGING)
     }
 
     /// Until its last pages, the staged database is a valid one without a schema.

@@ -17,9 +17,12 @@ const PIECE_BYTES: u64 = 1 << 20;
 
 /// The caller has removed the authorizer, which forbids `VACUUM INTO`.
 pub(crate) fn run(sqlite: &Connection, target: TargetDatabase<'_>) -> Result<(), Error> {
+    // The lock precedes the copy. A write between the copy and the restore would be lost.
     let exclusive = target.lock(target.name.as_bytes())?;
     let file = vfs::vacuum_into_temporary_file(sqlite)?;
-    let bytes = file.metadata().map_err(|it| failed(&it))?.len();
+    let bytes = file.metadata().map_err(|reason| failed(&reason))?.len();
+
+    // The caller has checked that all members can apply a reference.
     let transfer = Transfer::choose(bytes, || Ok::<_, Error>(()))?;
     let mut upload = Upload::begin(target, bytes, IfExists::Replace, transfer)?;
     while !upload.is_complete() {
@@ -29,16 +32,17 @@ pub(crate) fn run(sqlite: &Connection, target: TargetDatabase<'_>) -> Result<(),
                 "interrupted".to_owned(),
             ));
         }
-        upload.push(&read_piece(&file).map_err(|it| failed(&it))?)?;
+        let piece = read_piece(&file).map_err(|reason| failed(&reason))?;
+        upload.push(&piece)?;
     }
+
     upload.replace(&exclusive)
 }
 
 fn read_piece(file: &File) -> io::Result<Vec<u8>> {
     let mut piece = Vec::new();
-    file.take(PIECE_BYTES)
-        .read_to_end(&mut piece)
-        .map(|_| piece)
+    file.take(PIECE_BYTES).read_to_end(&mut piece)?;
+    Ok(piece)
 }
 
 fn failed(reason: &io::Error) -> Error {

@@ -37,14 +37,20 @@ pub(crate) enum Purpose {
 impl CacheTracker {
     /// Call this before SQLite begins to read the state with this number.
     pub(crate) fn begin(&mut self, number: u64, purpose: Purpose) {
-        let is_outdated = self.number.replace(number) != Some(number);
+        let is_outdated = self.number != Some(number);
+        self.number = Some(number);
+
+        // With an empty cache, SQLite must ask for each page that the transaction reads. The pages
+        // of earlier statements would else count as read, and make an upgrade fail more often.
         let wants_exact_pages = purpose == Purpose::Transaction && !self.has_data_version;
-        if is_outdated || wants_exact_pages {
-            // After a failed commit, SQLite may remember the next value.
-            self.change_counter = self.change_counter.wrapping_add(2);
-            if purpose != Purpose::Upgrade {
-                self.pages.clear();
-            }
+        if !is_outdated && !wants_exact_pages {
+            return;
+        }
+
+        // The step is 2, because SQLite may remember the next value after a failed commit.
+        self.change_counter = self.change_counter.wrapping_add(2);
+        if purpose != Purpose::Upgrade {
+            self.pages.clear();
         }
     }
 

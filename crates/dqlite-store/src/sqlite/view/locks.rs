@@ -1,8 +1,21 @@
 //! SQLite's locks on the file: which state a view shows, and when it takes the write lock.
+//!
+//! SQLite takes SHARED before it reads, and RESERVED before it writes. A write must continue the
+//! tip, but only the holder of the write lock may see the tip. There are three ways to get there:
+//!
+//! * The session has announced the write. The view takes the write lock already for SHARED.
+//! * The statement began on the committed state. RESERVED takes the write lock, and is refused if
+//!   the tip is another state. The view keeps the write lock, and SQLite's busy handler begins the
+//!   statement again, now on the tip.
+//! * An earlier statement of the transaction has read. SQLite cannot begin again, so the statement
+//!   fails, and the session may [`upgrade`](crate::connection::upgrade) the transaction.
+//!
+//! SQLite's unlocking never releases the write lock. Only the end of a statement does.
 
 use super::cache_tracker::Purpose;
 use super::private_pages::PrivatePages;
 use super::{Activity, FormerState, Refusal, View, Writes};
+use crate::commit::outcome::Commit;
 use crate::commit::transaction::Transaction;
 use crate::error::Error;
 use crate::invariant::invariant;
@@ -16,26 +29,32 @@ impl View {
         self.is_writing() && matches!(self.failure, Some(Error::BusySnapshot))
     }
 
+    /// See [`Connection::expect_write`](crate::Connection::expect_write).
     pub(crate) const fn expect_write(&mut self) {
         if matches!(self.activity, Activity::Idle) {
             self.purpose = Purpose::Write;
         }
     }
 
+    /// SQLite's SHARED lock: chooses the state that SQLite reads.
     pub(crate) fn begin_read(&mut self) -> Result<(), Refusal> {
         if self.purpose == Purpose::Write {
             self.take_lock()?;
         }
+        // The busy handler begins the statement again, so its refusal no longer counts.
         if self.should_retry() {
             self.failure = None;
         }
-        let state = match (&self.staged, self.returns_to.take()) {
-            (Some(staged), _) => staged.state.clone(),
-            (None, Some(former)) => {
-                self.cache.begin(former.number, Purpose::Upgrade);
-                former.state
-            }
-            (None, None) => self.newest_state()?,
+
+        let former = self.returns_to.take();
+        let state = if let Some(staged) = &self.staged {
+            // One statement can have several of SQLite's transactions. Each sees those before it.
+            staged.state.clone()
+        } else if let Some(former) = former {
+            self.cache.begin(former.number, Purpose::Upgrade);
+            former.state
+        } else {
+            self.newest_state()?
         };
         invariant(
             self.is_writing()
@@ -43,32 +62,40 @@ impl View {
                 || self.has_lost_leadership(),
             "only the holder of the write lock sees uncommitted states",
         );
+
         self.state = Some(state);
         self.activity = Activity::Reading;
         Ok(())
     }
 
+    /// SQLite has released all its locks. An idle connection holds no state, and thus no old pages.
     pub(crate) fn end_read(&mut self) {
         self.activity = Activity::Idle;
         self.state = None;
     }
 
+    /// SQLite's RESERVED lock: begins a transaction on the tip, or on private pages.
     pub(crate) fn begin_write(&mut self) -> Result<(), Refusal> {
         if self.writes == Writes::Private {
             let state = self.state.clone().ok_or(Refusal::Gone)?;
-            self.activity = Activity::WritingPrivately(PrivatePages::new(self.expected(state)?));
+            self.check_schema(&state)?;
+            self.activity = Activity::WritingPrivately(PrivatePages::new(state));
             return Ok(());
         }
+
+        // Waiting cannot help an outdated transaction. Its session may try an upgrade.
         if self.write_lock.is_some() && matches!(self.activity, Activity::ReadTransaction) {
-            // Waiting cannot help an outdated transaction. Its session may try an upgrade.
             self.check_shows_tip()?;
         }
         self.take_lock()?;
+
         let transaction = if let Some(staged) = &self.staged {
             Transaction::new(staged.state.clone(), staged.numbers.len())
         } else {
+            // Only this check counts: until the lock was taken, another writer could move the tip.
             let tip = self.check_shows_tip()?;
-            Transaction::new(self.expected(tip)?, 0)
+            self.check_schema(&tip)?;
+            Transaction::new(tip, 0)
         };
         self.activity = Activity::Writing(transaction);
         Ok(())
@@ -89,6 +116,7 @@ impl View {
         if self.reads_older_state() {
             return Ok(false);
         }
+
         self.take_lock()?;
         // The former holder of the lock may have moved the tip.
         Ok(!self.reads_older_state())
@@ -103,15 +131,21 @@ impl View {
     /// Takes the write lock for an outdated read transaction. Its next SHARED lock shows the tip.
     pub(crate) fn begin_upgrade(&mut self) -> Result<FormerState, Refusal> {
         self.lock_for_upgrade()?;
-        let (state, number) = (self.state.clone().zip(self.cache.number)).ok_or(Refusal::Gone)?;
+        let (Some(state), Some(number)) = (self.state.clone(), self.cache.number) else {
+            return Err(Refusal::Gone);
+        };
         self.check_not_dropped()?;
+
+        // The outcome of the upgrade tells the client something about the tip, even if it fails.
         let tip = self.database.tip();
-        self.seen = tip.commit.or(self.seen.take());
+        self.note_seen(tip.commit);
         self.purpose = Purpose::Upgrade;
+
+        let is_unchanged = self.cache.pages.is_unchanged(&state, &tip.state);
         Ok(FormerState {
-            is_unchanged: self.cache.pages.is_unchanged(&state, &tip.state),
             state,
             number,
+            is_unchanged,
         })
     }
 
@@ -125,17 +159,25 @@ impl View {
             && self.cache.number != Some(self.database.tip().number)
     }
 
+    /// Waits for the write lock, unless the view has it already.
     fn take_lock(&mut self) -> Result<(), Refusal> {
-        let write_lock = self.write_lock.clone();
-        let write_lock = write_lock.filter(|_| self.access == Access::ReadWrite);
-        let write_lock = write_lock.ok_or(Refusal::ReadOnly)?;
+        let write_lock = match &self.write_lock {
+            Some(write_lock) if self.access == Access::ReadWrite => write_lock,
+            _ => return Err(Refusal::ReadOnly),
+        };
         if self.guard.is_none() {
             self.guard = write_lock.acquire(self.busy_timeout, &*self.interrupt);
         }
+
+        // A closed lock also ends the wait. The client must then find the leader, and not try here
+        // again as it would after a timeout.
         if write_lock.is_closed() {
             return Err(self.fail(Error::NotLeader));
         }
-        self.guard.as_ref().map(drop).ok_or(Refusal::Busy)
+        if self.guard.is_none() {
+            return Err(Refusal::Busy);
+        }
+        Ok(())
     }
 
     /// Chooses the state for a new transaction, and invalidates a cache of another one.
@@ -145,6 +187,9 @@ impl View {
         } else {
             self.database.committed()
         };
+
+        // The counts are read after the version. In the other order, a drop or a snapshot could
+        // come in between, and SQLite would read the new pages with its old schema.
         self.check_not_dropped()?;
         if self.snapshots != self.database.snapshots() {
             // SQLite cannot forget its schema inside a statement.
@@ -153,7 +198,7 @@ impl View {
         }
 
         self.cache.begin(version.number, self.purpose);
-        self.seen = version.commit.or(self.seen.take());
+        self.note_seen(version.commit);
         Ok(version.state)
     }
 
@@ -161,19 +206,30 @@ impl View {
     fn check_shows_tip(&mut self) -> Result<State, Refusal> {
         let tip = self.database.tip();
         // A refused client waits for the tip, too. Its next attempt would else read the same state.
-        self.seen = tip.commit.or(self.seen.take());
-        if self.cache.number == Some(tip.number) {
-            self.base = tip.number;
-            Ok(tip.state)
-        } else {
-            Err(self.fail(Error::BusySnapshot))
+        self.note_seen(tip.commit);
+
+        if self.cache.number != Some(tip.number) {
+            return Err(self.fail(Error::BusySnapshot));
+        }
+        self.base = tip.number;
+        Ok(tip.state)
+    }
+
+    /// Remembers the commit of an uncommitted state. Batches are committed in order, so the wait
+    /// for the newest one covers all before it.
+    fn note_seen(&mut self, commit: Option<Commit>) {
+        if commit.is_some() {
+            self.seen = commit;
         }
     }
 
-    /// Returns the state if its schema is the expected one.
-    fn expected(&mut self, state: State) -> Result<State, Refusal> {
+    /// Fails unless the schema of the state is the expected one.
+    fn check_schema(&mut self, state: &State) -> Result<(), Refusal> {
         let version = header::schema_version(state.first_page());
-        let is_expected = self.schema_guard.admits(version);
-        is_expected.then_some(state).ok_or(Refusal::Busy)
+        if self.schema_guard.admits(version) {
+            Ok(())
+        } else {
+            Err(Refusal::Busy)
+        }
     }
 }

@@ -11,6 +11,10 @@
 //! | write | keeps the page to itself |
 //! | commit | stages the pages |
 //! | end of the statement | publishes or discards them, and waits for raft |
+//!
+//! [`locks`] has the rows about locks, [`pages`] those about pages, and [`statement_end`] the last
+//! two, with the rule for when the write lock passes on. [`cache_tracker`] follows what SQLite
+//! remembers between transactions. [`schema_guard`] and [`private_pages`] serve two special writes.
 
 mod cache_tracker;
 mod locks;
@@ -79,6 +83,7 @@ pub(crate) struct View {
     pub(crate) busy_timeout: Duration,
     interrupt: Arc<dyn Interrupt>,
     activity: Activity,
+    /// What SQLite's page cache has.
     cache: CacheTracker,
     /// The pages that SQLite is reading in place: a few for each open cursor.
     fetched: Vec<Page>,
@@ -121,6 +126,7 @@ impl View {
         interrupt: Arc<dyn Interrupt>,
     ) -> Result<Self, Error> {
         let (database, write_lock) = store.open(name, access)?;
+
         Ok(Self {
             store: Arc::clone(store),
             state: None,
@@ -177,7 +183,12 @@ impl View {
     }
 
     pub(crate) const fn has_unpublished_writes(&self) -> bool {
-        self.staged.is_some() || matches!(self.activity, Activity::Writing(_))
+        self.staged.is_some() || self.has_open_write()
+    }
+
+    /// Returns true while SQLite has a write transaction on the tip.
+    const fn has_open_write(&self) -> bool {
+        matches!(self.activity, Activity::Writing(_))
     }
 
     pub(crate) const fn keep_data_version(&mut self) {
@@ -195,8 +206,9 @@ impl View {
         self.write_lock.as_deref().is_some_and(WriteLock::is_closed)
     }
 
-    /// Keeps the reason for the end of the statement.
+    /// Keeps the reason for the end of the statement, because SQLite passes on only a code.
     fn fail(&mut self, error: Error) -> Refusal {
+        // After a drop, any other reason would only mislead.
         let error = if self.is_dropped() {
             Error::Dropped
         } else {
@@ -209,6 +221,8 @@ impl View {
             }
             _ => Refusal::Gone,
         };
+
+        // The first reason stays. Later ones may only follow from SQLite's attempt to roll back.
         self.failure.get_or_insert(error);
         refusal
     }

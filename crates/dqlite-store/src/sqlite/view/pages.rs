@@ -18,9 +18,16 @@ impl View {
     /// Lends a page to SQLite until [`Self::unfetch`]. Returns `None` if SQLite must read the page
     /// instead.
     pub(crate) fn fetch(&mut self, number: u32) -> Result<Option<&Page>, Refusal> {
+        let Some(page) = self.page(number)? else {
+            return Ok(None);
+        };
         // SQLite does not see the first page as it is stored.
-        let page = self.page(number)?.filter(|_| number > 1);
-        Ok(page.map(|page| &*self.fetched.push_mut(page)))
+        if number == 1 {
+            return Ok(None);
+        }
+
+        // The view holds the page, because the block cache could drop it while SQLite reads it.
+        Ok(Some(self.fetched.push_mut(page)))
     }
 
     pub(crate) fn unfetch(&mut self, bytes: *const u8) {
@@ -39,6 +46,7 @@ impl View {
         let Some(page) = self.page(number)? else {
             return Ok(false);
         };
+
         output.copy_from_slice(&page[offset..offset + output.len()]);
         if number == 1 {
             header::show(&page, self.cache.change_counter, offset, output);
@@ -49,6 +57,7 @@ impl View {
     fn page(&mut self, number: u32) -> Result<Option<Page>, Refusal> {
         self.check_not_dropped()?;
         self.cache.pages.insert(number);
+
         let page = match (&self.activity, &self.state) {
             (Activity::Writing(transaction), _) => transaction.page(number),
             (Activity::WritingPrivately(pages), _) => pages.page(number),
@@ -59,11 +68,18 @@ impl View {
     }
 
     pub(crate) fn write(&mut self, number: u32, page: &[u8; PAGE_BYTES]) -> Result<(), Refusal> {
+        debug_assert!(
+            !self.has_open_write() || self.is_writing() || self.has_lost_leadership(),
+            "only the holder of the write lock writes to the tip"
+        );
+
         let written = match &mut self.activity {
             Activity::Writing(transaction) => transaction.write(number, page, &*self.store.host),
             Activity::WritingPrivately(pages) => pages.write(number, page, &*self.store.host),
             _ => return Err(Refusal::ReadOnly),
         };
+
+        // SQLite keeps a written page in its cache, and can read it later without asking.
         self.cache.pages.insert(number);
         written.map_err(|error| self.fail(error))
     }

@@ -45,8 +45,14 @@ impl PrivatePages {
         let before = self.transaction.written_pages();
         self.transaction.write(number, bytes, host)?;
         let after = self.transaction.written_pages();
-        let fits = after <= before || after <= MAX_PAGES && self.charge.resize(after * PAGE_BYTES);
-        fits.then_some(()).ok_or(Error::LacksMemory)
+        if after <= before {
+            return Ok(());
+        }
+
+        if after > MAX_PAGES || !self.charge.resize(after * PAGE_BYTES) {
+            return Err(Error::LacksMemory);
+        }
+        Ok(())
     }
 
     pub(crate) fn truncate(&mut self, page_count: u32) {

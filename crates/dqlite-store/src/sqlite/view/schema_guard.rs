@@ -6,6 +6,7 @@ pub(crate) enum SchemaGuard {
     /// The owner does not care.
     #[default]
     Off,
+    /// With `None`, the owner knows no version yet, and each write is refused.
     Knows(Option<u32>),
     /// A write was refused, because the tip has this version.
     Refused(u32),

@@ -1,10 +1,26 @@
 //! The end of a statement: a view publishes its changes, passes the write lock on, and waits.
+//!
+//! # When the write lock passes on
+//!
+//! | the statement ends | the write lock passes on |
+//! | --- | --- |
+//! | inside a write transaction | not yet, unless the leadership has ended |
+//! | without changes, or with a failure | at once |
+//! | with changes | as soon as they are the tip, before raft has them |
+//! | with changes, and without group commit | when they are committed |
+//! | with changes, and too many pages are uncommitted | when they are committed |
+//!
+//! The third row is group commit: the next writers build on the tip while raft replicates.
+//!
+//! So a writer can read what is never committed. Writer A inserts a row and passes the lock on.
+//! Writer B inserts the same key, and fails with a constraint. If the leadership ends now, A's row
+//! may be lost, and B's error would be about a row that never existed. That is why B also waits
+//! for A's commit, although B has written nothing.
 
 use std::mem;
 
 use super::cache_tracker::Purpose;
 use super::{Activity, View};
-use crate::commit::outcome::Commit;
 use crate::commit::pending::{Awaited, PendingCommit};
 use crate::commit::transaction::Changes;
 use crate::error::Error;
@@ -14,21 +30,29 @@ use crate::sync::lock;
 
 impl View {
     /// Stages the transaction, which SQLite has committed.
+    ///
+    /// Nothing is published yet, because the statement can still fail or write more.
     pub(crate) fn commit(&mut self) {
         // The panic fails this call and all later ones, so the client never hears of a commit.
         assert!(
             !matches!(self.activity, Activity::WritingPrivately(_)),
             "SQLite has committed private pages"
         );
-        if let Activity::Writing(transaction) = mem::replace(&mut self.activity, Activity::Reading)
-            && let Some((changes, change_counter)) = transaction.commit()
-        {
-            self.cache.change_counter = change_counter;
-            self.state = Some(changes.state.clone());
-            match &mut self.staged {
-                Some(staged) => staged.merge(changes),
-                None => self.staged = Some(changes),
-            }
+
+        let Activity::Writing(transaction) = mem::replace(&mut self.activity, Activity::Reading)
+        else {
+            return;
+        };
+        let Some((changes, change_counter)) = transaction.commit() else {
+            return;
+        };
+
+        // With its own counter in the header, SQLite keeps its cache, which has the new pages.
+        self.cache.change_counter = change_counter;
+        self.state = Some(changes.state.clone());
+        match &mut self.staged {
+            Some(staged) => staged.merge(changes),
+            None => self.staged = Some(changes),
         }
     }
 
@@ -39,26 +63,44 @@ impl View {
         } else {
             Purpose::Statement
         };
-        let failure = self.failure.take();
-        let succeeded = succeeded && failure.is_none();
+        // If SQLite still has its SHARED lock, the next statement continues on the same state.
         if matches!(self.activity, Activity::Reading) {
             self.activity = Activity::ReadTransaction;
         }
-        match self.staged.take() {
-            Some(changes) if succeeded => {
-                let refused = |error| Awaited::Seen(None, Some(error));
-                return PendingCommit(self.publish(changes).unwrap_or_else(refused));
+
+        // A refusal of the view fails the statement, whatever SQLite has made of it.
+        let failure = self.failure.take();
+        let succeeded = succeeded && failure.is_none();
+
+        if let Some(changes) = self.staged.take() {
+            if succeeded {
+                return self.publish(changes).unwrap_or_else(PendingCommit::failed);
             }
-            Some(_) => self.cache.forget(),
-            None => {}
+            // SQLite takes the discarded pages for committed, and has them in its cache.
+            self.cache.forget();
         }
-        let is_open = matches!(self.activity, Activity::Writing(_));
-        if self.has_lost_leadership() && (is_open || !succeeded) {
+
+        // An open transaction can never commit now. A failure may be the interrupt that the end of
+        // the leadership has caused. Nothing was proposed, so the client may repeat either.
+        let has_open_write = self.has_open_write();
+        if self.has_lost_leadership() && (has_open_write || !succeeded) {
             self.guard = None;
-            return PendingCommit(Awaited::Seen(None, Some(Error::NotLeader)));
+            return PendingCommit::failed(Error::NotLeader);
         }
-        self.guard.take_if(|_| !is_open);
-        PendingCommit(Awaited::Seen(self.seen.take_if(|_| !is_open), failure))
+
+        // An open transaction keeps the write lock, and waits only at its end. The client knows
+        // that nothing is certain before that.
+        if has_open_write {
+            return PendingCommit(Awaited::Seen {
+                commit: None,
+                failure,
+            });
+        }
+
+        // The lock passes on before the wait, because this view no longer needs the tip.
+        self.guard = None;
+        let commit = self.seen.take();
+        PendingCommit(Awaited::Seen { commit, failure })
     }
 
     /// Waits for raft, and returns the result of the statement.
@@ -67,12 +109,24 @@ impl View {
             self.seen.is_none() || self.is_writing() || self.has_lost_leadership(),
             "a transaction waits for all that it has seen",
         );
+
         match awaited {
-            Awaited::Published { commit, _guard } => {
-                commit.wait().inspect_err(|_| self.cache.forget())
+            Awaited::Published { commit, guard } => {
+                let outcome = commit.wait();
+                if outcome.is_err() {
+                    // SQLite's cache has the pages of the lost tip.
+                    self.cache.forget();
+                }
+
+                // A write lock that `publish` has kept passes on now.
+                drop(guard);
+                outcome
             }
-            Awaited::Seen(commit, failure) => {
-                commit.as_ref().map_or(Ok(()), Commit::wait)?;
+            Awaited::Seen { commit, failure } => {
+                // If the seen state is lost, the statement's own result means nothing.
+                if let Some(commit) = commit {
+                    commit.wait()?;
+                }
                 failure.map_or(Ok(()), Err)
             }
         }
@@ -88,7 +142,7 @@ impl View {
     }
 
     /// Moves the tip, and passes the write lock on if another writer may follow at once.
-    fn publish(&mut self, changes: Changes) -> Result<Awaited, Error> {
+    fn publish(&mut self, changes: Changes) -> Result<PendingCommit, Error> {
         invariant(
             self.is_writing() || self.has_lost_leadership(),
             "only the holder of the write lock moves the tip",
@@ -97,28 +151,54 @@ impl View {
             self.database.tip().number == self.base || self.has_lost_leadership(),
             "a transaction continues the tip",
         );
-        let is_open = matches!(self.activity, Activity::Writing(_));
-        let guard = self.guard.take_if(|_| !is_open);
-        let write_lock = self.write_lock.as_deref().ok_or(Error::NotLeader);
+
+        // If SQLite has begun another write transaction, the view keeps the lock for that one.
+        // Otherwise the guard is a local from here on, so each error below releases the lock.
+        let mut guard = if self.has_open_write() {
+            None
+        } else {
+            self.guard.take()
+        };
+        let Some(write_lock) = &self.write_lock else {
+            self.cache.forget();
+            return Err(Error::NotLeader);
+        };
+
         let schema_version = header::schema_version(changes.state.first_page());
-        let group_commit = self.store.settings.group_commit;
-        let next_writers = write_lock.as_ref().map_or(0, |lock| lock.waiters());
-        let published = write_lock.and_then(|lock| self.database.publish(changes, lock));
-        let published = published.inspect_err(|_| self.cache.forget())?;
-        (self.cache.number, self.base) = (Some(published.number), published.number);
-        if let Some(write_lock) = &self.write_lock {
-            let committed = self.database.committed_number();
-            lock(&write_lock.rowids).publish(published.number, committed);
-        }
+        let waiting_writers = write_lock.waiters();
+        let published = match self.database.publish(changes, write_lock) {
+            Ok(published) => published,
+            Err(error) => {
+                // SQLite takes the refused pages for committed, and has them in its cache.
+                self.cache.forget();
+                return Err(error);
+            }
+        };
+
+        // SQLite's cache has exactly the new tip. The wait for this commit covers all before it.
+        self.cache.number = Some(published.number);
+        self.base = published.number;
         self.schema_guard.follow(schema_version);
         self.seen = None;
-        let guard = guard.filter(|_| !group_commit || published.has_backlog);
+
+        // This precedes the release of the lock, which forgets all unpublished inserts.
+        let committed_number = self.database.committed_number();
+        lock(&write_lock.rowids).publish(published.number, committed_number);
+
+        // The write lock passes on here, so that the next writer can join the same entry. Without
+        // group commit it must not. With a backlog, the writers must slow down to raft's pace, or
+        // the uncommitted pages would fill the memory.
+        let keeps_lock = !self.store.settings.group_commit || published.has_backlog;
+        if !keeps_lock {
+            drop(guard.take());
+        }
+
+        // The entry must not wait for writers that cannot get the lock before its commit.
+        let next_writers = if guard.is_some() { 0 } else { waiting_writers };
         let ready = published.became_ready.then_some(&self.database);
-        let next_writers = if guard.is_some() { 0 } else { next_writers };
         self.store.announce_transaction(ready, next_writers);
-        Ok(Awaited::Published {
-            commit: published.commit,
-            _guard: guard,
-        })
+
+        let commit = published.commit;
+        Ok(PendingCommit(Awaited::Published { commit, guard }))
     }
 }
