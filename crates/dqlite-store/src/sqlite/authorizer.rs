@@ -129,8 +129,12 @@ impl Rules {
             limits::record(Violation::Forbidden(reason));
             return ffi::SQLITE_DENY;
         }
+        if self.access == Access::ReadOnly && !action.only_reads() {
+            return ffi::SQLITE_DENY;
+        }
+
+        // The client comes last, so it can only forbid more.
         match &self.client {
-            _ if self.access == Access::ReadOnly && !action.only_reads() => ffi::SQLITE_DENY,
             Some(client) => client(action),
             None => ffi::SQLITE_OK,
         }
@@ -156,9 +160,12 @@ impl Action<'_> {
                 Some("the function writes; call it outside of views and triggers")
             }
             ffi::SQLITE_PRAGMA => {
-                let fixed = FIXED_PRAGMAS.iter().filter(|_| self.second.is_some());
+                let has_argument = self.second.is_some();
+                let fixed = if has_argument { FIXED_PRAGMAS } else { &[] };
+
                 let mut refused = FORBIDDEN_PRAGMAS.iter().chain(fixed);
-                refused.find_map(|(name, reason)| is_one_of(self.first, &[name]).then_some(*reason))
+                let (_, reason) = refused.find(|(name, _)| is_one_of(self.first, &[name]))?;
+                Some(reason)
             }
             _ => None,
         }
@@ -179,9 +186,10 @@ impl Action<'_> {
 }
 
 fn is_one_of(name: Option<&[u8]>, names: &[&str]) -> bool {
-    name.is_some_and(|name| {
-        names
-            .iter()
-            .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
-    })
+    let Some(name) = name else {
+        return false;
+    };
+    names
+        .iter()
+        .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }

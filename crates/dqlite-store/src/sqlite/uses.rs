@@ -31,20 +31,25 @@ impl Use {
     /// Also returns the uses of the statement that `prepare` prepares.
     pub fn record<T>(prepare: impl FnOnce() -> T) -> (T, Vec<Self>) {
         USES.set(Some(Vec::new()));
-        (prepare(), USES.take().unwrap_or_default())
+        let prepared = prepare();
+        let uses = USES.take().unwrap_or_default();
+        (prepared, uses)
     }
 
     fn of(action: &Action<'_>) -> Option<Self> {
         let text = |name: Option<&[u8]>| String::from_utf8(name?.to_vec()).ok();
         let table = || text(action.first).filter(|_| matches!(action.database, Some(b"main")));
+
         let known = match action.code {
             // SQLite names no schema if the statement only counts rows, also of a common table.
             ffi::SQLITE_READ if action.database.is_none() => return None,
             ffi::SQLITE_READ => table().map(Self::Read),
             ffi::SQLITE_DELETE => table().map(Self::Delete),
             ffi::SQLITE_INSERT => table().map(Self::Insert),
-            ffi::SQLITE_UPDATE => (table().zip(text(action.second)))
-                .map(|(table, column)| Self::Update(table, column)),
+            ffi::SQLITE_UPDATE => match (table(), text(action.second)) {
+                (Some(table), Some(column)) => Some(Self::Update(table, column)),
+                _ => None,
+            },
             ffi::SQLITE_FUNCTION => text(action.second).map(Self::Function),
             _ => return None,
         };
@@ -55,10 +60,13 @@ impl Use {
 /// Call this for each question to the authorizer.
 pub(crate) fn note(action: &Action<'_>) {
     USES.with_borrow_mut(|uses| {
-        if let Some(uses) = uses
-            && let Some(new) = Use::of(action)
-            && (matches!(new, Use::Insert(_)) || uses.last() != Some(&new))
-        {
+        let Some(uses) = uses else { return };
+        let Some(new) = Use::of(action) else { return };
+
+        // SQLite asks once for each column that is read, so repetitions are left out. Each insert
+        // counts: a trigger can insert into the table of its own statement.
+        let is_repetition = uses.last() == Some(&new) && !matches!(new, Use::Insert(_));
+        if !is_repetition {
             uses.push(new);
         }
     });

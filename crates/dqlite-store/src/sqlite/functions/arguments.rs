@@ -39,16 +39,21 @@ pub(super) fn integer(call: &Context<'_>, index: usize) -> Result<i64> {
     if let ValueRef::Integer(number) = call.get_raw(index) {
         return Ok(number);
     }
+
     let text = text(call, index)?;
     let digits = text.trim().trim_end_matches(".0");
     digits.parse().map_err(|_| wrong_type(index, "an integer"))
 }
 
 pub(super) fn real(call: &Context<'_>, index: usize) -> Result<f64> {
-    match call.get_raw(index) {
-        ValueRef::Integer(_) | ValueRef::Real(_) => call.get(index),
-        _ => (text(call, index)?.trim().parse()).map_err(|_| wrong_type(index, "a number")),
+    if let ValueRef::Integer(_) | ValueRef::Real(_) = call.get_raw(index) {
+        return call.get(index);
     }
+
+    let text = text(call, index)?;
+    text.trim()
+        .parse()
+        .map_err(|_| wrong_type(index, "a number"))
 }
 
 /// Call this before a result is allocated. SQLite checks its length only afterwards.
@@ -64,14 +69,16 @@ pub(super) fn reserve_result(charge: &mut Charge, bytes: usize) -> Result<()> {
 /// Counts memory of a function for the session.
 pub(super) fn charge(bytes: usize) -> Result<Charge> {
     let mut charge = Charge::default();
-    resize(&mut charge, bytes).map(|()| charge)
+    resize(&mut charge, bytes)?;
+    Ok(charge)
 }
 
 fn resize(charge: &mut Charge, bytes: usize) -> Result<()> {
-    charge
-        .resize(bytes)
-        .then_some(())
-        .ok_or_else(|| with_code(ffi::SQLITE_NOMEM))
+    if charge.resize(bytes) {
+        Ok(())
+    } else {
+        Err(with_code(ffi::SQLITE_NOMEM))
+    }
 }
 
 /// A function calls this between the parts of its work.

@@ -2,6 +2,10 @@
 //!
 //! Names and results are those of Django's SQLite backend, or else of PostgreSQL. A scalar function
 //! returns NULL if an argument is NULL, and an aggregate skips NULL.
+//!
+//! This file registers all of them, and has the hashes and random values. [`text`], [`regexp`],
+//! [`aggregates`] and [`django`] have the others. All get their arguments through [`arguments`],
+//! which also counts their memory for the session and lets an interrupt end them.
 
 mod aggregates;
 mod arguments;
@@ -79,6 +83,7 @@ fn names_where(condition: &str) -> Vec<String> {
     let names = || -> Result<Vec<String>> {
         let sqlite = Connection::open_in_memory()?;
         add_functions(&sqlite)?;
+
         let sql = format!("SELECT DISTINCT name FROM pragma_function_list WHERE {condition}");
         sqlite
             .prepare(&sql)?
@@ -96,6 +101,7 @@ fn find<'a>(names: &'a [String], name: &str) -> Option<&'a str> {
 /// A random number from 0 to below 1.
 fn fraction() -> f64 {
     let bits = u64::from_le_bytes(exchanged(Source::Random, fastrand::u64(..).to_le_bytes()));
+    // With the exponent of 1 and 52 random bits below it, the number lies from 1 to below 2.
     f64::from_bits(1.0_f64.to_bits() | bits >> 12) - 1.0
 }
 
@@ -107,6 +113,7 @@ fn uuid7() -> Uuid {
     Uuid::from_bytes(exchanged(Source::Uuid7, Uuid::now_v7().into_bytes()))
 }
 
+/// Adds a function that an index may use. It is also called with NULL.
 fn add_deterministic<T: SqlFnOutput>(
     sqlite: &Connection,
     name: &'static str,
@@ -137,17 +144,22 @@ where
 {
     add_deterministic(sqlite, name, arguments, move |call| {
         let has_null = (0..call.len()).any(|index| call.get_raw(index) == ValueRef::Null);
-        (!has_null).then(|| function(call)).transpose()
+        if has_null {
+            return Ok(None);
+        }
+        function(call).map(Some)
     })
 }
 
 /// The digest in lower-case hexadecimal digits.
 fn hash<D: Digest>(call: &Context<'_>) -> Result<String> {
-    let (mut digest, mut digits) = (D::new(), String::new());
+    let mut digest = D::new();
     for part in bytes(call, 0).chunks(PART_BYTES) {
         check_interrupt()?;
         digest.update(part);
     }
+
+    let mut digits = String::new();
     for byte in digest.finalize() {
         write!(digits, "{byte:02x}").map_err(invalid)?;
     }

@@ -52,10 +52,14 @@ struct Pattern {
 impl Pattern {
     /// Compiles an argument. SQLite keeps the result for as long as the argument is constant.
     fn of(call: &Context<'_>, index: u8, flags: &str) -> Result<Arc<Self>> {
-        match call.get_aux::<Self>(index.into())? {
-            Some(kept) if kept.flags == flags => Ok(kept),
-            _ => call.set_aux(index.into(), Self::new(&text(call, index.into())?, flags)?),
+        if let Some(kept) = call.get_aux::<Self>(index.into())?
+            && kept.flags == flags
+        {
+            return Ok(kept);
         }
+
+        let pattern = Self::new(&text(call, index.into())?, flags)?;
+        call.set_aux(index.into(), pattern)
     }
 
     fn new(pattern: &str, flags: &str) -> Result<Self> {
@@ -68,6 +72,7 @@ impl Pattern {
         if pattern.len() > MAX_PATTERN_BYTES {
             return Err(too_large());
         }
+
         let options = syntax::Config::new()
             .case_insensitive(flags.contains('i'))
             .multi_line(flags.contains('m'))
@@ -77,6 +82,7 @@ impl Pattern {
         if parsed.properties().explicit_captures_len() > MAX_GROUPS {
             return Err(too_large());
         }
+
         let regex = Regex::builder()
             .build_from_hir(&parsed)
             .map_err(|_| too_large())?;
@@ -104,6 +110,7 @@ impl Pattern {
                  use a shorter expression, or smaller counts in it"
             )));
         }
+
         if bytes * self.size <= MAX_QUICK_STEPS {
             let mut consumed = Ok(());
             search(&self.regex, text, &mut |found| {
@@ -112,6 +119,8 @@ impl Pattern {
             });
             return consumed;
         }
+
+        // The thread gets a copy of the text, because it outlives a statement that is cancelled.
         let _charge = charge(bytes)?;
         let (regex, text) = (Arc::clone(&self.regex), text.to_vec());
         search_thread::run(
@@ -120,6 +129,7 @@ impl Pattern {
         )
     }
 
+    /// Runs a search that has one result.
     fn first<T: Default + Send + 'static>(
         &self,
         text: &[u8],
@@ -159,9 +169,12 @@ fn size(pattern: &Hir) -> usize {
     }
 }
 
+/// The optional argument with the flags.
 fn flags_at(call: &Context<'_>, index: usize) -> Result<String> {
-    let flags = (index < call.len()).then(|| text(call, index));
-    Ok(flags.transpose()?.unwrap_or_default().into_owned())
+    if index >= call.len() {
+        return Ok(String::new());
+    }
+    Ok(text(call, index)?.into_owned())
 }
 
 /// Replaces the first match, or all with the flag `g`.
@@ -169,7 +182,11 @@ fn replace(call: &Context<'_>) -> Result<String> {
     let (text, template, flags) = (text(call, 0)?, text(call, 2)?, flags_at(call, 3)?);
     let pattern = Pattern::of(call, 1, &flags)?;
     let most = if flags.contains('g') { usize::MAX } else { 1 };
-    let (mut result, mut copied) = (Output::default(), 0);
+
+    let mut result = Output::default();
+    // The text up to here is in the result, or was replaced.
+    let mut copied = 0;
+
     let append = |groups: Captures| {
         // Each search may read the whole rest of the text.
         check_interrupt()?;
@@ -178,11 +195,13 @@ fn replace(call: &Context<'_>) -> Result<String> {
         copied = found.end();
         expand(&template, &groups, &text, &mut result)
     };
+
     pattern.search(
         text.as_bytes(),
         move |regex, text, emit| _ = regex.captures_iter(text).take(most).all(emit),
         append,
     )?;
+
     result.push(&text[copied..])?;
     Ok(result.text)
 }

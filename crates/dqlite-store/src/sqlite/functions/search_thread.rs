@@ -28,9 +28,11 @@ pub(super) fn run<T: Send + 'static>(
         check_interrupt()?;
         thread::sleep(INTERRUPT_INTERVAL);
     }
+
     let (sender, results) = sync_channel(MAX_WAITING_RESULTS);
     let builder = thread::Builder::new().name("dqlite-regexp".to_owned());
     let thread = builder.spawn(|| search(sender)).map_err(invalid)?;
+
     loop {
         let consumed = match results.recv_timeout(INTERRUPT_INTERVAL) {
             Ok(result) => consume(result),
@@ -39,6 +41,8 @@ pub(super) fn run<T: Send + 'static>(
                 return thread.join().map_err(|_| invalid("the search has failed"));
             }
         };
+
+        // The return drops the receiver, so the thread's next send fails.
         if consumed.is_err() {
             lock(&ABANDONED).push(thread);
             return consumed;

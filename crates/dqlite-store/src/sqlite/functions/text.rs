@@ -27,9 +27,13 @@ pub(super) fn add(sqlite: &Connection) -> Result<()> {
 
 /// The text, cut to the wanted length, and what it then lacks.
 fn kept_and_padding(call: &Context<'_>) -> Result<(String, String)> {
-    let (length, fill) = (count(call, 1)?, text(call, 2)?);
+    let length = count(call, 1)?;
+    let fill = text(call, 2)?;
     let kept = collect(text(call, 0)?.chars().take(length))?;
-    let (lacking, fill_length) = (length - kept.chars().count(), fill.chars().count().max(1));
+
+    // The last repetition of the fill may be cut. An empty fill adds nothing.
+    let lacking = length - kept.chars().count();
+    let fill_length = fill.chars().count().max(1);
     let mut padding = repeated(&fill, lacking / fill_length)?;
     padding.extend(fill.chars().take(lacking % fill_length));
     Ok((kept, padding))
@@ -42,7 +46,8 @@ fn repeated(text: &str, count: usize) -> Result<String> {
 }
 
 fn collect(characters: impl Iterator<Item = char>) -> Result<String> {
-    let (mut characters, mut text) = (characters.peekable(), String::new());
+    let mut characters = characters.peekable();
+    let mut text = String::new();
     while characters.peek().is_some() {
         check_interrupt()?;
         text.extend(characters.by_ref().take(PART_BYTES));

@@ -63,11 +63,17 @@ impl Drop for Grant {
 
 /// Returns true if this thread may allocate so many more bytes.
 pub(crate) fn admit(bytes: u64) -> bool {
-    let checked = with_running(Running::check_stack_and_time).unwrap_or(Ok(()));
-    checked
-        .and_then(|()| reserve(USED_BYTES.get() + bytes))
-        .map_err(record)
-        .is_ok()
+    // SQLite allocates all the time, so this is also the place to check the stack and the time.
+    let checked = match with_running(Running::check_stack_and_time) {
+        Some(Err(violation)) => Err(violation),
+        _ => reserve(USED_BYTES.get() + bytes),
+    };
+
+    if let Err(violation) = checked {
+        record(violation);
+        return false;
+    }
+    true
 }
 
 /// Records that an allocation has changed its size.
@@ -76,31 +82,49 @@ pub(crate) fn count(old_bytes: u64, new_bytes: u64) {
     // The node's own connections can move between threads.
     let used = (before + new_bytes).saturating_sub(old_bytes);
     USED_BYTES.set(used);
+
     if before > BASE_BYTES / 2 && used < before {
         // The grant is gone if the thread is ending.
         let _ = GRANT.try_with(|grant| shrink(&mut grant.borrow_mut(), used));
     }
 }
 
+/// Makes sure that the thread may use `needed` bytes in all.
 fn reserve(needed: u64) -> Result<(), Violation> {
-    let Some(client) = (needed > BASE_BYTES).then(running_client).flatten() else {
+    if needed <= BASE_BYTES {
+        return Ok(());
+    }
+    // The node's own statements are never refused.
+    let Some(client) = running_client() else {
         return Ok(());
     };
+
     GRANT.with_borrow_mut(|grant| {
         let grant = grant.get_or_insert_with(|| Grant {
             host: Arc::clone(&client.host),
             bytes: 0,
         });
-        let fits = needed <= BASE_BYTES + grant.bytes || grant.resize_for(needed);
-        fits.then_some(()).ok_or(Violation::Memory(needed))
+        if needed <= BASE_BYTES + grant.bytes || grant.resize_for(needed) {
+            Ok(())
+        } else {
+            Err(Violation::Memory(needed))
+        }
     })
 }
 
 /// Returns a grant to the host when half of the allowed memory is unused.
 fn shrink(grant: &mut Option<Grant>, used: u64) {
-    match grant {
-        Some(kept) if 2 * used > BASE_BYTES + kept.bytes => {}
-        Some(kept) if used > BASE_BYTES => _ = kept.resize_for(used),
-        _ => *grant = None,
+    let Some(kept) = grant else {
+        return;
+    };
+    if 2 * used > BASE_BYTES + kept.bytes {
+        return;
+    }
+
+    if used > BASE_BYTES {
+        // The host never refuses a smaller grant.
+        kept.resize_for(used);
+    } else {
+        *grant = None;
     }
 }

@@ -3,6 +3,10 @@
 //! SQLite's allocator and file system are not told which connection calls them. But each client has
 //! its own thread, so the thread keeps the account, and knows its running statement. The node's own
 //! statements, such as a ROLLBACK, are counted and never refused.
+//!
+//! This file has the running statement, its stack and its time. [`memory`] and `temporary_file`
+//! keep the other two accounts. A refusal reaches SQLite only as a failed allocation or write, so
+//! each also records a [`Violation`], which explains the statement's error afterwards.
 
 pub(crate) mod memory;
 #[cfg(target_os = "linux")]
@@ -97,13 +101,17 @@ impl Client {
             violation: Cell::new(None),
         }));
         assert!(!IS_RUNNING.replace(true), "a thread runs two statements");
+
         // Rusqlite panics if SQLite lacks the memory for the value of a column.
         let result = catch_unwind(AssertUnwindSafe(work));
         IS_RUNNING.set(false);
-        match (result, RUNNING.take().and_then(|it| it.violation.get())) {
+        let violation = RUNNING.take().and_then(|running| running.violation.get());
+
+        match (result, violation) {
             (Ok(Err(error)), Some(violation)) => Err(explain(violation, Some(error))),
             // SQLite does without some allocations, such as that of a larger hash table.
             (Ok(result), _) => result,
+            // No limit explains this panic, so it is a fault of ours.
             (Err(panic), None | Some(Violation::Forbidden(_))) => resume_unwind(panic),
             (Err(_), Some(violation)) => Err(explain(violation, None)),
         }
@@ -115,8 +123,10 @@ impl Running {
         if self.stack_start.abs_diff(stack_position()) > MAX_STACK_BYTES {
             return Err(Violation::Stack);
         }
+
         // After a failed allocation, SQLite may roll back the whole transaction.
         if self.client.must_end() && self.client.interrupt.allows_rollback() {
+            // After a refusal the time begins again, so that SQLite can allocate to clean up.
             let cancelled_at = self.cancelled_at.take().unwrap_or_else(Instant::now);
             if cancelled_at.elapsed() >= INTERRUPT_TIMEOUT {
                 return Err(Violation::Time);
@@ -141,7 +151,8 @@ pub fn has_violation() -> bool {
     !matches!(violation, None | Some(Violation::Forbidden(_)))
 }
 
-/// Keeps the reason for the error of the running statement.
+/// Keeps the reason for the error of the running statement. The first exceeded limit stays,
+/// because later failures may only follow from it.
 pub(crate) fn record(violation: Violation) {
     if !has_violation() {
         with_running(|it| it.violation.set(Some(violation)));
@@ -155,12 +166,14 @@ pub(crate) fn must_end() -> bool {
 
 /// Returns true if the running statement may not call this built-in function.
 pub(crate) fn is_disabled(function: &str) -> bool {
-    let is_listed = |it: &Client| {
-        lock(&it.disabled_functions)
-            .iter()
-            .any(|name| name == function)
-    };
-    with_running(|it| it.may_write && is_listed(&it.client)).unwrap_or(false)
+    let is_disabled = with_running(|running| {
+        if !running.may_write {
+            return false;
+        }
+        let disabled = lock(&running.client.disabled_functions);
+        disabled.iter().any(|name| name == function)
+    });
+    is_disabled.unwrap_or(false)
 }
 
 /// The client of the running statement. This neither allocates nor takes a lock.
@@ -168,10 +181,13 @@ pub(crate) fn running_client() -> Option<Arc<Client>> {
     with_running(|it| Arc::clone(&it.client))
 }
 
+/// Looks at the running statement of this thread; `None` if there is none.
 fn with_running<T>(read: impl FnOnce(&Running) -> T) -> Option<T> {
-    IS_RUNNING
-        .get()
-        .then(|| RUNNING.with_borrow(|it| it.as_ref().map(read)))?
+    // The flag comes first, because the first use of `RUNNING` on a thread may allocate.
+    if !IS_RUNNING.get() {
+        return None;
+    }
+    RUNNING.with_borrow(|running| running.as_ref().map(read))
 }
 
 fn stack_position() -> usize {

@@ -42,16 +42,23 @@ impl TemporaryFile {
         let named = VARIABLES
             .into_iter()
             .filter_map(env::var_os)
-            .filter(|it| !it.is_empty());
-        let file = (named.map(PathBuf::from))
+            .filter(|value| !value.is_empty());
+        let mut directories = named
+            .map(PathBuf::from)
             .chain(DIRECTORIES.map(PathBuf::from))
-            .chain(DATA_DIRECTORY.get().cloned())
-            .find_map(|place| tempfile::tempfile_in(place).ok())?;
+            .chain(DATA_DIRECTORY.get().cloned());
+        let file = directories.find_map(|directory| tempfile::tempfile_in(directory).ok())?;
+
+        // A sort that filled the disk of the log would stop the commits of all databases.
         let device = file.metadata().ok()?.dev();
-        let log = DATA_DIRECTORY.get().and_then(|it| it.metadata().ok());
-        let reserve_bytes = log
-            .filter(|it| it.dev() == device)
-            .map_or(0, |_| LOG_RESERVE_BYTES);
+        let log_directory = DATA_DIRECTORY.get().and_then(|path| path.metadata().ok());
+        let shares_disk_with_log = log_directory.is_some_and(|log| log.dev() == device);
+        let reserve_bytes = if shares_disk_with_log {
+            LOG_RESERVE_BYTES
+        } else {
+            0
+        };
+
         Some(Self {
             file,
             bytes: 0,
@@ -83,18 +90,29 @@ impl TemporaryFile {
     }
 
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
-        if let added @ 1.. = counted(bytes).saturating_sub(counted(self.bytes)) {
-            let disk = rustix::fs::fstatvfs(&self.file)?;
-            let session = SESSION_BYTES.get() + added;
-            let node = NODE_BYTES.load(Ordering::Relaxed) + added;
-            let needed = added + must_stay_free(session, node).max(self.reserve_bytes);
-            // A file system without a fixed size reports no blocks.
-            if disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
-                record(Violation::TemporaryFiles(session));
-                return Err(io::ErrorKind::StorageFull.into());
-            }
+        let added = counted(bytes).saturating_sub(counted(self.bytes));
+        if added > 0 {
+            self.check_quota(added)?;
         }
+
         self.count(bytes);
+        Ok(())
+    }
+
+    /// Fails if the disk would have too little free space after so many more bytes.
+    fn check_quota(&self, added: u64) -> io::Result<()> {
+        let disk = rustix::fs::fstatvfs(&self.file)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+
+        let session = SESSION_BYTES.get() + added;
+        let node = NODE_BYTES.load(Ordering::Relaxed) + added;
+        let needed = added + must_stay_free(session, node).max(self.reserve_bytes);
+
+        // A file system without a fixed size reports no blocks.
+        if disk.f_blocks > 0 && free < needed {
+            record(Violation::TemporaryFiles(session));
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         Ok(())
     }
 
@@ -103,6 +121,7 @@ impl TemporaryFile {
         self.bytes = bytes;
         if old != new {
             SESSION_BYTES.set((SESSION_BYTES.get() + new).saturating_sub(old));
+            // If the file shrinks, the difference wraps, and the addition subtracts.
             NODE_BYTES.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
         }
     }

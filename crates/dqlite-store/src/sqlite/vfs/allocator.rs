@@ -41,14 +41,18 @@ unsafe extern "C" fn reallocate(block: *mut c_void, bytes: c_int) -> *mut c_void
         } else {
             (block.byte_sub(HEADER_BYTES), size(block))
         };
+
+        // Only growth is refused. The old block stays valid then, as SQLite expects.
         let [old, new] = [old_bytes, bytes].map(|it| u64::from(it.cast_unsigned()));
         if new > old && !catch_unwind(|| memory::admit(new - old)).unwrap_or(false) {
             return ptr::null_mut();
         }
+
         let header = libc::realloc(header, HEADER_BYTES + bytes.cast_unsigned() as usize);
         if header.is_null() {
             return header;
         }
+
         memory::count(old, new);
         header.cast::<c_int>().write(bytes);
         header.byte_add(HEADER_BYTES)

@@ -43,8 +43,10 @@ impl ChangeCounts {
     #[inline]
     pub fn get(&self, sqlite: &Connection) -> Counts {
         let actual = Counts::of(sqlite);
-        let hidden = self.0.get();
-        hidden.map_or(actual, |hidden| lock(hidden).show(actual))
+        match self.0.get() {
+            Some(hidden) => lock(hidden).show(actual),
+            None => actual,
+        }
     }
 
     /// Sets the counters. The values stay until SQLite's own counters change.
@@ -55,7 +57,8 @@ impl ChangeCounts {
 
     /// Lets `changes()` be SQLite's own again.
     pub fn show_last(&self) {
-        if let Some(mut hidden) = self.0.get().map(|hidden| lock(hidden)) {
+        if let Some(hidden) = self.0.get() {
+            let mut hidden = lock(hidden);
             hidden.shown.last = hidden.actual.last;
         }
     }
@@ -76,9 +79,12 @@ impl Hidden {
         if actual == self.actual {
             return self.shown;
         }
+
+        // A statement of the client has run since the hidden one.
+        let changed_since = actual.total - self.actual.total;
         Counts {
             last: actual.last,
-            total: self.shown.total + (actual.total - self.actual.total),
+            total: self.shown.total + changed_since,
         }
     }
 }

@@ -30,12 +30,14 @@ static IS_REPORTED: AtomicBool = AtomicBool::new(false);
 
 /// Installs the handler of fatal signals. See [`Interrupt::crashed`](crate::Interrupt::crashed).
 pub fn report_crashes() -> io::Result<()> {
+    // The thread starts now, because a signal handler cannot start one.
     thread::Builder::new()
         .name("dqlite-crash".to_owned())
         .spawn(|| {
             CRASHED.wait().interrupt.crashed();
             IS_REPORTED.store(true, Ordering::Release);
         })?;
+
     let flags = SaFlags::SA_ONSTACK | SaFlags::SA_RESETHAND;
     let action = SigAction::new(SigHandler::SigAction(handle), flags, SigSet::empty());
     // SAFETY: the handler uses only atomics, its own thread's variables and plain system calls.
@@ -51,6 +53,7 @@ extern "C" fn handle(number: c_int, info: *mut libc::siginfo_t, context: *mut c_
             thread::sleep(Duration::from_micros(100));
         }
     }
+
     // Rust's own handler reports a stack overflow.
     let mut former = SIGNALS
         .iter()
@@ -60,6 +63,7 @@ extern "C" fn handle(number: c_int, info: *mut libc::siginfo_t, context: *mut c_
     {
         handler(number, info, context);
     }
+
     // SAFETY: a plain system call. The signal has its default action again, and ends the process.
     unsafe { libc::raise(number) };
 }

@@ -25,7 +25,10 @@ pub(super) fn add(connection: &Connection) -> Result<()> {
 fn declared_types(connection: &Connection, sql: &str) -> Option<String> {
     let mut words = sql.trim_start().split(|c: char| !c.is_ascii_alphabetic());
     let verb = words.next()?;
-    VERBS.iter().find(|it| it.eq_ignore_ascii_case(verb))?;
+    if !VERBS.iter().any(|known| known.eq_ignore_ascii_case(verb)) {
+        return None;
+    }
+
     let statement = Prepared::first_of(connection, &CString::new(sql).ok()?)?;
     Some(statement.declared_types().join(" "))
 }
@@ -47,6 +50,7 @@ impl<'c> Prepared<'c> {
     fn declared_types(&self) -> Vec<String> {
         // SAFETY: the statement lives.
         let columns = unsafe { ffi::sqlite3_column_count(self.0.as_ptr()) };
+
         let first_word = |column| {
             // SAFETY: the column exists. Its type is null or a C string, and is copied at once.
             let declared = unsafe {
@@ -55,6 +59,7 @@ impl<'c> Prepared<'c> {
             }?;
             declared.split([' ', '(']).next().map(str::to_owned)
         };
+
         let words = (0..columns).map(first_word);
         words.map(Option::unwrap_or_default).collect()
     }

@@ -23,6 +23,7 @@ pub fn load_extensions(paths: &[PathBuf]) -> Result<(), (usize, rusqlite::Error)
     if paths.is_empty() {
         return Ok(());
     }
+
     let connection = super::open("extensions", false).map_err(|error| (0, error))?;
     load(&connection, paths)?;
     EXTENSIONS.get_or_init(|| (paths.to_vec(), Mutex::new(connection)));
@@ -65,6 +66,9 @@ fn load(connection: &Connection, paths: &[PathBuf]) -> Result<(), (usize, rusqli
             connection.load_extension(path, None::<&str>)
         }
     };
-    let mut numbered = paths.iter().enumerate();
-    numbered.try_for_each(|(index, path)| load_one(path).map_err(|error| (index, error)))
+
+    for (index, path) in paths.iter().enumerate() {
+        load_one(path).map_err(|error| (index, error))?;
+    }
+    Ok(())
 }

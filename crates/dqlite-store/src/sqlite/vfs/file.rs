@@ -88,11 +88,15 @@ unsafe fn with_view<T: Default>(
     let Some(view) = (unsafe { &(*file.cast::<File>()).view }) else {
         return Ok(T::default());
     };
-    let call = || {
-        view.lock()
-            .map_or(Err(Refusal::Gone), |mut view| call(&mut view))
+
+    // Unlike the other locks of the store, this one respects poison: after a panic, the view may
+    // have half of a change.
+    let call = || match view.lock() {
+        Ok(mut view) => call(&mut view),
+        Err(_) => Err(Refusal::Gone),
     };
     let result = catch_unwind(AssertUnwindSafe(call)).unwrap_or(Err(Refusal::Gone));
+
     result.map_err(|refusal| match refusal {
         Refusal::Busy => ffi::SQLITE_BUSY,
         // SQLite asks the busy handler if it has not read anything yet, and else reports the code.
@@ -110,16 +114,22 @@ fn code(result: Result<(), c_int>) -> c_int {
 /// Splits an offset into the whole pages before it and the remaining bytes.
 fn split(offset: i64) -> Option<(u32, usize)> {
     let offset = usize::try_from(offset).ok()?;
-    let pages = u32::try_from(offset / PAGE_BYTES)
-        .ok()
-        .filter(|pages| *pages < u32::MAX)?;
+    let pages = u32::try_from(offset / PAGE_BYTES).ok()?;
+
+    // The callers add 1 to get the number of a page.
+    if pages == u32::MAX {
+        return None;
+    }
     Some((pages, offset % PAGE_BYTES))
 }
 
 unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
     // SAFETY: an open file.
     let view = unsafe { (*file.cast::<File>()).view.take() };
-    catch_unwind(AssertUnwindSafe(|| drop(view))).map_or(ffi::SQLITE_IOERR, |()| ffi::SQLITE_OK)
+    match catch_unwind(AssertUnwindSafe(|| drop(view))) {
+        Ok(()) => ffi::SQLITE_OK,
+        Err(_) => ffi::SQLITE_IOERR,
+    }
 }
 
 unsafe extern "C" fn read(
@@ -134,6 +144,7 @@ unsafe extern "C" fn read(
     if offset + bytes > PAGE_BYTES {
         return ffi::SQLITE_IOERR_READ;
     }
+
     // SAFETY: an open file, and a buffer of this length. Zeros initialize it, and are what SQLite
     // requires behind the end of the file.
     let found = unsafe {
@@ -141,7 +152,11 @@ unsafe extern "C" fn read(
         let output = slice::from_raw_parts_mut(output.cast(), bytes);
         with_view(file, |view| view.read(pages + 1, offset, output))
     };
-    code(found.and_then(|found| found.then_some(()).ok_or(ffi::SQLITE_IOERR_SHORT_READ)))
+    match found {
+        Ok(true) => ffi::SQLITE_OK,
+        Ok(false) => ffi::SQLITE_IOERR_SHORT_READ,
+        Err(code) => code,
+    }
 }
 
 /// Shows a page as a part of a mapped file. With null, SQLite calls [`read`].
@@ -155,11 +170,16 @@ unsafe extern "C" fn fetch(
         (Some((pages, 0)), Ok(PAGE_BYTES)) => Ok(view.fetch(pages + 1)?.map(|page| page.as_ptr())),
         _ => Ok(None),
     };
+
     // SAFETY: an open file, and a place for the answer. SQLite never writes to a mapped page, and
     // the view keeps it until `unfetch`.
     unsafe {
         let found = with_view(file, fetch);
-        page.write(found.ok().flatten().unwrap_or_default().cast_mut().cast());
+        let bytes = match found {
+            Ok(Some(bytes)) => bytes,
+            _ => ptr::null(),
+        };
+        page.write(bytes.cast_mut().cast());
         code(found.map(drop))
     }
 }
@@ -244,9 +264,11 @@ unsafe extern "C" fn control(
         view.commit();
         Ok(())
     };
+
     // SAFETY: an open file, and the argument that SQLite documents for each operation.
     unsafe {
         match operation {
+            // SQLite has written all pages of the transaction, and still has its lock.
             ffi::SQLITE_FCNTL_COMMIT_PHASETWO => code(with_view(file, commit)),
             ffi::SQLITE_FCNTL_PRAGMA => pragma(file, &mut *argument.cast()),
             ffi::SQLITE_FCNTL_MMAP_SIZE => {
@@ -276,6 +298,7 @@ unsafe fn pragma(file: *mut sqlite3_file, [result, name, value]: &mut [*mut c_ch
                 ffi::SQLITE_OK
             };
         }
+
         if !value.is_null()
             && is(c"dqlite_busy_timeout")
             && let Ok(milliseconds) = CStr::from_ptr(*value).to_string_lossy().parse()

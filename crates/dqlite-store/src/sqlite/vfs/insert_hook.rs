@@ -20,6 +20,7 @@ pub(crate) fn set(connection: &Connection, hook: InsertHook) -> rusqlite::Result
         // SAFETY: SQLite passes the box below, once.
         drop(unsafe { Box::from_raw(hook.cast::<InsertHook>()) });
     }
+
     let hook = Box::into_raw(Box::new(hook)).cast();
     // SAFETY: the connection is open, and no call of SQLite is running on it. It owns the box, and
     // frees it when it closes.
@@ -42,6 +43,7 @@ unsafe extern "C" fn call(
     if operation != ffi::SQLITE_INSERT {
         return;
     }
+
     // SAFETY: SQLite passes texts that outlive the call, and the argument of `set`.
     let (database, table, hook) =
         unsafe { (text(database), text(table), &*hook.cast::<InsertHook>()) };

@@ -2,6 +2,14 @@
 //!
 //! The main file of a connection is a [`View`]. Its journal is in SQLite's memory. Temporary files
 //! have no name.
+//!
+//! | part | files |
+//! | --- | --- |
+//! | the methods of files | `file` for the main file, `temporary` for all others |
+//! | SQLite's memory | `allocator`, which asks the [`limits`](crate::sqlite::limits) |
+//! | hooks | `insert_hook`, `preupdate`, and the authorizer in this file |
+//! | functions that need the C interface | `change_counts`, `declared_types`, `repeatable` |
+//! | the process | `extensions`, `crash` |
 
 #![expect(unsafe_code, reason = "SQLite calls a file system through C")]
 
@@ -48,6 +56,7 @@ pub(crate) fn initialize() -> rusqlite::Result<()> {
 /// Opens a connection to an empty file, which [`attach`] can replace.
 pub(crate) fn open(name: &str, is_read_only: bool) -> rusqlite::Result<Connection> {
     initialize()?;
+
     let mode = if is_read_only {
         OpenFlags::SQLITE_OPEN_READ_ONLY
     } else {
@@ -55,6 +64,7 @@ pub(crate) fn open(name: &str, is_read_only: bool) -> rusqlite::Result<Connectio
     };
     let flags = mode | OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_PRIVATE_CACHE;
     let connection = Connection::open_with_flags_and_vfs(format!("{PREFIX}{name}"), flags, NAME)?;
+
     declared_types::add(&connection)?;
     repeatable::add(&connection)?;
     extensions::add_to(&connection)?;
@@ -86,12 +96,14 @@ pub(crate) fn authorize(connection: &Connection, rules: Option<Rules>) -> rusqli
         // SAFETY: SQLite passes the box below, once.
         drop(unsafe { Box::from_raw(rules.cast::<Rules>()) });
     }
+
     // SAFETY: the connection is open, and no call of SQLite is running on it. It owns the box, and
     // frees it when it closes or gets the next one, which no authorizer then points to.
     unsafe {
         let handle = connection.handle();
         check(ffi::sqlite3_set_authorizer(handle, None, ptr::null_mut()))?;
         let Some(rules) = rules else { return Ok(()) };
+
         let rules = Box::into_raw(Box::new(rules)).cast();
         check(ffi::sqlite3_set_clientdata(
             handle,
@@ -141,6 +153,7 @@ fn register() -> c_int {
         if system.is_null() {
             return ffi::SQLITE_ERROR;
         }
+
         // The other methods are about sleep, randomness and libraries, and ignore their receiver.
         let ours = ffi::sqlite3_vfs {
             szOsFile: File::BYTES,
@@ -167,10 +180,12 @@ unsafe extern "C" fn open_file(
 ) -> c_int {
     // SAFETY: SQLite passes memory for a file. `flags_out` is null or a place for a number.
     unsafe {
+        // SQLite closes a file that has methods, even if its opening has failed.
         (*file).pMethods = ptr::null();
         if !flags_out.is_null() {
             flags_out.write(flags);
         }
+
         match name.is_null() {
             #[cfg(target_os = "linux")]
             true => temporary::open(file, false),
@@ -241,6 +256,7 @@ unsafe extern "C" fn ask(
         };
         (action, &*rules.cast::<Rules>())
     };
+
     let verdict = || {
         uses::note(&action);
         rules.verdict(&action)

@@ -56,12 +56,14 @@ pub(crate) fn set_hook(
         // SAFETY: SQLite passes the box below, once.
         drop(unsafe { Box::from_raw(hook.cast::<PreupdateHook>()) });
     }
+
     // SAFETY: the connection is open, and no call of SQLite is running on it. It owns the box, and
     // frees it when it closes or gets the next one, which no hook then points to.
     unsafe {
         let handle = connection.handle();
         ffi::sqlite3_preupdate_hook(handle, None, ptr::null_mut());
         let Some(hook) = hook else { return Ok(()) };
+
         let hook = Box::into_raw(Box::new(hook)).cast();
         let owned = ffi::sqlite3_set_clientdata(handle, NAME.as_ptr(), hook, Some(free));
         check(owned)?;
@@ -85,6 +87,7 @@ unsafe extern "C" fn call(
     let (Some(b"main"), Some(table)) = (database, table) else {
         return;
     };
+
     let change = Preupdate {
         table,
         old: (operation != ffi::SQLITE_INSERT).then_some(RowImage {
@@ -98,6 +101,8 @@ unsafe extern "C" fn call(
             read: ffi::sqlite3_preupdate_new,
         }),
     };
+
+    // The hook has no way to return an error, and must not miss a change silently.
     if catch_unwind(AssertUnwindSafe(|| hook(&change))).is_err() {
         // SAFETY: the connection is open.
         unsafe { ffi::sqlite3_interrupt(handle) };
@@ -117,6 +122,7 @@ unsafe fn value_of<'a>(value: *mut ffi::sqlite3_value) -> Option<ValueRef<'a>> {
             Ok(length) if !start.is_null() => Some(slice::from_raw_parts(start, length)),
             _ => None,
         };
+
         Some(match ffi::sqlite3_value_type(value) {
             ffi::SQLITE_INTEGER => ValueRef::Integer(ffi::sqlite3_value_int64(value)),
             ffi::SQLITE_FLOAT => ValueRef::Real(ffi::sqlite3_value_double(value)),

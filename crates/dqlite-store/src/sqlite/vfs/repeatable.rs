@@ -20,25 +20,30 @@ type Function = unsafe extern "C" fn(*mut sqlite3_context, c_int, *mut *mut sqli
 pub(super) fn add(connection: &Connection) -> Result<()> {
     let functions: [(&CStr, c_int, Function); 2] =
         [(c"random", 0, random), (c"randomblob", 1, random_blob)];
-    functions
-        .into_iter()
-        .try_for_each(|(name, arguments, function)| {
-            let (flags, no_data) = (ffi::SQLITE_UTF8 | ffi::SQLITE_INNOCUOUS, ptr::null_mut());
-            // SAFETY: the connection is open, and the function takes this number of arguments.
-            check(unsafe {
-                let (handle, name, scalar) = (connection.handle(), name.as_ptr(), Some(function));
-                ffi::sqlite3_create_function_v2(
-                    handle, name, arguments, flags, no_data, scalar, None, None, None,
-                )
-            })
-        })
+    let flags = ffi::SQLITE_UTF8 | ffi::SQLITE_INNOCUOUS;
+    let no_data = ptr::null_mut();
+
+    for (name, arguments, function) in functions {
+        // SAFETY: the connection is open, and the function takes this number of arguments.
+        check(unsafe {
+            let (handle, name, scalar) = (connection.handle(), name.as_ptr(), Some(function));
+            ffi::sqlite3_create_function_v2(
+                handle, name, arguments, flags, no_data, scalar, None, None, None,
+            )
+        })?;
+    }
+    Ok(())
 }
 
 pub(super) unsafe extern "C" fn current_time(_: *mut ffi::sqlite3_vfs, time: *mut i64) -> c_int {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let milliseconds = now.unwrap_or_default().as_millis().try_into();
-    let mut now = (UNIX_EPOCH_MS.saturating_add(milliseconds.unwrap_or(i64::MAX))).to_le_bytes();
+    let since_epoch = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let unix_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
+
+    let mut now = UNIX_EPOCH_MS.saturating_add(unix_ms).to_le_bytes();
     exchange(Source::Clock, &mut now);
+
     // SAFETY: SQLite passes a place for the answer.
     unsafe { time.write(i64::from_le_bytes(now)) };
     ffi::SQLITE_OK
@@ -49,6 +54,7 @@ unsafe extern "C" fn random(call: *mut sqlite3_context, _: c_int, _: *mut *mut s
     // SAFETY: the buffer has this length.
     unsafe { ffi::sqlite3_randomness(8, bytes.as_mut_ptr().cast()) };
     exchange(Source::Random, &mut bytes);
+
     // `abs()` fails for the smallest integer.
     let number = i64::from_le_bytes(bytes).max(-i64::MAX);
     // SAFETY: SQLite passes the context of this call.
@@ -69,10 +75,12 @@ unsafe extern "C" fn random_blob(
         let Some(length) = length.ok().filter(|length| *length <= limit) else {
             return ffi::sqlite3_result_error_toobig(call);
         };
+
         let block = ffi::sqlite3_malloc(length);
         if block.is_null() {
             return ffi::sqlite3_result_error_nomem(call);
         }
+
         ffi::sqlite3_randomness(length, block);
         let bytes = slice::from_raw_parts_mut(block.cast(), length.unsigned_abs() as usize);
         exchange(Source::Random, bytes);

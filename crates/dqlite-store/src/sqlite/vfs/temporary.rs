@@ -40,8 +40,12 @@ pub(crate) fn vacuum_into_temporary_file(
 ) -> rusqlite::Result<fs::File> {
     OUTPUT.set(Some(Vec::new()));
     let vacuumed = sqlite.execute_batch("VACUUM main INTO '/vacuum'");
+    // The mode ends also after an error, or the next connection of this thread would get a
+    // temporary file as its main file.
     let output = OUTPUT.take().and_then(|mut files| files.pop());
-    vacuumed.map(|()| output.expect("VACUUM INTO opens a database"))
+
+    vacuumed?;
+    Ok(output.expect("VACUUM INTO opens a database"))
 }
 
 /// Returns true while the database and the journal of a `VACUUM INTO` are temporary files.
@@ -59,6 +63,7 @@ struct File {
 /// `file` is SQLite's memory for a new file, with the size and the alignment of a main file.
 pub(super) unsafe fn open(file: *mut sqlite3_file, is_output: bool) -> c_int {
     const { assert!(size_of::<File>() <= size_of::<main_file::File>()) };
+
     let Some(content) = TemporaryFile::create().map(Box::new) else {
         return ffi::SQLITE_CANTOPEN;
     };
@@ -68,6 +73,7 @@ pub(super) unsafe fn open(file: *mut sqlite3_file, is_output: bool) -> c_int {
         };
         OUTPUT.set(Some(vec![output]));
     }
+
     let base = sqlite3_file {
         pMethods: &raw const METHODS,
     };

@@ -84,6 +84,7 @@ fn update(state: &mut impl State, call: &Context<'_>, weight: i8) -> Result<()> 
 impl State for Moments {
     fn update(&mut self, call: &Context<'_>, weight: i8) -> Result<()> {
         let value = real(call, 0)?;
+        // The range does not contain NaN either.
         if !(..=MAX_MAGNITUDE).contains(&value.abs()) {
             return Err(invalid(format_args!(
                 "a variance needs numbers of at most {MAX_MAGNITUDE:e}, not {value:e}"
@@ -101,10 +102,17 @@ struct Bits {
 }
 
 impl Bits {
+    /// The number whose bits `is_set` chooses, by how many values have each bit.
     fn combined(&self, is_set: impl Fn(i64) -> bool) -> Value {
-        let append = |bits: i64, ones: &i64| bits << 1 | i64::from(is_set(*ones));
-        let bits = self.ones.iter().rev().fold(0, append);
-        (self.count > 0).then_some(bits).into()
+        if self.count <= 0 {
+            return Value::Null;
+        }
+
+        let mut bits = 0_i64;
+        for (bit, ones) in self.ones.iter().enumerate() {
+            bits |= i64::from(is_set(*ones)) << bit;
+        }
+        Value::Integer(bits)
     }
 }
 

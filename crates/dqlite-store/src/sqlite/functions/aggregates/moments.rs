@@ -40,6 +40,7 @@ impl Moments {
                 spread.add_product(-left, *right);
             }
         }
+
         // Only products below the range of floats are rounded, and can make it negative.
         let spread = spread.0.iter().fold(0.0, |sum, part| sum + part).max(0.0);
         (degrees > 0.0).then(|| spread / (self.count * degrees))
@@ -65,6 +66,7 @@ impl ExactSum {
 
     fn add_product(&mut self, left: f64, right: f64) {
         let product = left * right;
+        // The fused operation rounds once, so it gives exactly what the product has lost.
         self.add(left.mul_add(right, -product));
         self.add(product);
     }

@@ -24,9 +24,11 @@ impl Moment {
     /// Reads `YYYY-MM-DD`, which a blank or `T` and a time may follow.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
+
         let mut fields = date.splitn(3, '-');
         let year = number(fields.next()?)?;
         let (month, day) = (number(fields.next()?)?, number(fields.next()?)?);
+
         let midnight = Self::of_date(year, month, day)?;
         Self::new(midnight.microseconds() + Self::parse_time(time)?.microseconds())
     }
@@ -35,10 +37,13 @@ impl Moment {
     pub(super) fn parse_time(text: &str) -> Option<Self> {
         let time = text.split(['+', '-', 'Z']).next()?;
         let (time, fraction) = time.split_once('.').unwrap_or((time, ""));
+
         let mut fields = time.splitn(3, ':').map(number::<u8>);
         let (hour, minute) = (fields.next()??, fields.next()??);
         let second = fields.next().unwrap_or(Some(0))?;
+        // The fraction is cut or filled to six digits, so `.5` is 500,000 microseconds.
         let nanoseconds = number::<u32>(&format!("{fraction:0<6.6}"))? * 1000;
+
         let moment = UtcDateTime::new(1970, 1, 1, hour, minute, second, nanoseconds);
         moment.ok().map(Self)
     }

@@ -67,10 +67,12 @@ fn local(call: &Context<'_>, index: usize) -> Result<Option<Moment>> {
     let Some(moment) = date_time(call, index) else {
         return Ok(None);
     };
+
     let (wanted, stored) = (text(call, index + 1)?, text(call, index + 2)?);
     if wanted.is_empty() || wanted == stored {
         return Ok(Some(moment));
     }
+
     let seconds = time_zone::shift(moment.seconds(), &stored, &wanted)?;
     moved(moment, seconds * SECOND).map(Some)
 }
@@ -120,11 +122,15 @@ fn sum(call: &Context<'_>, when: usize, by: usize, sign: i64) -> Result<Value> {
         return Ok(Value::Null);
     };
     let by = duration(call, by)?;
-    Ok(Value::Text(if text(call, when)?.contains(':') {
+
+    let has_time = text(call, when)?.contains(':');
+    let result = if has_time {
         moved(moment, by.saturating_mul(sign))?.text()
     } else {
-        moved(moment, by.div_euclid(DAY).saturating_mul(DAY * sign))?.date_text()
-    }))
+        let days = by.div_euclid(DAY);
+        moved(moment, days.saturating_mul(DAY * sign))?.date_text()
+    };
+    Ok(Value::Text(result))
 }
 
 #[expect(
@@ -144,7 +150,10 @@ fn moved(moment: Moment, microseconds: i64) -> Result<Moment> {
 }
 
 fn checked(microseconds: Option<i64>) -> Result<Value> {
-    (microseconds.map(Value::Integer)).ok_or_else(|| invalid("integer overflow"))
+    match microseconds {
+        Some(microseconds) => Ok(Value::Integer(microseconds)),
+        None => Err(invalid("integer overflow")),
+    }
 }
 
 fn unsupported(name: &str) -> Error {

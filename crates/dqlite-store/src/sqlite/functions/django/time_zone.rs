@@ -23,6 +23,7 @@ pub(super) fn shift(local: i64, stored: &str, wanted: &str) -> Result<i64> {
     let (wanted, added) = split_offset(wanted).unwrap_or((wanted, 0));
     let from = load(stored)?;
     let to = load(if wanted.is_empty() { stored } else { wanted })?;
+
     let to_utc = added - offset_of_local(&from, local + added)?;
     Ok(to_utc + offset(&to, local + to_utc)?)
 }
@@ -34,8 +35,10 @@ fn split_offset(name: &str) -> Option<(&str, i64)> {
     let (sign, digits) = offset.split_at(1);
     let (hours, minutes) = digits.split_once(':').or(digits.split_at_checked(2))?;
     let minutes = if minutes.is_empty() { "0" } else { minutes };
+
     let minutes = i64::from(number::<u8>(hours)?) * 60 + i64::from(number::<u8>(minutes)?);
-    Some((name, minutes * if sign == "-" { -60 } else { 60 }))
+    let seconds = minutes * 60;
+    Some((name, if sign == "-" { -seconds } else { seconds }))
 }
 
 fn offset(zone: &TimeZone, utc: i64) -> Result<i64> {
@@ -56,12 +59,15 @@ fn load(name: &str) -> Result<Arc<TimeZone>> {
     if let Some(zone) = (LOADED.read().unwrap_or_else(PoisonError::into_inner)).get(name) {
         return Ok(Arc::clone(zone));
     }
+
     let zone = read(name).ok_or_else(|| {
         invalid(format_args!(
             "no such time zone: {name:.MAX_NAME_BYTES$}; check the name, and that the node's \
              system has the package tzdata"
         ))
     })?;
+
+    // Another thread may have read the zone meanwhile, and its copy stays.
     let mut loaded = LOADED.write().unwrap_or_else(PoisonError::into_inner);
     let zone = loaded.entry(name.to_owned()).or_insert(zone.into());
     Ok(Arc::clone(zone))
@@ -71,11 +77,13 @@ fn read(name: &str) -> Option<TimeZone> {
     if matches!(name, "" | "UTC") {
         return Some(TimeZone::utc());
     }
+
     // This keeps a client inside the directory, and from `localtime`, which differs between nodes.
     let is_part = |part: &str| part.starts_with(|first: char| first.is_ascii_uppercase());
     if name.len() > MAX_NAME_BYTES || !name.split('/').all(is_part) {
         return None;
     }
+
     let directory = env::var_os("TZDIR").map_or_else(|| DEFAULT_DIRECTORY.into(), PathBuf::from);
     TimeZone::from_tz_data(&fs::read(directory.join(name)).ok()?).ok()
 }
