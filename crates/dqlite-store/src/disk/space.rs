@@ -51,7 +51,6 @@ const fn locate(slot: u32) -> (usize, u64) {
 }
 
 impl Slots {
-    /// Returns true if the set had the slot.
     pub(super) fn contains(&self, slot: u32) -> bool {
         let (index, bit) = locate(slot);
         self.word(index) & bit != 0
