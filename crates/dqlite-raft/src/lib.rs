@@ -16,8 +16,6 @@
 
 mod boot_clock;
 mod compaction;
-#[expect(unsafe_code, reason = "a function that raft calls instead of its own")]
-mod crash_trace;
 mod disk_writes;
 #[expect(unsafe_code, reason = "the C interface of raft")]
 mod driver;
@@ -26,18 +24,14 @@ mod event_loop;
 mod follower_lease;
 mod followers;
 mod handle;
-#[expect(unsafe_code, reason = "the C library's heap")]
-mod heap;
 mod interface;
-#[expect(unsafe_code, reason = "memory that raft owns or frees")]
-mod memory;
+#[expect(unsafe_code, reason = "the C interface of raft")]
+mod libdqlite;
 #[expect(unsafe_code, reason = "calls of the C library")]
 pub mod memory_advice;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
 mod promise;
-#[expect(unsafe_code, reason = "raft's structures for messages")]
-mod raw_message;
 mod simulation;
 mod stamp;
 mod status;

@@ -16,7 +16,7 @@ use dqlite_log::{Entry, EntryKind};
 use dqlite_raft_sys as sys;
 
 use super::Driver;
-use crate::memory;
+use crate::libdqlite::memory;
 use crate::status::{Member, Peer, Role};
 
 impl Driver {

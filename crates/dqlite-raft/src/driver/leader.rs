@@ -9,7 +9,7 @@ use super::{Driver, Phase};
 use crate::error::Error;
 use crate::followers::{Follower, PART_BYTES};
 use crate::interface::Done;
-use crate::memory::{Buffer, ENTRY_ALIGNMENT};
+use crate::libdqlite::memory::{Buffer, ENTRY_ALIGNMENT};
 use crate::status::State;
 
 /// The pause between two entries that only let a snapshot begin.

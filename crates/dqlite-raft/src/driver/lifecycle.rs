@@ -15,11 +15,11 @@ use super::leader::{self, Leadership};
 use super::lease::Lease;
 use super::snapshots::{self, Snapshots};
 use super::write_queue::WriteQueue;
-use super::{Driver, Parts, Phase, io_table, milliseconds};
+use super::{Driver, Parts, Phase, callbacks, milliseconds};
 use crate::error::Error;
-use crate::heap;
 use crate::interface::{Config, Snapshot};
-use crate::memory::{self, Guarded};
+use crate::libdqlite::heap;
+use crate::libdqlite::memory::{self, Guarded};
 use crate::status::{Member, Role};
 
 /// Raft asks for a snapshot again after this time. A member that has its ticket ignores it.
@@ -75,7 +75,7 @@ impl Running {
         // SAFETY: the structures belong to the driver, which stays in place until raft is closed.
         // Raft copies the address.
         driver.check(unsafe {
-            io.write(io_table::table(&driver));
+            io.write(callbacks::table(&driver));
             fsm.write(snapshots::state_machine(&driver));
             (*raft).data = driver.as_data();
             sys::raft_init(raft, io, fsm, driver.config.own.id, address.as_ptr())

@@ -8,7 +8,7 @@ use dqlite_raft_sys as sys;
 
 use super::Driver;
 use crate::followers::features;
-use crate::memory::{self, Configuration};
+use crate::libdqlite::memory::{self, Configuration};
 
 impl Driver {
     /// Lets raft forget how far such a member is. A late answer can have the same effect, which

@@ -4,11 +4,12 @@
 //! take `&self`, and hold no borrow of a cell while they call raft. They only record what has
 //! happened. [`Driver::settle`] acts on it, each time before the event loop sleeps.
 
+mod callbacks;
+mod changes;
 mod commit_notices;
 mod disk;
 mod elections;
 mod incoming_snapshot;
-mod io_table;
 mod leader;
 mod lease;
 mod lifecycle;
@@ -16,7 +17,6 @@ mod lost_log;
 mod offers;
 mod promotion;
 mod receive;
-mod requests;
 mod self_test;
 mod send;
 mod send_queue;
@@ -50,7 +50,7 @@ use self::write_queue::WriteQueue;
 use crate::error::Error;
 use crate::followers::Follower;
 use crate::interface::{Config, Host, Snapshot, StateMachine};
-use crate::memory;
+use crate::libdqlite::memory;
 use crate::status::{Member, Peer, State, Status, View};
 
 /// What a driver is made of.

@@ -16,7 +16,7 @@ use super::{Call, Driver};
 use crate::error::Error;
 use crate::followers::features;
 use crate::interface::{Snapshot, Ticket};
-use crate::memory::{self, Configuration};
+use crate::libdqlite::memory::{self, Configuration};
 use crate::status::Peer;
 
 /// No snapshot begins like this: its first word is its format.

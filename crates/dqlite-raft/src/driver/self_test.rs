@@ -9,7 +9,7 @@ use dqlite_raft_sys as sys;
 use super::lifecycle::SNAPSHOT_REMINDER;
 use super::{Driver, milliseconds};
 use crate::error::Error;
-use crate::memory::{Buffer, Configuration, Guarded};
+use crate::libdqlite::memory::{Buffer, Configuration, Guarded};
 use crate::status::{Member, Role};
 
 impl Driver {

@@ -17,7 +17,7 @@ use super::write_queue::{Report, Request};
 use super::{Driver, Phase};
 use crate::compaction::{AppliedLog, Compaction, UNWANTED_ENTRY_BYTES};
 use crate::error::Error;
-use crate::memory;
+use crate::libdqlite::memory;
 
 /// How often the state machine is asked for the limits of the log.
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);

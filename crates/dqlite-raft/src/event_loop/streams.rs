@@ -13,7 +13,7 @@ use nix::poll::{PollFd, PollFlags, ppoll};
 
 use crate::driver::{Driver, NewStream, SendQueue};
 use crate::error::Error;
-use crate::heap;
+use crate::libdqlite::heap;
 use crate::status::Peer;
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -8,7 +8,7 @@ use dqlite_raft_sys as sys;
 use super::{Call, Driver};
 use crate::error::Error;
 use crate::interface::{Change, Done};
-use crate::memory::{self, Guarded};
+use crate::libdqlite::memory::{self, Guarded};
 use crate::status::{Peer, Role, State};
 
 /// A request that raft has accepted. Its `data` owns this.

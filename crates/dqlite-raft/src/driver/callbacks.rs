@@ -16,8 +16,8 @@ use dqlite_raft_sys as sys;
 use super::incoming_snapshot::Incoming;
 use super::write_queue::{Append, Request};
 use super::{Driver, Phase};
-use crate::memory::{self, Buffer, Configuration};
-use crate::raw_message;
+use crate::libdqlite::memory::{self, Buffer, Configuration};
+use crate::libdqlite::messages;
 use crate::status::Peer;
 
 pub(super) fn table(driver: &Driver) -> sys::raft_io {
@@ -61,7 +61,7 @@ impl Driver {
     pub(super) fn deliver(&self, sender: &Peer, message: &Message<'_>) {
         // Raft asserts that the sender of a message has an id.
         if let (1.., Ok(address)) = (sender.id, memory::c_string(sender.address.as_str())) {
-            let mut raw = raw_message::build(sender.id, &address, message);
+            let mut raw = messages::build(sender.id, &address, message);
             // SAFETY: raft's own function and table. What the message borrows outlives the call.
             unsafe { self.library.entry_points().1(self.library.io.as_ptr(), &raw mut raw) };
         }
@@ -97,7 +97,7 @@ unsafe extern "C" fn load(
     count: *mut usize,
 ) -> c_int {
     let raw =
-        |it: Entry| raw_message::raw_entry(&it, Buffer::of(&it.data).into_raw(), ptr::null_mut());
+        |it: Entry| messages::raw_entry(&it, Buffer::of(&it.data).into_raw(), ptr::null_mut());
     // SAFETY: raft passes this table, and places for all results. It frees them.
     unsafe {
         let driver = Driver::of(io);
@@ -171,7 +171,7 @@ unsafe extern "C" fn send(
         // The message moves between threads with the driver, and a plain pointer is not `Send`.
         let request = AtomicPtr::new(request);
         let done = Box::new(move |_: &Driver| sent(request.into_inner(), 0));
-        Driver::of(io).send(Peer { id, address }, raw_message::read(message), done);
+        Driver::of(io).send(Peer { id, address }, messages::read(message), done);
     }
     0
 }
@@ -190,7 +190,7 @@ unsafe extern "C" fn append(
         let driver = Driver::of(io);
         driver.write_queue.push(Request::Append(Append {
             first_index: driver.last_index() + 1 - u64::from(count),
-            entries: raw_message::entries(entries, count),
+            entries: messages::entries(entries, count),
             report: Box::new(move |code| stored(request.cast(), code)),
         }));
     }

@@ -10,7 +10,7 @@ use dqlite_log::snapshot::Description;
 use dqlite_log::{Entry, EntryKind, Position};
 use dqlite_raft_sys as sys;
 
-use crate::memory::{self, Buffer, Configuration};
+use super::memory::{self, Buffer, Configuration};
 
 /// # Safety
 /// `first` points to so many valid entries, whose data stays unchanged for `'a`.
