@@ -374,8 +374,11 @@ unsafe extern "C" {
         id: u64,
         done: unsafe extern "C" fn(*mut raft_request),
     ) -> c_int;
+}
 
-    // The rest is not in raft's header.
+// These functions are not in raft's header, so any release may change them. Only
+// `dqlite-raft/src/libdqlite/private.rs` calls them, and the self-test beside it checks each.
+unsafe extern "C" {
     pub fn logTermOf(log: *mut c_void, index: u64) -> u64;
     pub fn membershipFetchLastCommittedConfiguration(
         raft: *mut raft,

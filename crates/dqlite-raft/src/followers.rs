@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_log::message::MAX_DATA_BYTES;
+use dqlite_log::message::{AppendResult, MAX_DATA_BYTES};
 
 use crate::follower_lease::FollowerLease;
 
@@ -81,7 +81,7 @@ pub(crate) struct Follower {
     pub(crate) features: Option<u64>,
     pub(crate) lease: FollowerLease,
     /// The last entry that it has reported as stored, and the last commit notice that it got.
-    pub(crate) stored: u64,
+    stored: u64,
     noticed: u64,
     queued_messages: u32,
     queued_bytes: u64,
@@ -105,6 +105,17 @@ impl Follower {
         self.lease = FollowerLease::default();
         (self.catch_up, self.features, self.last_large) = (None, None, None);
         (self.stored, self.noticed) = (0, 0);
+    }
+
+    /// Records an answer of this term. Returns true if it is the first one in the term, or the
+    /// first since the stream to the follower has ended.
+    pub(crate) const fn note_answer(&mut self, answer: &AppendResult) -> bool {
+        let is_first = self.features.is_none();
+        self.features = Some(answer.features);
+        if answer.rejected == 0 {
+            self.stored = answer.last_index;
+        }
+        is_first
     }
 
     /// The follower has installed a snapshot up to this index. The leader may have taken newer ones

@@ -1,10 +1,10 @@
 //! A safe interface to the raft of Canonical's libdqlite.
 //!
-//! Consensus is libdqlite's. It does all input and output through the table `raft_io`, which this
-//! crate fills with the files and messages of `dqlite-log`:
+//! Consensus is libdqlite's. It does all input and output through callbacks, which this crate
+//! serves with the files and messages of `dqlite-log`:
 //!
 //! ```text
-//! any thread ─► Raft ─► calls ─► driver ◄─► libdqlite's raft
+//! any thread ─► Raft ─► calls ─► driver ◄─► libdqlite ◄─► raft in C
 //!                ▲                │ │ ├──► StateMachine
 //!                └──── Status ────┘ │ └──► Host: clocks, new streams
 //!                                   ▼
@@ -13,11 +13,14 @@
 //!
 //! The driver decides, and queues writes and messages. The event loop carries them out with threads
 //! and sockets. A [`Simulation`] takes the place of the loop, so a test decides what happens when.
+//!
+//! Only the module `libdqlite` touches the C library. The driver is safe code, and
+//! `driver/rules.rs` lists the rules that it adds to raft. `driver/lease.rs` explains what stops
+//! the reads of a deposed leader.
 
 mod boot_clock;
 mod compaction;
 mod disk_writes;
-#[expect(unsafe_code, reason = "the C interface of raft")]
 mod driver;
 mod error;
 mod event_loop;

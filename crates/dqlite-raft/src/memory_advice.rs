@@ -2,6 +2,8 @@
 
 use std::hint::black_box;
 
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
 /// The size of a page of the system.
 pub fn page_bytes() -> usize {
     // SAFETY: the call takes only a number.
@@ -12,7 +14,9 @@ pub fn page_bytes() -> usize {
 pub fn use_huge_page(block: &mut [u8]) {
     // SAFETY: this advice changes no contents.
     unsafe { libc::madvise(block.as_mut_ptr().cast(), block.len(), libc::MADV_HUGEPAGE) };
+    // The first write lets the kernel choose the page.
     block[0] = black_box(0);
+
     // The kernel would later fill released parts again, to restore the huge page.
     // SAFETY: as above.
     unsafe {
@@ -30,9 +34,30 @@ pub fn release<const N: usize>(buffers: &mut [&mut [u8; N]]) {
     for run in buffers.chunk_by_mut(|one, next| one.as_ptr_range().end == next.as_ptr()) {
         let (start, bytes) = (run[0].as_mut_ptr(), run.len() * N);
         assert!(start.addr().is_multiple_of(page_bytes()) && bytes.is_multiple_of(page_bytes()));
+
         // SAFETY: the call has the effect of a write to exactly these borrowed bytes.
         unsafe { libc::madvise(start.cast(), bytes, libc::MADV_DONTNEED) };
     }
+}
+
+/// Zeros for the data of a message, with huge pages if there are many.
+pub(crate) fn zeros(bytes: usize) -> Vec<u8> {
+    let mut zeros = vec![0_u8; bytes];
+    prefer_huge_pages(zeros.as_mut_ptr(), bytes);
+    zeros
+}
+
+/// Asks for huge pages in those parts of a new block that can hold a whole one.
+pub(crate) fn prefer_huge_pages(block: *mut u8, bytes: usize) {
+    let before_first = block.addr().wrapping_neg() % HUGE_PAGE_BYTES;
+    let huge_pages = bytes.saturating_sub(before_first) / HUGE_PAGE_BYTES;
+    if huge_pages == 0 {
+        return;
+    }
+
+    let first = block.wrapping_add(before_first).cast();
+    // SAFETY: this advice changes no contents. If it is refused, the block has small pages.
+    unsafe { libc::madvise(first, huge_pages * HUGE_PAGE_BYTES, libc::MADV_HUGEPAGE) };
 }
 
 #[cfg(test)]

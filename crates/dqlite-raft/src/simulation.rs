@@ -8,7 +8,7 @@ use dqlite_log::message::{Decoder, Frame, Message};
 use dqlite_log::{SimulatedDirectory, Writer};
 use fastrand::Rng;
 
-use crate::driver::{Call, LogWrite, Parts, Running, SendQueue, SnapshotJob};
+use crate::driver::{Call, Driver, LogWrite, Parts, SendQueue, SnapshotJob};
 use crate::error::Error;
 use crate::status::Peer;
 
@@ -20,7 +20,7 @@ pub struct Simulation {
     /// The running write borrows entries of raft, so it is dropped before the driver.
     write: Option<LogWrite>,
     snapshot: Option<SnapshotJob>,
-    driver: Running,
+    driver: Driver,
     writer: Writer,
     random: Rng,
 }
@@ -43,7 +43,7 @@ impl Simulation {
         disk: SimulatedDirectory,
         mut random: Rng,
     ) -> Result<Self, Error> {
-        let (driver, writer) = Running::start(parts, Arc::new(disk), random.fork())?;
+        let (driver, writer) = Driver::start(parts, Arc::new(disk), random.fork())?;
         Ok(Self {
             write: None,
             snapshot: None,

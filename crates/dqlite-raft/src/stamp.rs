@@ -6,12 +6,26 @@
 
 use std::time::Duration;
 
+use dqlite_log::message::AppendResult;
+
+/// The term that marks an answer as a [`LeaseRequest`]. No leader has this term, so every raft
+/// ignores such an answer, also that of an upstream node.
+const LEASE_REQUEST_TERM: u64 = 0;
 /// The bits of an answer's features below the stamp.
 const SHIFT: u32 = 40;
 /// Stamps repeat after so many milliseconds, 4.6 hours. 0 means that there is none.
 const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
 
 /// A leader's request for a lease.
+///
+/// Libdqlite has no message for it. So it travels in the fields of an answer:
+///
+/// | field | content |
+/// |---|---|
+/// | `term` | [`LEASE_REQUEST_TERM`] |
+/// | `rejected` | the term of the leader |
+/// | `last_index` | the stamp |
+/// | `features` | the length of the promise in milliseconds, or 0 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseRequest {
     pub(crate) stamp: u64,
@@ -19,15 +33,38 @@ pub(crate) struct LeaseRequest {
     pub(crate) promise: Option<Duration>,
 }
 
+impl LeaseRequest {
+    /// The message with which the leader of this term asks.
+    pub(crate) fn encode(self, term: u64) -> AppendResult {
+        let promise_ms = self.promise.unwrap_or_default().as_millis();
+        AppendResult {
+            term: LEASE_REQUEST_TERM,
+            rejected: term,
+            last_index: self.stamp,
+            features: u32::try_from(promise_ms).unwrap_or(u32::MAX).into(),
+        }
+    }
+
+    /// The term of the leader and its request. `None` if the message is a real answer.
+    pub(crate) fn decode(message: &AppendResult) -> Option<(u64, Self)> {
+        if message.term != LEASE_REQUEST_TERM {
+            return None;
+        }
+
+        let promise = match u32::try_from(message.features) {
+            Ok(0) | Err(_) => None,
+            Ok(promise_ms) => Some(Duration::from_millis(promise_ms.into())),
+        };
+        // The follower returns the stamp among its flags, so no other bit may be set.
+        let stamp = message.last_index >> SHIFT << SHIFT;
+        Some((message.rejected, Self { stamp, promise }))
+    }
+}
+
 /// The stamp of a time on the leader's clock, in the bits that it has in an answer.
 pub(crate) fn of(time: Duration) -> u64 {
     let number = u64::try_from(time.as_millis() % PERIOD_MS).expect("less than the period");
     (number + 1) << SHIFT
-}
-
-/// The bits of this word that belong to a stamp.
-pub(crate) const fn within(word: u64) -> u64 {
-    word >> SHIFT << SHIFT
 }
 
 /// The latest time until `limit` that has the stamp in these features, if they have one.

@@ -12,25 +12,30 @@ use super::Driver;
 const WANTED_TIME: Duration = Duration::from_secs(10);
 
 impl Driver {
+    /// Returns true if the next answer of this follower asks for notices.
     pub(super) fn wants_commit_notices(&self) -> bool {
         let now = self.host.instant();
+        let wanted_until = &self.following.wants_commits_until;
         if self.shared.wants_commits.swap(false, Ordering::Relaxed) {
-            self.wants_commits_until.set(Some(now + WANTED_TIME));
+            wanted_until.set(Some(now + WANTED_TIME));
         }
-        self.wants_commits_until.get().is_some_and(|it| now < it)
+        wanted_until.get().is_some_and(|until| now < until)
     }
 
-    /// No notice is sent while entries are uncommitted, because their commit brings the next one.
     pub(super) fn send_commit_notices(&self) {
-        let committed = self.read(|raft| raft.commit_index);
-        if !self.may_propose() || committed != self.last_index() {
+        // No notice is sent while entries are uncommitted: their commit brings the next one.
+        let committed = self.raft.commit_index();
+        if !self.may_propose() || committed != self.raft.last_index() {
             return;
         }
-        for member in self.members.borrow().iter() {
-            let is_due = (self.followers.borrow_mut().get_mut(&member.id))
-                .is_some_and(|follower| follower.take_commit_notice(committed));
+
+        for member in self.published.members().iter() {
+            let is_due = match self.followers.borrow_mut().get_mut(&member.id) {
+                Some(follower) => follower.take_commit_notice(committed),
+                None => false,
+            };
             if is_due {
-                self.send_heartbeat(member.into());
+                self.send_early_heartbeat(member.into());
             }
         }
     }

@@ -1,96 +1,143 @@
-//! Stores term and vote, observes all writes, and keeps a node with a bad disk from being elected.
+//! Stores the term and the vote, and tells the host how all writes are getting on.
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
-use dqlite_raft_sys as sys;
+use dqlite_log::{Directory, Metadata};
 
 use super::Driver;
 use crate::disk_writes::{DiskFitness, WriteFailure};
 use crate::error::Error;
 use crate::followers::Follower;
-use crate::status::{Member, Role};
+use crate::status::Role;
 
-/// A node with a doubtful disk lets the others try for so many election timeouts.
-const HEAD_START: u32 = 6;
+pub(super) struct Disk {
+    pub(super) directory: Arc<dyn Directory>,
+    /// The term and the vote on the disk.
+    metadata: Cell<Metadata>,
+    /// True once this node has tried to create both files for the term and the vote.
+    has_tried_both_files: Cell<bool>,
+}
 
-impl Driver {
-    /// Returns true if this node may ask the others whether they would vote for it.
-    ///
-    /// A majority with sound disks can elect one of its own. Without one, nothing can be committed.
-    pub(super) fn may_stand(&self) -> bool {
-        let now = self.host.instant();
-        let since = self.candidate_since.get().unwrap_or(now);
-        self.candidate_since.set(Some(since));
-        match self.host.disk() {
-            DiskFitness::Sound => true,
-            DiskFitness::Doubtful => now - since >= self.config.election_timeout * HEAD_START,
-            DiskFitness::Unwritable => false,
+impl Disk {
+    pub(super) fn new(directory: Arc<dyn Directory>, metadata: Metadata) -> Self {
+        Self {
+            directory,
+            metadata: Cell::new(metadata),
+            has_tried_both_files: Cell::new(false),
         }
     }
 
+    pub(super) const fn term(&self) -> u64 {
+        self.metadata.get().term()
+    }
+
+    /// The node that has got the vote of the stored term, or 0.
+    pub(super) const fn vote(&self) -> u64 {
+        self.metadata.get().vote()
+    }
+}
+
+impl Driver {
     pub(super) fn is_unwritable(&self) -> bool {
         self.host.disk() == DiskFitness::Unwritable
     }
 
-    /// Notices the end of an election, and what the followers say of their disks.
-    pub(super) fn watch_disks(&self) {
-        if self.read(|raft| raft.state) != sys::RAFT_CANDIDATE {
-            self.candidate_since.set(None);
-        }
-        let (members, followers) = (self.members.borrow(), self.followers.borrow());
-        let voters = members.iter().filter(|member| member.role == Role::Voter);
-        let is_unwritable =
-            |it: &&Member| followers.get(&it.id).is_some_and(Follower::is_unwritable);
-        let unwritable = voters.clone().filter(is_unwritable);
-        let blocks = 2 * unwritable.clone().count() >= voters.count();
-        let addresses = unwritable.filter(|_| blocks).map(|it| it.address.clone());
-        self.shared.disk_writes.lock().blocking_voters = addresses.collect();
-    }
+    /// Returns true if the term and the vote are durable. Otherwise the node has failed.
+    pub(super) fn store_term_and_vote(&self, term: u64, vote: u64) -> bool {
+        // A term has one leader only as long as no node goes back, or changes its vote.
+        let (old_term, old_vote) = (self.disk.term(), self.disk.vote());
+        assert!(
+            term >= old_term,
+            "the term goes back from {old_term} to {term}"
+        );
+        assert!(
+            term > old_term || old_vote == 0 || old_vote == vote,
+            "the vote of term {term} changes from {old_vote} to {vote}"
+        );
 
-    /// Returns true if the term and the vote are durable. Raft stops otherwise.
-    pub(super) fn store_vote(&self, term: u64, vote: u64) -> bool {
-        let failed = |reason| self.fail(Error::Other(format!("store the term {term}: {reason}")));
-        self.write_metadata(term, vote).map_err(failed).is_ok()
+        match self.write_metadata(term, vote) {
+            Ok(()) => true,
+            Err(reason) => {
+                self.fail(Error::Other(format!("store the term {term}: {reason}")));
+                false
+            }
+        }
     }
 
     /// The term and the vote go to two files in turn. A full disk would stop raft if the next
     /// election had to create the second one, so the vote is written again now.
     pub(super) fn create_both_metadata(&self) {
-        let stored = self.metadata.get();
-        if stored.term() > 0 && !self.has_both_metadata.replace(true) && !stored.has_both_files() {
+        // A node that has a stored term counts as a former member of a cluster.
+        let stored = self.disk.metadata.get();
+        if stored.term() == 0 || self.disk.has_tried_both_files.get() {
+            return;
+        }
+
+        self.disk.has_tried_both_files.set(true);
+        if !stored.has_both_files() {
             // If the write fails, the other file stays valid.
             let _ = self.write_metadata(stored.term(), stored.vote());
         }
     }
 
+    /// Names the voters that cannot write, if the others are no majority. The host then refuses
+    /// writes, which would otherwise wait until they time out.
+    pub(super) fn publish_blocking_voters(&self) {
+        let (members, followers) = (self.published.members(), self.followers.borrow());
+        let mut voters = 0;
+        let mut unwritable = Vec::new();
+        for voter in members.iter().filter(|it| it.role == Role::Voter) {
+            voters += 1;
+            if followers
+                .get(&voter.id)
+                .is_some_and(Follower::is_unwritable)
+            {
+                unwritable.push(voter.address.clone());
+            }
+        }
+
+        let others_are_majority = 2 * unwritable.len() < voters;
+        if others_are_majority {
+            unwritable.clear();
+        }
+        self.shared.disk_writes.lock().blocking_voters = unwritable;
+    }
+
+    /// A write begins. `bytes` is 0 for all writes but appends.
     pub(super) fn record_write(&self, bytes: u64) {
         let now = self.host.instant();
         self.shared.disk_writes.lock().begin(bytes, now);
     }
 
-    /// `bytes` is 0 for all writes but appends. Those other writes can succeed on a full disk.
     pub(super) fn record_write_end(&self, bytes: u64, result: &io::Result<()>) {
-        let (at, mut writes) = (self.host.instant(), self.shared.disk_writes.lock());
-        writes.end(bytes, at);
-        if result.is_err() || bytes > 0 {
-            writes.failure = result.as_ref().err().map(|reason| WriteFailure {
-                at,
-                bytes,
-                lacks_space: matches!(
-                    reason.kind(),
-                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded
-                ),
-                reason: reason.to_string(),
-            });
+        let now = self.host.instant();
+        let mut writes = self.shared.disk_writes.lock();
+        writes.end(bytes, now);
+
+        match result {
+            Err(reason) => {
+                let kind = reason.kind();
+                writes.failure = Some(WriteFailure {
+                    at: now,
+                    bytes,
+                    lacks_space: matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded),
+                    reason: reason.to_string(),
+                });
+            }
+            // Only an append ends a failure. The other writes can succeed on a full disk.
+            Ok(()) if bytes > 0 => writes.failure = None,
+            Ok(()) => {}
         }
     }
 
     fn write_metadata(&self, term: u64, vote: u64) -> io::Result<()> {
-        let mut metadata = self.metadata.get();
+        let mut metadata = self.disk.metadata.get();
         self.record_write(0);
-        let stored = metadata.store(&*self.directory, term, vote);
+        let stored = metadata.store(&*self.disk.directory, term, vote);
         self.record_write_end(0, &stored);
-        self.metadata.set(metadata);
+        self.disk.metadata.set(metadata);
         stored
     }
 }

@@ -1,135 +1,168 @@
-//! Adds the rules for elections that libdqlite's raft lacks. Raft itself still judges each vote.
-//!
-//! | rule | without it |
-//! |---|---|
-//! | A node neither votes nor stands during its promise. | A replaced leader still has a lease. |
-//! | A node votes once in a term. | A leader that hands over also votes for its successor. |
-//! | A member votes whatever its role. | A new voter that lacks its promotion blocks elections. |
-//! | A refusal tells a newer term. | One voter has the log, the other the term, and none wins. |
-//! | Each election begins with a pre-vote. | A candidate that cannot win ends each term. |
-//! | A node that still hands over does not take over. | Raft stops when it has won. |
-//! | Only voters get an uncommitted term or change. | A non-voter can have the newest log. |
-//! | The only voter begins a new term. | It can write two entries with one term and index. |
+//! Adds the [rules](super::rules) for elections that libdqlite's raft lacks. Raft itself still
+//! judges each vote.
 
+use dqlite_log::EntryKind;
 use dqlite_log::message::{AppendEntries, Message, RequestVote, VoteResult};
-use dqlite_log::{Entry, EntryKind};
-use dqlite_raft_sys as sys;
 
 use super::Driver;
-use crate::libdqlite::memory;
-use crate::status::{Member, Peer, Role};
+use crate::disk_writes::DiskFitness;
+use crate::libdqlite::RaftState;
+use crate::status::{Peer, Role};
 
+/// A node with a doubtful disk lets the others try for so many election timeouts.
+const HEAD_START: u32 = 6;
+
+// This node as a voter.
 impl Driver {
     /// Gives raft the request of a candidate, unless it must not get this node's vote.
     pub(super) fn receive_candidate(&self, sender: &Peer, mut request: RequestVote) {
-        let (state, term, vote) = self.read(|raft| (raft.state, raft.current_term, raft.voted_for));
-        let (now, timeout) = (self.host.now(), self.config.election_timeout);
-        // A leader gives up its lease before it lets a successor disrupt it.
-        let is_early = self.has_promised() && !request.disrupts_leader;
-        let is_second = request.term == term && ![0, request.candidate].contains(&vote);
-        if is_early || request.candidate != sender.id || (is_second && !request.is_pre_vote) {
+        let now = self.host.now();
+
+        // Rule 1. The request of a chosen successor is an exception, because a leader gives up its
+        // lease before it hands over.
+        if self.has_promised() && !request.disrupts_leader {
             return;
         }
-        let own = self.own_server();
-        // SAFETY: `own` is null or in raft's list, which a request for a vote does not replace.
-        unsafe {
-            let role = own.as_ref().map_or(sys::RAFT_VOTER, |own| own.role);
-            if role == sys::RAFT_VOTER || state != sys::RAFT_FOLLOWER {
-                return self.deliver(sender, &Message::RequestVote(request));
-            }
-            // Only a voter forgets its leader after the timeout.
-            request.disrupts_leader |= now >= self.leader_heard.get() + timeout;
-            (*own).role = sys::RAFT_VOTER;
-            self.deliver(sender, &Message::RequestVote(request));
-            (*own).role = role;
+
+        // Rule 2. Raft records the vote for the candidate, but answers the sender, so both must be
+        // the same node. A pre-vote is not recorded, and binds nobody.
+        let vote = self.raft.vote();
+        let has_other_vote =
+            request.term == self.raft.term() && vote != 0 && vote != request.candidate;
+        if request.candidate != sender.id || (has_other_vote && !request.is_pre_vote) {
+            return;
         }
+
+        let own_role = self.raft.role_of(self.config.own.id);
+        let lacks_vote = matches!(own_role, Some(Role::StandBy | Role::Spare));
+        if !lacks_vote || self.raft.state() != RaftState::Follower {
+            return self.deliver(sender, &Message::RequestVote(request));
+        }
+
+        // Rule 3. Raft refuses all candidates while it knows a leader, and only a voter forgets its
+        // leader after the timeout. The flag lets raft disregard the leader.
+        if now >= self.leader_heard() + self.config.election_timeout {
+            request.disrupts_leader = true;
+        }
+        self.raft.deliver_as_voter(self, sender, request);
     }
 
-    /// Returns false for a late answer to a pre-vote, which would let this node vote for itself
-    /// during its promise. The first version of the message lacks the flag.
+    /// Corrects raft's answer to a candidate.
+    pub(super) fn complete_vote(&self, candidate: u64, mut answer: VoteResult) -> VoteResult {
+        if answer.is_granted && answer.is_pre_vote == Some(false) {
+            self.assert_vote_is_stored(answer.term, candidate);
+        }
+
+        // Rule 4. Raft answers a pre-vote with the term that was asked for, even if its own is
+        // newer.
+        answer.term = answer.term.max(self.disk.term());
+        answer
+    }
+
+    /// A node that forgot its vote in a crash could vote again in the same term.
+    fn assert_vote_is_stored(&self, term: u64, candidate: u64) {
+        assert_eq!(
+            (self.disk.term(), self.disk.vote()),
+            (term, candidate),
+            "a vote is not stored"
+        );
+    }
+}
+
+// This node as a candidate.
+impl Driver {
+    /// Returns true if raft's request for a vote may be sent.
+    ///
+    /// Raft becomes a candidate by its own timer. But without answers to its pre-vote it neither
+    /// raises its term nor votes for itself, so it is enough to hold the pre-vote back.
+    pub(super) fn may_ask_for_votes(&self, request: RequestVote) -> bool {
+        if !request.is_pre_vote {
+            self.assert_vote_is_stored(request.term, self.config.own.id);
+            return true;
+        }
+
+        // Rule 1.
+        !self.has_promised() && self.disk_allows_candidacy()
+    }
+
+    /// Rule 1. Returns false for a late answer to a pre-vote, which would let this node vote for
+    /// itself during its promise. The first version of the message lacks the flag.
     pub(super) fn may_count(&self, answer: VoteResult) -> bool {
-        !(answer.is_pre_vote == Some(true) && self.has_promised())
+        let is_pre_vote = answer.is_pre_vote == Some(true);
+        !(is_pre_vote && self.has_promised())
     }
 
-    /// Lets a candidate begin again with a pre-vote after its election has timed out. Raft would
-    /// raise the term at each timeout, and so depose each leader that the others elect.
+    /// Rule 5. Call this before each tick. After an election has timed out, raft's tick would raise
+    /// the term without a pre-vote.
     pub(super) fn restart_expired_election(&self) {
-        let raft = self.raft();
-        // SAFETY: an initialized raft, outside of its callbacks. A candidate is a voter in its own
-        // list of members, and raft allows both changes of state.
-        unsafe {
-            if (*raft).state == sys::RAFT_CANDIDATE && sys::electionTimerExpired(raft) {
-                sys::convertToFollower(raft);
-                let code = sys::convertToCandidate(raft, false);
-                assert_eq!(code, 0, "a pre-vote needs only memory");
-            }
+        if self.raft.has_election_timed_out(self) {
+            self.raft.restart_election(self);
         }
     }
 
-    /// Returns true if the member may get these entries.
+    /// Rules 6 and 9. Returns true if this node may follow a leader's request to succeed it.
+    pub(super) fn may_take_over(&self) -> bool {
+        !self.is_unwritable() && !self.leadership.is_transferring.get()
+    }
+
+    /// The next election of this node begins with a whole head start for the others again.
+    pub(super) fn forget_ended_candidacy(&self) {
+        if self.raft.state() != RaftState::Candidate {
+            self.following.candidate_since.set(None);
+        }
+    }
+
+    /// Rule 9. A majority with sound disks can elect one of its own. Without such a majority,
+    /// nothing can be committed.
+    fn disk_allows_candidacy(&self) -> bool {
+        let now = self.host.instant();
+        let since = self.following.candidate_since.get().unwrap_or(now);
+        self.following.candidate_since.set(Some(since));
+
+        match self.host.disk() {
+            DiskFitness::Sound => true,
+            DiskFitness::Doubtful => now - since >= self.config.election_timeout * HEAD_START,
+            DiskFitness::Unwritable => false,
+        }
+    }
+}
+
+// This node as a leader.
+impl Driver {
+    /// Rule 7. Returns true if the member may get these entries.
     ///
     /// An election can need the vote of a member that is no voter here: this leader may be demoting
     /// the member, or a former leader may have promoted it. Such a member never stands, so no
     /// uncommitted change of the members and no uncommitted term may make its log the newest.
     pub(super) fn may_replicate(&self, id: u64, message: &AppendEntries<'_>) -> bool {
-        let entries = message.entries.iter().zip(message.previous.index + 1..);
-        let mut uncommitted = entries.filter(|(_, index)| *index > message.committed);
-        let committed_term = self.term_of(message.committed);
-        let is_risky = |entry: &Entry<&[u8]>| {
-            entry.kind == EntryKind::Members || Some(entry.term) > committed_term
-        };
-        let votes = |it: &Member| it.id == id && it.role == Role::Voter;
-        !uncommitted.any(|(entry, _)| is_risky(entry)) || self.latest_members().iter().any(votes)
-    }
-
-    /// Returns true if this node may follow a leader's request to become its successor.
-    pub(super) fn may_take_over(&self) -> bool {
-        !self.is_unwritable() && !self.leadership.is_transferring.get()
-    }
-
-    /// Raft answers a pre-vote with the term that was asked for, even if its own is newer.
-    pub(super) fn complete_vote(&self, candidate: u64, mut answer: VoteResult) -> VoteResult {
-        let stored = self.metadata.get();
-        if answer.is_granted && answer.is_pre_vote == Some(false) {
-            assert_eq!(
-                (stored.term(), stored.vote()),
-                (answer.term, candidate),
-                "a vote is not stored"
-            );
+        if self.raft.role_of(id) == Some(Role::Voter) {
+            return true;
         }
-        answer.term = answer.term.max(stored.term());
-        answer
+
+        let committed_term = self.raft.term_of(message.committed);
+        for (index, entry) in (message.previous.index + 1..).zip(&message.entries) {
+            let is_committed = index <= message.committed;
+            let has_new_term = committed_term.is_none_or(|term| entry.term > term);
+            if !is_committed && (has_new_term || entry.kind == EntryKind::Members) {
+                return false;
+            }
+        }
+        true
     }
 
-    /// Call this when raft has become the leader. The only voter does so without an election.
-    ///
-    /// Other members may have entries of the present term that this node lacks, because a leader
-    /// sends them before it has stored them. Entries of a new term replace them.
+    /// Rule 8. Call this when raft has become the leader, before it has used its term.
     pub(super) fn begin_own_term(&self) {
-        let members = self.latest_members();
+        // Among several voters, the election has begun a term. And a node without any other member
+        // has sent its entries to nobody.
+        let members = self.raft.members();
         let voters = members.iter().filter(|it| it.role == Role::Voter);
         if members.len() == 1 || voters.count() > 1 {
             return;
         }
-        let (term, id) = (self.metadata.get().term() + 1, self.config.own.id);
-        if self.store_vote(term, id) {
-            // SAFETY: an initialized raft. It has not used its term as a leader yet.
-            unsafe { ((*self.raft()).current_term, (*self.raft()).voted_for) = (term, id) };
+
+        let (term, own_id) = (self.disk.term() + 1, self.config.own.id);
+        if self.store_term_and_vote(term, own_id) {
+            self.raft.overwrite_term_and_vote(term, own_id);
         }
-    }
-
-    /// The members that raft uses at this moment.
-    fn latest_members(&self) -> Vec<Member> {
-        // SAFETY: raft's own list.
-        unsafe { memory::members(self.read(|raft| raft.configuration)) }
-    }
-
-    /// This node in raft's list of members, or null.
-    fn own_server(&self) -> *mut sys::raft_server {
-        let list = self.read(|raft| raft.configuration);
-        // SAFETY: raft's own list.
-        let mut servers = unsafe { memory::items(list.servers, list.n as usize) }.iter();
-        let own = servers.position(|server| server.id == self.config.own.id);
-        own.map_or(std::ptr::null_mut(), |own| list.servers.wrapping_add(own))
     }
 }

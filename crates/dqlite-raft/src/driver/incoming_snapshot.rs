@@ -1,7 +1,10 @@
 //! Holds the leader's snapshot back until all its data is here and checked.
 //!
-//! To raft it is then a late message, so the member keeps its id, its vote and raft's own checks.
+//! Raft discards its log as soon as it gets the message of a snapshot, and refuses to vote until
+//! the snapshot is stored. So raft gets the message only at the end of the transfer. To raft it is
+//! then a late message, so the member keeps its id, its vote and raft's own checks.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::{io, thread};
 
@@ -13,13 +16,21 @@ use super::{Call, Driver};
 use crate::interface::{Done, Snapshot};
 use crate::status::Peer;
 
-/// The snapshot that this node gets from a leader, or from its own disk.
+/// The snapshots that this node gets from a leader, or from its own disk.
 #[derive(Default)]
-pub(super) enum Incoming {
+pub(super) struct IncomingSnapshots {
+    step: RefCell<Step>,
+    postponed: RefCell<Option<Postponed>>,
+}
+
+/// How far the present snapshot is. The steps follow each other in this order.
+#[derive(Default)]
+enum Step {
     #[default]
     None,
+    /// Another thread fetches or decodes the data.
     Reading(Peer, SnapshotHeader),
-    /// Raft would drop the message while it writes a snapshot of its own.
+    /// The data is checked, and waits for this node's earlier writes.
     Complete(Peer, SnapshotHeader, Arc<dyn Snapshot>),
     /// Raft restores this snapshot, which ends at this index, as soon as the disk has it.
     Installing(u64, Arc<dyn Snapshot>),
@@ -27,55 +38,99 @@ pub(super) enum Incoming {
 
 /// A message with a whole snapshot that has arrived behind an older one. An upstream leader would
 /// repeat the message only after 30 s.
-pub(super) struct Postponed(Peer, SnapshotHeader, Vec<u8>);
+struct Postponed {
+    sender: Peer,
+    header: SnapshotHeader,
+    data: Vec<u8>,
+}
 
-impl Incoming {
-    const fn index(&self) -> Option<u64> {
-        match self {
-            Self::None => None,
-            Self::Reading(_, header) | Self::Complete(_, header, _) => {
+impl IncomingSnapshots {
+    /// Call this right before raft hears of the snapshot.
+    pub(super) fn begin_install(&self, index: u64, snapshot: Arc<dyn Snapshot>) {
+        let before = self.step.replace(Step::Installing(index, snapshot));
+        assert!(
+            matches!(before, Step::None),
+            "two snapshots are on their way"
+        );
+    }
+
+    pub(super) fn is_installing(&self) -> bool {
+        matches!(*self.step.borrow(), Step::Installing(..))
+    }
+
+    /// The last index and the data of the snapshot that raft installs.
+    pub(super) fn installing(&self) -> Option<(u64, Arc<dyn Snapshot>)> {
+        match &*self.step.borrow() {
+            Step::Installing(index, snapshot) => Some((*index, Arc::clone(snapshot))),
+            _ => None,
+        }
+    }
+
+    pub(super) fn end_install(&self) -> (u64, Arc<dyn Snapshot>) {
+        let Step::Installing(index, snapshot) = self.step.take() else {
+            unreachable!("raft restores only the snapshots that the driver gives it");
+        };
+        (index, snapshot)
+    }
+
+    /// The last index of the snapshot that is on its way.
+    fn index(&self) -> Option<u64> {
+        match &*self.step.borrow() {
+            Step::None => None,
+            Step::Reading(_, header) | Step::Complete(_, header, _) => {
                 Some(header.snapshot.last.index)
             }
-            Self::Installing(index, _) => Some(*index),
+            Step::Installing(index, _) => Some(*index),
         }
     }
 }
 
 impl Driver {
     pub(super) fn is_receiving_snapshot(&self) -> bool {
-        !matches!(*self.incoming.borrow(), Incoming::None)
+        self.incoming.index().is_some()
     }
 
     /// Begins to read the data of a snapshot, unless another one is on its way.
     pub(super) fn hold_snapshot(&self, sender: &Peer, header: SnapshotHeader, data: Vec<u8>) {
-        let is_outdated = header.term < self.read(|raft| raft.current_term);
+        let is_outdated = header.term < self.raft.term();
         if is_outdated || self.is_unwritable() {
             return;
         }
+
         let last = header.snapshot.last;
-        if let Some(index) = self.incoming.borrow().index() {
-            if index < last.index && parse_ticket(last.index, &data).is_none() {
-                self.postponed_snapshot
-                    .replace(Some(Postponed(sender.clone(), header, data)));
+        if let Some(running_index) = self.incoming.index() {
+            // A leader soon repeats a ticket, so only a message with data is worth keeping.
+            let has_data = parse_ticket(last.index, &data).is_none();
+            if last.index > running_index && has_data {
+                self.incoming.postponed.replace(Some(Postponed {
+                    sender: sender.clone(),
+                    header,
+                    data,
+                }));
             }
             return;
         }
+
         if self.has_entry(last) {
             // This is a copy of a message, or a late one. Raft only answers it.
             return self.deliver_header(sender, header);
         }
-        self.incoming
-            .replace(Incoming::Reading(sender.clone(), header));
-        self.read_snapshot(sender, last.index, data);
+
+        let reading = Step::Reading(sender.clone(), header);
+        self.incoming.step.replace(reading);
+        self.begin_reading(sender, last.index, data);
     }
 
+    /// Takes the result of [`Self::begin_reading`]. After an error, the leader offers again.
     pub(super) fn snapshot_received(&self, snapshot: io::Result<Arc<dyn Snapshot>>) {
-        let Incoming::Reading(sender, header) = self.incoming.take() else {
+        let Step::Reading(sender, header) = self.incoming.step.take() else {
             return;
         };
+
         match snapshot {
             Ok(snapshot) => {
-                *self.incoming.borrow_mut() = Incoming::Complete(sender, header, snapshot);
+                let complete = Step::Complete(sender, header, snapshot);
+                self.incoming.step.replace(complete);
             }
             Err(reason) => tracing::error!(
                 "the snapshot up to entry {} from {} is not used: {reason}",
@@ -88,27 +143,32 @@ impl Driver {
     /// Gives raft the message of a complete snapshot, once all earlier writes have ended.
     pub(super) fn deliver_snapshot(&self) {
         if !self.is_receiving_snapshot()
-            && let Some(Postponed(sender, header, data)) = self.postponed_snapshot.take()
+            && let Some(postponed) = self.incoming.postponed.take()
         {
-            self.hold_snapshot(&sender, header, data);
+            self.hold_snapshot(&postponed.sender, postponed.header, postponed.data);
         }
-        let is_complete = matches!(*self.incoming.borrow(), Incoming::Complete(..));
+
+        // Rule 20.
+        let is_complete = matches!(*self.incoming.step.borrow(), Step::Complete(..));
         if !is_complete || self.snapshots.is_writing() || self.write_queue.has_appends() {
             return;
         }
-        let Incoming::Complete(sender, header, snapshot) = self.incoming.take() else {
-            return;
+
+        let Step::Complete(sender, header, snapshot) = self.incoming.step.take() else {
+            unreachable!("the snapshot is complete");
         };
-        self.incoming
-            .replace(Incoming::Installing(header.snapshot.last.index, snapshot));
+        let index = header.snapshot.last.index;
+        self.incoming.begin_install(index, snapshot);
         self.deliver_header(&sender, header);
+
+        // Raft has asked for no write if it has the entries already, or follows a newer leader.
         if !self.snapshots.is_writing() {
-            // Raft has the entries already, or follows a newer leader.
-            self.incoming.take();
+            self.incoming.step.replace(Step::None);
         }
     }
 
     fn deliver_header(&self, sender: &Peer, header: SnapshotHeader) {
+        // Raft answers at once in this case, and rule 11 must let that answer reach the snapshot.
         if self.has_entry(header.snapshot.last) {
             self.record_match(header.term, header.snapshot.last.index);
         }
@@ -116,23 +176,26 @@ impl Driver {
     }
 
     /// Returns true if the log or an applied snapshot has this committed entry.
-    fn has_entry(&self, Position { term, index }: Position) -> bool {
-        self.term_of(index)
-            .map_or(index <= self.read(|raft| raft.last_applied), |own| {
-                own == term
-            })
+    fn has_entry(&self, entry: Position) -> bool {
+        match self.raft.term_of(entry.index) {
+            Some(own_term) => own_term == entry.term,
+            None => entry.index <= self.raft.last_applied(),
+        }
     }
 
     /// Fetches or decodes the data of a snapshot on another thread.
-    fn read_snapshot(&self, sender: &Peer, index: u64, data: Vec<u8>) {
+    fn begin_reading(&self, sender: &Peer, index: u64, data: Vec<u8>) {
         let shared = Arc::clone(&self.shared);
         let done: Done<_> = Box::new(move |snapshot| shared.post(Call::Received(snapshot)));
         if let Some(ticket) = parse_ticket(index, &data) {
             return self.host.fetch(sender, ticket, done);
         }
+
+        // The message itself has the snapshot, as from an upstream leader.
         let machine = Arc::clone(&self.machine);
+        let decode = move || done(machine.read_snapshot(&mut &data[..]));
         let thread = thread::Builder::new().name("dqlite-snapshot".to_owned());
-        if let Err(reason) = thread.spawn(move || done(machine.read_snapshot(&mut &data[..]))) {
+        if let Err(reason) = thread.spawn(decode) {
             self.snapshot_received(Err(reason));
         }
     }

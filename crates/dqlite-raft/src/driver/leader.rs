@@ -1,15 +1,20 @@
 //! What a node does while it leads: proposals and barriers.
+//!
+//! A node that wins an election is only *elected*. It is *established* once it has applied all
+//! entries of former leaders, and only then does the state machine hear `lead`.
+//!
+//! An established leader proposes in *rounds*. It takes all entries that wait in the state machine,
+//! and gives them to raft at once, so that they share one write and one message to each follower.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-use dqlite_raft_sys as sys;
-
-use super::{Driver, Phase};
+use super::Driver;
+use super::promotion::Promotion;
 use crate::error::Error;
-use crate::followers::{Follower, PART_BYTES};
+use crate::followers::PART_BYTES;
 use crate::interface::Done;
-use crate::libdqlite::memory::{Buffer, ENTRY_ALIGNMENT};
+use crate::libdqlite::{Buffer, ENTRY_ALIGNMENT};
 use crate::status::State;
 
 /// The pause between two entries that only let a snapshot begin.
@@ -18,20 +23,21 @@ const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Entries share a write until they have this size.
 const ROUND_BYTES: u64 = 1 << 20;
 
-type Waiter = Done<Result<(), Error>>;
+type BarrierWaiter = Done<Result<(), Error>>;
 
 pub(super) struct Leadership {
     /// True between the state machine's `lead` and `follow`.
     is_established: Cell<bool>,
     /// Raft refuses entries during a transfer, so they wait for its end.
     pub(super) is_transferring: Cell<bool>,
-    /// The member that catches up to become a voter, and the time of its last answer.
-    pub(super) promotion: Cell<Option<(u64, Duration)>>,
+    pub(super) promotion: Cell<Option<Promotion>>,
+    /// The size of the rounds whose first entry is not applied yet.
     uncommitted_bytes: Cell<u64>,
     /// The requests that wait for the next barrier. The running barrier may have begun before they
     /// came.
-    waiters: RefCell<Vec<Waiter>>,
-    has_barrier: Cell<bool>,
+    barrier_waiters: RefCell<Vec<BarrierWaiter>>,
+    is_barrier_running: Cell<bool>,
+    /// When this node last proposed, or asked for an empty entry.
     last_entry: Cell<Instant>,
     /// Until then the state machine waits for more changes.
     delayed_until: Cell<Option<Instant>>,
@@ -44,8 +50,8 @@ impl Leadership {
             is_transferring: Cell::new(false),
             promotion: Cell::new(None),
             uncommitted_bytes: Cell::new(0),
-            waiters: RefCell::default(),
-            has_barrier: Cell::new(false),
+            barrier_waiters: RefCell::default(),
+            is_barrier_running: Cell::new(false),
             last_entry: Cell::new(now),
             delayed_until: Cell::new(None),
         }
@@ -59,76 +65,82 @@ impl Leadership {
 impl Driver {
     /// When [`Self::settle`] has work even without an event.
     pub(crate) fn wake_time(&self) -> Option<Instant> {
-        self.leadership
-            .delayed_until
-            .get()
-            .filter(|_| self.may_propose())
+        if self.may_propose() {
+            self.leadership.delayed_until.get()
+        } else {
+            None
+        }
     }
 
     /// Begins to lead when all older entries are applied, and proposes what is waiting.
     pub(super) fn lead(&self) {
         let leadership = &self.leadership;
-        leadership.delayed_until.set(None);
         if self.state() == State::Elected {
             self.establish();
         }
-        while self.may_propose()
-            && !self.is_round_running()
-            && !self.is_paused()
-            && !self.is_delayed()
-            && let entries = self.next_entries()
-            && !entries.is_empty()
-        {
+
+        leadership.delayed_until.set(None);
+        while self.may_propose() && !self.is_round_running() && !self.is_paused() {
+            // The state machine can ask to wait for more changes. The loop wakes at that time.
+            if let Some(until) = self.machine.delay_until() {
+                leadership.delayed_until.set(Some(until));
+                break;
+            }
+
+            let entries = self.next_entries();
+            if entries.is_empty() {
+                break;
+            }
             self.propose(entries);
         }
-        let has_waiters = !leadership.waiters.borrow().is_empty();
-        if has_waiters && self.may_propose() && !leadership.has_barrier.get() {
-            self.append_barrier();
-        }
-    }
 
-    /// Raft appends a barrier when it wins an election, unless it is the only voter.
-    fn establish(&self) {
-        let (term, applied) = self.read(|raft| (raft.current_term, raft.last_applied));
-        let last = self.last_index();
-        if self.term_of(last) != Some(term) {
+        // Rule 23. Raft would let these waiters share the running barrier.
+        let has_waiters = !leadership.barrier_waiters.borrow().is_empty();
+        if has_waiters && self.may_propose() && !leadership.is_barrier_running.get() {
             self.append_barrier();
-        } else if applied == last {
-            self.leadership.is_established.set(true);
-            self.machine.lead();
         }
     }
 
     /// Tells the state machine and all waiters that this node does not lead.
     pub(super) fn end_leadership(&self) {
-        // Whoever is woken must not find a lease.
+        // The lease ends first: whoever is woken below must not find one.
         self.shared.update(|status| status.lease_end = None);
-        if self.leadership.is_established.replace(false) {
+
+        if self.leadership.is_established() {
+            self.leadership.is_established.set(false);
             self.machine.follow();
         }
-        for done in self.leadership.waiters.take() {
+        for done in self.leadership.barrier_waiters.take() {
             done(Err(Error::NotLeader));
         }
     }
 
-    pub(super) fn queue_barrier(&self, done: Waiter) {
+    /// Raft has stepped down. Offers, promises and answers count only for the term that has ended.
+    pub(super) fn forget_followers(&self) {
+        self.shared.offers.lock().clear();
+        for follower in self.followers.borrow_mut().values_mut() {
+            follower.begin_term();
+        }
+    }
+
+    /// `done` gets the result of a barrier that begins after this call.
+    pub(super) fn queue_barrier(&self, done: BarrierWaiter) {
         match self.state() {
-            State::Elected | State::Leader => self.leadership.waiters.borrow_mut().push(done),
+            State::Elected | State::Leader => {
+                self.leadership.barrier_waiters.borrow_mut().push(done);
+            }
             _ => done(Err(Error::NotLeader)),
         }
     }
 
-    /// Appends an empty entry unless there are others, so that a snapshot can begin.
+    /// Appends an empty entry unless there are others. Raft begins a snapshot only when it has
+    /// applied an entry, so an idle cluster would never compact its log.
     pub(super) fn want_entry(&self) {
-        let Leadership {
-            last_entry,
-            waiters,
-            ..
-        } = &self.leadership;
         let now = self.host.instant();
+        let last_entry = &self.leadership.last_entry;
         if self.may_propose() && now - last_entry.get() >= EMPTY_ENTRY_INTERVAL {
             last_entry.set(now);
-            waiters.borrow_mut().push(Box::new(drop));
+            self.queue_barrier(Box::new(drop));
         }
     }
 
@@ -136,24 +148,37 @@ impl Driver {
         self.state() == State::Leader && !self.leadership.is_transferring.get()
     }
 
+    /// Rule 21. An elected node has all committed entries, but does not know which those are. It
+    /// learns that by committing an entry of its own term, which commits all entries before it.
+    fn establish(&self) {
+        let (applied, last) = (self.raft.last_applied(), self.raft.last_index());
+        let has_own_entry = self.raft.term_of(last) == Some(self.raft.term());
+
+        if !has_own_entry {
+            // Raft appends a barrier when it wins an election, unless it is the only voter.
+            self.append_barrier();
+        } else if applied == last {
+            self.leadership.is_established.set(true);
+            self.machine.lead();
+        }
+    }
+
     /// Returns true while the newest entry is neither on this node's disk nor committed.
     /// The entries of other databases wait for that, and then share one write and one message.
     fn is_round_running(&self) -> bool {
-        self.read(|raft| raft.last_stored.max(raft.commit_index)) < self.last_index()
+        let last = self.raft.last_index();
+        self.raft.last_stored() < last && self.raft.commit_index() < last
     }
 
-    /// Returns true while the state machine waits for more changes. The loop wakes at the end.
-    fn is_delayed(&self) -> bool {
-        let until = self.machine.delay_until();
-        self.leadership.delayed_until.set(until);
-        until.is_some()
-    }
-
-    /// The waiting entries. A follower may need all uncommitted ones in one message.
+    /// The entries of the next round, each copied once, into raft's heap.
     fn next_entries(&self) -> Vec<Buffer> {
+        // A follower may need all uncommitted entries in one message.
         let room = PART_BYTES.saturating_sub(self.leadership.uncommitted_bytes.get());
+        let limit = room.min(ROUND_BYTES);
+
+        // The last entry may pass the limit, because the state machine cannot take it back.
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        while bytes < room.min(ROUND_BYTES)
+        while bytes < limit
             && let Some(entry) = self.machine.next_entry()
         {
             let size = entry.size();
@@ -167,70 +192,42 @@ impl Driver {
         entries
     }
 
-    /// Raft reports the end of the first entry only. The others can fail only with the leadership.
+    /// Gives raft a round. Raft queues its write, and sends it to the followers at the same time.
     fn propose(&self, entries: Vec<Buffer>) {
-        let (term, applied) = self.read(|raft| (raft.current_term, raft.last_applied));
+        // An entry has the pages that differ from the state before it. So it is right only if the
+        // state machine has seen all entries that precede it.
         assert_eq!(
-            self.term_of(applied),
-            Some(term),
+            self.raft.term_of(self.raft.last_applied()),
+            Some(self.raft.term()),
             "entries of former leaders are not applied"
         );
-        let buffers: Vec<_> = entries.into_iter().map(Buffer::into_raw).collect();
-        let bytes: u64 = buffers.iter().map(|buffer| buffer.len as u64).sum();
-        let count = u32::try_from(buffers.len()).expect("the size of a round is limited");
+
+        let bytes: u64 = entries.iter().map(Buffer::size).sum();
         self.leadership.uncommitted_bytes.update(|sum| sum + bytes);
         self.leadership.last_entry.set(self.host.instant());
-        self.request(
-            // SAFETY: a leading raft, outside of its callbacks. Its log takes the buffers.
-            |request, cb| unsafe {
-                sys::raft_apply(self.raft(), request, buffers.as_ptr(), count, cb)
-            },
-            move |driver, result| {
-                driver
-                    .leadership
-                    .uncommitted_bytes
-                    .update(|sum| sum - bytes);
-                if let Err(reason) = result {
-                    tracing::debug!("a proposal has failed: {reason}");
-                    driver.end_leadership();
-                }
-            },
-        );
+
+        // Raft reports the end of the first entry only. The others can fail only with the
+        // leadership. The state machine learns of each commit through `apply`.
+        self.raft.propose(self, entries, move |driver, result| {
+            let uncommitted_bytes = &driver.leadership.uncommitted_bytes;
+            uncommitted_bytes.update(|sum| sum - bytes);
+            if let Err(reason) = result {
+                tracing::debug!("a proposal has failed: {reason}");
+                driver.end_leadership();
+            }
+        });
     }
 
+    /// Appends one barrier for all that wait now.
     fn append_barrier(&self) {
-        let waiters = self.leadership.waiters.take();
-        self.leadership.has_barrier.set(true);
-        self.request(
-            // SAFETY: a leading raft, outside of its callbacks.
-            |request, cb| unsafe { sys::raft_barrier(self.raft(), request, cb) },
-            move |driver, result| {
-                driver.leadership.has_barrier.set(false);
-                for done in waiters {
-                    done(result.clone());
-                }
-            },
-        );
-    }
-}
+        let waiters = self.leadership.barrier_waiters.take();
+        self.leadership.is_barrier_running.set(true);
 
-/// Raft calls this when it becomes follower, candidate or leader, and when it stops.
-pub(super) unsafe extern "C" fn state_changed(raft: *mut sys::raft, old: u16, new: u16) {
-    // SAFETY: raft's `data` is the driver, which outlives its callbacks.
-    let driver = unsafe { &*(*raft).data.cast::<Driver>() };
-    if old == sys::RAFT_LEADER {
-        driver.end_leadership();
-        driver.shared.offers.lock().clear();
-        driver
-            .followers
-            .borrow_mut()
-            .values_mut()
-            .for_each(Follower::begin_term);
-    }
-    if new == sys::RAFT_LEADER {
-        driver.begin_own_term();
-    }
-    if new == sys::RAFT_UNAVAILABLE && driver.phase.get() == Phase::Running {
-        driver.fail(Error::Other("it cannot continue its log".to_owned()));
+        self.raft.barrier(self, move |driver, result| {
+            driver.leadership.is_barrier_running.set(false);
+            for done in waiters {
+                done(result.clone());
+            }
+        });
     }
 }

@@ -1,21 +1,56 @@
 //! The lease: the time in which a leader knows that there is no other.
 //!
-//! The leader asks each follower for a [`Promise`] to support no candidate for a short time, and
-//! has the lease while the promises of a majority hold. A request travels in front of a message of
-//! raft, as an answer of term 0, which every raft ignores. The follower returns its [`stamp`].
+//! # What stops the reads of a deposed leader
 //!
-//! An idle leader lets the lease end between two requests. Reads renew it ahead of time.
+//! A leader answers reads from its own state, without a round of messages. But a leader that is cut
+//! off does not learn that the others have elected a successor, which may commit writes. So each
+//! read asks [`Raft::use_lease`](crate::Raft::use_lease) first, and the lease ends before any
+//! successor can be elected. With the default settings:
+//!
+//! ```text
+//! leader A     0 ms  asks B and C for a promise of 45 ms, and sends the stamp "40 ms"
+//! follower B   1 ms  promises to support no candidate until 46 ms; answers with the stamp
+//! leader A     2 ms  gets its stamp back. A and B are a majority: A has the lease until 40 ms.
+//!             10 ms  A is cut off.
+//! follower C  20 ms  asks B for its vote. B ignores C, and does not stand itself.
+//! leader A    40 ms  The lease ends. New reads wait for a renewal, which never comes.
+//! follower B  46 ms  The promise ends. Only now can B or C be elected.
+//! ```
+//!
+//! 1. **Each election needs a voter that has promised,** because two majorities have a voter in
+//!    common. The leader counts as one of its majority: it ends its lease before it votes.
+//! 2. **A promise begins later than its lease.** The leader counts from the time when it *sent* the
+//!    request, and the follower from the time when the request arrived. The follower returns the
+//!    request's [stamp](crate::stamp), so a late answer cannot renew the lease.
+//! 3. **A promise is longer than its lease,** by a tenth. So the clocks may differ in speed by that
+//!    much. They need not show the same time.
+//! 4. **The lease ends by itself.** The status has its end, and each read compares that with the
+//!    clock. So the lease also ends if raft's thread hangs, or the machine is suspended.
+//! 5. **A follower cannot forget a promise.** After a restart it assumes the longest one.
+//!
+//! A successor that the leader has chosen need not wait for the promises. The leader ends its lease
+//! before it hands over; rule 24 covers a transfer that fails. Writes and barriers need no lease,
+//! because a deposed leader commits nothing.
+//!
+//! # Where the parts are
+//!
+//! [`FollowerLease`](crate::follower_lease::FollowerLease) is the leader's side for one follower,
+//! and [`Promise`] is the follower's. `elections.rs` keeps the promise: rule 1. This file sends the
+//! requests, and counts the majority.
+//!
+//! A [`LeaseRequest`] travels in front of a message of raft. An idle leader lets the lease end
+//! between two requests. Reads renew it ahead of time.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlite_log::message::{AppendResult, Message};
+use dqlite_log::message::Message;
 
-use super::{Driver, milliseconds};
+use super::Driver;
 use crate::followers::{confirmed_by_majority, features};
 use crate::promise::Promise;
-use crate::stamp::{self, LeaseRequest};
+use crate::stamp::LeaseRequest;
 use crate::status::{Member, Peer, Role};
 
 /// The only voter needs no answers. Its lease is renewed long before this ends.
@@ -23,8 +58,9 @@ const SOLE_VOTER_LEASE: Duration = Duration::from_hours(24);
 
 /// All times are those of [`Host::boot_time`](crate::Host::boot_time).
 pub(super) struct Lease {
-    /// When this thread last ran, and from when on answers of followers count.
+    /// When this thread last ran.
     last_active: Cell<Duration>,
+    /// Answers that arrive before this time may have waited in a socket during a pause.
     trusts_answers_from: Cell<Duration>,
     /// There is no lease until an entry beyond this index is committed.
     suspended_until: Cell<u64>,
@@ -42,29 +78,23 @@ impl Lease {
         }
     }
 
-    pub(super) fn receive_request(&self, message: &AppendResult) {
-        let promise_ms = u32::try_from(message.features).ok().filter(|it| *it > 0);
-        let request = LeaseRequest {
-            stamp: stamp::within(message.last_index),
-            promise: promise_ms.map(|it| Duration::from_millis(it.into())),
-        };
-        self.promise.borrow_mut().receive(message.rejected, request);
+    /// The leader of this term asks for a promise. The promise is given with its next message.
+    pub(super) fn receive_request(&self, term: u64, request: LeaseRequest) {
+        self.promise.borrow_mut().receive(term, request);
     }
 
-    /// The features for an answer in this term.
+    /// The features for an answer in this term, with the stamp of the last promise.
     pub(super) fn features(&self, term: u64) -> u64 {
         features::STAMPS | self.promise.borrow().stamp(term)
     }
 }
 
+// The follower's side.
 impl Driver {
     /// Call this when raft has loaded its term.
     pub(super) fn restore_promise(&self) {
-        let (term, started) = (
-            self.read(|raft| raft.current_term),
-            self.lease.last_active.get(),
-        );
-        let promise = Promise::after_start(term, started, self.config.election_timeout);
+        let started = self.lease.last_active.get();
+        let promise = Promise::after_start(self.raft.term(), started, self.config.election_timeout);
         self.lease.promise.replace(promise);
     }
 
@@ -78,35 +108,47 @@ impl Driver {
     pub(super) fn has_promised(&self) -> bool {
         self.lease.promise.borrow().holds(self.host.boot_time())
     }
+}
 
+// The leader's side.
+impl Driver {
+    /// No other leader is elected before this time. `None` if this node cannot tell.
     pub(super) fn lease_end(&self) -> Option<Duration> {
-        let is_suspended = self.read(|raft| raft.commit_index) <= self.lease.suspended_until.get();
+        let is_suspended = self.raft.commit_index() <= self.lease.suspended_until.get();
         if !self.may_propose() || is_suspended {
             return None;
         }
-        let (members, followers) = (self.members.borrow(), self.followers.borrow());
-        let voters = members.iter().filter(|member| member.role == Role::Voter);
-        let mut others: Vec<_> = (voters.clone())
-            .filter(|voter| voter.id != self.config.own.id)
-            .map(|voter| followers.get(&voter.id).and_then(|it| it.lease.end()))
-            .collect();
-        if others.len() == voters.count() {
-            // This node is giving up its vote, so it does not count for the majority. A voter that
-            // remains alone leads without an election, whatever it has promised.
-            if others.len() == 1 {
-                return None;
+
+        // The end of the lease from each other voter.
+        let (members, followers) = (self.published.members(), self.followers.borrow());
+        let mut others = Vec::new();
+        let mut is_voter = false;
+        for voter in members.iter().filter(|it| it.role == Role::Voter) {
+            if voter.id == self.config.own.id {
+                is_voter = true;
+            } else {
+                others.push(followers.get(&voter.id).and_then(|it| it.lease.end()));
             }
-            others.push(None);
         }
-        if others.is_empty() {
-            return Some(self.lease.last_active.get() + SOLE_VOTER_LEASE);
+
+        match (is_voter, others.len()) {
+            (true, 0) => Some(self.lease.last_active.get() + SOLE_VOTER_LEASE),
+            (true, _) => confirmed_by_majority(others),
+            // This node is giving up its vote. A voter that remains alone leads without an
+            // election, whatever it has promised.
+            (false, 1) => None,
+            // This node does not count for the majority, but `confirmed_by_majority` counts it. One
+            // more voter that has promised nothing makes up for that.
+            (false, _) => {
+                others.push(None);
+                confirmed_by_majority(others)
+            }
         }
-        confirmed_by_majority(others)
     }
 
     /// From when on a read asks for a renewal.
     pub(super) fn lease_renewal(&self) -> Option<Duration> {
-        let members = self.members.borrow();
+        let members = self.published.members();
         members.iter().filter_map(|it| self.renewal_time(it)).min()
     }
 
@@ -115,17 +157,75 @@ impl Driver {
         if !self.shared.wants_lease.swap(false, Ordering::Relaxed) {
             return;
         }
+
+        // A request may have gone out since the read has looked at the status.
         let now = self.host.boot_time();
         if self.lease_renewal().is_none_or(|due| now < due) {
             return;
         }
-        let (members, term) = (self.members.borrow(), self.read(|raft| raft.current_term));
-        for voter in members.iter().filter(|it| self.renewal_time(it).is_some()) {
-            self.request_lease(voter.into(), term, now);
-            self.send_heartbeat(voter.into());
+
+        // A follower does not answer the request itself, but the heartbeat behind it.
+        for member in self.published.members().iter() {
+            if self.renewal_time(member).is_some() {
+                self.request_lease(member.into(), self.raft.term(), now);
+                self.send_early_heartbeat(member.into());
+            }
         }
     }
 
+    /// Rule 24. Call this after a transfer that has failed. The successor may still get its
+    /// message, and no voter waits before it supports that one. But the successor cannot win
+    /// without the newest committed entry.
+    pub(super) fn suspend_lease(&self) {
+        self.lease.suspended_until.set(self.raft.last_index());
+        self.queue_barrier(Box::new(drop));
+    }
+
+    /// Sends a request in front of the next message of a leader, if one is due without any read.
+    pub(super) fn request_lease_if_due(&self, recipient: &Peer, term: u64) {
+        let now = self.host.boot_time();
+        let is_due = self.with_follower(recipient.id, |follower| {
+            // Each message is noted, because the lease from an upstream node counts from it.
+            let is_due = follower.lease.note_message(now, self.config.heartbeat);
+            let is_upstream = follower.returns_stamps() == Some(false);
+            is_due && !is_upstream
+        });
+
+        if is_due {
+            self.request_lease(recipient.clone(), term, now);
+        }
+    }
+
+    /// Counts an answer of this term, with these features, for the lease.
+    pub(super) fn confirm_lease(&self, id: u64, features: u64) {
+        let now = self.host.boot_time();
+        self.notice_pause(now);
+        if now < self.lease.trusts_answers_from.get() {
+            return;
+        }
+
+        self.with_follower(id, |follower| {
+            if features & features::STAMPS == 0 {
+                follower
+                    .lease
+                    .confirm_without_stamp(self.config.election_timeout);
+            } else {
+                follower.lease.confirm(features, now);
+            }
+        });
+    }
+
+    /// Records that this thread runs. No answer counts shortly after a pause: a process that was
+    /// frozen finds old answers in its sockets, and the answers of upstream's nodes have no stamp.
+    pub(super) fn notice_pause(&self, now: Duration) {
+        let last_active = self.lease.last_active.replace(now);
+        if now >= last_active + self.config.election_timeout {
+            let trusted = now + self.config.heartbeat;
+            self.lease.trusts_answers_from.set(trusted);
+        }
+    }
+
+    /// From when on a read asks this member for a renewal. `None` if reads never ask it.
     fn renewal_time(&self, member: &Member) -> Option<Duration> {
         if member.role != Role::Voter || !self.may_propose() {
             return None;
@@ -133,63 +233,11 @@ impl Driver {
         self.followers.borrow().get(&member.id)?.renewal_time()
     }
 
-    /// Call this after a transfer that has failed. The successor may still get its message, and no
-    /// voter waits before it supports that one. But it cannot win without the newest entry.
-    pub(super) fn suspend_lease(&self) {
-        self.lease.suspended_until.set(self.last_index());
-        self.queue_barrier(Box::new(drop));
-    }
-
-    /// Sends a request in front of the next message of a leader, if one is due without any read.
-    pub(super) fn request_lease_if_due(&self, follower: &Peer, term: u64) {
-        let now = self.host.boot_time();
-        let is_due = self.with_follower(follower.id, |it| {
-            it.lease.note_message(now, self.config.heartbeat) && it.returns_stamps() != Some(false)
-        });
-        if is_due {
-            self.request_lease(follower.clone(), term, now);
-        }
-    }
-
-    fn request_lease(&self, follower: Peer, term: u64, now: Duration) {
+    fn request_lease(&self, recipient: Peer, term: u64, now: Duration) {
         let (heartbeat, timeout) = (self.config.heartbeat, self.config.election_timeout);
-        let request =
-            self.with_follower(follower.id, |it| it.lease.request(now, heartbeat, timeout));
-        let message = AppendResult {
-            term: 0,
-            rejected: term,
-            last_index: request.stamp,
-            features: request.promise.map_or(0, milliseconds).into(),
-        };
-        self.transmit(follower, &Message::AppendResult(message));
-    }
-
-    /// Counts an answer with these features for the lease.
-    pub(super) fn confirm_lease(&self, id: u64, features: u64) {
-        let (now, timeout) = (self.host.boot_time(), self.config.election_timeout);
-        if !self.notice_pause(now) {
-            return;
-        }
-        self.with_follower(id, |follower| {
-            if features & features::STAMPS == 0 {
-                follower.lease.confirm_without_stamp(timeout);
-            } else {
-                follower.lease.confirm(features, now);
-            }
+        let request = self.with_follower(recipient.id, |follower| {
+            follower.lease.request(now, heartbeat, timeout)
         });
-    }
-
-    /// Records that this thread runs. Returns false shortly after a pause: a process that was
-    /// frozen finds old answers in its sockets, and the answers of upstream's nodes have no stamp.
-    pub(super) fn notice_pause(&self, now: Duration) -> bool {
-        let Lease {
-            last_active,
-            trusts_answers_from,
-            ..
-        } = &self.lease;
-        if now >= last_active.replace(now) + self.config.election_timeout {
-            trusts_answers_from.set(now + self.config.heartbeat);
-        }
-        now >= trusts_answers_from.get()
+        self.transmit(recipient, &Message::AppendResult(request.encode(term)));
     }
 }

@@ -1,185 +1,245 @@
-//! Looks at each message before raft gets it.
+//! Looks at each message before raft gets it, and guards the log of a follower.
 
+use std::cell::Cell;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlite_log::message::{AppendEntries, AppendResult, Frame, Message};
 use dqlite_log::{EntryKind, Position};
-use dqlite_raft_sys as sys;
 
-use super::{Driver, Phase};
+use super::Driver;
 use crate::followers::features;
+use crate::stamp::LeaseRequest;
 use crate::status::Peer;
 
 /// A leader repeats a refused message with every heartbeat, so refusals are logged only so often.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// What a node keeps while it follows a leader, or waits for one.
+#[derive(Default)]
+pub(super) struct Following {
+    /// When raft has last got a message of a leader, by its own clock.
+    leader_heard: Cell<Duration>,
+    /// The term of a leader, and the last entry that this log is known to share with it.
+    matched: Cell<(u64, u64)>,
+    /// When this node first wanted to ask for votes in the present election.
+    pub(super) candidate_since: Cell<Option<Instant>>,
+    /// Until then this node asks for commit notices.
+    pub(super) wants_commits_until: Cell<Option<Instant>>,
+    refusal_logged: Cell<Option<Instant>>,
+}
+
 impl Driver {
     /// Takes a message of another node.
     pub(crate) fn receive(&self, sender: &Peer, frame: Frame) {
         self.host.heard_from(sender.id);
-        if self.phase.get() != Phase::Running {
+        if !self.is_running() {
             return;
         }
-        match frame
-            .message()
-            .and_then(|it| self.check_message(&it).map(|()| it))
-        {
-            Err(reason) => self.refuse_message(sender, &reason),
-            Ok(Message::InstallSnapshot(header, _)) => {
+
+        let message = match frame.message() {
+            Ok(message) => message,
+            Err(reason) => return self.refuse_message(sender, &reason),
+        };
+        if let Err(reason) = self.check_message(&message) {
+            return self.refuse_message(sender, &reason);
+        }
+
+        match message {
+            Message::AppendEntries(message) => self.receive_entries(sender, message),
+            Message::AppendResult(answer) => match LeaseRequest::decode(&answer) {
+                Some((term, request)) => self.lease.receive_request(term, request),
+                None => self.receive_answer(sender, answer),
+            },
+            Message::InstallSnapshot(header, _) => {
                 self.hold_snapshot(sender, header, frame.into_data());
             }
-            Ok(Message::AppendEntries(message)) => self.receive_entries(sender, message),
-            Ok(Message::AppendResult(request)) if request.term == 0 => {
-                self.lease.receive_request(&request);
+            Message::RequestVote(request) => self.receive_candidate(sender, request),
+            Message::VoteResult(answer) => {
+                if self.may_count(answer) {
+                    self.deliver(sender, &message);
+                }
             }
-            Ok(message @ Message::AppendResult(answer)) => {
-                self.note_answer(sender.id, &answer);
-                self.deliver(sender, &message);
+            Message::TimeoutNow(..) => {
+                if self.may_take_over() {
+                    self.deliver(sender, &message);
+                }
             }
-            Ok(Message::RequestVote(request)) => self.receive_candidate(sender, request),
-            Ok(Message::VoteResult(answer)) if !self.may_count(answer) => {}
-            Ok(Message::TimeoutNow(..)) if !self.may_take_over() => {}
-            Ok(message) => self.deliver(sender, &message),
         }
     }
 
     pub(crate) fn refuse_message(&self, sender: &Peer, reason: &io::Error) {
         let now = self.host.instant();
-        if self
-            .refusal_logged
+        let logged = &self.following.refusal_logged;
+        if logged
             .get()
             .is_none_or(|at| now - at >= REFUSAL_LOG_INTERVAL)
         {
-            self.refusal_logged.set(Some(now));
+            logged.set(Some(now));
             tracing::error!("a message from {} is refused: {reason}", sender.address);
         }
     }
 
-    /// The flags for an answer to the leader.
-    pub(super) fn features(&self) -> u64 {
-        let flag = |is_set: bool, flag: u64| if is_set { flag } else { 0 };
-        let is_paused = self.is_paused() || self.write_queue.append_bytes() >= self.pause_bytes();
-        features::TICKETS
-            | features::PAGED_TICKETS
-            | features::MATCHED_INDEX
-            | flag(is_paused, features::PAUSED)
-            | flag(self.is_receiving_snapshot(), features::RECEIVING_SNAPSHOT)
-            | flag(self.waits_for_entry(), features::WANTS_ENTRY)
-            | flag(self.is_unwritable(), features::UNWRITABLE)
-            | flag(self.wants_commit_notices(), features::WANTS_COMMITS)
+    /// When raft has last got a message of a leader, by its own clock.
+    pub(crate) const fn leader_heard(&self) -> Duration {
+        self.following.leader_heard.get()
     }
 
-    /// The last entry that this log is known to share with the leader of `term`.
+    /// Gives raft a message.
+    pub(super) fn deliver(&self, sender: &Peer, message: &Message<'_>) {
+        self.raft.deliver(self, sender, message);
+    }
+
+    /// Rule 11. The last entry that this log is known to share with the leader of `term`.
     ///
     /// Raft takes all that it has stored for the leader's as soon as one message fits. But entries
     /// of a former leader can lie behind a message that is only a part of the leader's log. So
     /// neither an answer nor the commit index may pass this index.
     pub(super) fn matched_index(&self, term: u64) -> u64 {
-        let matched = Some(self.matched.get()).filter(|(leader_term, _)| *leader_term == term);
-        matched
-            .map_or(0, |(_, index)| index)
-            .max(self.read(|raft| raft.commit_index))
+        // Each leader has all committed entries.
+        let committed = self.raft.commit_index();
+        match self.following.matched.get() {
+            (leader_term, index) if leader_term == term => index.max(committed),
+            _ => committed,
+        }
     }
 
+    /// A newer term replaces the match of an older one. Within a term, the index only grows, so a
+    /// late message takes nothing back.
     pub(super) fn record_match(&self, term: u64, index: u64) {
-        self.matched.update(|matched| matched.max((term, index)));
+        let matched = &self.following.matched;
+        matched.set(matched.get().max((term, index)));
     }
 
-    /// Refuses entries that the state machine cannot apply, and messages on which raft would abort.
+    /// Rule 19. Refuses messages on which raft would abort, and entries that the state machine
+    /// cannot apply.
     fn check_message(&self, message: &Message<'_>) -> io::Result<()> {
-        let term = self.read(|raft| raft.current_term);
-        let check_leader = |leader_term| {
-            if leader_term == term && self.is_elected() {
-                return Err(io::Error::other(format!(
-                    "both nodes claim to lead in term {term}"
-                )));
-            }
-            Ok(())
-        };
         match message {
-            Message::InstallSnapshot(header, _) => check_leader(header.term),
             Message::AppendEntries(message) => {
-                check_leader(message.term)?;
-                let entries = (message.previous.index + 1..).zip(&message.entries);
-                entries
-                    .filter(|(_, it)| it.kind == EntryKind::Command)
-                    .try_for_each(|(index, it)| {
-                        let checked = self.machine.check(it.data);
-                        checked
-                            .map_err(|reason| io::Error::other(format!("entry {index}: {reason}")))
-                    })
+                self.check_leader(message.term)?;
+                self.check_entries(message)
             }
-            Message::VoteResult(vote) if vote.is_granted && vote.term > term + 1 => Err(
-                io::Error::other(format!("nobody has asked for a vote in term {}", vote.term)),
-            ),
+            Message::InstallSnapshot(header, _) => self.check_leader(header.term),
+            // A pre-vote asks for the next term, and no request asks for a later one.
+            Message::VoteResult(vote) if vote.is_granted && vote.term > self.raft.term() + 1 => {
+                let reason = format!("nobody has asked for a vote in term {}", vote.term);
+                Err(io::Error::other(reason))
+            }
             _ => Ok(()),
         }
     }
 
-    fn note_answer(&self, id: u64, answer: &AppendResult) {
-        if self.read(|raft| (raft.state, raft.current_term)) != (sys::RAFT_LEADER, answer.term) {
-            return;
+    fn check_leader(&self, term: u64) -> io::Result<()> {
+        if term == self.raft.term() && self.is_elected() {
+            let reason = format!("both nodes claim to lead in term {term}");
+            return Err(io::Error::other(reason));
         }
+        Ok(())
+    }
+
+    /// An entry that is stored and committed can never be refused again. It would stop this node at
+    /// each start.
+    fn check_entries(&self, message: &AppendEntries<'_>) -> io::Result<()> {
+        for (index, entry) in (message.previous.index + 1..).zip(&message.entries) {
+            if entry.kind == EntryKind::Command
+                && let Err(reason) = self.machine.check(entry.data)
+            {
+                return Err(io::Error::other(format!("entry {index}: {reason}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the answer of a follower.
+    fn receive_answer(&self, sender: &Peer, answer: AppendResult) {
+        // An answer of an older term says nothing about this leadership, and one of a newer term
+        // ends it. Raft handles both.
+        if self.is_elected() && answer.term == self.raft.term() {
+            self.note_answer(sender.id, &answer);
+        }
+        self.deliver(sender, &Message::AppendResult(answer));
+    }
+
+    fn note_answer(&self, id: u64, answer: &AppendResult) {
         self.confirm_lease(id, answer.features);
         self.notice_lost_log(id, answer);
-        let is_back = self.with_follower(id, |it| it.features.replace(answer.features).is_none());
-        if answer.rejected == 0 {
-            self.with_follower(id, |it| it.stored = answer.last_index);
-        }
+
+        let is_first_answer = self.with_follower(id, |follower| follower.note_answer(answer));
         self.continue_promotion(id);
-        self.update_offer(id, answer, is_back);
+        self.update_offer(id, answer, is_first_answer);
+
         if answer.features & features::WANTS_ENTRY != 0 {
             self.want_entry();
         }
     }
 
+    /// Takes entries or a heartbeat of a leader.
     fn receive_entries(&self, sender: &Peer, mut message: AppendEntries<'_>) {
         if !self.skip_compacted(&mut message) {
             return;
         }
+
+        // A deposed leader gets no promise. Raft only tells it the newer term.
         let AppendEntries { term, previous, .. } = message;
-        if term >= self.read(|raft| raft.current_term) {
-            self.leader_heard.set(self.host.now());
-            self.extend_promise(term);
-            if previous.index == 0 || self.term_of(previous.index) == Some(previous.term) {
-                self.postpone_truncation(&mut message);
-                self.record_match(term, previous.index + message.entries.len() as u64);
-            }
-            message.committed = message.committed.min(self.matched_index(term));
+        if term < self.raft.term() {
+            return self.deliver(sender, &Message::AppendEntries(message));
         }
+
+        // The promise comes first, because raft's answer returns the stamp that proves it.
+        self.following.leader_heard.set(self.host.now());
+        self.extend_promise(term);
+
+        // Two logs that have one entry in common also have all entries before it in common. So a
+        // message that continues this log proves a match up to its own end, and no further.
+        let continues_log =
+            previous.index == 0 || self.raft.term_of(previous.index) == Some(previous.term);
+        if continues_log {
+            self.postpone_truncation(&mut message);
+            self.record_match(term, previous.index + message.entries.len() as u64);
+        }
+        message.committed = message.committed.min(self.matched_index(term));
+
         self.deliver(sender, &Message::AppendEntries(message));
     }
 
-    /// Removes the entries that would replace others while an append is unfinished; the leader
-    /// sends them again. Raft would count an entry as stored twice if the entry were removed and
-    /// came back before the end of its first write.
+    /// Rule 14. Removes the entries that would replace others while an append is unfinished. The
+    /// leader sends them again.
     fn postpone_truncation(&self, message: &mut AppendEntries<'_>) {
+        if !self.write_queue.has_appends() {
+            return;
+        }
+
         let mut entries = (message.previous.index + 1..).zip(&message.entries);
-        if self.write_queue.has_appends()
-            && let Some(kept) = entries
-                .position(|(index, it)| self.term_of(index).is_some_and(|own| own != it.term))
-        {
+        let first_conflict = entries.position(|(index, entry)| {
+            let own_term = self.raft.term_of(index);
+            own_term.is_some_and(|own_term| own_term != entry.term)
+        });
+        if let Some(kept) = first_conflict {
             message.entries.truncate(kept);
         }
     }
 
-    /// Removes the entries that are applied here from a message that begins with the first entry.
-    /// Raft takes a log that has dropped that entry for an empty one, and appends them again.
-    /// Returns false if the message has no others.
+    /// Rule 13. Removes the entries that are applied here from a message that begins with the first
+    /// entry. Returns false if the message has no others.
     fn skip_compacted(&self, message: &mut AppendEntries<'_>) -> bool {
-        if message.previous.index > 0 || self.last_index() == 0 || self.term_of(1).is_some() {
+        if message.previous.index > 0 {
             return true;
         }
-        let index = self.read(|raft| raft.last_applied);
-        let Some(skipped @ 1..) = usize::try_from(index)
-            .ok()
-            .filter(|it| *it < message.entries.len())
-        else {
+        let has_dropped_first = self.raft.last_index() > 0 && self.raft.term_of(1).is_none();
+        if !has_dropped_first {
+            return true;
+        }
+
+        // Applied entries are committed, so they are the same in the message.
+        let applied = self.raft.last_applied();
+        let skipped = usize::try_from(applied).unwrap_or(usize::MAX);
+        if skipped == 0 || skipped >= message.entries.len() {
             return false;
+        }
+        message.previous = Position {
+            term: message.entries[skipped - 1].term,
+            index: applied,
         };
-        let term = message.entries[skipped - 1].term;
-        message.previous = Position { term, index };
         message.entries.drain(..skipped);
         true
     }

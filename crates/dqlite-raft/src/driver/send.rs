@@ -1,16 +1,15 @@
 //! Decides which of raft's messages are sent, and completes them.
 //!
-//! Raft is told that each message was sent. Raft expects messages to be lost, but after a reported
-//! failure it forgets how far a member is, and would send a snapshot to one that lacks one entry.
-
-use std::borrow::Cow;
+//! Raft expects messages to be lost. So the driver can drop any message, and raft is told that each
+//! one was sent: rule 18.
 
 use dqlite_log::Position;
 use dqlite_log::message::{AppendEntries, AppendResult, Message};
 
-use super::send_queue::{Outgoing, Sent};
+use super::send_queue::{Data, Outgoing};
 use super::{Driver, Phase};
-use crate::followers::{Follower, LARGE_BYTES, entries_to_send};
+use crate::followers::{Follower, LARGE_BYTES, entries_to_send, features};
+use crate::libdqlite::LentMessage;
 use crate::status::Peer;
 
 impl Driver {
@@ -24,172 +23,204 @@ impl Driver {
         self.with_follower(id, Follower::forget_stream);
     }
 
-    /// Takes a message of raft. Its entries are valid until `done` runs.
-    pub(super) fn send(&self, recipient: Peer, message: Message<'static>, done: Sent) {
-        match message {
-            Message::AppendEntries(entries) => {
-                return self.send_entries(recipient, entries, Some(done));
-            }
-            Message::InstallSnapshot(..) => self.offer_snapshot(recipient),
-            Message::RequestVote(request)
-                if request.is_pre_vote && (self.has_promised() || !self.may_stand()) => {}
+    /// Takes a message of raft, within its callback.
+    pub(super) fn send_message(&self, recipient: Peer, lent: LentMessage) {
+        match *lent.message() {
+            // Only this kind has data of raft, and keeps the loan until it is written.
+            Message::AppendEntries(_) => return self.send_entries(recipient, lent),
             Message::AppendResult(answer) => {
-                self.transmit(
-                    recipient,
-                    &Message::AppendResult(self.complete_answer(answer)),
-                );
+                let answer = self.complete_answer(answer);
+                self.transmit(recipient, &Message::AppendResult(answer));
+            }
+            // Raft's snapshot is empty. The member gets an offer instead.
+            Message::InstallSnapshot(..) => self.offer_snapshot(recipient),
+            Message::RequestVote(request) => {
+                if self.may_ask_for_votes(request) {
+                    self.transmit(recipient, lent.message());
+                }
             }
             Message::VoteResult(answer) => {
                 let answer = self.complete_vote(recipient.id, answer);
                 self.transmit(recipient, &Message::VoteResult(answer));
             }
-            Message::RequestVote(_) | Message::TimeoutNow(..) => self.transmit(recipient, &message),
+            Message::TimeoutNow(..) => self.transmit(recipient, lent.message()),
         }
-        self.defer(done);
+        self.return_later(lent);
     }
 
+    /// Sends a heartbeat of an established leader before raft would.
+    pub(super) fn send_early_heartbeat(&self, recipient: Peer) {
+        if self.with_follower(recipient.id, |it| it.is_congested()) {
+            return;
+        }
+
+        // An established leader has appended an entry of its own, so its log ends in its term.
+        let (term, index) = (self.raft.term(), self.raft.last_index());
+        debug_assert_eq!(self.raft.term_of(index), Some(term));
+        let log_end = Position { term, index };
+        self.send_heartbeat(recipient, term, log_end, self.raft.commit_index());
+    }
+
+    /// Sends a message without data, unless too much already waits for the recipient.
+    pub(super) fn transmit(&self, recipient: Peer, message: &Message<'_>) {
+        if !self.with_follower(recipient.id, |it| it.is_congested()) {
+            self.enqueue(recipient, message.encode_header(), Data::None);
+        }
+    }
+
+    /// Puts a message into the outbox.
+    pub(super) fn enqueue(&self, recipient: Peer, header: Vec<u8>, data: Data) {
+        if matches!(self.phase.get(), Phase::Failed | Phase::Closing) {
+            if let Data::Entries(lent) = data {
+                self.return_later(lent);
+            }
+            return;
+        }
+
+        let (id, previous_index) = (recipient.id, data.previous_index());
+        let message = Outgoing::new(id, header, data);
+        self.with_follower(id, |follower| {
+            follower.queue(previous_index, message.data_bytes, self.host.instant());
+        });
+        if message.data_bytes >= LARGE_BYTES {
+            self.host.sending_large_message(id, true);
+        }
+        self.outbox.borrow_mut().push((recipient, message));
+    }
+
+    /// Takes back a message that was written or dropped. Not for callbacks.
+    pub(super) fn release_message(&self, message: Outgoing) {
+        let (id, data_bytes) = (message.recipient, message.data_bytes);
+        let is_still_sending = self.with_follower(id, |follower| {
+            follower.dequeue(data_bytes, self.host.instant());
+            follower.has_large_message_queued()
+        });
+        if data_bytes >= LARGE_BYTES {
+            self.host.sending_large_message(id, is_still_sending);
+        }
+
+        if let Data::Entries(lent) = message.data {
+            self.raft.return_message(self, lent);
+        }
+    }
+
+    /// `with` must not use the driver's followers, or call raft.
+    pub(super) fn with_follower<T>(&self, id: u64, with: impl FnOnce(&mut Follower) -> T) -> T {
+        with(self.followers.borrow_mut().entry(id).or_default())
+    }
+
+    /// Adds to raft's answer what only the driver knows.
     fn complete_answer(&self, mut answer: AppendResult) -> AppendResult {
         answer.features |= self.features() | self.lease.features(answer.term);
+
+        // Rule 11. The leader counts this index for its commits.
         if answer.rejected == 0 {
             answer.last_index = answer.last_index.min(self.matched_index(answer.term));
         }
         answer
     }
 
-    /// Sends an early heartbeat of an established leader. The heartbeat names the end of the log;
-    /// see `entries_to_send`.
-    pub(super) fn send_heartbeat(&self, recipient: Peer) {
-        let (term, committed) = self.read(|raft| (raft.current_term, raft.commit_index));
-        // An established leader has appended an entry of its own.
-        let (index, entries) = (self.last_index(), Vec::new());
-        let previous = Position { term, index };
-        self.send_entries(
+    /// The flags for an answer to the leader: what this node can do, and what it needs now.
+    fn features(&self) -> u64 {
+        let mut flags = features::TICKETS | features::PAGED_TICKETS | features::MATCHED_INDEX;
+        if self.is_paused() || self.write_queue.append_bytes() >= self.pause_bytes() {
+            flags |= features::PAUSED;
+        }
+        if self.is_receiving_snapshot() {
+            flags |= features::RECEIVING_SNAPSHOT;
+        }
+        if self.waits_for_entry() {
+            flags |= features::WANTS_ENTRY;
+        }
+        if self.is_unwritable() {
+            flags |= features::UNWRITABLE;
+        }
+        if self.wants_commit_notices() {
+            flags |= features::WANTS_COMMITS;
+        }
+        flags
+    }
+
+    /// Raft puts all entries that a follower lacks into one message, however many they are. The
+    /// follower gets all of them, the first ones, only a heartbeat, or nothing.
+    fn send_entries(&self, recipient: Peer, mut lent: LentMessage) {
+        let Message::AppendEntries(message) = lent.message() else {
+            unreachable!("the caller has looked at the kind");
+        };
+
+        let is_congested = self.with_follower(recipient.id, |it| it.is_congested());
+        if is_congested || !self.may_replicate(recipient.id, message) {
+            return self.return_later(lent);
+        }
+
+        let (term, committed) = (message.term, message.committed);
+        let count = self.choose_entry_count(&recipient, message);
+        if count == 0
+            && let Some(last) = message.entries.last()
+        {
+            // A heartbeat takes their place, and must not keep raft's entries.
+            let log_end = Position {
+                term: last.term,
+                index: message.previous.index + message.entries.len() as u64,
+            };
+            self.return_later(lent);
+            return self.send_heartbeat(recipient, term, log_end, committed);
+        }
+
+        lent.truncate_entries(count);
+        self.request_lease_if_due(&recipient, term);
+        self.enqueue(
             recipient,
-            AppendEntries {
-                term,
-                previous,
-                committed,
-                entries,
-            },
-            None,
+            lent.message().encode_header(),
+            Data::Entries(lent),
         );
     }
 
-    fn send_entries(
-        &self,
-        recipient: Peer,
-        mut message: AppendEntries<'static>,
-        mut done: Option<Sent>,
-    ) {
-        let (now, previous) = (self.host.instant(), message.previous);
-        let pause_bytes = self.pause_bytes();
-        let (is_congested, is_useless, least_term) = self.with_follower(recipient.id, |it| {
-            let is_busy = it.is_paused() || it.has_queued(pause_bytes);
-            let is_useless = is_busy || it.awaits(previous.index, now) || it.is_unwritable();
-            (
-                it.is_congested(),
-                is_useless,
-                if it.takes_any_part() { 0 } else { message.term },
-            )
+    /// The number of entries that the follower gets now. If it can never get them, it is offered a
+    /// snapshot.
+    fn choose_entry_count(&self, recipient: &Peer, message: &AppendEntries<'_>) -> usize {
+        let (now, pause_bytes) = (self.host.instant(), self.pause_bytes());
+        let (wants_entries, takes_any_part) = self.with_follower(recipient.id, |follower| {
+            let is_busy = follower.is_paused() || follower.has_queued(pause_bytes);
+            let is_repetition = follower.awaits(message.previous.index, now);
+            let wants_entries = !is_busy && !is_repetition && !follower.is_unwritable();
+            (wants_entries, follower.takes_any_part())
         });
-        if is_congested || !self.may_replicate(recipient.id, &message) {
-            return self.report_later(done);
-        }
+
+        // Rule 12.
+        let least_term = if takes_any_part { 0 } else { message.term };
+        // A follower that lags gets one part with each heartbeat, so a part must not be small.
+        let part_bytes = self.config.message_bytes.min(pause_bytes.max(LARGE_BYTES));
         let sizes = message
             .entries
             .iter()
-            .map(|it| (it.term, it.data.len() as u64));
-        // A follower that lags gets one part with each heartbeat, so a part must not be small.
-        let part_bytes = self.config.message_bytes.min(pause_bytes.max(LARGE_BYTES));
-        let count = entries_to_send(least_term, part_bytes, sizes);
-        if count.is_none() {
-            self.offer_snapshot(recipient.clone());
-        }
-        let count = count.filter(|_| !is_useless).unwrap_or(0);
-        if let (0, Some(last)) = (count, message.entries.last()) {
-            // A heartbeat takes their place, and must not keep raft's entries.
-            let (term, index) = (last.term, previous.index + message.entries.len() as u64);
-            message.previous = Position { term, index };
-            self.report_later(done.take());
-        }
-        message.entries.truncate(count);
-        self.request_lease_if_due(&recipient, message.term);
-        let message = Message::AppendEntries(message);
-        let data = message.data().into_iter().map(Cow::Borrowed);
-        self.enqueue(
-            recipient,
-            (message.encode_header(), data),
-            previous.index,
-            done,
-        );
-    }
+            .map(|entry| (entry.term, entry.data.len() as u64));
 
-    /// Sends a message without data.
-    pub(super) fn transmit(&self, recipient: Peer, message: &Message<'_>) {
-        if !self.with_follower(recipient.id, |it| it.is_congested()) {
-            self.enqueue(recipient, (message.encode_header(), None), 0, None);
+        match entries_to_send(least_term, part_bytes, sizes) {
+            Some(count) if wants_entries => count,
+            Some(_) => 0,
+            None => {
+                self.offer_snapshot(recipient.clone());
+                0
+            }
         }
     }
 
-    /// Queues a message whose data, if it has any, follows the entry `previous_index`.
-    pub(super) fn enqueue(
-        &self,
-        recipient: Peer,
-        (header, data): (Vec<u8>, impl IntoIterator<Item = Cow<'static, [u8]>>),
-        previous_index: u64,
-        done: Option<Sent>,
-    ) {
-        if matches!(self.phase.get(), Phase::Failed | Phase::Closing) {
-            return self.report_later(done);
-        }
-        let parts: Vec<_> = std::iter::once(header.into()).chain(data).collect();
-        let (id, data_bytes) = (
-            recipient.id,
-            parts[1..].iter().map(|it| it.len() as u64).sum(),
-        );
-        self.with_follower(id, |it| {
-            it.queue(previous_index, data_bytes, self.host.instant());
+    /// A heartbeat of the driver names the end of the leader's log. An earlier entry could fit a
+    /// log that continues with entries of a former leader; see rule 12.
+    fn send_heartbeat(&self, recipient: Peer, term: u64, log_end: Position, committed: u64) {
+        let heartbeat = Message::AppendEntries(AppendEntries {
+            term,
+            previous: log_end,
+            committed,
+            entries: Vec::new(),
         });
-        if data_bytes >= LARGE_BYTES {
-            self.host.sending_large_message(id, true);
-        }
-        let message = Outgoing {
-            recipient: id,
-            parts,
-            data_bytes,
-            done,
-        };
-        self.outbox.borrow_mut().push((recipient, message));
+        self.request_lease_if_due(&recipient, term);
+        self.enqueue(recipient, heartbeat.encode_header(), Data::None);
     }
 
-    /// Takes back a message that was written or dropped.
-    pub(super) fn release_message(&self, message: Outgoing) {
-        let Outgoing {
-            recipient,
-            parts,
-            data_bytes,
-            done,
-        } = message;
-        drop(parts);
-        let is_sending = self.with_follower(recipient, |follower| {
-            follower.dequeue(data_bytes, self.host.instant());
-            follower.has_large_message_queued()
-        });
-        if data_bytes >= LARGE_BYTES {
-            self.host.sending_large_message(recipient, is_sending);
-        }
-        if let Some(done) = done {
-            done(self);
-        }
-    }
-
-    fn report_later(&self, done: Option<Sent>) {
-        if let Some(done) = done {
-            self.defer(done);
-        }
-    }
-
-    pub(super) fn with_follower<T>(&self, id: u64, with: impl FnOnce(&mut Follower) -> T) -> T {
-        with(self.followers.borrow_mut().entry(id).or_default())
+    /// Raft cannot take a message back within the callback that lends it.
+    fn return_later(&self, lent: LentMessage) {
+        self.defer(move |driver| driver.raft.return_message(driver, lent));
     }
 }

@@ -1,26 +1,33 @@
 //! The encoded messages that wait for a stream.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Write};
 
+use dqlite_log::message::Message;
+
 use super::Driver;
+use crate::libdqlite::LentMessage;
 
 /// Linux takes no more parts in one call.
 const MAX_PARTS: usize = 1024;
 /// So many messages without data outlast a broken stream, because nothing repeats a vote soon.
 const KEPT_MESSAGES: usize = 3;
 
-/// Tells raft that it has its message back.
-pub(super) type Sent = Box<dyn FnOnce(&Driver) + Send>;
-
-/// An encoded message.
+/// An encoded message. Its *parts* are the header, and then each entry or the snapshot.
 pub(crate) struct Outgoing {
     pub(super) recipient: u64,
-    /// The header and the data. Borrowed parts belong to raft, and are valid until `done` runs.
-    pub(super) parts: Vec<Cow<'static, [u8]>>,
+    header: Vec<u8>,
+    pub(super) data: Data,
     pub(super) data_bytes: u64,
-    pub(super) done: Option<Sent>,
+}
+
+/// What follows the header of a message.
+pub(super) enum Data {
+    None,
+    /// The stream reads the entries from raft's memory. Raft's own heartbeats have no entries.
+    Entries(LentMessage),
+    /// A ticket, or a whole snapshot.
+    Snapshot(Vec<u8>),
 }
 
 /// The messages for one node, oldest first.
@@ -30,6 +37,47 @@ pub(crate) struct SendQueue {
     /// The part of the first message that is written next, and the offset in it.
     part: usize,
     offset: usize,
+}
+
+impl Outgoing {
+    pub(super) fn new(recipient: u64, header: Vec<u8>, data: Data) -> Self {
+        let data_bytes = match &data {
+            Data::None => 0,
+            Data::Entries(lent) => lent.entries().iter().map(|it| it.data.len() as u64).sum(),
+            Data::Snapshot(bytes) => bytes.len() as u64,
+        };
+        Self {
+            recipient,
+            header,
+            data,
+            data_bytes,
+        }
+    }
+
+    /// `None` behind the last part.
+    fn part(&self, number: usize) -> Option<&[u8]> {
+        match (number, &self.data) {
+            (0, _) => Some(&self.header),
+            (_, Data::Entries(lent)) => lent.entries().get(number - 1).map(|entry| entry.data),
+            (1, Data::Snapshot(bytes)) => Some(bytes),
+            _ => None,
+        }
+    }
+}
+
+impl Data {
+    /// The entry that the data follows. A repetition of a large message is known by it, so a
+    /// snapshot has an index that no entry has.
+    pub(super) const fn previous_index(&self) -> u64 {
+        match self {
+            Self::Entries(lent) => match lent.message() {
+                Message::AppendEntries(message) => message.previous.index,
+                _ => 0,
+            },
+            Self::Snapshot(_) => u64::MAX,
+            Self::None => 0,
+        }
+    }
 }
 
 impl SendQueue {
@@ -44,30 +92,26 @@ impl SendQueue {
     /// Writes until the queue is empty or the stream fails. Waiting messages share one call.
     pub(crate) fn write(&mut self, driver: &Driver, stream: &mut impl Write) -> io::Result<()> {
         while !self.is_empty() {
-            let parts = self
-                .messages
-                .iter()
-                .flat_map(|it| &it.parts)
-                .skip(self.part);
-            let mut slices: Vec<_> = parts.take(MAX_PARTS).map(|it| IoSlice::new(it)).collect();
-            slices[0].advance(self.offset);
-            match stream.write_vectored(&slices)? {
-                0 => return Err(ErrorKind::WriteZero.into()),
-                written => self.advance(driver, written),
+            let written = stream.write_vectored(&self.unwritten_parts())?;
+            if written == 0 {
+                return Err(ErrorKind::WriteZero.into());
             }
+            self.advance(driver, written);
         }
         Ok(())
     }
 
-    /// Returns true if a former leader still has entries here. Raft must get them back, because it
-    /// corrupts its log if an entry is removed and appended again while a message holds it.
+    /// Rule 15. Returns true if a former leader still has entries here. The caller must then end
+    /// the stream, which may be in the middle of a message, and [restart](Self::restart) the queue.
     pub(crate) fn has_outdated_data(&self, driver: &Driver) -> bool {
         !driver.is_elected() && self.messages.iter().any(|it| it.data_bytes > 0)
     }
 
-    /// Prepares for a new stream. Raft sends the lost entries again.
+    /// Prepares for a new stream. Only the newest messages without data stay, and each is written
+    /// from its beginning. Raft sends the lost entries again.
     pub(crate) fn restart(&mut self, driver: &Driver) {
-        for message in std::mem::take(self).messages.into_iter().rev() {
+        let old = std::mem::take(self);
+        for message in old.messages.into_iter().rev() {
             if message.data_bytes == 0 && self.messages.len() < KEPT_MESSAGES {
                 self.messages.push_front(message);
             } else {
@@ -82,15 +126,45 @@ impl SendQueue {
         }
     }
 
+    /// As much of the queue as one call can write. The queue is not empty.
+    fn unwritten_parts(&self) -> Vec<IoSlice<'_>> {
+        let mut slices = Vec::new();
+        let mut number = self.part;
+        'messages: for message in &self.messages {
+            while let Some(part) = message.part(number) {
+                if slices.len() == MAX_PARTS {
+                    break 'messages;
+                }
+                slices.push(IoSlice::new(part));
+                number += 1;
+            }
+            number = 0;
+        }
+
+        slices[0].advance(self.offset);
+        slices
+    }
+
+    /// Passes so many written bytes, and releases each message that they complete.
     fn advance(&mut self, driver: &Driver, bytes: usize) {
         self.offset += bytes;
-        while let Some(first) = self.messages.front()
-            && let Some(rest) = self.offset.checked_sub(first.parts[self.part].len())
-        {
-            (self.part, self.offset) = ((self.part + 1) % first.parts.len(), rest);
-            if let Some(sent) = self.messages.pop_front_if(|_| self.part == 0) {
-                driver.release_message(sent);
+        while let Some(first) = self.messages.front() {
+            match first.part(self.part) {
+                Some(part) if self.offset < part.len() => return,
+                Some(part) => {
+                    self.offset -= part.len();
+                    self.part += 1;
+                }
+                None => {
+                    self.part = 0;
+                    let sent = self.messages.pop_front().expect("the queue has a front");
+                    driver.release_message(sent);
+                }
             }
         }
+        assert_eq!(
+            self.offset, 0,
+            "the stream has taken more than it was given"
+        );
     }
 }

@@ -1,34 +1,37 @@
 //! Orders the changes of the log. One runs at a time, and all appends that wait share one sync.
+//!
+//! ```text
+//! raft ─► queue_append ─► begin_write ─► LogWrite::run ─► end_write ─► raft counts the entries
+//! ```
+//!
+//! A request stays in the queue while its write runs, and raft learns of the ends in the order of
+//! the requests. So the log on the disk never has a gap.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::ffi::c_int;
 use std::io;
 
-use dqlite_log::{Entry, Writer};
-use dqlite_raft_sys as sys;
+use dqlite_log::Writer;
 
+use super::Driver;
 use super::snapshot_job::SnapshotJob;
-use super::{Driver, Phase};
 use crate::error::Error;
 use crate::followers::LARGE_BYTES;
+use crate::libdqlite::{Append, LentEntries, RaftState, WriteResult};
 
 /// Appends share a write up to this size, so that it fits into a segment.
 const BATCH_BYTES: u64 = 4 << 20;
 /// A segment has a header of this size for each entry.
 const ENTRY_HEADER_BYTES: u64 = 16;
 
-/// Tells raft that its request has ended, with this code.
-pub(super) type Report = Box<dyn FnOnce(c_int)>;
-
 #[derive(Default)]
 pub(super) struct WriteQueue {
-    requests: RefCell<VecDeque<Request>>,
+    requests: RefCell<VecDeque<WriteRequest>>,
     /// The number of requests at the front that the running write serves.
     running: Cell<usize>,
 }
 
-pub(super) enum Request {
+pub(super) enum WriteRequest {
     Append(Append),
     /// Removes the entries from this index on.
     Truncate(u64),
@@ -38,42 +41,49 @@ pub(super) enum Request {
     Install(SnapshotJob),
 }
 
-pub(super) struct Append {
-    pub(super) first_index: u64,
-    /// The data belongs to raft, and is valid until `report` runs.
-    pub(super) entries: Vec<Entry<&'static [u8]>>,
-    pub(super) report: Report,
-}
-
-/// A change of the log. The write runs without the driver, but must end before the driver is
-/// dropped.
+/// A change of the log. The write runs without the driver, but must be run or dropped before the
+/// driver is dropped.
 pub(crate) enum LogWrite {
-    Append(u64, Vec<Entry<&'static [u8]>>),
+    /// The index of the first entry, and the entries of each request.
+    Append(u64, Vec<LentEntries>),
     Truncate(u64),
     CloseSegment,
     Install(SnapshotJob),
 }
 
 /// The end of a [`LogWrite`].
-pub(crate) struct Written {
+pub(crate) struct FinishedWrite {
     result: io::Result<()>,
+    /// True if the writer could not undo a failed write, so that nothing can follow it.
     is_log_broken: bool,
     watched_bytes: Option<u64>,
 }
 
 impl LogWrite {
+    /// Returns true if the write is expected to take long. Only a small append is not.
     pub(crate) fn is_large(&self) -> bool {
-        !matches!(self, Self::Append(_, entries) if size(entries) < LARGE_BYTES)
+        match self {
+            Self::Append(_, batch) => batch.iter().map(size).sum::<u64>() >= LARGE_BYTES,
+            Self::Truncate(_) | Self::CloseSegment | Self::Install(_) => true,
+        }
     }
 
-    pub(crate) fn run(self, writer: &mut Writer) -> Written {
+    /// Writes and syncs.
+    pub(crate) fn run(self, writer: &mut Writer) -> FinishedWrite {
         let result = match &self {
-            Self::Append(first_index, entries) => writer.append(*first_index, entries),
+            Self::Append(first_index, batch) => {
+                let mut entries = Vec::new();
+                for lent in batch {
+                    entries.extend_from_slice(lent.as_slice());
+                }
+                writer.append(*first_index, &entries)
+            }
             Self::Truncate(index) => writer.truncate(*index),
             Self::CloseSegment => writer.close_segment(),
             Self::Install(job) => writer.install(job.description.last.index, || job.write()),
         };
-        Written {
+
+        FinishedWrite {
             result,
             is_log_broken: writer.is_broken(),
             watched_bytes: self.watched_bytes(),
@@ -83,115 +93,114 @@ impl LogWrite {
     /// The size by which the host judges whether the disk stalls. A snapshot may take any time.
     fn watched_bytes(&self) -> Option<u64> {
         match self {
-            Self::Append(_, entries) => Some(size(entries)),
+            Self::Append(_, batch) => Some(batch.iter().map(size).sum()),
             Self::Truncate(_) | Self::CloseSegment => Some(0),
             Self::Install(_) => None,
         }
     }
 }
 
-fn size(entries: &[Entry<&[u8]>]) -> u64 {
+/// The size of entries in a segment.
+fn size(entries: &LentEntries) -> u64 {
+    let entries = entries.as_slice().iter();
     entries
-        .iter()
-        .map(|it| ENTRY_HEADER_BYTES + it.data.len() as u64)
+        .map(|entry| ENTRY_HEADER_BYTES + entry.data.len() as u64)
         .sum()
 }
 
-impl Append {
-    fn finish(self, code: c_int) {
-        drop(self.entries);
-        (self.report)(code);
-    }
-}
-
 impl WriteQueue {
-    pub(super) fn push(&self, request: Request) {
+    pub(super) fn push(&self, request: WriteRequest) {
         self.requests.borrow_mut().push_back(request);
     }
 
+    /// Returns true if an append waits or runs.
     pub(super) fn has_appends(&self) -> bool {
-        self.requests
-            .borrow()
+        let requests = self.requests.borrow();
+        requests
             .iter()
-            .any(|it| matches!(it, Request::Append(_)))
+            .any(|request| matches!(request, WriteRequest::Append(_)))
     }
 
     /// The size of the entries that wait for the disk.
     pub(super) fn append_bytes(&self) -> u64 {
-        let bytes = |request: &Request| match request {
-            Request::Append(append) => size(&append.entries),
-            _ => 0,
-        };
-        self.requests.borrow().iter().map(bytes).sum()
-    }
-
-    /// Removes all appends, and reports this code for them.
-    pub(super) fn finish_appends(&self, code: c_int) {
-        for request in self.requests.take() {
-            match request {
-                Request::Append(append) => append.finish(code),
-                other => self.push(other),
+        let mut bytes = 0;
+        for request in self.requests.borrow().iter() {
+            if let WriteRequest::Append(append) = request {
+                bytes += size(append.entries());
             }
         }
+        bytes
     }
 
     /// The next write, and the number of requests that it serves.
     fn next(&self) -> Option<(LogWrite, usize)> {
         let requests = self.requests.borrow();
-        let first = match requests.front()? {
-            Request::Append(first) => first,
-            Request::Truncate(index) => return Some((LogWrite::Truncate(*index), 1)),
-            Request::Snapshot(_) => return Some((LogWrite::CloseSegment, 1)),
-            Request::Install(job) => return Some((LogWrite::Install(job.clone()), 1)),
+        let first_index = match requests.front()? {
+            WriteRequest::Append(first) => first.first_index(),
+            WriteRequest::Truncate(index) => return Some((LogWrite::Truncate(*index), 1)),
+            WriteRequest::Snapshot(_) => return Some((LogWrite::CloseSegment, 1)),
+            WriteRequest::Install(job) => return Some((LogWrite::Install(job.clone()), 1)),
         };
-        let (mut entries, mut count, mut bytes) = (Vec::new(), 0, 0);
-        while let Some(Request::Append(append)) = requests.get(count) {
-            bytes += size(&append.entries);
-            if count > 0 && bytes > BATCH_BYTES {
+
+        // The batch ends before the first request of another kind. The first append belongs to it
+        // whatever its size.
+        let mut batch = Vec::new();
+        let (mut next_index, mut bytes) = (first_index, 0);
+        while let Some(WriteRequest::Append(append)) = requests.get(batch.len()) {
+            bytes += size(append.entries());
+            if !batch.is_empty() && bytes > BATCH_BYTES {
                 break;
             }
-            assert_eq!(append.first_index, first.first_index + entries.len() as u64);
-            entries.extend_from_slice(&append.entries);
-            count += 1;
+
+            assert_eq!(append.first_index(), next_index, "appends leave a gap");
+            next_index += append.entries().as_slice().len() as u64;
+            batch.push(append.entries().clone());
         }
-        Some((LogWrite::Append(first.first_index, entries), count))
+
+        let count = batch.len();
+        Some((LogWrite::Append(first_index, batch), count))
     }
 }
 
 impl Driver {
     /// The next change of the log. The caller runs it, and calls [`Self::end_write`].
     pub(crate) fn begin_write(&self) -> Option<LogWrite> {
-        if self.phase.get() != Phase::Running {
+        if !self.is_running() {
             return None;
         }
         let (write, count) = self.write_queue.next()?;
-        assert_eq!(
-            self.write_queue.running.replace(count),
-            0,
-            "a write is running"
-        );
+
+        assert_eq!(self.write_queue.running.get(), 0, "a write is running");
+        self.write_queue.running.set(count);
         if let Some(bytes) = write.watched_bytes() {
             self.record_write(bytes);
         }
         Some(write)
     }
 
-    pub(crate) fn end_write(&self, written: Written) {
-        let Written {
-            result,
-            is_log_broken,
-            watched_bytes,
-        } = written;
+    /// Tells raft how the running write has ended.
+    pub(crate) fn end_write(&self, write: FinishedWrite) {
         let count = self.write_queue.running.take();
-        if let Some(bytes) = watched_bytes {
-            self.record_write_end(bytes, &result);
+        assert!(count > 0, "no write is running");
+        if let Some(bytes) = write.watched_bytes {
+            self.record_write_end(bytes, &write.result);
         }
-        match result {
-            _ if self.phase.get() != Phase::Running => {}
-            Ok(()) => (0..count).for_each(|_| self.finish_request()),
-            // The later appends fail too, because they would leave a gap.
-            Err(_) if !is_log_broken && self.can_undo_appends() => {
-                self.write_queue.finish_appends(sys::RAFT_IOERR);
+
+        // The node has failed or was stopped during the write. The drop ends the requests.
+        if !self.is_running() {
+            return;
+        }
+
+        match write.result {
+            Ok(()) => {
+                for _ in 0..count {
+                    self.finish_request();
+                }
+            }
+            // The later appends fail too, because they would leave a gap. A leader steps down, and
+            // a follower gets the entries again.
+            Err(_) if !write.is_log_broken && self.can_undo_appends() => {
+                self.finish_all_appends(WriteResult::Failed);
             }
             Err(reason) => {
                 self.record_failed_install();
@@ -200,36 +209,78 @@ impl Driver {
         }
     }
 
-    fn finish_request(&self) {
-        let request = self.write_queue.requests.borrow_mut().pop_front();
-        match request.expect("a request stays in the queue while it runs") {
-            Request::Append(append) => {
-                // Raft only adds the number of entries to this index, and then acknowledges it.
-                let (state, stored) = self.read(|raft| (raft.state, raft.last_stored));
-                assert!(
-                    state == sys::RAFT_UNAVAILABLE || stored + 1 == append.first_index,
-                    "raft counts {stored} stored entries before entry {}",
-                    append.first_index
-                );
-                append.finish(0);
+    pub(super) fn queue_append(&self, append: Append) {
+        let index = append.first_index();
+        assert!(
+            index > self.raft.commit_index(),
+            "committed entry {index} is written again"
+        );
+        assert!(
+            !self.incoming.is_installing(),
+            "entry {index} is appended while a snapshot replaces the log"
+        );
+        self.write_queue.push(WriteRequest::Append(append));
+    }
+
+    pub(super) fn queue_truncation(&self, index: u64) {
+        assert!(
+            index > self.raft.commit_index(),
+            "committed entry {index} is removed"
+        );
+        // Rule 14.
+        assert!(
+            !self.write_queue.has_appends(),
+            "entry {index} is removed during an append"
+        );
+        self.write_queue.push(WriteRequest::Truncate(index));
+    }
+
+    /// Removes all appends from the queue, and reports this result for each.
+    pub(super) fn finish_all_appends(&self, result: WriteResult) {
+        for request in self.write_queue.requests.take() {
+            match request {
+                WriteRequest::Append(append) => self.raft.finish_append(self, append, result),
+                other => self.write_queue.push(other),
             }
-            Request::Truncate(_) => {}
-            Request::Snapshot(job) => self.snapshots.job.set(Some(job)),
-            Request::Install(_) => self.snapshot_written(&Ok(())),
         }
     }
 
-    /// Raft removes the entries of a failed append from its log. The removal is wrong if followers
-    /// have committed the entries, or if the entries have changed the members.
-    fn can_undo_appends(&self) -> bool {
-        let in_effect =
-            self.read(|raft| raft.commit_index.max(raft.configuration_uncommitted_index));
-        let requests = self.write_queue.requests.borrow();
-        matches!(requests.front(), Some(Request::Append(first)) if first.first_index > in_effect)
+    /// The request at the front has succeeded.
+    fn finish_request(&self) {
+        // The borrow must end here, because raft may queue the next request at once.
+        let request = self.write_queue.requests.borrow_mut().pop_front();
+
+        match request.expect("a request stays in the queue while it runs") {
+            WriteRequest::Append(append) => {
+                // Raft only adds the number of entries to this index, and then acknowledges it.
+                let (stored, first_index) = (self.raft.last_stored(), append.first_index());
+                assert!(
+                    self.raft.state() == RaftState::Unavailable || stored + 1 == first_index,
+                    "raft counts {stored} stored entries before entry {first_index}"
+                );
+                self.raft.finish_append(self, append, WriteResult::Stored);
+            }
+            WriteRequest::Truncate(_) => {}
+            WriteRequest::Snapshot(job) => self.snapshots.job.set(Some(job)),
+            WriteRequest::Install(_) => self.snapshot_written(&Ok(())),
+        }
     }
 
+    /// Rule 17. Raft removes the entries of a failed append from its log. The removal is wrong if
+    /// followers have committed the entries, or if the entries have changed the members.
+    fn can_undo_appends(&self) -> bool {
+        let committed = self.raft.commit_index();
+        let in_effect = committed.max(self.raft.uncommitted_members_index());
+
+        match self.write_queue.requests.borrow().front() {
+            Some(WriteRequest::Append(first)) => first.first_index() > in_effect,
+            _ => false,
+        }
+    }
+
+    /// Tells the host how much space the leader's snapshot would have needed.
     fn record_failed_install(&self) {
-        if let Some(Request::Install(job)) = self.write_queue.requests.borrow().front() {
+        if let Some(WriteRequest::Install(job)) = self.write_queue.requests.borrow().front() {
             self.shared.disk_writes.lock().failed_snapshot_bytes = Some(job.data.unstored_bytes());
         }
     }

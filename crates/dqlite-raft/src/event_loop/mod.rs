@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use self::stand_in::StandIn;
 use self::streams::Streams;
-use crate::driver::{Call, LogWrite, Parts, Running};
+use crate::driver::{Call, Driver, LogWrite, Parts};
 use crate::error::Error;
 
 /// After a slower write, the stand-in takes over at once. Its wake-up then costs next to nothing.
@@ -33,7 +33,7 @@ const SLOW_WRITE: Duration = Duration::from_millis(2);
 struct EventLoop {
     /// The messages in the streams belong to raft, so [`Self::close`] returns them first.
     streams: Streams,
-    driver: Running,
+    driver: Driver,
     next_tick: Instant,
     snapshot_thread: Option<JoinHandle<()>>,
 }
@@ -119,7 +119,7 @@ impl EventLoop {
         parts.shared.waker.open()?;
         let directory = SystemDirectory::at(&parts.config.directory)?;
         let directory = Arc::new(directory.with_block_bytes(parts.config.block_bytes));
-        let (driver, writer) = Running::start(parts, directory, fastrand::Rng::new())?;
+        let (driver, writer) = Driver::start(parts, directory, fastrand::Rng::new())?;
         let events = Self {
             streams: Streams::default(),
             next_tick: Instant::now(),
@@ -147,10 +147,10 @@ impl EventLoop {
             .into_iter()
             .flatten()
             .fold(self.next_tick, Instant::min);
-        let leader_heard = self.driver.leader_heard.get();
+        let leader_heard = self.driver.leader_heard();
         self.streams
             .poll(&self.driver, may_sleep.then_some(deadline));
-        self.tick(self.driver.leader_heard.get() != leader_heard);
+        self.tick(self.driver.leader_heard() != leader_heard);
         self.driver.settle();
         self.send();
         if let Some(job) = self.driver.take_snapshot_job() {

@@ -13,7 +13,7 @@ use nix::poll::{PollFd, PollFlags, ppoll};
 
 use crate::driver::{Driver, NewStream, SendQueue};
 use crate::error::Error;
-use crate::libdqlite::heap;
+use crate::memory_advice;
 use crate::status::Peer;
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -148,7 +148,7 @@ impl Streams {
                 Ok(socket) => self.incoming.push(Incoming {
                     sender,
                     socket: BufReader::with_capacity(READ_BUFFER_BYTES, socket),
-                    decoder: Decoder::new(heap::zeros),
+                    decoder: Decoder::new(memory_advice::zeros),
                 }),
                 Err(reason) => tracing::warn!("accept a stream from {}: {reason}", sender.address),
             },

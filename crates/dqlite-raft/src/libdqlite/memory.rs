@@ -14,10 +14,11 @@ use crate::status::{Member, Role};
 
 /// The size of each entry is a multiple of this.
 pub(crate) const ENTRY_ALIGNMENT: usize = 8;
+/// The bytes behind a [`Guarded`] structure.
 const GUARD: [u64; 8] = [0xa55a_c33c_0ff0_9669; 8];
 
 /// A copy of these values for raft to free; null if there are none.
-pub(crate) fn give<T: Copy>(values: &[T]) -> *mut T {
+pub(super) fn give<T: Copy>(values: &[T]) -> *mut T {
     if values.is_empty() {
         return ptr::null_mut();
     }
@@ -40,7 +41,7 @@ fn checked<T>(block: *mut T) -> *mut T {
 ///
 /// # Safety
 /// `first` points to `count` values that stay unchanged for `'a`.
-pub(crate) const unsafe fn items<'a, T>(first: *const T, count: usize) -> &'a [T] {
+pub(super) const unsafe fn items<'a, T>(first: *const T, count: usize) -> &'a [T] {
     if count == 0 {
         return &[];
     }
@@ -52,7 +53,7 @@ pub(crate) const unsafe fn items<'a, T>(first: *const T, count: usize) -> &'a [T
 ///
 /// # Safety
 /// `text` is null or ends with NUL.
-pub(crate) unsafe fn string(text: *const c_char) -> String {
+pub(super) unsafe fn string(text: *const c_char) -> String {
     if text.is_null() {
         return String::new();
     }
@@ -62,21 +63,21 @@ pub(crate) unsafe fn string(text: *const c_char) -> String {
         .into_owned()
 }
 
-pub(crate) fn c_string(text: impl Into<Vec<u8>>) -> Result<CString, Error> {
+pub(super) fn c_string(text: impl Into<Vec<u8>>) -> Result<CString, Error> {
     CString::new(text).map_err(|_| Error::Other("an address has a NUL byte".to_owned()))
 }
 
 /// The result for a status code of raft.
-pub(crate) fn result(code: c_int) -> Result<(), Error> {
-    Err(match code {
-        0 => return Ok(()),
-        sys::RAFT_NOTLEADER => Error::NotLeader,
-        sys::RAFT_LEADERSHIPLOST => Error::LeadershipLost,
-        sys::RAFT_CANTCHANGE => Error::Busy,
-        sys::RAFT_NOCONNECTION => Error::NotCaughtUp,
+pub(super) fn result(code: c_int) -> Result<(), Error> {
+    match code {
+        0 => Ok(()),
+        sys::RAFT_NOTLEADER => Err(Error::NotLeader),
+        sys::RAFT_LEADERSHIPLOST => Err(Error::LeadershipLost),
+        sys::RAFT_CANTCHANGE => Err(Error::Busy),
+        sys::RAFT_NOCONNECTION => Err(Error::NotCaughtUp),
         // SAFETY: raft has a constant text for every number.
-        _ => Error::Other(unsafe { string(sys::raft_strerror(code)) }),
-    })
+        _ => Err(Error::Other(unsafe { string(sys::raft_strerror(code)) })),
+    }
 }
 
 /// The part of a new block that is still to be written.
@@ -84,9 +85,11 @@ struct Unfilled<'a>(&'a mut [MaybeUninit<u8>]);
 
 impl Write for Unfilled<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let part = self.0.split_off_mut(..bytes.len());
-        let part = part.ok_or(io::ErrorKind::WriteZero)?;
-        Ok(part.write_copy_of_slice(bytes).len())
+        let Some(part) = self.0.split_off_mut(..bytes.len()) else {
+            return Err(io::ErrorKind::WriteZero.into());
+        };
+        part.write_copy_of_slice(bytes);
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -94,11 +97,11 @@ impl Write for Unfilled<'_> {
     }
 }
 
-/// Bytes that raft may free.
+/// Bytes in raft's heap, so that raft can take them without a copy.
 pub(crate) struct Buffer(sys::raft_buffer);
 
 impl Buffer {
-    pub(crate) const EMPTY: Self = Self(sys::raft_buffer {
+    pub(super) const EMPTY: Self = Self(sys::raft_buffer {
         base: ptr::null_mut(),
         len: 0,
     });
@@ -107,6 +110,8 @@ impl Buffer {
         let len = usize::try_from(content.size()).unwrap_or(usize::MAX);
         // SAFETY: any size may be asked for.
         let base = checked(unsafe { sys::raft_malloc(len.max(1)) }.cast::<u8>());
+
+        // The block is not zeroed, so the content must fill all of it.
         // SAFETY: the new block has so many bytes, and nothing else points to it.
         let mut unfilled = Unfilled(unsafe { slice::from_raw_parts_mut(base.cast(), len) });
         let written = content.write_to(&mut unfilled);
@@ -117,13 +122,17 @@ impl Buffer {
         Self(sys::raft_buffer { base, len })
     }
 
+    pub(crate) const fn size(&self) -> u64 {
+        self.0.len as u64
+    }
+
     /// The buffer for a call that only reads it.
-    pub(crate) const fn as_raw(&self) -> sys::raft_buffer {
+    pub(super) const fn as_raw(&self) -> sys::raft_buffer {
         self.0
     }
 
     /// The buffer for a call that frees it.
-    pub(crate) fn into_raw(self) -> sys::raft_buffer {
+    pub(super) fn into_raw(self) -> sys::raft_buffer {
         ManuallyDrop::new(self).0
     }
 }
@@ -136,16 +145,16 @@ impl Drop for Buffer {
 }
 
 /// A list of members that raft may free.
-pub(crate) struct Configuration(sys::raft_configuration);
+pub(super) struct Configuration(sys::raft_configuration);
 
 impl Configuration {
-    pub(crate) const EMPTY: Self = Self(sys::raft_configuration {
+    pub(super) const EMPTY: Self = Self(sys::raft_configuration {
         servers: ptr::null_mut(),
         n: 0,
     });
 
     /// The members come from raft, or `dqlite_log::members::decode` has accepted them.
-    pub(crate) fn of(members: &[Member]) -> Self {
+    pub(super) fn of(members: &[Member]) -> Self {
         let mut list = Self::EMPTY;
         for Member { id, address, role } in members {
             let address = c_string(address.as_str()).expect("the address was a text of C");
@@ -160,21 +169,21 @@ impl Configuration {
 
     /// # Safety
     /// Raft has filled the list, and does not use it any more.
-    pub(crate) const unsafe fn from_raw(raw: sys::raft_configuration) -> Self {
+    pub(super) const unsafe fn from_raw(raw: sys::raft_configuration) -> Self {
         Self(raw)
     }
 
     /// The list for a call that only reads it.
-    pub(crate) const fn as_raw(&self) -> sys::raft_configuration {
+    pub(super) const fn as_raw(&self) -> sys::raft_configuration {
         self.0
     }
 
     /// The list for a call that frees it.
-    pub(crate) fn into_raw(self) -> sys::raft_configuration {
+    pub(super) fn into_raw(self) -> sys::raft_configuration {
         ManuallyDrop::new(self).0
     }
 
-    pub(crate) fn members(&self) -> Vec<Member> {
+    pub(super) fn members(&self) -> Vec<Member> {
         // SAFETY: a valid list.
         unsafe { members(self.0) }
     }
@@ -191,23 +200,25 @@ impl Drop for Configuration {
 ///
 /// # Safety
 /// The list is valid.
-pub(crate) unsafe fn members(list: sys::raft_configuration) -> Vec<Member> {
-    let member = |server: &sys::raft_server| Member {
-        id: server.id,
-        // SAFETY: each server of a valid list has an address.
-        address: unsafe { string(server.address) },
-        role: Role::from_number(server.role).expect("raft has no other roles"),
-    };
+pub(super) unsafe fn members(list: sys::raft_configuration) -> Vec<Member> {
     // SAFETY: the caller's promise.
-    unsafe { items(list.servers, list.n as usize) }
-        .iter()
-        .map(member)
-        .collect()
+    let servers = unsafe { items(list.servers, list.n as usize) };
+
+    let mut members = Vec::with_capacity(servers.len());
+    for server in servers {
+        members.push(Member {
+            id: server.id,
+            // SAFETY: each server of a valid list has an address.
+            address: unsafe { string(server.address) },
+            role: Role::from_number(server.role).expect("raft has no other roles"),
+        });
+    }
+    members
 }
 
 /// A zeroed structure for raft to fill, with known bytes behind it. Those bytes change if the
-/// library's structure is larger than our declaration.
-pub(crate) struct Guarded<T>(*mut WithGuard<T>);
+/// library's structure is larger than our declaration. The structure never moves.
+pub(super) struct Guarded<T>(*mut WithGuard<T>);
 
 #[repr(C)]
 struct WithGuard<T> {
@@ -216,7 +227,7 @@ struct WithGuard<T> {
 }
 
 impl<T> Guarded<T> {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         let value = MaybeUninit::zeroed();
         Self(Box::into_raw(Box::new(WithGuard {
             value,
@@ -224,19 +235,13 @@ impl<T> Guarded<T> {
         })))
     }
 
-    pub(crate) const fn as_ptr(&self) -> *mut T {
+    pub(super) const fn as_ptr(&self) -> *mut T {
         self.0.cast()
     }
 
-    pub(crate) fn is_intact(&self) -> bool {
+    pub(super) fn is_intact(&self) -> bool {
         // SAFETY: the memory lives as long as this, and only raft's thread uses it.
         unsafe { (*self.0).guard == GUARD }
-    }
-}
-
-impl<T> Default for Guarded<T> {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Converts messages and entries between raft's structures and those of `dqlite-log`.
+//! Converts messages, entries and snapshots between raft's structures and those of `dqlite-log`.
 
 use std::ffi::{CStr, c_void};
 use std::ptr;
@@ -10,30 +10,75 @@ use dqlite_log::snapshot::Description;
 use dqlite_log::{Entry, EntryKind, Position};
 use dqlite_raft_sys as sys;
 
+use super::StoredState;
 use super::memory::{self, Buffer, Configuration};
 
-/// # Safety
-/// `first` points to so many valid entries, whose data stays unchanged for `'a`.
-pub(crate) unsafe fn entries<'a>(
-    first: *const sys::raft_entry,
-    count: u32,
-) -> Vec<Entry<&'a [u8]>> {
-    // SAFETY: the caller's promise.
-    unsafe {
-        let entry = |raw: &sys::raft_entry| Entry {
-            term: raw.term,
-            kind: EntryKind::from_number(raw.kind).expect("raft has no other entries"),
-            data: memory::items(raw.buf.base, raw.buf.len),
+/// What raft loads at its start. Raft frees the snapshot and the entries.
+#[derive(Clone, Copy)]
+pub(super) struct RawLog {
+    pub(super) term: u64,
+    pub(super) vote: u64,
+    pub(super) snapshot: *mut sys::raft_snapshot,
+    pub(super) first_index: u64,
+    pub(super) entries: *mut sys::raft_entry,
+    pub(super) count: usize,
+}
+
+impl RawLog {
+    pub(super) fn new(stored: StoredState<impl Iterator<Item = Entry>>) -> Self {
+        // Each entry is freed as soon as it is copied, so the log is never in memory twice.
+        let mut entries = Vec::new();
+        for entry in stored.entries {
+            let data = Buffer::of(&entry.data).into_raw();
+            entries.push(raw_entry(&entry, data, ptr::null_mut()));
+        }
+
+        let snapshot = match &stored.snapshot {
+            Some(description) => raw_snapshot(description),
+            None => ptr::null_mut(),
         };
-        memory::items(first, count as usize)
-            .iter()
-            .map(entry)
-            .collect()
+        Self {
+            term: stored.term,
+            vote: stored.vote,
+            snapshot,
+            first_index: stored.first_index,
+            entries: memory::give(&entries),
+            count: entries.len(),
+        }
     }
 }
 
+/// A snapshot without data, for raft to free. Raft asserts that a snapshot has one buffer.
+pub(super) fn raw_snapshot(description: &Description) -> *mut sys::raft_snapshot {
+    memory::give(&[sys::raft_snapshot {
+        index: description.last.index,
+        term: description.last.term,
+        configuration: Configuration::of(&description.members).into_raw(),
+        configuration_index: description.members_index,
+        bufs: memory::give(&[Buffer::EMPTY.into_raw()]),
+        n_bufs: 1,
+    }])
+}
+
+/// Entries that borrow raft's data.
+///
+/// # Safety
+/// The entries are valid, and their data stays unchanged for `'a`.
+pub(super) unsafe fn read_entries<'a, L>(entries: &[sys::raft_entry]) -> L
+where
+    L: FromIterator<Entry<&'a [u8]>>,
+{
+    let read = |raw: &sys::raft_entry| Entry {
+        term: raw.term,
+        kind: EntryKind::from_number(raw.kind).expect("raft has no other entries"),
+        // SAFETY: the caller's promise.
+        data: unsafe { memory::items(raw.buf.base, raw.buf.len) },
+    };
+    entries.iter().map(read).collect()
+}
+
 /// An entry for raft. Raft frees `batch`, or the data if that is null.
-pub(crate) const fn raw_entry<D>(
+const fn raw_entry<D>(
     entry: &Entry<D>,
     buf: sys::raft_buffer,
     batch: *mut c_void,
@@ -51,8 +96,9 @@ pub(crate) const fn raw_entry<D>(
 ///
 /// # Safety
 /// The message is valid, and the data of its entries stays unchanged for `'a`.
-pub(crate) unsafe fn read<'a>(message: *const sys::raft_message) -> Message<'a> {
+pub(super) unsafe fn read<'a>(message: *const sys::raft_message) -> Message<'a> {
     let at = |term, index| Position { term, index };
+
     // SAFETY: the caller's promise. The kind says which body the message has. Raft leaves the
     // versions unset, so only the other fields are read.
     unsafe {
@@ -65,7 +111,10 @@ pub(crate) unsafe fn read<'a>(message: *const sys::raft_message) -> Message<'a> 
                     body.append_entries.prev_log_index,
                 ),
                 committed: body.append_entries.leader_commit,
-                entries: entries(body.append_entries.entries, body.append_entries.n_entries),
+                entries: read_entries(memory::items(
+                    body.append_entries.entries,
+                    body.append_entries.n_entries as usize,
+                )),
             }),
             sys::RAFT_IO_APPEND_ENTRIES_RESULT => Message::AppendResult(AppendResult {
                 term: body.append_entries_result.term,
@@ -116,8 +165,9 @@ pub(crate) unsafe fn read<'a>(message: *const sys::raft_message) -> Message<'a> 
 
 /// A message for raft to receive. The message borrows the address and the data of the entries, and
 /// raft frees the rest.
-pub(crate) fn build(server_id: u64, address: &CStr, message: &Message<'_>) -> sys::raft_message {
+pub(super) fn build(server_id: u64, address: &CStr, message: &Message<'_>) -> sys::raft_message {
     use sys::raft_message_body as Body;
+
     let (kind, body) = match *message {
         Message::AppendEntries(ref it) => (sys::RAFT_IO_APPEND_ENTRIES, build_entries(it)),
         Message::InstallSnapshot(ref it, _) => (sys::RAFT_IO_INSTALL_SNAPSHOT, build_snapshot(it)),
@@ -172,6 +222,7 @@ pub(crate) fn build(server_id: u64, address: &CStr, message: &Message<'_>) -> sy
             (sys::RAFT_IO_TIMEOUT_NOW, Body { timeout_now })
         }
     };
+
     sys::raft_message {
         kind,
         server_id,
@@ -193,6 +244,7 @@ fn build_entries(message: &AppendEntries<'_>) -> sys::raft_message_body {
         raw_entry(entry, sys::raft_buffer { base, len }, batch)
     };
     let entries: Vec<_> = message.entries.iter().map(raw).collect();
+
     let append_entries = sys::raft_append_entries {
         version: 0,
         term: message.term,
