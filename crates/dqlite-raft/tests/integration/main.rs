@@ -11,6 +11,7 @@ mod leadership;
 mod machine;
 mod membership;
 mod network;
+mod rule_list;
 mod snapshots;
 mod start;
 mod truncation;

@@ -1,0 +1,287 @@
+//! The rules that the driver adds to libdqlite's raft. This module has only the list and its tests.
+//!
+//! Each rule comes with the events that go wrong without it. A, B and C are voters, unless the
+//! example says otherwise. "Raft" is libdqlite 1.18 alone. A test checks that the functions and
+//! tests named here exist. Most tests play the example, in `tests.rs` beside this file.
+//!
+//! # Elections
+//!
+//! ## 1. A node neither votes nor stands during its promise
+//!
+//! 1. A leads, and has a [lease](super::lease).
+//! 2. A firewall refuses the connections of B and C to A. Both take A for dead, and their clocks
+//!    skip the election timeout (rule 10).
+//! 3. B wins the vote of C, and commits a write.
+//! 4. A still has its lease, and answers a read without that write.
+//!
+//! - Code: `receive_candidate`, `may_ask_for_votes` and `may_count` in `elections.rs`
+//! - Tests: `follower_supports_no_candidate_during_its_promise`,
+//!   `refused_connections_elect_nobody_during_the_lease`,
+//!   `restarted_voter_keeps_its_promise_when_connections_are_refused`
+//!
+//! ## 2. A node votes once in a term
+//!
+//! 1. A leads in term 5, and asks C to take over. The message is late.
+//! 2. A steps down. B stands for term 6, and wins the vote of A.
+//! 3. C gets the message, and stands for term 6, too.
+//! 4. Raft lets A vote for the successor that it has chosen, even after another vote. B and C both
+//!    lead in term 6.
+//!
+//! - Code: `receive_candidate` in `elections.rs`
+//! - Tests: `leader_that_hands_over_gives_its_successor_no_second_vote`
+//!
+//! ## 3. A member votes whatever its role
+//!
+//! 1. A and B are voters, and C is a stand-by. A promotes C. Only B gets the entry.
+//! 2. A dies. B counts three voters, so it needs the vote of C.
+//! 3. C takes itself for a stand-by, and raft refuses. Without a leader, C never gets the entry.
+//!
+//! This is safe, because a candidate counts only the votes of the voters in its own list.
+//!
+//! - Code: `receive_candidate` in `elections.rs`
+//! - Tests: `stand_by_votes_once_its_leader_is_silent`
+//!
+//! ## 4. A refusal tells a newer term
+//!
+//! 1. A has the longest log, and term 5. It is cut off, while B and C reach term 7 without storing
+//!    an entry.
+//! 2. C dies, and A returns. A refuses the pre-vote of B, whose log is shorter.
+//! 3. B refuses the pre-vote of A for term 6, which is over. Raft answers with the term that was
+//!    asked for, so A never learns of term 7. Neither is ever elected.
+//!
+//! - Code: `complete_vote` in `elections.rs`
+//! - Tests: `refused_pre_vote_tells_the_newer_term`,
+//!   `voter_with_the_longer_log_and_the_older_term_is_elected`
+//!
+//! ## 5. Each election begins with a pre-vote
+//!
+//! 1. C wins a pre-vote, and stands for term 6. Then it is cut off for a while.
+//! 2. Raft raises the term at each timeout, without another pre-vote. C reaches term 9.
+//! 3. A wins the vote of B for term 7. C returns, and answers A with term 9. A steps down.
+//! 4. If C can never win, as with an old list of members, it deposes each leader in this way.
+//!
+//! - Code: `restart_expired_election` in `elections.rs`
+//! - Tests: `candidate_asks_for_pre_votes_again_after_a_timeout`,
+//!   `candidate_that_cannot_win_raises_its_term_once`
+//!
+//! ## 6. A node that still hands over does not take over
+//!
+//! 1. A asks B to take over, but C wins. Raft keeps the transfer of A open until its timeout.
+//! 2. C hands over to A, and A wins.
+//! 3. Raft refuses entries during a transfer, also the first one of the new term. It takes that for
+//!    a fatal error, and A stops.
+//!
+//! - Code: `may_take_over` in `elections.rs`
+//! - Tests: `node_takes_over_only_when_its_own_transfer_has_ended`
+//!
+//! ## 7. Only voters get an uncommitted term, or an uncommitted change of the members
+//!
+//! 1. A, B, C and D are voters. A demotes D. Only D gets the entry.
+//! 2. A dies. B and C still count four voters, so each needs the vote of D.
+//! 3. D has the longest log, and refuses both. It never stands, because it is no voter. Three of
+//!    four nodes run, and elect nobody.
+//!
+//! The first entry of a term has the same effect on a stand-by that a former leader has promoted.
+//!
+//! - Code: `may_replicate` in `elections.rs`
+//! - Tests: `three_of_four_voters_elect_a_leader_after_an_interrupted_demotion`,
+//!   `two_of_three_voters_elect_a_leader_after_an_interrupted_promotion`
+//!
+//! ## 8. The only voter begins a new term
+//!
+//! 1. A is the only voter, and B is a stand-by. A sends entry 10 of term 3, and crashes before it
+//!    has stored the entry itself.
+//! 2. A starts again. Raft lets the only voter lead without an election, still in term 3.
+//! 3. A writes another entry 10 of term 3. B takes it for the one that it has, and their data
+//!    differ from then on.
+//!
+//! - Code: `begin_own_term` in `elections.rs`
+//! - Tests: `only_voter_begins_a_new_term_if_it_has_another_member`
+//!
+//! ## 9. A node with a bad disk lets the others lead
+//!
+//! 1. The disk of A is full. Its timeout ends first, and it wins.
+//! 2. A cannot store the first entry of its term, and steps down.
+//! 3. This repeats whenever A is first, although B and C could commit without A.
+//!
+//! A node that cannot write does not stand. One with a doubtful disk waits for the others first.
+//!
+//! - Code: `disk_allows_candidacy` and `may_take_over` in `elections.rs`
+//! - Tests: `node_with_a_bad_disk_stands_late_or_never`
+//!
+//! ## 10. Raft's clock runs slowly for a busy node, and skips for a dead one
+//!
+//! 1. A leads, and its thread needs two seconds for a huge entry. It sends no heartbeat meanwhile.
+//! 2. The timeouts of B and C end, and they elect B.
+//! 3. The transaction fails with an unknown outcome. Its repetition deposes B in the same way.
+//!
+//! A longer timeout would delay each failover instead. Any clock is safe: it decides when an
+//! election begins, not who wins. Promises and the lease use another clock.
+//!
+//! - Code: `excuse` and `skip` in `dqlite-node/src/replica/clock.rs`, behind
+//!   [`Host::now`](crate::Host::now)
+//! - Tests: `explained_silence_counts_little`, `skipped_time_counts_once`,
+//!   `killed_leader_is_replaced_without_an_election_timeout`
+//!
+//! # The log
+//!
+//! ## 11. A follower confirms and commits only up to its matched index
+//!
+//! 1. A has entries 5 and 6 of term 2, which were never committed.
+//! 2. B leads in term 3, and has committed other entries 5 and 6.
+//! 3. B sends A a part of its log that ends with entry 4, and the commit index 6.
+//! 4. The message fits, so raft takes all that A has stored for the log of B. A applies its own
+//!    entries 5 and 6, and tells B that it has those of B.
+//!
+//! - Code: `matched_index` and `receive_entries` in `receive.rs`; `complete_answer` in `send.rs`
+//! - Tests: `follower_confirms_and_commits_only_what_a_message_has_matched`,
+//!   `entries_of_a_former_leader_never_count_as_those_of_its_successor`
+//!
+//! ## 12. A message for an upstream node reaches an entry of the leader's term
+//!
+//! 1. A is an upstream node, which lacks rule 11. It has uncommitted entries 5 and 6 of term 2.
+//! 2. B leads in term 3. Raft would send its whole log, but the driver cuts the message after
+//!    entry 4.
+//! 3. A applies its own entries 5 and 6, as in rule 11. An entry of term 3 would have removed them.
+//!
+//! - Code: `choose_entry_count` in `send.rs`; `entries_to_send` in `followers.rs`
+//! - Tests: `only_upstream_gets_all_entries_of_former_leaders_in_one_message`
+//!
+//! ## 13. A log that has dropped its first entry is not empty
+//!
+//! 1. A sends the new member B the entries 1 to 20. It repeats the message before B answers.
+//! 2. B applies the entries, takes a snapshot, and drops entry 1.
+//! 3. The copy arrives. Raft finds no entry 1, and appends all twenty again, as 21 to 40.
+//!
+//! - Code: `skip_compacted` in `receive.rs`
+//! - Tests: `copy_of_the_first_message_is_not_appended_to_a_compacted_log`
+//!
+//! ## 14. No entry is replaced while an append is unfinished
+//!
+//! 1. C gets entry 5 from A, and its write is slow.
+//! 2. B leads next, and replaces the entry. Then A leads again, and sends its entry 5 again.
+//! 3. The first write ends. Raft finds the entry in its log, and counts it as stored.
+//! 4. The last write ends, and raft counts the entry again. C confirms entry 6, which it lacks.
+//!
+//! - Code: `postpone_truncation` in `receive.rs`
+//! - Tests: `entry_is_replaced_only_after_its_write`
+//!
+//! ## 15. A former leader takes its unsent entries back
+//!
+//! 1. A leads, and sends entry 5. B gets it, but the message for C waits for a stalled stream.
+//! 2. C leads next, and A replaces the entry. The waiting message keeps the entry in memory.
+//! 3. B leads next, and sends A that entry 5 again. Raft reuses the entry that it still has, and
+//!    puts it into the wrong place of its log.
+//!
+//! - Code: `has_outdated_data` in `send_queue.rs`
+//! - Tests: `former_leader_keeps_no_entries_for_a_stalled_stream`
+//!
+//! ## 16. A leader believes a member that has less than it has confirmed
+//!
+//! 1. A leads. B confirms entry 100.
+//! 2. The machine of B is restored from an image with 60 entries. B rejects each message.
+//! 3. Raft takes a rejection of a confirmed entry for a late one, and ignores it. Until the next
+//!    term, B gets nothing that it can use, and counts as up to date.
+//!
+//! - Code: `notice_lost_log` in `lost_log.rs`
+//! - Tests: `member_that_has_lost_confirmed_entries_gets_them_again`
+//!
+//! ## 17. A failed append is not undone once it has had an effect
+//!
+//! 1. A leads, and sends entry 7 while it writes the entry itself.
+//! 2. B and C store the entry. That is a majority, so A commits and applies it.
+//! 3. The write of A fails. Raft removes the entry from its log, although the state has it.
+//!
+//! The node stops instead, and gets the entry from the next leader after its restart.
+//!
+//! - Code: `can_undo_appends` in `write_queue.rs`
+//! - Tests: `failed_append_stops_a_leader_only_if_the_entry_is_committed`
+//!
+//! ## 18. Raft is told that each message was sent
+//!
+//! 1. A has just been elected, and its log begins behind a snapshot. B lacks only one entry.
+//! 2. The stream to B breaks under the first message.
+//! 3. After a failed message, raft goes back to the last entry that B has confirmed in this term.
+//!    There is none, so B gets a whole snapshot.
+//!
+//! - Code: `return_message` in `libdqlite/loans.rs`
+//! - Tests: `lost_message_does_not_send_the_leader_back_to_its_first_entry`
+//!
+//! ## 19. Raft gets no message on which it would abort
+//!
+//! 1. A votes for B in term 6. Its machine is restored from an image, and it votes for C, too.
+//! 2. B and C both lead in term 6, and send each other heartbeats.
+//! 3. Raft asserts that a leader gets no entries of its own term. Both processes end.
+//!
+//! The same holds for a vote that nobody has asked for. An entry that the state machine refuses
+//! would stop the node later, and again after each restart.
+//!
+//! - Code: `check_message` in `receive.rs`
+//! - Tests: `second_leader_of_a_term_and_an_unasked_vote_are_refused`,
+//!   `a_foreign_entry_does_not_enter_the_log`
+//!
+//! ## 20. The leader's snapshot waits for the node's own writes
+//!
+//! 1. C has fetched the snapshot of A, which has taken an hour.
+//! 2. C is just writing a snapshot of its own, so raft drops the message of A.
+//! 3. C has to fetch the snapshot again.
+//!
+//! The snapshot also waits for all appends, because it removes their entries; see rule 14.
+//!
+//! - Code: `deliver_snapshot` in `incoming_snapshot.rs`
+//! - Tests: `snapshot_of_the_leader_waits_for_an_own_one`
+//!
+//! # Leading
+//!
+//! ## 21. A new leader serves only after it has applied its log
+//!
+//! 1. A commits a write, answers its client, and dies. B has the entry, but not the commit index.
+//! 2. B is elected. Raft calls it the leader at once, before it has applied the entry.
+//! 3. The client reads from B, and misses its own write.
+//!
+//! - Code: `establish` in `leader.rs`
+//! - Tests: `elected_node_leads_only_after_it_has_applied_its_log`
+//!
+//! ## 22. A new leader commits an entry before it changes the members
+//!
+//! 1. A, B, C and D are voters. A promotes E. Only E gets the entry.
+//! 2. B wins the votes of C and D, and removes A at once. B and C are a majority of the remaining
+//!    three, so they commit without D.
+//! 3. A wins the votes of D and E, a majority of its five. It replaces what B has committed.
+//!
+//! - Code: `change_after_barrier` in `changes.rs`
+//! - Tests: `a_new_leader_commits_an_entry_before_it_changes_the_members`
+//!
+//! ## 23. A barrier begins after its request
+//!
+//! 1. A leads, and sends a barrier. B stores it, but the answer is late.
+//! 2. C wins the vote of B, and commits a write.
+//! 3. A client asks A for a barrier. Raft lets it share the one that is still pending.
+//! 4. The answer of B arrives, and commits the barrier. The client reads without the write.
+//!
+//! - Code: `lead` in `leader.rs`
+//! - Tests: `barriers_share_an_entry_but_not_one_that_began_before_them`
+//!
+//! ## 24. After a failed transfer, the lease needs a new commit
+//!
+//! 1. A asks C to take over. The message is late, the transfer times out, and A renews its lease.
+//! 2. C gets the message. B votes for C in spite of its promise, because A has chosen C.
+//! 3. C commits a write. A still has its lease, and answers a read without that write.
+//!
+//! - Code: `suspend_lease` in `lease.rs`
+//! - Tests: `lease_returns_after_a_failed_transfer_only_with_a_commit`,
+//!   `late_message_of_a_failed_transfer_elects_nobody_during_the_lease`
+//!
+//! ## 25. The promotion of a silent member ends soon
+//!
+//! 1. A and B are voters. A begins to promote the spare C, which has just died.
+//! 2. Raft waits 50 s for C to catch up, and refuses all other changes of the members meanwhile.
+//! 3. So A cannot promote another node, and the cluster survives no further failure for so long.
+//!
+//! - Code: `limit_promotion` in `promotion.rs`
+//! - Tests: `promotion_of_a_silent_member_ends_after_three_election_timeouts`
+
+#[cfg(test)]
+mod scripted_node;
+#[cfg(test)]
+mod tests;

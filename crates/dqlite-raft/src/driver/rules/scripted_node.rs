@@ -1,0 +1,441 @@
+//! One real driver and raft, without threads. A test plays all other nodes, the clock and the disk.
+
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use dqlite_log::message::{
+    AppendEntries, AppendResult, Decoder, Frame, Message, RequestVote, VoteResult,
+};
+use dqlite_log::{Entry, EntryKind, Position, SimulatedDirectory, Writer};
+use parking_lot::Mutex;
+
+use crate::compaction::Compaction;
+use crate::disk_writes::DiskFitness;
+use crate::driver::{Call, Driver, Parts, SendQueue};
+use crate::error::Error;
+use crate::interface::{Change, Config, Content, Done, Host, Snapshot, StateMachine, Ticket};
+use crate::status::{Member, Peer, Role, State, Status, View};
+
+pub(super) const A: u64 = 1;
+pub(super) const B: u64 = 2;
+pub(super) const C: u64 = 3;
+pub(super) const VOTERS: [Role; 3] = [Role::Voter; 3];
+
+pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
+/// The entry with the members, which each node has at its start. Its stored term is 1, too.
+pub(super) const FIRST: Position = Position { term: 1, index: 1 };
+
+pub(super) struct ScriptedNode {
+    pub(super) driver: Driver,
+    writer: Writer,
+    pub(super) disk: SimulatedDirectory,
+    host: Arc<ScriptedHost>,
+    /// While these are true, writes of the log and of own snapshots do not begin.
+    pub(super) holds_writes: bool,
+    pub(super) holds_snapshots: bool,
+    /// While this is `Some`, all messages wait in it.
+    pub(super) stalled_stream: Option<SendQueue>,
+    /// The messages that the test has not looked at, with their recipients.
+    sent: Vec<(u64, Frame)>,
+}
+
+impl ScriptedNode {
+    /// Starts one of A, B and C, which have these roles.
+    pub(super) fn start(own: u64, roles: &[Role]) -> Self {
+        let mut members = Vec::new();
+        for (id, role) in (A..).zip(roles.iter().copied()) {
+            let address = peer(id).address;
+            members.push(Member { id, address, role });
+        }
+        let disk = SimulatedDirectory::new(0);
+        let empty = dqlite_log::load(&disk, &|_, _| Ok(())).unwrap();
+        empty.force_members(&disk, &members).unwrap();
+
+        let host = Arc::new(ScriptedHost::new());
+        let parts = Parts {
+            config: config(own),
+            machine: Arc::new(Stateless),
+            host: Arc::clone(&host) as _,
+            shared: Arc::default(),
+        };
+        let random = fastrand::Rng::with_seed(0);
+        let (driver, writer) = Driver::start(parts, Arc::new(disk.clone()), random).unwrap();
+
+        let mut node = Self {
+            driver,
+            writer,
+            disk,
+            host,
+            holds_writes: false,
+            holds_snapshots: false,
+            stalled_stream: None,
+            sent: Vec::new(),
+        };
+        node.settle();
+        node
+    }
+
+    /// A, which leads in term 2. B has confirmed entry 2, the barrier of that term.
+    pub(super) fn leader(roles: &[Role]) -> Self {
+        let mut node = Self::start(A, roles);
+        node.win_election();
+        node.receive_confirmation(B, 2);
+        assert_eq!(node.status().state, State::Leader);
+        node.sent.clear();
+        node
+    }
+
+    /// Lets the node time out, and gives it the pre-vote and the vote of B.
+    pub(super) fn win_election(&mut self) {
+        self.time_out();
+        let term = self.status().term + 1;
+        self.receive_vote(B, term, true);
+        self.receive_vote(B, term, false);
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.driver.shared.status()
+    }
+
+    pub(super) fn log_end(&self) -> Position {
+        let index = self.driver.raft.last_index();
+        let term = self.driver.raft.term_of(index).unwrap();
+        Position { term, index }
+    }
+
+    pub(super) fn set_disk_fitness(&self, fitness: DiskFitness) {
+        *self.host.fitness.lock() = fitness;
+    }
+
+    /// Lets time pass on all clocks, without a tick.
+    pub(super) fn wait(&self, time: Duration) {
+        *self.host.elapsed.lock() += time;
+    }
+
+    /// Lets only raft's clock skip, as the failure detector does.
+    pub(super) fn skip(&self, time: Duration) {
+        *self.host.skipped.lock() += time;
+    }
+
+    pub(super) fn tick_after(&mut self, time: Duration) {
+        self.wait(time);
+        self.driver.tick();
+        self.settle();
+    }
+
+    /// Lets the longest election timeout, and each promise, pass.
+    pub(super) fn time_out(&mut self) {
+        self.tick_after(2 * TIMEOUT);
+    }
+
+    pub(super) fn change(&mut self, change: Change) -> mpsc::Receiver<Result<(), Error>> {
+        let (sender, result) = mpsc::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        self.driver.shared.post(Call::Change(change, done));
+        self.settle();
+        result
+    }
+
+    pub(super) fn append_barrier(&mut self) {
+        self.driver.shared.post(Call::Barrier(Box::new(drop)));
+        self.settle();
+    }
+
+    pub(super) fn receive(&mut self, sender: u64, message: &Message<'_>) {
+        let mut bytes = message.encode_header();
+        bytes.extend(message.data().concat());
+        self.driver.receive(&peer(sender), decode(&bytes));
+        self.settle();
+    }
+
+    /// The leader of this term sends so many entries of its term; a heartbeat if they are 0.
+    pub(super) fn receive_entries(
+        &mut self,
+        (sender, term): (u64, u64),
+        previous: Position,
+        count: usize,
+        committed: u64,
+    ) {
+        let entry = Entry {
+            term,
+            kind: EntryKind::Command,
+            data: &[0; 8][..],
+        };
+        let message = AppendEntries {
+            term,
+            previous,
+            committed,
+            entries: vec![entry; count],
+        };
+        self.receive(sender, &Message::AppendEntries(message));
+    }
+
+    pub(super) fn receive_vote(&mut self, sender: u64, term: u64, is_pre_vote: bool) {
+        let vote = VoteResult {
+            term,
+            is_granted: true,
+            is_pre_vote: Some(is_pre_vote),
+        };
+        self.receive(sender, &Message::VoteResult(vote));
+    }
+
+    /// A follower without any feature has stored the log up to this index.
+    pub(super) fn receive_confirmation(&mut self, sender: u64, last_index: u64) {
+        self.receive_answer(sender, 0, last_index, 0);
+    }
+
+    pub(super) fn receive_answer(
+        &mut self,
+        sender: u64,
+        rejected: u64,
+        last_index: u64,
+        features: u64,
+    ) {
+        let answer = AppendResult {
+            term: self.status().term,
+            rejected,
+            last_index,
+            features,
+        };
+        self.receive(sender, &Message::AppendResult(answer));
+    }
+
+    /// The request of a candidate whose log is as long as that of this node.
+    pub(super) fn candidate(&self, candidate: u64, term: u64) -> RequestVote {
+        RequestVote {
+            term,
+            candidate,
+            last: self.log_end(),
+            disrupts_leader: false,
+            is_pre_vote: false,
+        }
+    }
+
+    /// Returns the answer of this node, if it gives one.
+    pub(super) fn ask(&mut self, request: RequestVote) -> Option<VoteResult> {
+        self.sent.clear();
+        self.receive(request.candidate, &Message::RequestVote(request));
+        self.last_sent(request.candidate, |message| match message {
+            Message::VoteResult(answer) => Some(answer),
+            _ => None,
+        })
+    }
+
+    pub(super) fn grants(&mut self, request: RequestVote) -> bool {
+        self.ask(request).is_some_and(|answer| answer.is_granted)
+    }
+
+    pub(super) fn last_vote_request(&mut self, recipient: u64) -> Option<RequestVote> {
+        self.last_sent(recipient, |message| match message {
+            Message::RequestVote(request) => Some(request),
+            _ => None,
+        })
+    }
+
+    pub(super) fn last_answer(&mut self, recipient: u64) -> Option<AppendResult> {
+        self.last_sent(recipient, |message| match message {
+            Message::AppendResult(answer) => Some(answer),
+            _ => None,
+        })
+    }
+
+    /// The index before the entries of the last such message, and their number.
+    pub(super) fn last_entries(&mut self, recipient: u64) -> Option<(u64, usize)> {
+        self.last_sent(recipient, |message| match message {
+            Message::AppendEntries(it) => Some((it.previous.index, it.entries.len())),
+            _ => None,
+        })
+    }
+
+    /// Does all that follows from the last event, except what the test holds back.
+    pub(super) fn settle(&mut self) {
+        loop {
+            self.driver.settle();
+            self.send_messages();
+
+            if !self.holds_writes
+                && let Some(write) = self.driver.begin_write()
+            {
+                self.driver.end_write(write.run(&mut self.writer));
+            } else if !self.holds_snapshots
+                && let Some(job) = self.driver.take_snapshot_job()
+            {
+                self.driver.shared.post(Call::SnapshotWritten(job.write()));
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn send_messages(&mut self) {
+        for (recipient, message) in self.driver.take_messages() {
+            if let Some(stalled) = &mut self.stalled_stream {
+                stalled.push(message);
+                continue;
+            }
+
+            let (mut queue, mut bytes) = (SendQueue::default(), Vec::new());
+            queue.push(message);
+            queue.write(&self.driver, &mut bytes).unwrap();
+            self.sent.push((recipient.id, decode(&bytes)));
+        }
+    }
+
+    /// The last message of some kind since the last look. Forgets all messages.
+    fn last_sent<T>(
+        &mut self,
+        recipient: u64,
+        select: impl Fn(Message<'_>) -> Option<T>,
+    ) -> Option<T> {
+        let sent = std::mem::take(&mut self.sent);
+        let frames = sent.iter().rev().filter(|(id, _)| *id == recipient);
+        frames
+            .map(|(_, frame)| frame.message().unwrap())
+            .find_map(select)
+    }
+}
+
+fn peer(id: u64) -> Peer {
+    let address = id.to_string();
+    Peer { id, address }
+}
+
+fn config(own: u64) -> Config {
+    Config {
+        own: peer(own),
+        directory: PathBuf::new(),
+        bootstrap: false,
+        heartbeat: HEARTBEAT,
+        election_timeout: TIMEOUT,
+        auto_recovery: false,
+        block_bytes: None,
+        compress_snapshots: false,
+        segment_bytes: 64 << 10,
+        // A message has one entry, unless a rule demands more.
+        message_bytes: 8,
+    }
+}
+
+fn decode(mut bytes: &[u8]) -> Frame {
+    let mut decoder = Decoder::new(|size| vec![0; size]);
+    loop {
+        if let Some(frame) = decoder.read(&mut bytes).unwrap() {
+            return frame;
+        }
+    }
+}
+
+struct ScriptedHost {
+    started: Instant,
+    elapsed: Mutex<Duration>,
+    skipped: Mutex<Duration>,
+    fitness: Mutex<DiskFitness>,
+}
+
+impl ScriptedHost {
+    fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            elapsed: Mutex::default(),
+            skipped: Mutex::default(),
+            fitness: Mutex::new(DiskFitness::Sound),
+        }
+    }
+}
+
+impl Host for ScriptedHost {
+    fn now(&self) -> Duration {
+        self.boot_time() + *self.skipped.lock()
+    }
+
+    fn boot_time(&self) -> Duration {
+        Duration::from_hours(1) + *self.elapsed.lock()
+    }
+
+    fn instant(&self) -> Instant {
+        self.started + *self.elapsed.lock()
+    }
+
+    fn connect(&self, _: &Peer, _: Done<io::Result<OwnedFd>>) {
+        unreachable!("only the event loop opens streams");
+    }
+
+    fn fetch(&self, _: &Peer, _: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
+        done(Ok(Arc::new(Stateless)));
+    }
+
+    fn has_room(&self, _: u64) -> bool {
+        true
+    }
+
+    fn disk(&self) -> DiskFitness {
+        *self.fitness.lock()
+    }
+
+    fn view_changed(&self, _: &View) {}
+
+    fn heard_from(&self, _: u64) {}
+
+    fn sending_large_message(&self, _: u64, _: bool) {}
+
+    fn cannot_catch_up(&self, _: &Peer, _: u64) {}
+
+    fn failed(&self, _: Error) {}
+}
+
+/// A state machine that accepts each entry, and its snapshot. One is due after six entries.
+struct Stateless;
+
+impl StateMachine for Stateless {
+    fn lead(&self) {}
+
+    fn follow(&self) {}
+
+    fn next_entry(&self) -> Option<Box<dyn Content>> {
+        None
+    }
+
+    fn check(&self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn apply(&self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Arc<dyn Snapshot> {
+        Arc::new(Self)
+    }
+
+    fn read_snapshot(&self, _: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
+        Ok(Arc::new(Self))
+    }
+
+    fn compaction(&self) -> Compaction {
+        Compaction {
+            after_entries: 6,
+            after_bytes: u64::MAX,
+            keep_entries: 1,
+            keep_bytes: u64::MAX,
+            pause_bytes: u64::MAX,
+        }
+    }
+}
+
+impl Content for Stateless {
+    fn size(&self) -> u64 {
+        8
+    }
+
+    fn write_to(&self, output: &mut dyn io::Write) -> io::Result<()> {
+        output.write_all(&[1; 8])
+    }
+}
+
+impl Snapshot for Stateless {
+    fn install(&self) {}
+}

@@ -1,0 +1,334 @@
+//! Plays the example of each rule to one node, in the order of the list.
+
+use dqlite_log::Position;
+use dqlite_log::message::{Message, RequestVote, SnapshotHeader};
+use dqlite_log::snapshot::Description;
+
+use super::scripted_node::{A, B, C, FIRST, HEARTBEAT, ScriptedNode, TIMEOUT, VOTERS};
+use crate::disk_writes::DiskFitness;
+use crate::driver::SendQueue;
+use crate::error::Error;
+use crate::followers::features;
+use crate::interface::Change;
+use crate::stamp::{self, LeaseRequest};
+use crate::status::{Role, State};
+
+#[test]
+fn follower_supports_no_candidate_during_its_promise() {
+    let mut b = ScriptedNode::start(B, &VOTERS);
+    let request = LeaseRequest {
+        stamp: stamp::of(TIMEOUT),
+        promise: Some(TIMEOUT / 2),
+    };
+    b.receive(A, &Message::AppendResult(request.encode(2)));
+    b.receive_entries((A, 2), FIRST, 0, 1);
+
+    b.skip(2 * TIMEOUT);
+    b.tick_after(HEARTBEAT);
+    assert_eq!(b.status().state, State::Candidate);
+    assert_eq!(b.last_vote_request(C), None);
+    b.receive_vote(C, 3, true);
+    assert_eq!(b.status().term, 2);
+    assert!(!b.grants(b.candidate(C, 3)));
+
+    b.wait(TIMEOUT / 2);
+    assert!(b.grants(b.candidate(C, 3)));
+}
+
+#[test]
+fn leader_that_hands_over_gives_its_successor_no_second_vote() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    a.change(Change::Transfer(C));
+
+    let [from_b, from_c] = [B, C].map(|candidate| RequestVote {
+        disrupts_leader: true,
+        ..a.candidate(candidate, 3)
+    });
+    assert!(a.grants(from_b));
+    assert!(!a.grants(from_c));
+}
+
+#[test]
+fn stand_by_votes_once_its_leader_is_silent() {
+    let mut c = ScriptedNode::start(C, &[Role::Voter, Role::Voter, Role::StandBy]);
+    c.receive_entries((A, 1), FIRST, 0, 1);
+    assert!(!c.grants(c.candidate(B, 2)));
+
+    c.time_out();
+    assert!(c.grants(c.candidate(B, 2)));
+    assert_eq!(c.driver.raft.role_of(C), Some(Role::StandBy));
+}
+
+#[test]
+fn refused_pre_vote_tells_the_newer_term() {
+    let mut b = ScriptedNode::start(B, &VOTERS);
+    b.receive_entries((C, 7), FIRST, 0, 1);
+    b.time_out();
+
+    let pre_vote = RequestVote {
+        is_pre_vote: true,
+        ..b.candidate(A, 6)
+    };
+    let answer = b.ask(pre_vote).unwrap();
+    assert_eq!((answer.is_granted, answer.term), (false, 7));
+}
+
+#[test]
+fn candidate_asks_for_pre_votes_again_after_a_timeout() {
+    let mut c = ScriptedNode::start(C, &VOTERS);
+    c.time_out();
+    c.receive_vote(A, 2, true);
+    assert!(!c.last_vote_request(A).unwrap().is_pre_vote);
+
+    for _ in 0..3 {
+        c.time_out();
+        assert!(c.last_vote_request(A).unwrap().is_pre_vote);
+        assert_eq!(c.status().term, 2);
+    }
+}
+
+#[test]
+fn node_takes_over_only_when_its_own_transfer_has_ended() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    let transfer = a.change(Change::Transfer(B));
+    let take_over = Message::TimeoutNow(3, a.log_end());
+    a.receive_entries((C, 3), a.log_end(), 0, 2);
+    a.receive(C, &take_over);
+    assert_eq!(a.status().state, State::Follower);
+
+    a.wait(TIMEOUT);
+    a.receive_entries((C, 3), a.log_end(), 0, 2);
+    a.tick_after(HEARTBEAT);
+    assert_eq!(transfer.try_recv(), Ok(Ok(())));
+    a.receive(C, &take_over);
+    assert_eq!(a.status().state, State::Candidate);
+}
+
+#[test]
+fn only_voter_begins_a_new_term_if_it_has_another_member() {
+    let alone = ScriptedNode::start(A, &[Role::Voter]);
+    assert_eq!(
+        (alone.status().state, alone.status().term),
+        (State::Leader, 1)
+    );
+
+    let a = ScriptedNode::start(A, &[Role::Voter, Role::StandBy]);
+    assert_eq!((a.status().state, a.log_end().term), (State::Leader, 2));
+    assert_eq!((a.driver.disk.term(), a.driver.disk.vote()), (2, A));
+}
+
+#[test]
+fn node_with_a_bad_disk_stands_late_or_never() {
+    // The node is a candidate from the first timeout on, and tries again every two timeouts.
+    let cases = [
+        (DiskFitness::Sound, [true, true, true, true]),
+        (DiskFitness::Doubtful, [false, false, false, true]),
+        (DiskFitness::Unwritable, [false, false, false, false]),
+    ];
+    for (fitness, expected) in cases {
+        let mut a = ScriptedNode::start(A, &VOTERS);
+        a.set_disk_fitness(fitness);
+        let has_asked = expected.map(|_| {
+            a.time_out();
+            a.last_vote_request(B).is_some()
+        });
+        assert_eq!(has_asked, expected, "{fitness:?}");
+    }
+
+    let mut a = ScriptedNode::start(A, &VOTERS);
+    a.set_disk_fitness(DiskFitness::Unwritable);
+    a.receive_entries((B, 2), FIRST, 0, 1);
+    a.receive(B, &Message::TimeoutNow(2, FIRST));
+    assert_eq!(a.status().state, State::Follower);
+}
+
+#[test]
+fn follower_confirms_and_commits_only_what_a_message_has_matched() {
+    let mut a = ScriptedNode::start(A, &VOTERS);
+    a.receive_entries((C, 2), FIRST, 2, 1);
+    assert_eq!(a.status().stored, 3);
+
+    a.receive_entries((B, 3), FIRST, 0, 3);
+    assert_eq!(a.status().committed, 1);
+    let answer = a.last_answer(B).unwrap();
+    assert_eq!((answer.rejected, answer.last_index), (0, 1));
+}
+
+#[test]
+fn only_upstream_gets_all_entries_of_former_leaders_in_one_message() {
+    for (flags, count) in [(0, 4), (features::MATCHED_INDEX, 1)] {
+        // Entries 2 to 4 are of term 2, and the barrier of term 3 follows.
+        let mut a = ScriptedNode::start(A, &VOTERS);
+        a.receive_entries((B, 2), FIRST, 3, 1);
+        a.win_election();
+
+        a.receive_answer(C, 4, 1, flags);
+        a.tick_after(HEARTBEAT);
+        assert_eq!(a.last_entries(C), Some((1, count)));
+    }
+}
+
+#[test]
+fn copy_of_the_first_message_is_not_appended_to_a_compacted_log() {
+    let mut b = ScriptedNode::start(B, &VOTERS);
+    b.receive_entries((A, 1), FIRST, 7, 8);
+    assert_eq!(b.driver.raft.term_of(1), None);
+
+    // The first copy has nothing new, and the second has one more entry.
+    for count in [8, 9] {
+        b.receive_entries((A, 1), Position::default(), count, 8);
+        assert_eq!(b.log_end().index, count as u64);
+    }
+}
+
+#[test]
+fn entry_is_replaced_only_after_its_write() {
+    let mut c = ScriptedNode::start(C, &VOTERS);
+    c.holds_writes = true;
+    c.receive_entries((A, 2), FIRST, 1, 1);
+    c.receive_entries((B, 3), FIRST, 1, 1);
+    assert_eq!(c.log_end(), Position { term: 2, index: 2 });
+
+    c.holds_writes = false;
+    c.settle();
+    c.receive_entries((B, 3), FIRST, 1, 1);
+    assert_eq!(c.log_end(), Position { term: 3, index: 2 });
+    assert_eq!(c.status().stored, 2);
+}
+
+#[test]
+fn former_leader_keeps_no_entries_for_a_stalled_stream() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    let committed = a.log_end();
+    a.stalled_stream = Some(SendQueue::default());
+    a.append_barrier();
+    let mut queue = a.stalled_stream.take().unwrap();
+    assert!(!queue.has_outdated_data(&a.driver));
+
+    a.receive_entries((C, 3), committed, 1, 2);
+    assert!(queue.has_outdated_data(&a.driver));
+    queue.restart(&a.driver);
+    assert!(!queue.has_outdated_data(&a.driver));
+    queue.clear(&a.driver);
+}
+
+#[test]
+fn member_that_has_lost_confirmed_entries_gets_them_again() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    a.receive_answer(B, 2, 1, 0);
+    a.tick_after(HEARTBEAT);
+    assert_eq!(a.last_entries(B), Some((1, 1)));
+}
+
+#[test]
+fn failed_append_stops_a_leader_only_if_the_entry_is_committed() {
+    let cases = [
+        (&[][..], State::Follower, 2),
+        (&[B, C][..], State::Unavailable, 3),
+    ];
+    for (confirming, state, last_index) in cases {
+        let mut a = ScriptedNode::leader(&VOTERS);
+        a.holds_writes = true;
+        a.append_barrier();
+        for follower in confirming {
+            a.receive_confirmation(*follower, 3);
+        }
+
+        a.disk.fail_changes(0, 1);
+        a.holds_writes = false;
+        a.settle();
+        assert_eq!((a.status().state, a.log_end().index), (state, last_index));
+    }
+}
+
+#[test]
+fn lost_message_does_not_send_the_leader_back_to_its_first_entry() {
+    let mut a = ScriptedNode::start(A, &VOTERS);
+    a.stalled_stream = Some(SendQueue::default());
+    a.win_election();
+    a.stalled_stream.take().unwrap().clear(&a.driver);
+
+    a.tick_after(HEARTBEAT);
+    assert_eq!(a.last_entries(B), Some((1, 1)));
+}
+
+#[test]
+fn second_leader_of_a_term_and_an_unasked_vote_are_refused() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    a.receive_entries((C, 2), FIRST, 0, 1);
+    assert_eq!(a.status().state, State::Leader);
+
+    let mut b = ScriptedNode::start(B, &VOTERS);
+    b.time_out();
+    b.receive_vote(C, 7, true);
+    assert_eq!((b.status().state, b.status().term), (State::Candidate, 1));
+}
+
+#[test]
+fn snapshot_of_the_leader_waits_for_an_own_one() {
+    let mut c = ScriptedNode::start(C, &VOTERS);
+    c.holds_snapshots = true;
+    c.receive_entries((A, 1), FIRST, 7, 8);
+    assert!(c.driver.snapshots.is_writing());
+
+    let snapshot = Description {
+        last: Position { term: 1, index: 20 },
+        members: c.driver.raft.members(),
+        members_index: 1,
+    };
+    let ticket = [*b"dqticket", 8_u64.to_le_bytes()].concat();
+    let header = SnapshotHeader { term: 1, snapshot };
+    c.receive(A, &Message::InstallSnapshot(header, &ticket));
+    assert_eq!(c.status().applied, 8);
+
+    c.holds_snapshots = false;
+    c.settle();
+    assert_eq!(c.status().applied, 20);
+}
+
+#[test]
+fn elected_node_leads_only_after_it_has_applied_its_log() {
+    let mut a = ScriptedNode::start(A, &VOTERS);
+    a.receive_entries((C, 2), FIRST, 1, 1);
+    a.win_election();
+    assert_eq!((a.status().state, a.status().applied), (State::Elected, 1));
+
+    a.receive_confirmation(B, 3);
+    assert_eq!((a.status().state, a.status().applied), (State::Leader, 3));
+}
+
+/// Lets so many heartbeat intervals pass. B answers in each, and has the log up to entry 2.
+fn run_with_answers(leader: &mut ScriptedNode, intervals: u32) {
+    for _ in 0..intervals {
+        leader.tick_after(HEARTBEAT);
+        leader.receive_confirmation(B, 2);
+    }
+}
+
+#[test]
+fn lease_returns_after_a_failed_transfer_only_with_a_commit() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    let has_lease = |a: &ScriptedNode| a.status().has_lease(a.driver.host.boot_time());
+    run_with_answers(&mut a, 2);
+    assert!(has_lease(&a));
+
+    let transfer = a.change(Change::Transfer(C));
+    assert!(!has_lease(&a));
+    run_with_answers(&mut a, 12);
+    assert_eq!(transfer.try_recv(), Ok(Err(Error::NotTransferred)));
+    assert!(!has_lease(&a));
+
+    a.receive_confirmation(B, 3);
+    assert!(has_lease(&a));
+}
+
+#[test]
+fn promotion_of_a_silent_member_ends_after_three_election_timeouts() {
+    let mut a = ScriptedNode::leader(&[Role::Voter, Role::Voter, Role::Spare]);
+    let promotion = a.change(Change::Assign(C, Role::Voter));
+    run_with_answers(&mut a, 29);
+    assert!(promotion.try_recv().is_err());
+
+    run_with_answers(&mut a, 2);
+    assert_eq!(promotion.try_recv(), Ok(Err(Error::NotCaughtUp)));
+}
