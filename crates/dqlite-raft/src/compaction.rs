@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// An entry that counts with this size exceeds all limits, so it leaves the log soon.
+/// An entry that counts with this size exceeds all limits, so it leaves the log soon. No real log
+/// is so large, so the remainder of a sum is the size of the other entries.
 pub(crate) const UNWANTED_ENTRY_BYTES: u64 = 1 << 44;
 
 /// The limits of the log. Raft itself counts only entries, whatever their size.
@@ -56,16 +57,26 @@ impl AppliedLog {
     }
 
     pub(crate) fn push(&mut self, index: u64, bytes: u64) {
+        let last = self.entries.back().map_or(0, |(last, _)| *last);
+        assert!(
+            index > last.max(self.snapshot),
+            "entry {index} is applied twice"
+        );
+
         self.entries.push_back((index, bytes));
         self.bytes_since_snapshot += bytes;
     }
 
     /// The size of entry `applied` does not count, because a snapshot cannot free its last entry.
     pub(crate) fn is_snapshot_due(&self, applied: u64, limits: Compaction) -> bool {
-        let last = self.entries.back().filter(|(index, _)| *index == applied);
-        let last = last.map_or(0, |(_, bytes)| *bytes);
-        applied.saturating_sub(self.snapshot) >= u64::from(limits.after_entries)
-            || self.bytes_since_snapshot.saturating_sub(last) >= limits.after_bytes
+        let last_bytes = match self.entries.back() {
+            Some(&(index, bytes)) if index == applied => bytes,
+            _ => 0,
+        };
+
+        let entries = applied.saturating_sub(self.snapshot);
+        let bytes = self.bytes_since_snapshot.saturating_sub(last_bytes);
+        entries >= u64::from(limits.after_entries) || bytes >= limits.after_bytes
     }
 
     pub(crate) fn is_too_large(&self, limits: Compaction) -> bool {
@@ -79,15 +90,21 @@ impl AppliedLog {
 
     /// What stays behind a snapshot of the last applied entry, which is `index`.
     pub(crate) fn trailing(&self, index: u64, limits: Compaction) -> Trailing {
-        let mut bytes = 0;
-        let newest_dropped = self.entries.iter().rev().find(|(_, size)| {
-            bytes += size;
-            bytes > limits.keep_bytes
-        });
         let at_most = |entries: u64| {
             u32::try_from(entries).map_or(limits.keep_entries, |n| n.min(limits.keep_entries))
         };
-        let memory = at_most(index - newest_dropped.map_or(0, |(dropped, _)| *dropped));
+
+        // The memory keeps the newest entries, as far as both limits allow.
+        let (mut bytes, mut newest_dropped) = (0, 0);
+        for &(entry, size) in self.entries.iter().rev() {
+            bytes += size;
+            if bytes > limits.keep_bytes {
+                newest_dropped = entry;
+                break;
+            }
+        }
+        let memory = at_most(index - newest_dropped);
+
         let fits_on_disk = self.bytes_since_snapshot / 2 <= limits.after_bytes;
         let since_snapshot = if fits_on_disk {
             index - self.snapshot
@@ -103,8 +120,14 @@ impl AppliedLog {
 
     /// Records a snapshot up to `index`, behind which `kept` entries stay in memory.
     pub(crate) fn compact(&mut self, index: u64, kept: u32) {
+        assert!(
+            index >= self.snapshot,
+            "snapshot {index} is older than the last one"
+        );
         let dropped = index.saturating_sub(kept.into());
         self.entries.retain(|(entry, _)| *entry > dropped);
+
+        // Entries that were applied during the write count for the next snapshot.
         let newer = self.entries.iter().filter(|(entry, _)| *entry > index);
         self.bytes_since_snapshot = newer.map(|(_, bytes)| bytes).sum();
         self.snapshot = index;

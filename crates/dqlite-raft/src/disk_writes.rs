@@ -64,12 +64,18 @@ impl DiskWrites {
     }
 
     pub(crate) fn end(&mut self, bytes: u64, now: Instant) {
+        assert!(self.queued_writes > 0, "a write ends that has not begun");
         self.queued_writes -= 1;
         self.queued_bytes -= bytes;
-        self.pending = (self.queued_writes > 0).then_some(PendingWrite {
-            since: now,
-            bytes: self.queued_bytes,
-        });
+
+        // The disk has made progress, so the wait for the other writes counts from now.
+        self.pending = None;
+        if self.queued_writes > 0 {
+            self.pending = Some(PendingWrite {
+                since: now,
+                bytes: self.queued_bytes,
+            });
+        }
     }
 }
 

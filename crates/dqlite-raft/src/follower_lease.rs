@@ -16,12 +16,13 @@ const IDLE_INTERVALS: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(crate) struct FollowerLease {
+    /// Until then the follower supports no candidate, by the leader's clock.
     end: Option<Duration>,
-    last_request: Option<Sent>,
+    last_request: Option<SentRequest>,
     /// The latest end that any request has asked for.
     requested_end: Duration,
     /// The request whose round trip is being measured.
-    measured: Option<Sent>,
+    measured: Option<SentRequest>,
     /// The last two round trips. The shorter one counts, so that a single delay has no effect.
     round_trips: [Duration; 2],
     /// When the first message since the follower's last answer was sent.
@@ -29,12 +30,12 @@ pub(crate) struct FollowerLease {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct SentRequest {
     at: Duration,
     promise: Duration,
 }
 
-impl Sent {
+impl SentRequest {
     /// In whole milliseconds, like a stamp.
     fn lease_end(self) -> Duration {
         whole_milliseconds(self.at + self.promise / MARGIN_PARTS * (MARGIN_PARTS - 1))
@@ -48,15 +49,21 @@ impl FollowerLease {
 
     /// From this time on, a read asks for a renewal. The last request covers all earlier reads.
     pub(crate) fn renewal_time(&self) -> Duration {
-        (self.last_request).map_or(Duration::ZERO, |last| last.at + last.promise / 2)
+        match self.last_request {
+            Some(last) => last.at + last.promise / 2,
+            None => Duration::ZERO,
+        }
     }
 
     /// Records a message of raft. Returns true if a request should go in front of the message.
     pub(crate) fn note_message(&mut self, now: Duration, heartbeat: Duration) -> bool {
         self.unanswered_since.get_or_insert(now);
-        let is_old = |last: Sent| now >= last.at + heartbeat * IDLE_INTERVALS;
-        // The first request may have been lost.
-        self.end.is_none() || self.last_request.is_none_or(is_old)
+
+        match (self.last_request, self.end) {
+            (Some(last), Some(_)) => now >= last.at + heartbeat * IDLE_INTERVALS,
+            // The first request may have been lost, so each message repeats it.
+            _ => true,
+        }
     }
 
     /// Returns the next request, and counts it as sent. No promise exceeds the election timeout,
@@ -70,10 +77,16 @@ impl FollowerLease {
         let round_trip = self.round_trips[0].min(self.round_trips[1]);
         let wanted = (heartbeat * 3 / 2).max(round_trip * ROUND_TRIPS);
         let promise = whole_milliseconds(wanted.min(election_timeout));
-        let sent = Sent { at: now, promise };
+
+        let sent = SentRequest { at: now, promise };
+        assert!(
+            sent.lease_end() <= now + promise,
+            "a lease outlasts its promise"
+        );
         self.last_request = Some(sent);
         self.measured.get_or_insert(sent);
         self.requested_end = self.requested_end.max(sent.lease_end());
+
         LeaseRequest {
             stamp: stamp::of(sent.lease_end()),
             promise: Some(promise),
@@ -81,12 +94,25 @@ impl FollowerLease {
     }
 
     /// The follower has returned the stamp in these features.
+    ///
+    /// Only the stamp says what the follower has promised. Say the leader asks at 1 s and again at
+    /// 9 s, and the first answer arrives at 9.001 s. That promise has ended long ago.
     pub(crate) fn confirm(&mut self, features: u64, now: Duration) {
         let Some(end) = stamp::time(features, self.requested_end) else {
             return;
         };
-        (self.unanswered_since, self.end) = (None, self.end.max(Some(end)));
-        if let Some(sent) = self.measured.take_if(|sent| sent.lease_end() <= end) {
+        assert!(
+            end <= self.requested_end,
+            "no request has asked for {end:?}"
+        );
+        self.unanswered_since = None;
+        self.end = self.end.max(Some(end));
+
+        // The stamp of a later request also ends the measurement, whose own request may be lost.
+        if let Some(sent) = self.measured
+            && sent.lease_end() <= end
+        {
+            self.measured = None;
             self.round_trips = [self.round_trips[1], now.saturating_sub(sent.at)];
         }
     }
@@ -94,11 +120,14 @@ impl FollowerLease {
     /// An upstream node returns no stamps, and always waits for its election timeout. Its answer
     /// counts for the first message since its last answer.
     pub(crate) fn confirm_without_stamp(&mut self, election_timeout: Duration) {
-        let sent = self.unanswered_since.take().map(|at| Sent {
+        let Some(at) = self.unanswered_since.take() else {
+            return;
+        };
+        let sent = SentRequest {
             at,
             promise: election_timeout,
-        });
-        self.end = self.end.max(sent.map(Sent::lease_end));
+        };
+        self.end = self.end.max(Some(sent.lease_end()));
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) mod features {
 ///
 /// Upstream followers take all that they have stored for the leader's once a message fits. So their
 /// message must not end before it has replaced all entries of former leaders: it reaches at least
-/// an entry of `least_term`, the current term. For our followers that is 0.
+/// an entry of `least_term`, the current term. For our followers that is 0. This is rule 12.
 pub(crate) fn entries_to_send(
     least_term: u64,
     part_bytes: u64,
@@ -59,17 +59,28 @@ pub(crate) fn entries_to_send(
 ) -> Option<usize> {
     let (mut count, mut bytes, mut last_term) = (0, 0, 0);
     for (entry_term, size) in entries {
+        // The first entry is sent whatever its size.
         let is_full = count > 0 && (bytes + size > part_bytes || count >= PART_ENTRIES);
         if is_full && last_term >= least_term {
             break;
         }
-        (count, bytes, last_term) = (count + 1, bytes + size, entry_term);
+        count += 1;
+        bytes += size;
+        last_term = entry_term;
     }
-    (bytes <= MAX_DATA_BYTES && count <= MAX_MESSAGE_ENTRIES).then_some(count)
+
+    if bytes > MAX_DATA_BYTES || count > MAX_MESSAGE_ENTRIES {
+        return None;
+    }
+    Some(count)
 }
 
 /// The time until which a majority has confirmed the leader, given the time of each other voter.
+///
+/// The leader counts, too. Of five voters it needs two others, so with the times 1, 3, 4 and 9 the
+/// result is 4.
 pub(crate) fn confirmed_by_majority(mut others: Vec<Option<Duration>>) -> Option<Duration> {
+    // `None` comes first, as the earliest time.
     others.sort_unstable();
     others.get(others.len() / 2).copied().flatten()
 }
@@ -80,9 +91,11 @@ pub(crate) struct Follower {
     /// The flags of its last answer. `None` after a broken stream: another program may listen now.
     pub(crate) features: Option<u64>,
     pub(crate) lease: FollowerLease,
-    /// The last entry that it has reported as stored, and the last commit notice that it got.
+    /// The last entry that it has reported as stored.
     stored: u64,
+    /// The commit index of the last notice that it got.
     noticed: u64,
+    /// The messages that wait for its stream. They outlast a term.
     queued_messages: u32,
     queued_bytes: u64,
     queued_large_messages: u32,
@@ -103,8 +116,11 @@ impl Follower {
     /// Forgets what belongs to an earlier term.
     pub(crate) fn begin_term(&mut self) {
         self.lease = FollowerLease::default();
-        (self.catch_up, self.features, self.last_large) = (None, None, None);
-        (self.stored, self.noticed) = (0, 0);
+        self.features = None;
+        self.stored = 0;
+        self.noticed = 0;
+        self.last_large = None;
+        self.catch_up = None;
     }
 
     /// Records an answer of this term. Returns true if it is the first one in the term, or the
@@ -134,9 +150,12 @@ impl Follower {
         };
     }
 
+    /// The index after which the log must stay, as long as the follower makes progress.
     pub(crate) fn needs_log_after(&self, now: Instant) -> Option<u64> {
-        let (index, since) = self.catch_up?;
-        (now - since < CATCH_UP_TIMEOUT).then_some(index)
+        match self.catch_up {
+            Some((index, since)) if now - since < CATCH_UP_TIMEOUT => Some(index),
+            _ => None,
+        }
     }
 
     /// `None` if that is not known.
@@ -147,13 +166,16 @@ impl Follower {
     /// From when on a read renews the lease from this follower. `None` if the follower cannot be
     /// reached, or is an upstream node, whose long lease the heartbeats renew.
     pub(crate) fn renewal_time(&self) -> Option<Duration> {
-        (self.returns_stamps()? && !self.is_congested()).then(|| self.lease.renewal_time())
+        if !self.has_feature(features::STAMPS) || self.is_congested() {
+            return None;
+        }
+        Some(self.lease.renewal_time())
     }
 
     /// Returns true if the follower should be told of this commit now, and records the notice. A
     /// follower can apply only what it has stored.
     pub(crate) fn take_commit_notice(&mut self, committed: u64) -> bool {
-        let is_wanted = (self.features).is_some_and(|it| it & features::WANTS_COMMITS != 0);
+        let is_wanted = self.has_feature(features::WANTS_COMMITS);
         let is_due = is_wanted && self.stored == committed && self.noticed < committed;
         if is_due {
             self.noticed = committed;
@@ -163,19 +185,18 @@ impl Follower {
 
     /// Returns true if a message may end at any entry; see [`entries_to_send`].
     pub(crate) fn takes_any_part(&self) -> bool {
-        self.features
-            .is_some_and(|it| it & features::MATCHED_INDEX != 0)
+        self.has_feature(features::MATCHED_INDEX)
     }
 
     pub(crate) fn is_unwritable(&self) -> bool {
-        self.features
-            .is_some_and(|it| it & features::UNWRITABLE != 0)
+        self.has_feature(features::UNWRITABLE)
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        self.features.is_some_and(|it| it & features::PAUSED != 0)
+        self.has_feature(features::PAUSED)
     }
 
+    /// Returns true if so much waits for the stream that all further messages are dropped.
     pub(crate) const fn is_congested(&self) -> bool {
         self.queued_bytes >= MAX_QUEUED_BYTES || self.queued_messages >= MAX_QUEUED_MESSAGES
     }
@@ -199,11 +220,15 @@ impl Follower {
 
     /// Returns true while the follower has not answered a large message.
     pub(crate) fn awaits_large_message(&self, now: Instant) -> bool {
-        self.last_large.is_some_and(|last| {
-            last.written.is_none_or(|written| {
-                now - written < MIN_ANSWER_TIME.max((written - last.queued) * ANSWER_FACTOR)
-            })
-        })
+        let Some(last) = self.last_large else {
+            return false;
+        };
+        let Some(written) = last.written else {
+            return true;
+        };
+
+        let transmission_time = written - last.queued;
+        now - written < MIN_ANSWER_TIME.max(transmission_time * ANSWER_FACTOR)
     }
 
     /// Records a message with so many bytes of entries after this index, or of a snapshot.
@@ -223,17 +248,33 @@ impl Follower {
     /// The stream to the follower has ended. Messages may be lost, and another program may listen
     /// now.
     pub(crate) const fn forget_stream(&mut self) {
-        (self.last_large, self.features) = (None, None);
+        self.last_large = None;
+        self.features = None;
     }
 
     /// Records that such a message was written, or lost.
     pub(crate) fn dequeue(&mut self, bytes: u64, now: Instant) {
+        assert!(
+            self.queued_messages > 0 && self.queued_bytes >= bytes,
+            "a message is released twice"
+        );
         self.queued_messages -= 1;
         self.queued_bytes -= bytes;
-        self.queued_large_messages -= u32::from(bytes >= LARGE_BYTES);
-        if let (Some(last), 0) = (&mut self.last_large, self.queued_large_messages) {
+        if bytes >= LARGE_BYTES {
+            self.queued_large_messages -= 1;
+        }
+
+        // The time for the answer begins when the last large message has left.
+        if self.queued_large_messages == 0
+            && let Some(last) = &mut self.last_large
+        {
             last.written.get_or_insert(now);
         }
+    }
+
+    /// Returns true if the last answer had this flag.
+    fn has_feature(&self, flag: u64) -> bool {
+        self.features.is_some_and(|flags| flags & flag != 0)
     }
 }
 

@@ -22,12 +22,12 @@ use crate::status::{Peer, Status, View};
 #[derive(Clone, Default)]
 pub struct Raft {
     shared: Arc<Shared>,
-    life: Arc<Mutex<Life>>,
+    lifecycle: Arc<Mutex<Lifecycle>>,
 }
 
 /// A node runs once, because late results of its host must not reach a second run.
 #[derive(Default)]
-enum Life {
+enum Lifecycle {
     #[default]
     New,
     Running(JoinHandle<()>),
@@ -43,16 +43,18 @@ impl Raft {
         machine: Arc<dyn StateMachine>,
         host: Arc<dyn Host>,
     ) -> Result<(), Error> {
-        let mut life = self.life.lock();
-        let parts = self.begin(&mut life, config, machine, host);
+        let mut lifecycle = self.lifecycle.lock();
+        let parts = self.begin(&mut lifecycle, config, machine, host);
+
         let (started, result) = mpsc::channel();
         let thread = thread::Builder::new()
             .name("dqlite-raft".to_owned())
             .spawn(move || event_loop::run(parts, &started))
             .map_err(|reason| Error::Other(format!("start raft's thread: {reason}")))?;
+
         let result = result.recv().expect("a panic ends the process");
         match result {
-            Ok(()) => *life = Life::Running(thread),
+            Ok(()) => *lifecycle = Lifecycle::Running(thread),
             Err(_) => drop(thread.join()),
         }
         result
@@ -67,19 +69,24 @@ impl Raft {
         disk: SimulatedDirectory,
         random: fastrand::Rng,
     ) -> Result<Simulation, Error> {
-        let parts = self.begin(&mut self.life.lock(), config, machine, host);
+        let parts = self.begin(&mut self.lifecycle.lock(), config, machine, host);
         Simulation::start(parts, disk, random)
     }
 
     fn begin(
         &self,
-        life: &mut Life,
+        lifecycle: &mut Lifecycle,
         config: Config,
         machine: Arc<dyn StateMachine>,
         host: Arc<dyn Host>,
     ) -> Parts {
-        assert!(matches!(life, Life::New), "raft was started before");
-        *life = Life::Ended;
+        assert!(
+            matches!(lifecycle, Lifecycle::New),
+            "raft was started before"
+        );
+        // A start that fails counts as a run, too.
+        *lifecycle = Lifecycle::Ended;
+
         Parts {
             config,
             machine,
@@ -90,8 +97,8 @@ impl Raft {
 
     /// Stops raft, and waits for its writes to the disk.
     pub fn stop(&self) {
-        let mut life = self.life.lock();
-        if let Life::Running(thread) = std::mem::replace(&mut *life, Life::Ended) {
+        let mut lifecycle = self.lifecycle.lock();
+        if let Lifecycle::Running(thread) = std::mem::replace(&mut *lifecycle, Lifecycle::Ended) {
             self.shared.post(driver::Call::Stop);
             thread.join().expect("a panic ends the process");
         }
@@ -106,10 +113,15 @@ impl Raft {
     /// has ended or will end soon.
     pub fn use_lease(&self, now: Duration) -> bool {
         let status = self.status();
-        let is_due = status.lease_renewal.is_some_and(|due| now >= due);
-        if is_due && !self.shared.wants_lease.swap(true, Ordering::Relaxed) {
-            self.wake();
+
+        // Of many reads, only the first one wakes raft's thread.
+        if status.lease_renewal.is_some_and(|due| now >= due) {
+            let was_asked = self.shared.wants_lease.swap(true, Ordering::Relaxed);
+            if !was_asked {
+                self.wake();
+            }
         }
+
         status.has_lease(now)
     }
 

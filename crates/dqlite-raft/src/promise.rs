@@ -1,7 +1,8 @@
 //! A follower's promise to support no candidate while its leader may have a lease. PURE.
 //!
 //! All times are those of [`boot_time`](crate::boot_time). The failure detector cannot shorten a
-//! promise, because a firewall can make a running leader look dead.
+//! promise, because a firewall can make a running leader look dead. `driver/lease.rs` explains why
+//! the promises protect the lease.
 
 use std::time::Duration;
 
@@ -11,11 +12,13 @@ use crate::stamp::LeaseRequest;
 pub(crate) struct Promise {
     /// The term of the leader that has the promise.
     term: u64,
+    /// The end of all promises whose length is known.
     end: Duration,
     /// While the leader has told no length, each of its messages counts for an election timeout.
     assumed_end: Option<Duration>,
     /// A request with its term. The request takes effect with the leader's next message.
     received: Option<(u64, LeaseRequest)>,
+    /// The last request that has taken effect. Answers return its stamp.
     granted: Option<LeaseRequest>,
 }
 
@@ -23,13 +26,19 @@ impl Promise {
     /// The promise of a node that starts with this stored term. Promises are not stored, so the
     /// node assumes the longest one. A node without a term has never followed a leader.
     pub(crate) fn after_start(term: u64, now: Duration, election_timeout: Duration) -> Self {
+        let end = if term > 0 {
+            now + election_timeout
+        } else {
+            now
+        };
         Self {
             term,
-            end: now + election_timeout * u32::from(term > 0),
+            end,
             ..Self::default()
         }
     }
 
+    /// Keeps a request. It binds nobody yet, because raft may not accept its sender as the leader.
     pub(crate) const fn receive(&mut self, term: u64, request: LeaseRequest) {
         if term >= self.term {
             self.received = Some((term, request));
@@ -40,20 +49,35 @@ impl Promise {
     pub(crate) fn follow(&mut self, term: u64, now: Duration, election_timeout: Duration) {
         if term > self.term {
             // The leases of earlier terms have ended before this leader was elected.
-            (self.term, self.end, self.granted) = (term, now, None);
+            self.term = term;
+            self.end = now;
+            self.granted = None;
         }
-        if let Some((_, request)) = self.received.take_if(|(asked_in, _)| *asked_in == term) {
+
+        // A shorter promise does not replace a longer one: the leader still counts on that one.
+        if let Some((asked_in, request)) = self.received
+            && asked_in == term
+        {
+            self.received = None;
             self.end = self.end.max(now + request.promise.unwrap_or_default());
             self.granted = Some(request);
         }
+
+        // An older leader tells no length, and counts on an election timeout after each message.
         let knows_length = self.granted.is_some_and(|it| it.promise.is_some());
-        self.assumed_end = (!knows_length).then_some(now + election_timeout);
+        self.assumed_end = if knows_length {
+            None
+        } else {
+            Some(now + election_timeout)
+        };
     }
 
-    /// The stamp for an answer in this term, or 0.
-    pub(crate) fn stamp(&self, term: u64) -> u64 {
-        let granted = self.granted.filter(|_| term == self.term);
-        granted.map_or(0, |request| request.stamp)
+    /// The stamp for an answer in this term, or 0. A stamp means nothing to another leader.
+    pub(crate) const fn stamp(&self, term: u64) -> u64 {
+        match self.granted {
+            Some(request) if term == self.term => request.stamp,
+            _ => 0,
+        }
     }
 
     pub(crate) fn holds(&self, now: Duration) -> bool {

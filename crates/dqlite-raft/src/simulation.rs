@@ -35,7 +35,10 @@ pub struct Packet {
 }
 
 /// A stream that takes a random part of each write.
-struct ShortWrites<'a>(Vec<u8>, &'a mut Rng);
+struct ShortWrites<'a> {
+    bytes: Vec<u8>,
+    random: &'a mut Rng,
+}
 
 impl Simulation {
     pub(crate) fn start(
@@ -68,24 +71,27 @@ impl Simulation {
     /// stream to the recipient.
     pub fn settle(&mut self, mut send: impl FnMut(Packet) -> bool) {
         self.driver.settle();
+
         for (recipient, message) in self.driver.take_messages() {
             let (mut queue, id) = (SendQueue::default(), recipient.id);
             queue.push(message);
             let frame = self.transport(queue).expect("the stream is in memory");
-            let sender = self.driver.config.own.clone();
-            if !send(Packet {
-                sender,
+            let packet = Packet {
+                sender: self.driver.config.own.clone(),
                 recipient,
                 frame,
-            }) {
+            };
+            if !send(packet) {
                 self.driver.stream_ended(id);
             }
         }
-        self.write = self.write.take().or_else(|| self.driver.begin_write());
-        self.snapshot = self
-            .snapshot
-            .take()
-            .or_else(|| self.driver.take_snapshot_job());
+
+        if self.write.is_none() {
+            self.write = self.driver.begin_write();
+        }
+        if self.snapshot.is_none() {
+            self.snapshot = self.driver.take_snapshot_job();
+        }
     }
 
     /// Returns true if the node waits for its disk.
@@ -98,9 +104,12 @@ impl Simulation {
         if self.random.bool() {
             self.writer.spares().prepare();
         }
+
+        // A snapshot takes as long as four writes, on average.
         if let Some(job) = self.snapshot.take_if(|_| self.random.u8(..4) == 0) {
             self.driver.shared.post(Call::SnapshotWritten(job.write()));
         }
+
         if let Some(write) = self.write.take() {
             self.driver.end_write(write.run(&mut self.writer));
         }
@@ -108,10 +117,12 @@ impl Simulation {
 
     /// Ends the process at a random call of its running writes.
     pub fn crash(mut self, disk: &SimulatedDirectory) {
+        // Lets at most so many calls succeed. Two draws make an early end more likely.
         let mut cut = |most: u64| {
             let limit = self.random.u64(..=most);
             disk.fail_changes(self.random.u64(..=limit), u64::MAX);
         };
+
         if let Some(write) = self.write.take() {
             cut(if write.is_large() { 32 } else { 10 });
             write.run(&mut self.writer);
@@ -126,11 +137,15 @@ impl Simulation {
 
     /// Writes one message to a stream, and reads it, both in pieces of random size.
     fn transport(&mut self, mut queue: SendQueue) -> io::Result<Frame> {
-        let mut stream = ShortWrites(Vec::new(), &mut self.random);
+        let mut stream = ShortWrites {
+            bytes: Vec::new(),
+            random: &mut self.random,
+        };
         queue.write(&self.driver, &mut stream)?;
-        let (mut bytes, mut decoder) = (&stream.0[..], Decoder::new(|size| vec![0; size]));
+
+        let (mut bytes, mut decoder) = (&stream.bytes[..], Decoder::new(|size| vec![0; size]));
         loop {
-            let piece = stream.1.u64(1..=2 * bytes.len() as u64);
+            let piece = stream.random.u64(1..=2 * bytes.len() as u64);
             if let Some(frame) = decoder.read(&mut bytes.by_ref().take(piece))? {
                 assert!(bytes.is_empty(), "bytes follow the message");
                 return Ok(frame);
@@ -141,8 +156,9 @@ impl Simulation {
 
 impl Write for ShortWrites<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0
-            .write(&bytes[..self.1.usize(1..=4 * bytes.len()).min(bytes.len())])
+        // About three of four writes are complete.
+        let count = self.random.usize(1..=4 * bytes.len()).min(bytes.len());
+        self.bytes.write(&bytes[..count])
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -69,10 +69,13 @@ pub(crate) fn of(time: Duration) -> u64 {
 
 /// The latest time until `limit` that has the stamp in these features, if they have one.
 pub(crate) fn time(features: u64, limit: Duration) -> Option<Duration> {
+    // A stamp is one more than its number, so that 0 can mean none.
     let number = u128::from((features >> SHIFT).checked_sub(1)?);
-    let age = (limit.as_millis() + PERIOD_MS - number) % PERIOD_MS;
-    let time = limit.as_millis().checked_sub(age)?;
-    Some(Duration::from_millis(time.try_into().ok()?))
+
+    // With a period of 100 ms, the number 97 and the limit 1203 ms give an age of 6 ms: 1197 ms.
+    let age_ms = (limit.as_millis() + PERIOD_MS - number) % PERIOD_MS;
+    let time_ms = limit.as_millis().checked_sub(age_ms)?;
+    Some(Duration::from_millis(time_ms.try_into().ok()?))
 }
 
 #[cfg(test)]
@@ -87,6 +90,25 @@ mod tests {
                 assert_eq!(time(of(sent) | 0xff_ffff_ffff, sent + age), Some(sent));
             }
         }
+    }
+
+    #[test]
+    fn a_request_travels_as_an_answer_of_term_0() {
+        let request = LeaseRequest {
+            stamp: 7 << SHIFT,
+            promise: Some(Duration::from_millis(45)),
+        };
+        let message = AppendResult {
+            term: 0,
+            rejected: 5,
+            last_index: 7 << SHIFT,
+            features: 45,
+        };
+        assert_eq!(request.encode(5), message);
+        assert_eq!(LeaseRequest::decode(&message), Some((5, request)));
+
+        let answer = AppendResult { term: 5, ..message };
+        assert_eq!(LeaseRequest::decode(&answer), None);
     }
 
     #[test]

@@ -40,7 +40,11 @@ impl Waker {
 
     /// Runs `poll`, and tells it whether it may block.
     pub(crate) fn sleep<T>(&self, wants_to: bool, poll: impl FnOnce(bool) -> T) -> T {
-        let result = poll(wants_to && self.state.swap(ASLEEP, Ordering::AcqRel) == AWAKE);
+        // A wake-up that came before this swap has written no event, so the loop must not block.
+        let may_block = wants_to && self.state.swap(ASLEEP, Ordering::AcqRel) == AWAKE;
+        let result = poll(may_block);
+
+        // The loop looks for work next. A swap, unlike a store, lets it see what a waker has done.
         self.state.swap(AWAKE, Ordering::AcqRel);
         result
     }

@@ -8,11 +8,11 @@
 //! successor can be elected. With the default settings:
 //!
 //! ```text
-//! leader A     0 ms  asks B and C for a promise of 45 ms, and sends the stamp "40 ms"
+//! leader A     0 ms  asks for promises of 45 ms, with the stamp "40 ms". C gets nothing.
 //! follower B   1 ms  promises to support no candidate until 46 ms; answers with the stamp
 //! leader A     2 ms  gets its stamp back. A and B are a majority: A has the lease until 40 ms.
 //!             10 ms  A is cut off.
-//! follower C  20 ms  asks B for its vote. B ignores C, and does not stand itself.
+//! follower C  20 ms  takes A for dead, and asks for votes. B ignores C, and does not stand.
 //! leader A    40 ms  The lease ends. New reads wait for a renewal, which never comes.
 //! follower B  46 ms  The promise ends. Only now can B or C be elected.
 //! ```
@@ -22,8 +22,8 @@
 //! 2. **A promise begins later than its lease.** The leader counts from the time when it *sent* the
 //!    request, and the follower from the time when the request arrived. The follower returns the
 //!    request's [stamp](crate::stamp), so a late answer cannot renew the lease.
-//! 3. **A promise is longer than its lease,** by a tenth. So the clocks may differ in speed by that
-//!    much. They need not show the same time.
+//! 3. **A lease is shorter than its promise,** by a tenth. So the clocks may differ in speed by
+//!    that much. They need not show the same time.
 //! 4. **The lease ends by itself.** The status has its end, and each read compares that with the
 //!    clock. So the lease also ends if raft's thread hangs, or the machine is suspended.
 //! 5. **A follower cannot forget a promise.** After a restart it assumes the longest one.

@@ -1,4 +1,7 @@
 //! What raft's thread shares with other threads: calls to it, and its status.
+//!
+//! Each lock here is held only for a moment, and never during a step of raft or a write to the
+//! disk. This crate takes none of them while it holds another one.
 
 use std::collections::HashMap;
 use std::io;
@@ -47,6 +50,7 @@ impl Call {
     }
 }
 
+/// All that the handle and the driver have in common.
 #[derive(Default)]
 pub(crate) struct Shared {
     /// `None` while raft does not run.
@@ -71,14 +75,17 @@ struct Inbox {
 }
 
 impl Shared {
+    /// Hands a call to raft's thread, which answers calls in their order.
     pub(crate) fn post(&self, call: Call) {
         let mut inbox = self.inbox.lock();
         let Some(Inbox { calls, .. }) = &mut *inbox else {
+            // The callback of the call may post another one.
             drop(inbox);
             return call.refuse();
         };
         calls.push(call);
         drop(inbox);
+
         self.waker.wake();
     }
 
@@ -90,11 +97,10 @@ impl Shared {
     }
 
     pub(crate) fn take_streams(&self) -> Vec<NewStream> {
-        let mut inbox = self.inbox.lock();
-        inbox
-            .as_mut()
-            .map(|it| std::mem::take(&mut it.streams))
-            .unwrap_or_default()
+        match &mut *self.inbox.lock() {
+            Some(inbox) => std::mem::take(&mut inbox.streams),
+            None => Vec::new(),
+        }
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -118,19 +124,27 @@ impl Shared {
 
     /// See [`Raft::resign`](crate::Raft::resign).
     pub(crate) fn resign(&self, follow: impl FnOnce()) {
-        if self.status().is_elected() {
-            self.update(|status| (status.state, status.lease_end) = (State::Follower, None));
-            self.view.lock().leader = None;
-            follow();
-            self.post(Call::Resigned);
+        if !self.status().is_elected() {
+            return;
         }
+
+        // The clients that `follow` wakes must find neither a lease nor this leader.
+        self.update(|status| {
+            status.state = State::Follower;
+            status.lease_end = None;
+        });
+        self.view.lock().leader = None;
+        follow();
+
+        self.post(Call::Resigned);
     }
 
     pub(crate) fn offered(&self, member: u64, ticket: Ticket) -> Option<Arc<dyn Snapshot>> {
         let offers = self.offers.lock();
-        let offer = offers
-            .get(&member)
-            .filter(|offer| offer.has_ticket(ticket))?;
+        let offer = offers.get(&member)?;
+        if !offer.has_ticket(ticket) {
+            return None;
+        }
         Some(Arc::clone(&offer.snapshot))
     }
 
@@ -141,20 +155,24 @@ impl Shared {
 
     /// Refuses all waiting and later calls.
     pub(super) fn close(&self) {
+        // The lock is free again before the callbacks run.
         let Inbox { calls, .. } = self.inbox.lock().take().unwrap_or_default();
-        calls.into_iter().for_each(Call::refuse);
+        for call in calls {
+            call.refuse();
+        }
+
         self.offers.lock().clear();
         self.set_view(View::default());
     }
 
     pub(super) fn take_calls(&self) -> Vec<Call> {
-        let mut inbox = self.inbox.lock();
-        inbox
-            .as_mut()
-            .map(|it| std::mem::take(&mut it.calls))
-            .unwrap_or_default()
+        match &mut *self.inbox.lock() {
+            Some(inbox) => std::mem::take(&mut inbox.calls),
+            None => Vec::new(),
+        }
     }
 
+    /// Changes the status, and wakes those that wait for a condition of it.
     pub(super) fn update(&self, change: impl FnOnce(&mut Status)) {
         change(&mut self.status.lock());
         self.status_changed.notify_all();

@@ -24,23 +24,32 @@ pub(crate) struct SnapshotJob {
 impl SnapshotJob {
     /// Writes the snapshot, and removes the files that it replaces.
     pub(crate) fn write(&self) -> io::Result<()> {
-        let (directory, index) = (&*self.directory, self.description.last.index);
-        let written = self.data.checkpoint().and_then(|root| {
-            let content: &dyn Content = root.as_ref().map_or(&*self.data, |root| root);
-            snapshot::write(directory, &self.description, self.time_ms, |name| {
-                self.host.writing_snapshot();
-                snapshot::write_data(directory, name, content, self.compress)
-            })
-        });
-        written.map_err(|reason| {
-            io::Error::new(
-                reason.kind(),
-                format!("write the snapshot up to entry {index}: {reason}"),
-            )
-        })?;
-        if let Err(reason) = snapshot::remove_old_files(directory, self.first_kept) {
+        if let Err(reason) = self.write_files() {
+            let index = self.description.last.index;
+            let text = format!("write the snapshot up to entry {index}: {reason}");
+            return Err(io::Error::new(reason.kind(), text));
+        }
+
+        // Only a durable snapshot replaces the log. It is valid whether or not the old files go.
+        if let Err(reason) = snapshot::remove_old_files(&*self.directory, self.first_kept) {
             tracing::warn!("old files stay until the next snapshot: {reason}");
         }
         Ok(())
+    }
+
+    fn write_files(&self) -> io::Result<()> {
+        // The checkpoint comes first, because the snapshot file then names its pages. After a crash
+        // in between, the older snapshot and the log still give the same state.
+        let root = self.data.checkpoint()?;
+        let content: &dyn Content = match &root {
+            Some(root) => root,
+            None => &*self.data,
+        };
+
+        let directory = &*self.directory;
+        snapshot::write(directory, &self.description, self.time_ms, |name| {
+            self.host.writing_snapshot();
+            snapshot::write_data(directory, name, content, self.compress)
+        })
     }
 }

@@ -9,7 +9,8 @@
 //! another thread to wake. Other threads write snapshots, and prepare segments.
 //!
 //! All entries that wait share one sync. If a write is large or takes more than 5 ms, the stand-in
-//! runs the loop meanwhile, so heartbeats and commits by the other voters go on.
+//! runs the loop meanwhile, so heartbeats and commits by the other voters go on. One mutex holds
+//! the loop with its driver, and raft's thread releases it only for a write.
 
 mod stand_in;
 mod streams;
@@ -51,23 +52,28 @@ pub(crate) fn run(parts: Parts, started: &mpsc::Sender<Result<(), Error>>) {
         Ok((events, writer)) => (Mutex::new(events), writer),
         Err(reason) => return report(Err(reason)),
     };
+
     let stand_in = StandIn::default();
     thread::scope(|scope| {
         let thread = thread::Builder::new().name("dqlite-stand-in".to_owned());
         if let Err(reason) = thread.spawn_scoped(scope, || run_stand_in(&events, &stand_in)) {
             return report(Err(Error::Other(format!("start a thread: {reason}"))));
         }
+
+        // The scope waits for the stand-in, so a panic would never reach the outer guard.
         let _guard = AbortOnPanic;
         report(Ok(()));
         run_and_write(&events, &stand_in, &mut writer, || shared.waker.wake());
         stand_in.dismiss();
     });
+
     events.into_inner().close();
     if let Err(reason) = writer.close() {
         tracing::warn!("the next start closes the log: {reason}");
     }
 }
 
+/// The work of raft's thread: runs the loop until a write is due, writes, and begins again.
 fn run_and_write(
     events: &Mutex<EventLoop>,
     stand_in: &StandIn,
@@ -76,21 +82,30 @@ fn run_and_write(
 ) {
     let (mut locked, mut last_write_time) = (events.lock(), Duration::ZERO);
     let mut spares_thread: Option<JoinHandle<()>> = None;
+
     while let Some(write) = locked.run_until_write() {
+        // Followers cannot store a message that the socket has not taken whole. So the stand-in
+        // also takes over at once to send the rest.
         let is_slow =
             write.is_large() || locked.streams.is_sending() || last_write_time > SLOW_WRITE;
         drop(locked);
+
         let began = Instant::now();
         let written = stand_in.during(is_slow, || write.run(writer));
         last_write_time = began.elapsed();
+
+        // The stand-in may sleep in its poll, with the lock.
         locked = events.try_lock().unwrap_or_else(|| {
             wake();
             events.lock()
         });
+
+        // A follower's answer leaves first, because a commit waits for it.
         locked.driver.end_write(written);
         locked.send();
         // Messages that have arrived meanwhile share the next write.
         locked.turn(false);
+
         if writer.spares().are_requested()
             && spares_thread.as_ref().is_none_or(JoinHandle::is_finished)
         {
@@ -105,6 +120,7 @@ fn run_and_write(
 fn run_stand_in(events: &Mutex<EventLoop>, stand_in: &StandIn) {
     let _guard = AbortOnPanic;
     while stand_in.wait_until_needed() {
+        // The write may have ended meanwhile, and raft's thread has the lock again.
         let Some(mut locked) = events.try_lock() else {
             continue;
         };
@@ -119,6 +135,7 @@ impl EventLoop {
         parts.shared.waker.open()?;
         let directory = SystemDirectory::at(&parts.config.directory)?;
         let directory = Arc::new(directory.with_block_bytes(parts.config.block_bytes));
+
         let (driver, writer) = Driver::start(parts, directory, fastrand::Rng::new())?;
         let events = Self {
             streams: Streams::default(),
@@ -147,17 +164,20 @@ impl EventLoop {
             .into_iter()
             .flatten()
             .fold(self.next_tick, Instant::min);
+
         let leader_heard = self.driver.leader_heard();
         self.streams
             .poll(&self.driver, may_sleep.then_some(deadline));
+
+        // Messages come before the tick. After a pause, they may prove that no timeout has passed.
         self.tick(self.driver.leader_heard() != leader_heard);
         self.driver.settle();
         self.send();
+
         if let Some(job) = self.driver.take_snapshot_job() {
             let shared = Arc::clone(&self.driver.shared);
-            match spawn("dqlite-snapshot", move || {
-                shared.post(Call::SnapshotWritten(job.write()));
-            }) {
+            let write = move || shared.post(Call::SnapshotWritten(job.write()));
+            match spawn("dqlite-snapshot", write) {
                 Ok(thread) => self.snapshot_thread = Some(thread),
                 Err(reason) => self.driver.shared.post(Call::SnapshotWritten(Err(reason))),
             }
@@ -167,15 +187,17 @@ impl EventLoop {
     /// A follower ticks with each message of its leader, so its timer fires only after a silence.
     /// The random part keeps the followers from becoming candidates at the same moment.
     fn tick(&mut self, has_heard_leader: bool) {
-        if has_heard_leader || Instant::now() >= self.next_tick {
-            self.driver.tick();
-            let intervals = if has_heard_leader {
-                1.5 + fastrand::f64() / 2.0
-            } else {
-                1.0
-            };
-            self.next_tick = Instant::now() + self.driver.config.heartbeat.mul_f64(intervals);
+        if !has_heard_leader && Instant::now() < self.next_tick {
+            return;
         }
+        self.driver.tick();
+
+        let intervals = if has_heard_leader {
+            1.5 + fastrand::f64() / 2.0
+        } else {
+            1.0
+        };
+        self.next_tick = Instant::now() + self.driver.config.heartbeat.mul_f64(intervals);
     }
 
     fn send(&mut self) {

@@ -24,6 +24,7 @@ enum State {
     Idle,
     /// A write is running. The stand-in takes over at this time.
     Writing(Instant),
+    /// The last write has ended, and the stand-in has not looked since.
     Written,
     /// The stand-in has seen the end of the last write, and looks once more.
     Pausing,
@@ -38,13 +39,14 @@ impl StandIn {
         } else {
             TAKEOVER_DELAY
         };
-        let before = std::mem::replace(
-            &mut *self.state.lock(),
-            State::Writing(Instant::now() + delay),
-        );
+        let writing = State::Writing(Instant::now() + delay);
+        let before = std::mem::replace(&mut *self.state.lock(), writing);
+
+        // In all states but `Idle`, the timer of the stand-in ends in time for a delayed takeover.
         if is_slow || before == State::Idle {
             self.changed.notify_one();
         }
+
         let result = write();
         *self.state.lock() = State::Written;
         result

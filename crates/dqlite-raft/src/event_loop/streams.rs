@@ -26,11 +26,11 @@ type Socket = UnixStream;
 
 #[derive(Default)]
 pub(super) struct Streams {
-    incoming: Vec<Incoming>,
+    incoming: Vec<IncomingStream>,
     outgoing: BTreeMap<Peer, Link>,
 }
 
-struct Incoming {
+struct IncomingStream {
     sender: Peer,
     socket: BufReader<Socket>,
     decoder: Decoder,
@@ -65,20 +65,28 @@ impl Streams {
 
     /// Waits for an event until the deadline, if there is one. Gives the driver what has arrived.
     pub(super) fn poll(&mut self, driver: &Driver, deadline: Option<Instant>) {
+        // The results are in the order in which `wait` has listed the descriptors.
         let mut readable = self.wait(driver, deadline).into_iter();
         let mut is_readable = || readable.next().expect("each socket was polled");
+
         if is_readable() {
             // The read only resets the counter.
             let _ = driver.shared.waker.event().read();
         }
+
         // An outgoing stream becomes readable only when it ends.
         for (peer, link) in &mut self.outgoing {
             if link.socket().is_some() && is_readable() {
                 link.close(driver, peer, Duration::ZERO);
             }
         }
-        self.incoming
-            .retain_mut(|stream| !is_readable() || stream.receive(driver));
+
+        self.incoming.retain_mut(|stream| {
+            let has_ended = is_readable() && !stream.receive(driver);
+            !has_ended
+        });
+
+        // New streams come last, because they were not polled.
         for stream in driver.shared.take_streams() {
             self.add(driver, stream);
         }
@@ -96,6 +104,7 @@ impl Streams {
             link.queue.push(message);
             link.last_message = now;
         }
+
         self.outgoing
             .retain(|peer, link| link.send(driver, peer, now));
     }
@@ -111,33 +120,40 @@ impl Streams {
         let (waker, read) = (&driver.shared.waker, PollFlags::POLLIN);
         let mut polled = Vec::with_capacity(1 + self.outgoing.len() + self.incoming.len());
         polled.push(PollFd::new(waker.event().as_fd(), read));
-        polled.extend(self.outgoing.values().filter_map(|link| {
+        for link in self.outgoing.values() {
+            let Some(socket) = link.socket() else {
+                continue;
+            };
             let events = if link.queue.is_empty() {
                 read
             } else {
                 read | PollFlags::POLLOUT
             };
-            Some(PollFd::new(link.socket()?.as_fd(), events))
-        }));
-        polled.extend(
-            self.incoming
-                .iter()
-                .map(|it| PollFd::new(it.socket.get_ref().as_fd(), read)),
-        );
+            polled.push(PollFd::new(socket.as_fd(), events));
+        }
+        for stream in &self.incoming {
+            polled.push(PollFd::new(stream.socket.get_ref().as_fd(), read));
+        }
+
         let result = waker.sleep(deadline.is_some(), |may_block| {
-            let left = deadline
-                .filter(|_| may_block)
-                .map(|it| it.saturating_duration_since(Instant::now()));
-            ppoll(&mut polled, Some(left.unwrap_or_default().into()), None)
+            let timeout = match deadline {
+                Some(deadline) if may_block => deadline.saturating_duration_since(Instant::now()),
+                _ => Duration::ZERO,
+            };
+            ppoll(&mut polled, Some(timeout.into()), None)
         });
-        if let Some(reason) = result.err().filter(|it| *it != Errno::EINTR) {
+        if let Err(reason) = result
+            && reason != Errno::EINTR
+        {
             driver.fail(Error::Other(format!("wait for messages: {reason}")));
             // The loop runs until the host stops it, and must not spin.
             std::thread::sleep(CONNECT_RETRY_DELAY);
         }
-        let is_readable = |it: &PollFd<'_>| {
-            it.revents()
-                .is_none_or(|it| !PollFlags::POLLOUT.contains(it))
+
+        // Each event but "writable" counts, so that an error or a hang-up is noticed, too.
+        let is_readable = |descriptor: &PollFd<'_>| match descriptor.revents() {
+            Some(events) => !events.difference(PollFlags::POLLOUT).is_empty(),
+            None => true,
         };
         polled.iter().map(is_readable).collect()
     }
@@ -145,7 +161,7 @@ impl Streams {
     fn add(&mut self, driver: &Driver, stream: NewStream) {
         match stream {
             NewStream::From(sender, socket) => match nonblocking(socket) {
-                Ok(socket) => self.incoming.push(Incoming {
+                Ok(socket) => self.incoming.push(IncomingStream {
                     sender,
                     socket: BufReader::with_capacity(READ_BUFFER_BYTES, socket),
                     decoder: Decoder::new(memory_advice::zeros),
@@ -166,7 +182,7 @@ impl Streams {
     }
 }
 
-impl Incoming {
+impl IncomingStream {
     /// Reads the socket once, and delivers all complete messages. Returns false at its end.
     fn receive(&mut self, driver: &Driver) -> bool {
         loop {
@@ -179,6 +195,8 @@ impl Incoming {
                 }
                 Err(reason) => return is_transient(&reason),
             }
+
+            // A second read could keep the loop here for as long as the sender writes.
             if self.socket.buffer().is_empty() {
                 return true;
             }
@@ -203,24 +221,27 @@ impl Link {
 
     /// Writes or connects. Returns false if the link is not needed any more.
     fn send(&mut self, driver: &Driver, peer: &Peer, now: Instant) -> bool {
+        // Rule 15.
         if self.queue.has_outdated_data(driver) {
             match self.state {
                 LinkState::Open(_) => self.close(driver, peer, Duration::ZERO),
                 _ => self.queue.restart(driver),
             }
         }
+
         if let LinkState::Open(socket) = &mut self.state
-            && self
-                .queue
-                .write(driver, socket)
-                .is_err_and(|it| !is_transient(&it))
+            && let Err(reason) = self.queue.write(driver, socket)
+            && !is_transient(&reason)
         {
             self.close(driver, peer, CONNECT_RETRY_DELAY);
         }
+
+        // Raft has stopped writing to this node, which may have left the cluster.
         if matches!(self.state, LinkState::Closed(_)) && now - self.last_message > CONNECT_TIMEOUT {
             self.queue.clear(driver);
             return false;
         }
+
         if self.connect_time().is_some_and(|time| time <= now) {
             self.state = LinkState::Connecting;
             let (shared, recipient) = (Arc::clone(&driver.shared), peer.clone());
@@ -239,7 +260,8 @@ impl Link {
 
 fn nonblocking(descriptor: OwnedFd) -> io::Result<Socket> {
     let socket = Socket::from(descriptor);
-    socket.set_nonblocking(true).map(|()| socket)
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }
 
 fn is_transient(reason: &io::Error) -> bool {
