@@ -231,6 +231,7 @@ impl Cluster {
     /// A node that has not started, and its settings.
     pub(crate) fn prepare(&self, id: u64) -> (Arc<Node>, Config) {
         fs::create_dir_all(self.directory(id)).unwrap();
+
         let node = Node {
             id,
             raft: Raft::default(),
@@ -243,6 +244,7 @@ impl Cluster {
             network: Arc::clone(&self.network),
             begun: Instant::now(),
         };
+
         let config = Config {
             own: peer(id),
             directory: self.directory(id),

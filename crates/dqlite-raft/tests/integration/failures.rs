@@ -36,6 +36,7 @@ fn a_foreign_entry_does_not_enter_the_log() {
 #[test]
 fn malformed_entries_are_dropped() {
     let cluster = Cluster::new(2, KEEP_ALL);
+
     // Each message with an entry follows copies with entries of these kinds and sizes.
     let malformed: [&[(u64, u64)]; 4] =
         [&[(1, 0)], &[(1, 8), (1, 0)], &[(1, 3), (1, 8)], &[(3, 8)]];
@@ -51,10 +52,12 @@ fn malformed_entries_are_dropped() {
             }
             copy
         };
+
         let has_entry = message.kind == ENTRIES && !message.data.is_empty();
         let copies = malformed.iter().filter(|_| has_entry).map(|it| copy(it));
         copies.chain([message.clone()]).collect()
     });
+
     cluster.node(1).write(0..3);
     cluster.node(2).await_numbers(0..3);
 }

@@ -46,11 +46,13 @@ fn three_of_four_voters_elect_a_leader_after_an_interrupted_demotion() {
     let leader = cluster.node(1);
     leader.write([0]);
     (2..=4).for_each(|id| cluster.node(id).await_numbers([0]));
+
     // Only the member that loses its vote can get the change.
     cluster.network.lose(|message| [2, 3].contains(&message.to));
     let _demotion = leader.change(Change::Assign(4, StandBy));
     until("demotion", || leader.roles().contains(&(4, StandBy)));
     lose_for_some_heartbeats(&cluster, |message| [2, 3].contains(&message.to));
+
     cluster.stop(1);
     cluster.network.heal();
     cluster.elect(&[2, 3, 4]).write([1]);
@@ -64,22 +66,21 @@ fn two_of_three_voters_elect_a_leader_after_an_interrupted_promotion() {
     let leader = cluster.node(1);
     leader.write([0]);
     (2..=4).for_each(|id| cluster.node(id).await_numbers([0]));
+
     // Only the first leader has the promotion.
     cluster.network.lose(|message| !message.data.is_empty());
     let _promotion = leader.change(Change::Assign(4, Voter));
     until("promotion", || leader.roles().contains(&(4, Voter)));
     cluster.stop(1);
+
     // Only the stand-by can get the first entry of the second leader.
     let is_lost = |message: &Message| message.kind == ENTRIES && message.to != 4;
     cluster.network.lose(is_lost);
     let second = cluster.win(&[2, 3]);
     lose_for_some_heartbeats(&cluster, is_lost);
-    let other = if Arc::ptr_eq(&second, &cluster.node(2)) {
-        3
-    } else {
-        2
-    };
-    cluster.stop(5 - other);
+
+    let other = if second.id == 2 { 3 } else { 2 };
+    cluster.stop(second.id);
     cluster.network.heal();
     cluster.start(1);
     cluster.elect(&[1, other, 4]).write([1]);

@@ -84,6 +84,7 @@ impl Message {
             let mut buffer = vec![0; usize::try_from(bytes).unwrap()];
             input.read_exact(&mut buffer).map(|()| buffer)
         };
+
         let preamble = numbers(&read(16)?);
         let (kind, header) = (preamble[0], numbers(&read(preamble[1])?));
         let data = read(match kind {
@@ -95,6 +96,7 @@ impl Message {
             SNAPSHOT => header[5 + usize::try_from(header[4] / 8).unwrap()],
             _ => 0,
         })?;
+
         Ok(Self {
             from,
             to,

@@ -89,6 +89,7 @@ fn damaged_files_are_named() {
     let mut cluster = Cluster::new(1, KEEP_FEW);
     let mut count = outrun(&cluster, &cluster.node(1), 0);
     cluster.stop(1);
+
     // Damage in a segment matters only if the snapshot lacks its entries.
     let is_covered = |it: &Cluster| {
         it.files(1, "0")
@@ -101,17 +102,20 @@ fn damaged_files_are_named() {
         cluster.stop(1);
         count += 1;
     }
+
     let index = |name: &String| name.split('-').nth(2).unwrap().parse::<u64>().unwrap();
     let description = cluster.files(1, "snapshot-").into_iter().max_by_key(index);
     let description = description.unwrap();
     let data = description.strip_suffix(".meta").unwrap().to_owned();
     let segment = cluster.files(1, "0").pop().unwrap();
+
     for name in [data, description, segment] {
         let path = cluster.directory(1).join(&name);
         let sound = fs::read(&path).unwrap();
         let mut damaged = sound.clone();
         *damaged.last_mut().unwrap() ^= 1;
         fs::write(&path, damaged).unwrap();
+
         let error = refusal(&mut cluster, |_, _| ()).to_string();
         assert!(error.contains(&name), "{name}: {error}");
         fs::write(&path, sound).unwrap();
