@@ -77,3 +77,30 @@ impl Callbacks for Driver {
         self.install_snapshot();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::sync::mpsc;
+
+    use crate::driver::rules::scripted_node::{B, ScriptedNode, VOTERS};
+
+    #[test]
+    fn callback_can_read_raft_and_cannot_start_another_step() {
+        let mut leader = ScriptedNode::leader(&VOTERS);
+        let (sender, seen) = mpsc::channel();
+        leader
+            .driver
+            .raft
+            .barrier(&leader.driver, move |driver, _| {
+                let nested = catch_unwind(AssertUnwindSafe(|| driver.raft.tick(driver)));
+                let message = nested.err().and_then(|it| it.downcast::<&str>().ok());
+                sender.send((driver.raft.last_applied(), message)).unwrap();
+            });
+        leader.settle();
+        leader.receive_confirmation(B, 3);
+
+        let refusal = Box::new("raft is called from one of its callbacks");
+        assert_eq!(seen.try_recv(), Ok((3, Some(refusal))));
+    }
+}

@@ -269,8 +269,7 @@
 //! 3. C commits a write. A still has its lease, and answers a read without that write.
 //!
 //! - Code: `suspend_lease` in `lease.rs`
-//! - Tests: `lease_returns_after_a_failed_transfer_only_with_a_commit`,
-//!   `late_message_of_a_failed_transfer_elects_nobody_during_the_lease`
+//! - Tests: `lease_returns_after_a_failed_transfer_only_with_a_commit`
 //!
 //! ## 25. The promotion of a silent member ends soon
 //!
@@ -282,6 +281,6 @@
 //! - Tests: `promotion_of_a_silent_member_ends_after_three_election_timeouts`
 
 #[cfg(test)]
-mod scripted_node;
+pub(super) mod scripted_node;
 #[cfg(test)]
 mod tests;

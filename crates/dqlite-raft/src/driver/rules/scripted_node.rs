@@ -19,33 +19,33 @@ use crate::error::Error;
 use crate::interface::{Change, Config, Content, Done, Host, Snapshot, StateMachine, Ticket};
 use crate::status::{Member, Peer, Role, State, Status, View};
 
-pub(super) const A: u64 = 1;
-pub(super) const B: u64 = 2;
-pub(super) const C: u64 = 3;
-pub(super) const VOTERS: [Role; 3] = [Role::Voter; 3];
+pub(crate) const A: u64 = 1;
+pub(crate) const B: u64 = 2;
+pub(crate) const C: u64 = 3;
+pub(crate) const VOTERS: [Role; 3] = [Role::Voter; 3];
 
-pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
-pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 /// The entry with the members, which each node has at its start. Its stored term is 1, too.
-pub(super) const FIRST: Position = Position { term: 1, index: 1 };
+pub(crate) const FIRST: Position = Position { term: 1, index: 1 };
 
-pub(super) struct ScriptedNode {
-    pub(super) driver: Driver,
+pub(crate) struct ScriptedNode {
+    pub(crate) driver: Driver,
     writer: Writer,
-    pub(super) disk: SimulatedDirectory,
+    pub(crate) disk: SimulatedDirectory,
     host: Arc<ScriptedHost>,
     /// While these are true, writes of the log and of own snapshots do not begin.
-    pub(super) holds_writes: bool,
-    pub(super) holds_snapshots: bool,
+    pub(crate) holds_writes: bool,
+    pub(crate) holds_snapshots: bool,
     /// While this is `Some`, all messages wait in it.
-    pub(super) stalled_stream: Option<SendQueue>,
+    pub(crate) stalled_stream: Option<SendQueue>,
     /// The messages that the test has not looked at, with their recipients.
     sent: Vec<(u64, Frame)>,
 }
 
 impl ScriptedNode {
     /// Starts one of A, B and C, which have these roles.
-    pub(super) fn start(own: u64, roles: &[Role]) -> Self {
+    pub(crate) fn start(own: u64, roles: &[Role]) -> Self {
         let mut members = Vec::new();
         for (id, role) in (A..).zip(roles.iter().copied()) {
             let address = peer(id).address;
@@ -80,7 +80,7 @@ impl ScriptedNode {
     }
 
     /// A, which leads in term 2. B has confirmed entry 2, the barrier of that term.
-    pub(super) fn leader(roles: &[Role]) -> Self {
+    pub(crate) fn leader(roles: &[Role]) -> Self {
         let mut node = Self::start(A, roles);
         node.win_election();
         node.receive_confirmation(B, 2);
@@ -90,49 +90,49 @@ impl ScriptedNode {
     }
 
     /// Lets the node time out, and gives it the pre-vote and the vote of B.
-    pub(super) fn win_election(&mut self) {
+    pub(crate) fn win_election(&mut self) {
         self.time_out();
         let term = self.status().term + 1;
         self.receive_vote(B, term, true);
         self.receive_vote(B, term, false);
     }
 
-    pub(super) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         self.driver.shared.status()
     }
 
-    pub(super) fn log_end(&self) -> Position {
+    pub(crate) fn log_end(&self) -> Position {
         let index = self.driver.raft.last_index();
         let term = self.driver.raft.term_of(index).unwrap();
         Position { term, index }
     }
 
-    pub(super) fn set_disk_fitness(&self, fitness: DiskFitness) {
+    pub(crate) fn set_disk_fitness(&self, fitness: DiskFitness) {
         *self.host.fitness.lock() = fitness;
     }
 
     /// Lets time pass on all clocks, without a tick.
-    pub(super) fn wait(&self, time: Duration) {
+    pub(crate) fn wait(&self, time: Duration) {
         *self.host.elapsed.lock() += time;
     }
 
     /// Lets only raft's clock skip, as the failure detector does.
-    pub(super) fn skip(&self, time: Duration) {
+    pub(crate) fn skip(&self, time: Duration) {
         *self.host.skipped.lock() += time;
     }
 
-    pub(super) fn tick_after(&mut self, time: Duration) {
+    pub(crate) fn tick_after(&mut self, time: Duration) {
         self.wait(time);
         self.driver.tick();
         self.settle();
     }
 
     /// Lets the longest election timeout, and each promise, pass.
-    pub(super) fn time_out(&mut self) {
+    pub(crate) fn time_out(&mut self) {
         self.tick_after(2 * TIMEOUT);
     }
 
-    pub(super) fn change(&mut self, change: Change) -> mpsc::Receiver<Result<(), Error>> {
+    pub(crate) fn change(&mut self, change: Change) -> mpsc::Receiver<Result<(), Error>> {
         let (sender, result) = mpsc::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.driver.shared.post(Call::Change(change, done));
@@ -140,12 +140,12 @@ impl ScriptedNode {
         result
     }
 
-    pub(super) fn append_barrier(&mut self) {
+    pub(crate) fn append_barrier(&mut self) {
         self.driver.shared.post(Call::Barrier(Box::new(drop)));
         self.settle();
     }
 
-    pub(super) fn receive(&mut self, sender: u64, message: &Message<'_>) {
+    pub(crate) fn receive(&mut self, sender: u64, message: &Message<'_>) {
         let mut bytes = message.encode_header();
         bytes.extend(message.data().concat());
         self.driver.receive(&peer(sender), decode(&bytes));
@@ -153,7 +153,7 @@ impl ScriptedNode {
     }
 
     /// The leader of this term sends so many entries of its term; a heartbeat if they are 0.
-    pub(super) fn receive_entries(
+    pub(crate) fn receive_entries(
         &mut self,
         (sender, term): (u64, u64),
         previous: Position,
@@ -174,7 +174,7 @@ impl ScriptedNode {
         self.receive(sender, &Message::AppendEntries(message));
     }
 
-    pub(super) fn receive_vote(&mut self, sender: u64, term: u64, is_pre_vote: bool) {
+    pub(crate) fn receive_vote(&mut self, sender: u64, term: u64, is_pre_vote: bool) {
         let vote = VoteResult {
             term,
             is_granted: true,
@@ -184,11 +184,11 @@ impl ScriptedNode {
     }
 
     /// A follower without any feature has stored the log up to this index.
-    pub(super) fn receive_confirmation(&mut self, sender: u64, last_index: u64) {
+    pub(crate) fn receive_confirmation(&mut self, sender: u64, last_index: u64) {
         self.receive_answer(sender, 0, last_index, 0);
     }
 
-    pub(super) fn receive_answer(
+    pub(crate) fn receive_answer(
         &mut self,
         sender: u64,
         rejected: u64,
@@ -205,7 +205,7 @@ impl ScriptedNode {
     }
 
     /// The request of a candidate whose log is as long as that of this node.
-    pub(super) fn candidate(&self, candidate: u64, term: u64) -> RequestVote {
+    pub(crate) fn candidate(&self, candidate: u64, term: u64) -> RequestVote {
         RequestVote {
             term,
             candidate,
@@ -216,7 +216,7 @@ impl ScriptedNode {
     }
 
     /// Returns the answer of this node, if it gives one.
-    pub(super) fn ask(&mut self, request: RequestVote) -> Option<VoteResult> {
+    pub(crate) fn ask(&mut self, request: RequestVote) -> Option<VoteResult> {
         self.sent.clear();
         self.receive(request.candidate, &Message::RequestVote(request));
         self.last_sent(request.candidate, |message| match message {
@@ -225,18 +225,18 @@ impl ScriptedNode {
         })
     }
 
-    pub(super) fn grants(&mut self, request: RequestVote) -> bool {
+    pub(crate) fn grants(&mut self, request: RequestVote) -> bool {
         self.ask(request).is_some_and(|answer| answer.is_granted)
     }
 
-    pub(super) fn last_vote_request(&mut self, recipient: u64) -> Option<RequestVote> {
+    pub(crate) fn last_vote_request(&mut self, recipient: u64) -> Option<RequestVote> {
         self.last_sent(recipient, |message| match message {
             Message::RequestVote(request) => Some(request),
             _ => None,
         })
     }
 
-    pub(super) fn last_answer(&mut self, recipient: u64) -> Option<AppendResult> {
+    pub(crate) fn last_answer(&mut self, recipient: u64) -> Option<AppendResult> {
         self.last_sent(recipient, |message| match message {
             Message::AppendResult(answer) => Some(answer),
             _ => None,
@@ -244,7 +244,7 @@ impl ScriptedNode {
     }
 
     /// The index before the entries of the last such message, and their number.
-    pub(super) fn last_entries(&mut self, recipient: u64) -> Option<(u64, usize)> {
+    pub(crate) fn last_entries(&mut self, recipient: u64) -> Option<(u64, usize)> {
         self.last_sent(recipient, |message| match message {
             Message::AppendEntries(it) => Some((it.previous.index, it.entries.len())),
             _ => None,
@@ -252,7 +252,7 @@ impl ScriptedNode {
     }
 
     /// Does all that follows from the last event, except what the test holds back.
-    pub(super) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         loop {
             self.driver.settle();
             self.send_messages();
