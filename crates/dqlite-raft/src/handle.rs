@@ -13,7 +13,7 @@ use crate::disk_writes::DiskWrites;
 use crate::driver::{self, Parts, Shared};
 use crate::error::Error;
 use crate::event_loop;
-use crate::interface::{Change, Config, Done, Host, Snapshot, StateMachine, Ticket};
+use crate::interface::{Change, Config, Done, Host, Snapshot, SnapshotTicket, StateMachine};
 use crate::simulation::Simulation;
 use crate::status::{Peer, Status, View};
 
@@ -175,7 +175,7 @@ impl Raft {
     }
 
     /// The snapshot of a ticket that a member has got from this node.
-    pub fn offered(&self, member: u64, ticket: Ticket) -> Option<Arc<dyn Snapshot>> {
+    pub fn offered(&self, member: u64, ticket: SnapshotTicket) -> Option<Arc<dyn Snapshot>> {
         self.shared.offered(member, ticket)
     }
 }

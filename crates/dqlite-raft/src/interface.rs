@@ -112,7 +112,7 @@ pub trait StateMachine: Send + Sync {
 
 /// Names a snapshot that a leader holds for a member; see [`Raft::offered`](crate::Raft::offered).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub struct SnapshotTicket {
     /// The last entry in the snapshot.
     pub index: u64,
     /// The size of the snapshot.
@@ -137,7 +137,12 @@ pub trait Host: Send + Sync {
     /// [`accept`](crate::Raft::accept).
     fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>);
     /// Fetches the snapshot of a ticket from the leader.
-    fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>);
+    fn fetch(
+        &self,
+        leader: &Peer,
+        ticket: SnapshotTicket,
+        done: Done<io::Result<Arc<dyn Snapshot>>>,
+    );
     /// Returns true if the process may use so many more bytes for a moment.
     fn has_room(&self, bytes: u64) -> bool;
     /// Returns true if the process may keep more log than its limits say.

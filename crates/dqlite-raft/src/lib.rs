@@ -47,7 +47,7 @@ pub use dqlite_raft_sys::{HEADER, VERSION};
 pub use error::Error;
 pub use followers::PART_BYTES;
 pub use handle::Raft;
-pub use interface::{Change, Config, Content, Done, Host, Snapshot, StateMachine, Ticket};
+pub use interface::{Change, Config, Content, Done, Host, Snapshot, SnapshotTicket, StateMachine};
 pub use process::{exit_now, release_free_memory, release_large_blocks};
 pub use simulation::{Packet, Simulation};
 pub use status::{Member, Peer, Role, State, Status, View};

@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_raft::{DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, Ticket, View};
+use dqlite_raft::{DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, SnapshotTicket, View};
 
 use super::Signals;
 use super::dialer::Dialer;
@@ -40,7 +40,12 @@ impl Host for Environment {
         }
     }
 
-    fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
+    fn fetch(
+        &self,
+        leader: &Peer,
+        ticket: SnapshotTicket,
+        done: Done<io::Result<Arc<dyn Snapshot>>>,
+    ) {
         let Some(dialer) = self.dialer.clone() else {
             return done(Err(io::ErrorKind::NotConnected.into()));
         };

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_log::Directory;
-use dqlite_raft::{Compaction, Content, Raft, Snapshot, StateMachine, Ticket, memory_advice};
+use dqlite_raft::{
+    Compaction, Content, Raft, Snapshot, SnapshotTicket, StateMachine, memory_advice,
+};
 use dqlite_store::{FetchBlocks, PageFile, Settings, Store};
 use parking_lot::Mutex;
 
@@ -67,7 +69,7 @@ impl Machine {
     }
 
     /// A member whose threshold lets it keep the data in memory fetches all, and stays in format 1.
-    pub(crate) fn fetches_pages(&self, ticket: Ticket) -> bool {
+    pub(crate) fn fetches_pages(&self, ticket: SnapshotTicket) -> bool {
         ticket.is_paged && self.store.is_paged(ticket.bytes)
     }
 

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread;
 
-use dqlite_raft::{Peer, Raft, Snapshot, Ticket};
+use dqlite_raft::{Peer, Raft, Snapshot, SnapshotTicket};
 use dqlite_store::{BlockRequest, MAX_REQUESTED_BLOCKS, PAGE_BYTES};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
@@ -39,7 +39,7 @@ pub(crate) fn serve(replica: &Replica, member: u64, socket: &mut Socket) -> io::
     let mut words = [[0; 8]; 2];
     socket.read_exact(words.as_flattened_mut(), Wait::within(Some(STEP_TIMEOUT)))?;
     let [index, bytes] = words.map(u64::from_le_bytes);
-    let ticket = Ticket {
+    let ticket = SnapshotTicket {
         index,
         bytes,
         is_paged: true,
@@ -68,7 +68,7 @@ pub(super) fn fetch(
     raft: &Raft,
     machine: &Machine,
     leader: &Peer,
-    ticket: Ticket,
+    ticket: SnapshotTicket,
 ) -> io::Result<Arc<dyn Snapshot>> {
     let mut client = Client::connect(dialer, leader, [ticket.index, ticket.bytes])?;
     let root = client.exchange(&[], MAX_ROOT_BYTES)?;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::RequestKind;
 use dqlite_proto::framing::HANDSHAKE;
-use dqlite_raft::{Peer, Raft, Snapshot, State, StateMachine, Ticket};
+use dqlite_raft::{Peer, Raft, Snapshot, SnapshotTicket, State, StateMachine};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -37,7 +37,7 @@ pub(crate) fn send(raft: &Raft, member: u64, socket: &mut Socket) -> io::Result<
     let mut request = [[0; 8]; 3];
     socket.read_exact(request.as_flattened_mut(), Wait::within(Some(STEP_TIMEOUT)))?;
     let [index, bytes, skipped] = request.map(u64::from_le_bytes);
-    let ticket = Ticket {
+    let ticket = SnapshotTicket {
         index,
         bytes,
         is_paged: false,
@@ -56,7 +56,7 @@ pub(super) fn fetch(
     raft: &Raft,
     machine: &dyn StateMachine,
     leader: &Peer,
-    ticket: Ticket,
+    ticket: SnapshotTicket,
 ) -> io::Result<Arc<dyn Snapshot>> {
     let state = &dialer.network.state;
     let progress = Progress::new(
@@ -162,7 +162,7 @@ struct Download<'a> {
     dialer: &'a Dialer,
     raft: &'a Raft,
     leader: &'a Peer,
-    ticket: Ticket,
+    ticket: SnapshotTicket,
     progress: Progress<'a>,
     stream: Option<Box<dyn Stream>>,
     piece: io::Cursor<Vec<u8>>,
@@ -201,7 +201,7 @@ impl Download<'_> {
 
     /// Receives one piece, and returns its length. The connection is closed after an error.
     async fn receive(&mut self) -> io::Result<usize> {
-        let Ticket { index, bytes, .. } = self.ticket;
+        let SnapshotTicket { index, bytes, .. } = self.ticket;
         let received = self.progress.received();
         let mut stream = match self.stream.take() {
             Some(stream) => stream,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use dqlite_raft::{
-    Config, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, Ticket, View,
+    Config, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, SnapshotTicket, View,
 };
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
@@ -62,7 +62,7 @@ pub(super) struct HostState {
 /// A snapshot that the node wants from its leader.
 pub(super) struct Fetch {
     pub(super) leader: Peer,
-    pub(super) ticket: Ticket,
+    pub(super) ticket: SnapshotTicket,
     pub(super) done: Done<io::Result<Arc<dyn Snapshot>>>,
 }
 
@@ -178,7 +178,12 @@ impl Host for SimulatedHost {
         unreachable!("a simulation has no streams");
     }
 
-    fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
+    fn fetch(
+        &self,
+        leader: &Peer,
+        ticket: SnapshotTicket,
+        done: Done<io::Result<Arc<dyn Snapshot>>>,
+    ) {
         self.state().fetches.push(Fetch {
             leader: leader.clone(),
             ticket,

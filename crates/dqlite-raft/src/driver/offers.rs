@@ -20,7 +20,7 @@ use super::send_queue::Data;
 use super::{Call, Driver};
 use crate::error::Error;
 use crate::followers::features;
-use crate::interface::{Snapshot, Ticket};
+use crate::interface::{Snapshot, SnapshotTicket};
 use crate::status::Peer;
 
 /// No snapshot begins like this: its first word is its format.
@@ -42,7 +42,7 @@ pub(super) struct Offer {
 }
 
 impl Offer {
-    pub(super) fn has_ticket(&self, ticket: Ticket) -> bool {
+    pub(super) fn has_ticket(&self, ticket: SnapshotTicket) -> bool {
         self.index() == ticket.index && self.snapshot.size() == ticket.bytes
     }
 
@@ -75,7 +75,7 @@ fn encode_ticket(bytes: u64, is_paged: bool) -> Vec<u8> {
 }
 
 /// Returns the ticket if the data of a message is one.
-pub(super) fn parse_ticket(index: u64, data: &[u8]) -> Option<Ticket> {
+pub(super) fn parse_ticket(index: u64, data: &[u8]) -> Option<SnapshotTicket> {
     let (mark, size) = data.split_first_chunk()?;
     let is_paged = match *mark {
         TICKET_MARK => false,
@@ -83,7 +83,7 @@ pub(super) fn parse_ticket(index: u64, data: &[u8]) -> Option<Ticket> {
         _ => return None,
     };
 
-    Some(Ticket {
+    Some(SnapshotTicket {
         index,
         bytes: u64::from_le_bytes(size.try_into().ok()?),
         is_paged,

@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use super::offers::Offer;
 use crate::disk_writes::DiskWrites;
 use crate::error::Error;
-use crate::interface::{Change, Done, Snapshot, Ticket};
+use crate::interface::{Change, Done, Snapshot, SnapshotTicket};
 use crate::status::{Peer, State, Status, View};
 use crate::waker::Waker;
 
@@ -139,7 +139,7 @@ impl Shared {
         self.post(Call::Resigned);
     }
 
-    pub(crate) fn offered(&self, member: u64, ticket: Ticket) -> Option<Arc<dyn Snapshot>> {
+    pub(crate) fn offered(&self, member: u64, ticket: SnapshotTicket) -> Option<Arc<dyn Snapshot>> {
         let offers = self.offers.lock();
         let offer = offers.get(&member)?;
         if !offer.has_ticket(ticket) {

@@ -10,8 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_raft::{
-    Change, Compaction, Config, Done, Error, Host, Peer, Raft, Role, Snapshot, State,
-    StateMachine as _, Ticket, View,
+    Change, Compaction, Config, Done, Error, Host, Peer, Raft, Role, Snapshot, SnapshotTicket,
+    State, StateMachine as _, View,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
@@ -110,7 +110,12 @@ impl Host for Node {
         done(self.network.connect(self.id, recipient.id));
     }
 
-    fn fetch(&self, leader: &Peer, ticket: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
+    fn fetch(
+        &self,
+        leader: &Peer,
+        ticket: SnapshotTicket,
+        done: Done<io::Result<Arc<dyn Snapshot>>>,
+    ) {
         let leader = self.network.nodes.lock().get(&leader.id).cloned();
         let offered = leader.and_then(|leader| leader.offered(self.id, ticket));
         let offered = offered.ok_or_else(|| io::Error::other("not offered"));

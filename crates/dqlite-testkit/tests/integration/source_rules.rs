@@ -77,7 +77,9 @@ fn unsafe_only_in_allowed_files() {
     let allowed = [
         "compat/libdqlite-sys/src/",
         "crates/dqlite-raft-sys/src/",
-        "crates/dqlite-raft/src/",
+        "crates/dqlite-raft/src/libdqlite/",
+        "crates/dqlite-raft/src/memory_advice.rs",
+        "crates/dqlite-raft/src/process.rs",
         "crates/dqlite-store/src/sqlite/vfs/",
         "crates/dqlite-python/src/values/arrow/import.rs",
     ];

@@ -16,7 +16,9 @@ use crate::compaction::Compaction;
 use crate::disk_writes::DiskFitness;
 use crate::driver::{Call, Driver, Parts, SendQueue};
 use crate::error::Error;
-use crate::interface::{Change, Config, Content, Done, Host, Snapshot, StateMachine, Ticket};
+use crate::interface::{
+    Change, Config, Content, Done, Host, Snapshot, SnapshotTicket, StateMachine,
+};
 use crate::status::{Member, Peer, Role, State, Status, View};
 
 pub(crate) const A: u64 = 1;
@@ -364,7 +366,7 @@ impl Host for ScriptedHost {
         unreachable!("only the event loop opens streams");
     }
 
-    fn fetch(&self, _: &Peer, _: Ticket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
+    fn fetch(&self, _: &Peer, _: SnapshotTicket, done: Done<io::Result<Arc<dyn Snapshot>>>) {
         done(Ok(Arc::new(Stateless)));
     }
 
