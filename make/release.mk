@@ -39,8 +39,8 @@ image: build-release ## the container image for this machine: dist/dqlite-image.
 	tools/build-image target/release/dqlite-stripped dist/dqlite-image.tar
 
 .PHONY: test-wheel
-test-wheel: build test-tools wheel ## installs the wheel in new environments
-	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_wheel.py tests/install/test_bad_input.py \
+test-wheel: build test-tools wheel ## installs the wheel in new environments; builds against a mirror that has dropped a pinned package
+	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_{wheel,bad_input,unpinned}.py \
 	  $(if $(filter-out release,$(WHEEL_PROFILE)),-k 'not optimized')
 
 .PHONY: test-install

@@ -7,12 +7,13 @@ build-tests:
 	$(STAGE) "build of the tests" cargo build $(TESTED) --bins --tests
 
 # The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, strace
-# watches a backup sync, promtool checks the alert rules, and wheels are installed in a new venv.
+# watches a backup sync, promtool checks the alert rules, gpg signs a mirror, and wheels are
+# installed in a new venv.
 .PHONY: test-tools
 test-tools: $(BIN)/.test-tools
 	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
-	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl && command -v strace && command -v xz; } >/dev/null || \
-	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace xz-utils
+	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl && command -v strace && command -v xz && command -v gpg && command -v gpg-agent; } >/dev/null || \
+	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace xz-utils gpg gpg-agent
 	$(PYTHON) -c 'import ensurepip' 2>/dev/null || $(STAGE) python3-venv $(APT_INSTALL) python3-venv
 	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
 

@@ -1,0 +1,151 @@
+"""A checkout that builds in seconds: the real build code, around an executable of a few lines.
+
+A build can trust no other keyring than Debian's. So each command runs in a mount namespace, where
+the key of the test stands in that place. The namespace has no network.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from installation import ROOT, mounted
+from signed_mirror import Key, Package, write
+
+WORKSPACE = """
+[workspace]
+resolver = "3"
+members = ["crates/*"]
+
+[workspace.package]
+version = "0.0.0"
+edition = "2024"
+rust-version = "1.95"
+keywords = []
+categories = []
+
+[workspace.dependencies]
+tempfile = "3"
+
+[workspace.lints]
+
+[profile.release]
+opt-level = 0
+"""
+CRATE = """
+[package]
+name = "{name}"
+version.workspace = true
+edition.workspace = true
+"""
+EXECUTABLE_CRATE = """
+[[bin]]
+name = "dqlite"
+path = "main.rs"
+
+[build-dependencies]
+dqlite-build.path = "../dqlite-build"
+"""
+# The tests share a target directory. The variable CASE makes each begin with a run of this script.
+BUILD_SCRIPT = """
+fn main() {
+    println!("cargo::rerun-if-env-changed=CASE");
+    for library in dqlite_build::Library::OF_A_NODE {
+        dqlite_build::link(library);
+    }
+}
+"""
+MAIN = """
+use std::ffi::{CStr, c_char};
+
+unsafe extern "C" {
+    fn dqlite_version() -> *const c_char;
+    fn sqlite3_version() -> *const c_char;
+}
+
+fn main() {
+    for version in unsafe { [dqlite_version(), sqlite3_version()] } {
+        println!("{}", unsafe { CStr::from_ptr(version) }.to_str().unwrap());
+    }
+}
+"""
+PROJECT = """
+[build-system]
+requires = []
+build-backend = "build_backend"
+backend-path = ["tools"]
+
+[project]
+name = "dqlite"
+version = "0.0.0"
+
+[tool.maturin]
+manifest-path = "crates/dqlite-python/Cargo.toml"
+bindings = "bin"
+module-name = "dqlite"
+python-source = "python"
+"""
+
+
+class Checkout:
+    """Its executable prints the versions of both libraries."""
+
+    def __init__(self, folder: Path, pinned: list[Package], trusted: Key) -> None:
+        self.folder = folder
+        self.executable = folder / "target/release/dqlite"
+        self.bin = folder / "python/dqlite/_bin"
+        self.variables: dict[str, str] = {}
+        self._keyrings = trusted.keyrings
+
+        not_copied = shutil.ignore_patterns("packages", "tests")
+        crate = "crates/dqlite-build"
+        shutil.copytree(ROOT / crate, folder / crate, ignore=not_copied)
+        for file in ["Cargo.lock", "tools/build_backend.py", "tools/link-portable"]:
+            write(folder / file, (ROOT / file).read_bytes())
+
+        project = (ROOT / "pyproject.toml").read_text()
+        (included,) = re.findall(r"^include = \[$.*?^]$", project, re.MULTILINE | re.DOTALL)
+        files = {
+            "Cargo.toml": WORKSPACE,
+            "crates/dqlite-build/packages.lock": "".join(map(Package.line_of_lock_file, pinned)),
+            "crates/dqlite-cli/Cargo.toml": CRATE.format(name="dqlite-cli") + EXECUTABLE_CRATE,
+            "crates/dqlite-cli/build.rs": BUILD_SCRIPT,
+            "crates/dqlite-cli/main.rs": MAIN,
+            "crates/dqlite-python/Cargo.toml": CRATE.format(name="dqlite-python"),
+            "crates/dqlite-python/src/main.rs": "fn main() {}",
+            "pyproject.toml": PROJECT + included,
+            "python/dqlite/__init__.py": "",
+        }
+        for file, text in files.items():
+            write(folder / file, text.encode())
+
+        # Removes the crates from the lock file that this workspace does not use.
+        updated = self.run("cargo", "update", "--workspace")
+        assert updated.returncode == 0, updated.stdout
+
+    def build(self, **variables: str) -> subprocess.CompletedProcess[str]:
+        return self.run("cargo", "build", "--release", "-p", "dqlite-cli", **variables)
+
+    def call_backend(
+        self, hook: str, settings: dict[str, str] | None = None, **variables: str
+    ) -> subprocess.CompletedProcess[str]:
+        """Call a hook of PEP 517, as pip, uv and build do."""
+        program = f"import build_backend; build_backend.{hook}('dist', {settings})"
+        return self.run(sys.executable, "-c", program, PYTHONPATH="tools", **variables)
+
+    def run(self, *command: str | Path, **variables: str) -> subprocess.CompletedProcess[str]:
+        inherited = {"CARGO_HOME", "HOME", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN"}
+        environment = {name: os.environ[name] for name in inherited & os.environ.keys()}
+        environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
+        environment["CARGO_NET_OFFLINE"] = "true"
+        return subprocess.run(
+            mounted(f"mount --bind {self._keyrings} /usr/share/keyrings", *command),
+            cwd=self.folder,
+            env=environment | self.variables | variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )

@@ -1,0 +1,137 @@
+"""If a mirror has dropped a pinned package, cargo takes a newer one. Wheels and images do not."""
+
+import shutil
+import subprocess
+import zipfile
+from contextlib import closing
+
+import pytest
+from signed_mirror import INDEX, Key, Mirror, Package, write
+from small_checkout import Checkout
+
+pytestmark = pytest.mark.timeout(600)
+
+PINNED_VERSIONS = ["1.18.7-2", "3.53.4-2"]
+
+
+@pytest.fixture(scope="module")
+def key(tmp_path_factory):
+    with closing(Key(tmp_path_factory.mktemp("key"))) as key:
+        yield key
+
+
+@pytest.fixture(scope="module")
+def pinned():
+    return Package.build("dqlite", "1.18.7-2")
+
+
+@pytest.fixture(scope="module")
+def newer():
+    return Package.build("dqlite", "1.18.10-1")
+
+
+@pytest.fixture(scope="module")
+def sqlite():
+    return Package.build("sqlite3", "3.53.4-2")
+
+
+@pytest.fixture(scope="module")
+def shared_checkout(pinned, sqlite, key, tmp_path_factory):
+    return Checkout(tmp_path_factory.mktemp("checkout"), [pinned, sqlite], key)
+
+
+@pytest.fixture
+def mirror(newer, sqlite, key, tmp_path):
+    """A mirror that has dropped the pinned libdqlite."""
+    mirror = Mirror(tmp_path / "debian", key)
+    mirror.publish(newer, sqlite)
+    return mirror
+
+
+@pytest.fixture
+def snapshot(pinned, sqlite, key, tmp_path):
+    """A mirror that still has the pinned libdqlite."""
+    snapshot = Mirror(tmp_path / "snapshot", key)
+    snapshot.publish(pinned, sqlite)
+    return snapshot
+
+
+@pytest.fixture
+def checkout(shared_checkout, mirror, tmp_path):
+    """The checkout with `mirror` and an empty cache, and without the results of other tests."""
+    shared_checkout.variables = {
+        "CASE": tmp_path.name,
+        "DQLITE_DEBIAN_MIRROR": mirror.url,
+        "XDG_CACHE_HOME": str(tmp_path / "cache"),
+    }
+    for folder in [shared_checkout.folder / "dist", shared_checkout.bin]:
+        shutil.rmtree(folder, ignore_errors=True)
+    return shared_checkout
+
+
+def configure_apt(checkout, tmp_path, text):
+    """Give the machine's apt more settings."""
+    write(tmp_path / "apt.conf", text.encode())
+    checkout.variables["APT_CONFIG"] = str(tmp_path / "apt.conf")
+
+
+def output_of(executable):
+    return subprocess.check_output([executable], text=True).splitlines()
+
+
+def files_of_wheel(checkout):
+    (wheel,) = checkout.folder.glob("dist/*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        return {name: archive.read(name) for name in archive.namelist()}
+
+
+def assert_success(done):
+    assert done.returncode == 0, done.stdout
+
+
+def assert_refusal(done, *words):
+    """The error has these words, and says how to get the pinned package."""
+    assert done.returncode != 0, done.stdout
+    for word in [*words, "Set DQLITE_DEBIAN_MIRROR", "that has pool/main/libdqlite-dev_1.18.7-2"]:
+        assert word in done.stdout
+
+
+def test_pinned_package_is_preferred(checkout, mirror, pinned):
+    write(mirror.file_of(pinned), pinned.content)
+
+    built = checkout.build()
+    assert_success(built)
+    assert "dropped" not in built.stdout
+    assert output_of(checkout.executable) == PINNED_VERSIONS
+
+
+def test_newer_package_is_taken(checkout, pinned, newer):
+    built = checkout.build()
+    assert_success(built)
+    assert f"dropped {pinned.file_name}; using 1.18.10-1, SHA-256 {newer.checksum}" in built.stdout
+    assert output_of(checkout.executable) == ["1.18.10-1", "3.53.4-2"]
+
+
+def test_other_key_is_refused_even_if_apt_trusts_it(checkout, mirror, newer, sqlite, tmp_path):
+    with closing(Key(tmp_path)) as other:
+        mirror.key = other
+        mirror.publish(newer, sqlite)
+    configure_apt(checkout, tmp_path, f'Dir::Etc::TrustedParts "{other.keyrings}";')
+
+    assert_refusal(checkout.build(), "is not signed")
+
+
+def test_changed_index_is_refused(checkout, mirror, newer):
+    changed = newer._replace(content=newer.content[:-1] + b"x")
+    write(mirror.file_of(changed), changed.content)
+    index = mirror.suite / INDEX
+    index.write_text(index.read_text().replace(newer.checksum, changed.checksum))
+
+    assert_refusal(checkout.build(), "Hash Sum mismatch")
+
+
+def test_changed_release_file_is_refused(checkout, mirror):
+    release = mirror.suite / "InRelease"
+    release.write_text(release.read_text().replace("Suite: unstable", "Suite: sid"))
+
+    assert_refusal(checkout.build(), "BADSIG")
