@@ -112,6 +112,31 @@ def test_newer_package_is_taken(checkout, pinned, newer):
     assert output_of(checkout.executable) == ["1.18.10-1", "3.53.4-2"]
 
 
+# Debian compares the upstream version first, and the revision after the hyphen only then.
+@pytest.mark.parametrize("version", ["1.18.7-2+b1", "1.18.7.1-1"])
+def test_rebuild_and_point_release_are_newer(checkout, mirror, sqlite, version):
+    mirror.publish(Package.build("dqlite", version), sqlite)
+
+    assert_success(checkout.build())
+    assert output_of(checkout.executable)[0] == version
+
+
+# In Debian's order, a version with a tilde comes before the same version without that suffix.
+@pytest.mark.parametrize("version", ["1.18.6-3", "1.18.7~rc3-1", "1.19.0-1"])
+def test_older_version_and_other_series_are_refused(checkout, mirror, version):
+    mirror.publish(Package.build("dqlite", version))
+    assert_refusal(checkout.build(), f"sid has version {version}")
+
+
+def test_other_package_of_the_pinned_version_is_refused(checkout, mirror, newer, sqlite, tmp_path):
+    other = newer._replace(version="1.18.7-2")
+    mirror.publish(other, sqlite)
+    mirror.file_of(other).unlink()
+    write(tmp_path / "cache/dqlite/packages" / other.file_name, other.content)
+
+    assert_refusal(checkout.build(), "sid has version 1.18.7-2")
+
+
 def test_other_key_is_refused_even_if_apt_trusts_it(checkout, mirror, newer, sqlite, tmp_path):
     with closing(Key(tmp_path)) as other:
         mirror.key = other

@@ -132,13 +132,11 @@ impl Search {
             match mirror::current(&mirror, locked, &self.scratch) {
                 Ok(package) => {
                     let content = self.content(&package)?;
-                    if package.version != locked.version {
-                        let (old, new, sha256) =
-                            (locked.file_name(), &package.version, &package.sha256);
-                        instruct(&format!(
-                            "warning=the mirror has dropped {old}; using {new}, SHA-256 {sha256}"
-                        ));
-                    }
+                    let (old, new, sha256) =
+                        (locked.file_name(), &package.version, &package.sha256);
+                    instruct(&format!(
+                        "warning=the mirror has dropped {old}; using {new}, SHA-256 {sha256}"
+                    ));
                     return Ok((package, content));
                 }
                 Err(error) => reasons.push(format!("no newer version: {error}")),
