@@ -146,6 +146,13 @@ def test_other_key_is_refused_even_if_apt_trusts_it(checkout, mirror, newer, sql
     assert_refusal(checkout.build(), "is not signed")
 
 
+def test_unsigned_mirror_is_refused_even_if_apt_allows_it(checkout, mirror, tmp_path):
+    (mirror.suite / "InRelease").unlink()
+    configure_apt(checkout, tmp_path, 'Acquire::AllowInsecureRepositories "true";')
+
+    assert_refusal(checkout.build(), "is not signed")
+
+
 def test_changed_index_is_refused(checkout, mirror, newer):
     changed = newer._replace(content=newer.content[:-1] + b"x")
     write(mirror.file_of(changed), changed.content)
@@ -160,3 +167,12 @@ def test_changed_release_file_is_refused(checkout, mirror):
     release.write_text(release.read_text().replace("Suite: unstable", "Suite: sid"))
 
     assert_refusal(checkout.build(), "BADSIG")
+
+
+def test_preferred_release_of_the_machine_does_not_hinder(checkout, tmp_path):
+    write(tmp_path / "preferences", b"Package: *\nPin: release a=unstable\nPin-Priority: -1\n")
+    preferences = f'Dir::Etc::Preferences "{tmp_path}/preferences";'
+    configure_apt(checkout, tmp_path, f'APT::Default-Release "bookworm";\n{preferences}')
+
+    assert_success(checkout.build())
+    assert output_of(checkout.executable)[0] == "1.18.10-1"

@@ -31,16 +31,23 @@ cd "$1"
 apt-get download -oAcquire::Retries=3 -oAPT::Sandbox::User=root "$2"
 dpkg-deb --extract ./*.deb .
 "#;
-/// Given by `-c`, which apt reads last: the machine's proxy stays in force, its hooks do not.
+/// Given by `-c`, which apt reads last. The machine's proxy stays in force. Its hooks, its choice
+/// of releases and its exceptions for unsigned repositories do not.
 const PRIVATE_APT: &str = r#"
 Dir::State::Lists "{home}";
 Dir::State::status "/dev/null";
 Dir::Cache "{home}";
 Dir::Etc::SourceList "{home}/sources/sid.list";
 Dir::Etc::SourceParts "-";
+Dir::Etc::Preferences "/dev/null";
+Dir::Etc::PreferencesParts "/dev/null";
+APT::Default-Release "";
 APT::Architecture "{architecture}";
 #clear APT::Architectures;
 APT::Sandbox::User "root";
+Acquire::AllowInsecureRepositories "false";
+Acquire::AllowWeakRepositories "false";
+Acquire::AllowDowngradeToInsecureRepositories "false";
 Acquire::Languages "none";
 Acquire::Retries "3";
 Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
