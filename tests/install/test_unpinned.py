@@ -169,6 +169,13 @@ def test_changed_release_file_is_refused(checkout, mirror):
     assert_refusal(checkout.build(), "BADSIG")
 
 
+def test_changed_package_is_refused(checkout, mirror, newer, tmp_path):
+    write(mirror.file_of(newer), newer.content[:-1] + b"x")
+
+    assert_refusal(checkout.build(), newer.file_name, "wrong checksum")
+    assert not list(tmp_path.glob("cache/dqlite/packages/libdqlite*"))
+
+
 def test_preferred_release_of_the_machine_does_not_hinder(checkout, tmp_path):
     write(tmp_path / "preferences", b"Package: *\nPin: release a=unstable\nPin-Priority: -1\n")
     preferences = f'Dir::Etc::Preferences "{tmp_path}/preferences";'

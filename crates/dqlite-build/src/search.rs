@@ -69,7 +69,7 @@ impl Search {
         }
         let (package, content) = match self.locked_content(locked) {
             Ok(content) => (locked.clone(), content),
-            Err(Failure::Refused(error)) => return Err(error),
+            Err(Failure::Refused(reason)) => return Err(refused(locked, &reason)),
             Err(Failure::NotFound(reasons)) => self.successor(locked, reasons)?,
         };
         deb::unpack(&content, &archive, directory)
@@ -82,11 +82,11 @@ impl Search {
 
     /// Returns the content of exactly this package, with its checksum checked.
     pub fn content(&self, package: &Package) -> Result<Vec<u8>> {
-        self.locked_content(package)
-            .map_err(|failure| match failure {
-                Failure::Refused(error) => error,
-                Failure::NotFound(reasons) => not_found(package, &reasons),
-            })
+        match self.locked_content(package) {
+            Ok(content) => Ok(content),
+            Err(Failure::Refused(reason)) => Err(refused(package, &reason)),
+            Err(Failure::NotFound(reasons)) => Err(not_found(package, &reasons)),
+        }
     }
 
     fn locked_content(&self, package: &Package) -> std::result::Result<Vec<u8>, Failure> {
@@ -94,12 +94,12 @@ impl Search {
         if let Some(given) = self.given.as_ref().filter(|given| !given.is_dir()) {
             let given = given.display();
             let message = format!("DQLITE_LIB_DIR is {given}, which is no directory");
-            return Err(Failure::Refused(message.into()));
+            return Err(Failure::Refused(message));
         }
         for directory in self.given.iter().chain([&self.packaged]) {
             let path = directory.join(&name);
             if path.exists() {
-                let content = read(&path).map_err(Failure::Refused)?;
+                let content = read(&path).map_err(|error| Failure::Refused(error.to_string()))?;
                 return verified(package, content, &path.to_string_lossy());
             }
         }
@@ -129,9 +129,16 @@ impl Search {
     /// Takes a newer version, because no mirror gave the locked one.
     fn successor(&self, locked: &Package, mut reasons: Vec<String>) -> Result<(Package, Vec<u8>)> {
         for mirror in self.mirrors().flatten() {
-            match mirror::current(&mirror, locked, &self.scratch) {
-                Ok(package) => {
-                    let content = self.content(&package)?;
+            let package = match mirror::current(&mirror, locked, &self.scratch) {
+                Ok(package) => package,
+                Err(error) => {
+                    reasons.push(format!("no newer version: {error}"));
+                    continue;
+                }
+            };
+
+            match self.locked_content(&package) {
+                Ok(content) => {
                     let (old, new, sha256) =
                         (locked.file_name(), &package.version, &package.sha256);
                     instruct(&format!(
@@ -139,8 +146,11 @@ impl Search {
                     ));
                     return Ok((package, content));
                 }
-                Err(error) => reasons.push(format!("no newer version: {error}")),
+                Err(Failure::Refused(reason)) => reasons.push(reason),
+                Err(Failure::NotFound(more)) => reasons.extend(more),
             }
+            // That search has asked the other mirrors already.
+            break;
         }
         Err(not_found(locked, &reasons))
     }
@@ -166,7 +176,7 @@ impl Search {
 
 enum Failure {
     /// A place has something wrong. The search ends, so that the user hears of it.
-    Refused(crate::Error),
+    Refused(String),
     /// No place has the package. Each mirror has given a reason.
     NotFound(Vec<String>),
 }
@@ -178,10 +188,12 @@ fn verified(
 ) -> std::result::Result<Vec<u8>, Failure> {
     match package.check(&content) {
         Ok(()) => Ok(content),
-        Err(error) => Err(Failure::Refused(
-            format!("{origin}: {error}\n{}", advice(package)).into(),
-        )),
+        Err(error) => Err(Failure::Refused(format!("{origin}: {error}"))),
     }
+}
+
+fn refused(package: &Package, reason: &str) -> crate::Error {
+    format!("{reason}\n{}", advice(package)).into()
 }
 
 fn not_found(package: &Package, reasons: &[String]) -> crate::Error {
