@@ -69,6 +69,11 @@ fn main() {
     for version in unsafe { [dqlite_version(), sqlite3_version()] } {
         println!("{}", unsafe { CStr::from_ptr(version) }.to_str().unwrap());
     }
+    for notice in [env!("DQLITE_UNPINNED_DQLITE"), env!("DQLITE_UNPINNED_SQLITE3")] {
+        if !notice.is_empty() {
+            println!("{notice}");
+        }
+    }
 }
 """
 PROJECT = """
@@ -90,7 +95,7 @@ python-source = "python"
 
 
 class Checkout:
-    """Its executable prints the versions of both libraries."""
+    """Its executable prints the versions of both libraries, and the notices of unpinned ones."""
 
     def __init__(self, folder: Path, pinned: list[Package], trusted: Key) -> None:
         self.folder = folder

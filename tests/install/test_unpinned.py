@@ -12,6 +12,7 @@ from small_checkout import Checkout
 pytestmark = pytest.mark.timeout(600)
 
 PINNED_VERSIONS = ["1.18.7-2", "3.53.4-2"]
+NOTICE = "this build links libdqlite 1.18.10-1 from a mirror, not the pinned package (1.18.7-2)"
 
 
 @pytest.fixture(scope="module")
@@ -105,11 +106,11 @@ def test_pinned_package_is_preferred(checkout, mirror, pinned):
     assert output_of(checkout.executable) == PINNED_VERSIONS
 
 
-def test_newer_package_is_taken(checkout, pinned, newer):
+def test_newer_package_is_taken_and_marked(checkout, pinned, newer):
     built = checkout.build()
     assert_success(built)
     assert f"dropped {pinned.file_name}; using 1.18.10-1, SHA-256 {newer.checksum}" in built.stdout
-    assert output_of(checkout.executable) == ["1.18.10-1", "3.53.4-2"]
+    assert output_of(checkout.executable) == ["1.18.10-1", "3.53.4-2", NOTICE]
 
 
 # Debian compares the upstream version first, and the revision after the hyphen only then.
@@ -183,3 +184,10 @@ def test_preferred_release_of_the_machine_does_not_hinder(checkout, tmp_path):
 
     assert_success(checkout.build())
     assert output_of(checkout.executable)[0] == "1.18.10-1"
+
+
+def test_another_mirror_replaces_the_newer_package(checkout, snapshot):
+    assert_success(checkout.build())
+
+    assert_success(checkout.build(DQLITE_DEBIAN_MIRROR=snapshot.url))
+    assert output_of(checkout.executable) == PINNED_VERSIONS

@@ -60,9 +60,13 @@ pub fn wrap_replaced_functions() {
 
 /// Links `library` statically.
 ///
+/// The crate gets the variable `DQLITE_UNPINNED_NAME`, such as `DQLITE_UNPINNED_SQLITE3`. It is
+/// empty for the locked package. Otherwise it names the library and both versions.
+///
 /// Ends the build script with a message if the library cannot be had.
 pub fn link(library: Library) -> Unpacked {
     let unpacked = unpack(library);
+
     let directory = unpacked.directory.display();
     instruct(&format!("rustc-link-search=native={directory}"));
     instruct(&format!("rustc-link-arg={NO_RELAXATION}"));
@@ -72,10 +76,13 @@ pub fn link(library: Library) -> Unpacked {
         _ => "static",
     };
     instruct(&format!("rustc-link-lib={kind}={}", library.name()));
+
+    let name = library.name().to_uppercase();
+    let notice = unpacked.unpinned.as_deref().unwrap_or_default();
+    instruct(&format!("rustc-env=DQLITE_UNPINNED_{name}={notice}"));
     // The wheel's list of components is made from this.
     if let Some(package) = &unpacked.package {
         let (file, sha256) = (package.file_name(), &package.sha256);
-        let name = library.name().to_uppercase();
         instruct(&format!("rustc-env=DQLITE_PACKAGE_{name}={file} {sha256}"));
     }
     unpacked
@@ -87,12 +94,18 @@ pub fn link(library: Library) -> Unpacked {
 pub fn unpack(library: Library) -> Unpacked {
     instruct("rerun-if-changed=build.rs");
     instruct("rerun-if-env-changed=DQLITE_LIB_DIR");
-    try_unpack(library).unwrap_or_else(|error| {
+    let unpacked = try_unpack(library).unwrap_or_else(|error| {
         for line in error.to_string().lines() {
             instruct(&format!("error={line}"));
         }
         process::exit(1)
-    })
+    });
+
+    // The locked package is the same from each mirror, so its build is not repeated.
+    if unpacked.unpinned.is_some() {
+        instruct("rerun-if-env-changed=DQLITE_DEBIAN_MIRROR");
+    }
+    unpacked
 }
 
 fn try_unpack(library: Library) -> Result<Unpacked> {

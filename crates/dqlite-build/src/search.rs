@@ -15,6 +15,8 @@ pub struct Unpacked {
     pub version: String,
     /// The package that it came from; `None` for a library of the user.
     pub package: Option<Package>,
+    /// A notice for the operator of a node, unless the library is from the locked package.
+    pub unpinned: Option<String>,
 }
 
 /// The places where a library is looked for, in this order.
@@ -50,23 +52,13 @@ impl Search {
 
     /// Writes the library of `locked` into `directory`.
     pub fn unpack(&self, locked: &Package, directory: &Path) -> Result<Unpacked> {
-        let unpacked = |version, package| Unpacked {
-            directory: directory.to_owned(),
-            version,
-            package,
-        };
         let archive = locked.library.archive();
         if let Some(given) = &self.given
             && given.join(&archive).exists()
         {
-            let version = installed_version(locked.library, given)?;
-            instruct(&format!(
-                "rerun-if-changed={}",
-                given.join(&archive).display()
-            ));
-            fs::write(directory.join(&archive), read(&given.join(&archive))?)?;
-            return Ok(unpacked(version, None));
+            return copy_own_library(given, locked, directory);
         }
+
         let (package, content) = match self.locked_content(locked) {
             Ok(content) => (locked.clone(), content),
             Err(Failure::Refused(reason)) => return Err(refused(locked, &reason)),
@@ -74,10 +66,18 @@ impl Search {
         };
         deb::unpack(&content, &archive, directory)
             .map_err(|error| format!("cannot unpack {}: {error}", package.file_name()))?;
-        Ok(unpacked(
-            package.upstream_version().to_owned(),
-            Some(package),
-        ))
+
+        let unpinned = if package.sha256 == locked.sha256 {
+            None
+        } else {
+            Some(unpinned_notice(locked, &package.version, "a mirror"))
+        };
+        Ok(Unpacked {
+            directory: directory.to_owned(),
+            version: package.upstream_version().to_owned(),
+            package: Some(package),
+            unpinned,
+        })
     }
 
     /// Returns the content of exactly this package, with its checksum checked.
@@ -214,6 +214,31 @@ fn advice(package: &Package) -> String {
         package.directory,
         package.file_name()
     )
+}
+
+/// Says that `version` from `origin` stands in for `locked`.
+///
+/// `tools/build-image` searches an executable for this text.
+fn unpinned_notice(locked: &Package, version: &str, origin: &str) -> String {
+    let (name, pinned) = (locked.library.name(), &locked.version);
+    format!("this build links lib{name} {version} from {origin}, not the pinned package ({pinned})")
+}
+
+/// Copies the user's static library from `given` into `directory`.
+fn copy_own_library(given: &Path, locked: &Package, directory: &Path) -> Result<Unpacked> {
+    let version = installed_version(locked.library, given)?;
+
+    let archive = locked.library.archive();
+    let source = given.join(&archive);
+    instruct(&format!("rerun-if-changed={}", source.display()));
+    fs::write(directory.join(&archive), read(&source)?)?;
+
+    Ok(Unpacked {
+        directory: directory.to_owned(),
+        unpinned: Some(unpinned_notice(locked, &version, "DQLITE_LIB_DIR")),
+        version,
+        package: None,
+    })
 }
 
 /// The version of a library that the user has built or installed, by its file for pkg-config.
