@@ -5,7 +5,8 @@ every Linux with glibc 2.17 or newer; zig, which links it, comes from PyPI. The 
 in the same way for both. ``profile=NAME`` gives a portable wheel another of cargo's profiles, and
 ``target=TRIPLE`` another processor or C library.
 
-On Linux the executable needs Debian's static libraries, which a source distribution contains.
+On Linux the executable needs Debian's static libraries, which a source distribution contains. A
+wheel takes only the pinned packages; an editable installation also takes newer ones.
 ``client-only=true`` leaves the executable out. On other systems it has no commands for nodes.
 """
 
@@ -72,6 +73,10 @@ def build_wheel(
     directory: str, config_settings: Settings = None, metadata_directory: str | None = None
 ) -> str:
     """Build the wheel with all that a node needs."""
+    # A wheel may be copied to other machines, and this hook cannot tell whether it will be: pip
+    # calls it for `pip install .` as it does for `pip wheel .`.
+    os.environ["DQLITE_PINNED_ONLY"] = "1"
+
     if _is_set(config_settings, "portable"):
         return _build_portable(directory, config_settings or {}, metadata_directory)
     _add_native_executable(config_settings)

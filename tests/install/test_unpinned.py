@@ -6,7 +6,7 @@ import zipfile
 from contextlib import closing
 
 import pytest
-from signed_mirror import INDEX, Key, Mirror, Package, write
+from signed_mirror import INDEX, Key, Mirror, Package, write, write_library
 from small_checkout import Checkout
 
 pytestmark = pytest.mark.timeout(600)
@@ -68,6 +68,15 @@ def checkout(shared_checkout, mirror, tmp_path):
     for folder in [shared_checkout.folder / "dist", shared_checkout.bin]:
         shutil.rmtree(folder, ignore_errors=True)
     return shared_checkout
+
+
+@pytest.fixture
+def own_library(tmp_path):
+    """A directory for DQLITE_LIB_DIR. Even the pinned version is not the pinned package."""
+    folder = tmp_path / "own"
+    write_library(folder, "dqlite", "1.18.7")
+    write(folder / "pkgconfig/dqlite.pc", b"Version: 1.18.7\n")
+    return str(folder)
 
 
 def configure_apt(checkout, tmp_path, text):
@@ -191,3 +200,49 @@ def test_another_mirror_replaces_the_newer_package(checkout, snapshot):
 
     assert_success(checkout.build(DQLITE_DEBIAN_MIRROR=snapshot.url))
     assert output_of(checkout.executable) == PINNED_VERSIONS
+
+
+def test_wheel_refuses_the_newer_package_of_an_earlier_build(checkout, mirror, snapshot, tmp_path):
+    # The cache, the target directory and the source tree now have the newer package.
+    assert_success(checkout.call_backend("build_editable"))
+    assert NOTICE in output_of(checkout.bin / "dqlite")
+    shutil.rmtree(checkout.folder / "dist")
+
+    for settings in [None, {"portable": "true"}]:
+        refused = checkout.call_backend("build_wheel", settings)
+        assert_refusal(refused, str(mirror.folder), "DQLITE_PINNED_ONLY", "pip install --editable")
+        assert not list(checkout.folder.glob("dist/*"))
+
+    assert_success(checkout.call_backend("build_wheel", DQLITE_DEBIAN_MIRROR=snapshot.url))
+    executable = tmp_path / "dqlite"
+    executable.write_bytes(files_of_wheel(checkout)["dqlite/_bin/dqlite"])
+    executable.chmod(0o755)
+    assert output_of(executable) == PINNED_VERSIONS
+
+
+def test_wheel_refuses_a_newer_sqlite(checkout, mirror, pinned, sqlite):
+    mirror.file_of(sqlite).unlink()
+    mirror.publish(pinned, Package.build("sqlite3", "3.54.0-1"))
+    assert_success(checkout.build())
+    assert "links libsqlite3 3.54.0-1 from a mirror" in output_of(checkout.executable)[-1]
+
+    refused = checkout.call_backend("build_wheel")
+    assert refused.returncode != 0
+    assert f"cannot get Debian's package {sqlite.file_name}" in refused.stdout
+
+
+def test_wheel_refuses_a_library_of_the_user(checkout, own_library):
+    assert_success(checkout.build(DQLITE_LIB_DIR=own_library))
+    assert "links libdqlite 1.18.7 from DQLITE_LIB_DIR" in output_of(checkout.executable)[-1]
+
+    refused = checkout.call_backend("build_wheel", DQLITE_LIB_DIR=own_library)
+    assert_refusal(refused, f"{own_library}/libdqlite.a", "DQLITE_PINNED_ONLY")
+
+
+def test_pinned_build_is_not_repeated_for_a_wheel(checkout, snapshot):
+    checkout.variables["DQLITE_DEBIAN_MIRROR"] = snapshot.url
+    assert_success(checkout.build())
+
+    again = checkout.build(DQLITE_PINNED_ONLY="1")
+    assert_success(again)
+    assert "Compiling" not in again.stdout

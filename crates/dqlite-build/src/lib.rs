@@ -13,6 +13,10 @@
 //!
 //! If the mirrors have dropped a locked version, the build takes the current one of the same series
 //! and prints a warning. apt then checks Debian's signature in place of the lock file.
+//!
+//! Such a package, like a static library of the user, is *unpinned*. A node calls private functions
+//! of libdqlite, and the linker does not notice if their signatures change. So wheels and images
+//! are built with `DQLITE_PINNED_ONLY`, which refuses unpinned libraries.
 
 mod deb;
 mod lock;
@@ -101,8 +105,10 @@ pub fn unpack(library: Library) -> Unpacked {
         process::exit(1)
     });
 
-    // The locked package is the same from each mirror, so its build is not repeated.
+    // A wheel must not reuse a build with an unpinned library from the target directory. The locked
+    // package is right with any value of these variables, so its build is not repeated.
     if unpacked.unpinned.is_some() {
+        instruct("rerun-if-env-changed=DQLITE_PINNED_ONLY");
         instruct("rerun-if-env-changed=DQLITE_DEBIAN_MIRROR");
     }
     unpacked

@@ -6,6 +6,11 @@ use std::{env, fs, iter, process};
 use crate::lock::{Library, Package};
 use crate::{Result, deb, instruct, mirror, read};
 
+/// Why an unpinned library is refused, and which builds take one.
+const PINNED_ONLY: &str = "Only the pinned package will do, because DQLITE_PINNED_ONLY is set. \
+    Each build of a wheel or an image sets it, also `pip install .`. `pip install --editable .`, \
+    `make build` and `cargo install` take another version of the series, and nodes then warn.";
+
 /// A static library that is ready for the linker.
 #[derive(Debug)]
 pub struct Unpacked {
@@ -32,6 +37,8 @@ pub struct Search {
     pub mirror: Option<String>,
     /// A directory for downloads, which no other process uses.
     pub scratch: PathBuf,
+    /// `DQLITE_PINNED_ONLY`: refuses a newer package, and a static library of the user.
+    pub is_pinned_only: bool,
 }
 
 impl Search {
@@ -47,6 +54,7 @@ impl Search {
             cache: caches.as_deref().unwrap_or(scratch).join("dqlite/packages"),
             mirror: variable("DQLITE_DEBIAN_MIRROR"),
             scratch: scratch.to_owned(),
+            is_pinned_only: variable("DQLITE_PINNED_ONLY").is_some(),
         }
     }
 
@@ -56,12 +64,25 @@ impl Search {
         if let Some(given) = &self.given
             && given.join(&archive).exists()
         {
+            if self.is_pinned_only {
+                let file = given.join(&archive);
+                let reason = format!(
+                    "cannot link {} from DQLITE_LIB_DIR.\n{PINNED_ONLY}\n\
+                     Unset DQLITE_LIB_DIR, and the build fetches the pinned package.",
+                    file.display()
+                );
+                return Err(refused(locked, &reason));
+            }
             return copy_own_library(given, locked, directory);
         }
 
         let (package, content) = match self.locked_content(locked) {
             Ok(content) => (locked.clone(), content),
             Err(Failure::Refused(reason)) => return Err(refused(locked, &reason)),
+            Err(Failure::NotFound(mut reasons)) if self.is_pinned_only => {
+                reasons.push(PINNED_ONLY.to_owned());
+                return Err(not_found(locked, &reasons));
+            }
             Err(Failure::NotFound(reasons)) => self.successor(locked, reasons)?,
         };
         deb::unpack(&content, &archive, directory)

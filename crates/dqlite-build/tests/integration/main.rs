@@ -37,6 +37,7 @@ impl Machine {
             cache: place("cache"),
             mirror: Some(format!("file://{}", place("mirror").display())),
             scratch: place("scratch"),
+            is_pinned_only: false,
         };
         let content = small_package();
         let sha256 = hmac_sha256::Hash::hash(&content).map(|byte| format!("{byte:02x}"));
