@@ -77,10 +77,11 @@ def build_wheel(
     # calls it for `pip install .` as it does for `pip wheel .`.
     os.environ["DQLITE_PINNED_ONLY"] = "1"
 
-    if _is_set(config_settings, "portable"):
-        return _build_portable(directory, config_settings or {}, metadata_directory)
-    _add_native_executable(config_settings)
-    return maturin.build_wheel(directory, config_settings, metadata_directory)
+    with _own_executable_aside():
+        if _is_set(config_settings, "portable"):
+            return _build_portable(directory, config_settings or {}, metadata_directory)
+        _add_native_executable(config_settings)
+        return maturin.build_wheel(directory, config_settings, metadata_directory)
 
 
 def build_editable(
@@ -118,9 +119,8 @@ def _build_portable(directory: str, settings: Mapping[str, Any], metadata: str |
     link = ["-C", "lto=fat", "-C", "codegen-units=1"] if profile == "release" else []
     link += ["-C", f"linker={LINKER}"]
     arguments = ["--compatibility", tag, "--compression-level", "9", *cargo, "--", *link]
-    with _own_executable_aside():
-        _add_executable(target, [*cargo, "--", "-C", "strip=symbols", *link])
-        return maturin.build_wheel(directory, {"build-args": shlex.join(arguments)}, metadata)
+    _add_executable(target, [*cargo, "--", "-C", "strip=symbols", *link])
+    return maturin.build_wheel(directory, {"build-args": shlex.join(arguments)}, metadata)
 
 
 def _cross_compiler(target: str) -> dict[str, str]:
@@ -136,17 +136,20 @@ def _cross_compiler(target: str) -> dict[str, str]:
 
 @contextmanager
 def _own_executable_aside() -> Generator[None]:
-    """Give the source tree its executable back afterwards: the wheel's may not run here."""
-    BIN.mkdir(exist_ok=True)
-    executable = BIN / "dqlite"
-    with tempfile.TemporaryDirectory(dir=BIN) as folder:
-        kept = executable.replace(Path(folder, "dqlite")) if executable.exists() else None
+    """Keep the source tree's executable out of a wheel, and give it back afterwards.
+
+    That executable may have an unpinned library, and the wheel's may not run here.
+    """
+    # The folder lies outside the package: without git, maturin packs ignored files, too.
+    with tempfile.TemporaryDirectory(dir=ROOT) as folder:
+        kept = shutil.move(BIN, folder) if BIN.exists() else None
         try:
             yield
         finally:
-            executable.unlink(missing_ok=True)
+            if BIN.exists():
+                shutil.rmtree(BIN)
             if kept:
-                kept.replace(executable)
+                shutil.move(kept, BIN)
 
 
 def _is_set(settings: Settings, name: str) -> bool:

@@ -239,6 +239,14 @@ def test_wheel_refuses_a_library_of_the_user(checkout, own_library):
     assert_refusal(refused, f"{own_library}/libdqlite.a", "DQLITE_PINNED_ONLY")
 
 
+def test_wheel_of_the_client_has_no_executable_of_an_earlier_build(checkout):
+    write(checkout.bin / "dqlite", b"earlier")
+
+    assert_success(checkout.call_backend("build_wheel", {"client-only": "true"}))
+    assert b"earlier" not in files_of_wheel(checkout).values()
+    assert (checkout.bin / "dqlite").read_bytes() == b"earlier"
+
+
 def test_pinned_build_is_not_repeated_for_a_wheel(checkout, snapshot):
     checkout.variables["DQLITE_DEBIAN_MIRROR"] = snapshot.url
     assert_success(checkout.build())
