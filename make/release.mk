@@ -33,7 +33,9 @@ dist: docs crates ## a release for Linux in dist/release: wheels, crates, execut
 	$(STAGE) --show "files of the release" tools/pack-release $(WHEEL_PROFILE) $(DIST_TARGETS)
 
 .PHONY: image
-image: build-release ## the container image for this machine: dist/dqlite-image.tar
+# Only cargo knows whether an earlier build has the pinned packages, so make must not skip it.
+image: ## the container image for this machine: dist/dqlite-image.tar
+	DQLITE_PINNED_ONLY=1 $(MAKE) --assume-new=Cargo.lock build PROFILE=release
 	mkdir -p dist
 	strip -o target/release/dqlite-stripped target/release/dqlite
 	tools/build-image target/release/dqlite-stripped dist/dqlite-image.tar

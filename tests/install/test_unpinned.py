@@ -2,10 +2,12 @@
 
 import shutil
 import subprocess
+import sys
 import zipfile
 from contextlib import closing
 
 import pytest
+from installation import ROOT
 from signed_mirror import INDEX, Key, Mirror, Package, write, write_library
 from small_checkout import Checkout
 
@@ -254,3 +256,15 @@ def test_pinned_build_is_not_repeated_for_a_wheel(checkout, snapshot):
     again = checkout.build(DQLITE_PINNED_ONLY="1")
     assert_success(again)
     assert "Compiling" not in again.stdout
+
+
+def test_image_refuses_an_executable_with_a_newer_package(checkout, tmp_path):
+    assert_success(checkout.build())
+    executable, image = tmp_path / "dqlite", tmp_path / "image.tar"
+    subprocess.run(["strip", "-o", executable, checkout.executable], check=True)
+
+    refused = checkout.run(sys.executable, ROOT / "tools/build-image", executable, image)
+    assert refused.returncode != 0
+    assert NOTICE in refused.stdout
+    assert "DQLITE_PINNED_ONLY" in refused.stdout
+    assert not image.exists()
