@@ -19,6 +19,7 @@ pub mod offline_restore;
 mod recovery;
 mod running_node;
 pub(crate) mod stop;
+mod unpinned;
 mod watchdog;
 
 use std::path::PathBuf;
@@ -74,6 +75,8 @@ pub async fn run(
     load_extensions(&extra.extensions)?;
     let state = NodeState::new(events, &config.address, process.started, process.build);
     let state = Arc::new(state);
+    // Raft's self-test comes later. If it fails, this warning may explain why.
+    warn_if_unpinned(&state);
     let handler = CommandHandler::new(&state, &security, &config, &extra);
     let (dir, plan) = open((&config, &extra), &state).await?;
     dqlite_store::set_data_directory(dir.path());
@@ -184,6 +187,17 @@ async fn serve(
         state.enter(State::Joining, "takes a new id", Vec::new());
         (identity, joining) = (NodeIdentity::drawn(members)?, true);
         identity.store(&dir, &config.address)?;
+    }
+}
+
+fn warn_if_unpinned(state: &NodeState) {
+    for notice in [
+        dqlite_raft::UNPINNED_LIBDQLITE,
+        dqlite_store::UNPINNED_SQLITE,
+    ] {
+        if let Some(text) = unpinned::warning(notice) {
+            state.warn("unpinned_library", text);
+        }
     }
 }
 
