@@ -57,7 +57,7 @@ fn check(path: &Path) -> Result<(), String> {
     let fits =
         |(arch, number): &(&str, u8)| *arch == target && bytes.get(MACHINE_OFFSET) == Some(number);
     if !bytes.starts_with(b"\x7fELF") || !MACHINES.iter().any(fits) {
-        return Err(format!("{name} is no Linux executable for {target}"));
+        return Err(format!("{name} is not a Linux executable for {target}"));
     }
     if !String::from_utf8_lossy(&bytes).contains(HEADING) {
         return Err(format!(

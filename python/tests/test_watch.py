@@ -184,7 +184,7 @@ def test_upstream_server_is_polled_and_has_no_positions(db, relay, database):
 def test_bad_positions_are_refused_and_do_no_harm(db, until):
     local = db.with_consistency("local")
     for text in "", "0", "-1", "abc", "1" * 30:
-        with pytest.raises(dqlite.ProgrammingError, match="no position"):
+        with pytest.raises(dqlite.ProgrammingError, match="not a valid position"):
             local.wait_for_position(text)
     with pytest.raises(dqlite.StatementTimeoutError, match="another cluster"):
         local.wait_for_position(str(2**63), timeout=SHORT)

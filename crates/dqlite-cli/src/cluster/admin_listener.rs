@@ -171,7 +171,7 @@ fn verdict(answer: &str, url: &str, path: &str) -> Result<(), String> {
         Some("503") if path == "/leader" => Err(format!("the leader is {body}, not this node")),
         Some("503") => Err(body),
         Some(status) => Err(format!("{url}{path} responds with status {status}: {body}")),
-        None => Err(format!("{url} is no admin listener")),
+        None => Err(format!("{url} is not an admin listener")),
     }
 }
 
@@ -199,8 +199,12 @@ mod tests {
                 "/livez",
                 "http://h:1/livez responds with status 404: no",
             ),
-            ("", "/livez", "http://h:1 is no admin listener"),
-            ("SSH-2.0 200", "/livez", "http://h:1 is no admin listener"),
+            ("", "/livez", "http://h:1 is not an admin listener"),
+            (
+                "SSH-2.0 200",
+                "/livez",
+                "http://h:1 is not an admin listener",
+            ),
         ] {
             assert_eq!(verdict(answer, path), Err(reason.to_owned()));
         }

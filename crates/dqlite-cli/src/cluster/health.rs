@@ -61,7 +61,7 @@ fn without_leader(config: &Config, name: &str, answer: &Answer) -> Result<(), St
     let found = survey(config).map_err(|error| format!("ask the other nodes: {error}"))?;
     match found.leaders().first() {
         Some((_, leader)) if leader.view.members.iter().any(is_it) => Ok(()),
-        Some((leader, _)) => Err(format!("{name} is no member of the cluster of {leader}")),
+        Some((leader, _)) => Err(format!("{name} is not a member of the cluster of {leader}")),
         None => Err("there is no leader".to_owned()),
     }
 }

@@ -121,7 +121,7 @@ impl TupleCheck {
         let tags = bytes.get(..missing).unwrap_or(bytes);
         if let Some(unknown) = tags.iter().position(|tag| !is_parameter(*tag)) {
             self.value = known.saturating_add(unknown);
-            return Err(self.error("a tag that is none of a parameter"));
+            return Err(self.error("a tag that is not valid for a parameter"));
         }
         self.tags.extend_from_slice(tags);
         if self.tags.len() == self.count {

@@ -46,7 +46,7 @@ impl FromStr for Position {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.parse() {
             Ok(index @ 1..) => Ok(Self(index)),
-            _ => Err("the text is no position; take one from `position()`".to_owned()),
+            _ => Err("the text is not a valid position; take one from `position()`".to_owned()),
         }
     }
 }

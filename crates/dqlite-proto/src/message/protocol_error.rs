@@ -19,7 +19,7 @@ pub enum ProtocolError {
     #[error(transparent)]
     Frame(#[from] crate::framing::FrameError),
     /// The reply does not fit the oldest outstanding request.
-    #[error("{reply} is no answer to {request}")]
+    #[error("{reply} is not a valid reply to {request}")]
     Unexpected {
         /// The oldest outstanding request.
         request: RequestKind,

@@ -386,7 +386,12 @@ fn role_of(py: Python<'_>, number: u8) -> PyResult<Role> {
         0 => Role::Voter,
         1 => Role::StandBy,
         2 => Role::Spare,
-        _ => return Err(errors::programming(py, format!("{number} is no role"))),
+        _ => {
+            return Err(errors::programming(
+                py,
+                format!("{number} is not a valid role"),
+            ));
+        }
     })
 }
 

@@ -357,5 +357,5 @@ fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) -> PyErr {
 
 fn parse_options(json: &str) -> PyResult<dqlite::control::Options> {
     let options = serde_json::from_str(json);
-    options.map_err(|error| PyValueError::new_err(format!("options are no JSON: {error}")))
+    options.map_err(|error| PyValueError::new_err(format!("options are not valid JSON: {error}")))
 }

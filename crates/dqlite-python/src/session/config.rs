@@ -87,7 +87,10 @@ impl Config {
         }
         if let Some(seconds) = connect_timeout.map(Duration::try_from_secs_f64) {
             let timeout = seconds.map_err(|error| {
-                errors::programming(py, format!("connect_timeout is no time: {error}"))
+                errors::programming(
+                    py,
+                    format!("connect_timeout is not a valid duration: {error}"),
+                )
             })?;
             client = client.with_connect_timeout(timeout);
         }
@@ -191,7 +194,10 @@ fn at_level(
     }
     if let Some(seconds) = max_staleness {
         let age = Duration::try_from_secs_f64(seconds).map_err(|error| {
-            errors::programming(py, format!("max_staleness is no time: {error}"))
+            errors::programming(
+                py,
+                format!("max_staleness is not a valid duration: {error}"),
+            )
         })?;
         client = client.with_max_staleness(age);
     }

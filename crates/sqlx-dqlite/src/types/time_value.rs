@@ -42,7 +42,7 @@ pub(super) fn moment<T>(
             TimeOfDay::parse(time).map(|time| Moment::Local { date, time })
         }),
     };
-    let invalid = || "the value is no valid date with a time".into();
+    let invalid = || "the value is not a valid date with a time".into();
     moment.and_then(convert).ok_or_else(invalid)
 }
 
@@ -52,7 +52,7 @@ pub(super) fn time_of_day<T>(
     convert: impl FnOnce(&TimeOfDay) -> Option<T>,
 ) -> Result<T, BoxDynError> {
     let time = TimeOfDay::parse(value.text()?);
-    let invalid = || "the value is no valid time of day".into();
+    let invalid = || "the value is not a valid time of day".into();
     time.as_ref().and_then(convert).ok_or_else(invalid)
 }
 

@@ -102,7 +102,7 @@ impl Remove {
                 }
                 admin.remove(member.id)?;
             } else {
-                eprintln!("dqlite: {} is no member", self.member);
+                eprintln!("dqlite: {} is not a member", self.member);
             }
             Ok(())
         })

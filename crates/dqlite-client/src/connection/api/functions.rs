@@ -44,7 +44,7 @@ impl Connection {
         arguments: i32,
         new: impl FnMut() -> A + Send + 'static,
     ) -> Result<()> {
-        let handler = Handler::aggregate(new, |_, _| Err("it is no window function".into()));
+        let handler = Handler::aggregate(new, |_, _| Err("it is not a window function".into()));
         let signature = (Kind::Aggregate, name, arguments);
         self.core.define(signature, Some(handler))
     }
