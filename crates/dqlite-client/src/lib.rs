@@ -198,6 +198,12 @@ pub use support::{backoff, circuit_breaker, secrets};
 #[doc(hidden)]
 pub use transport::security::answered_in_tls;
 
+/// Internals that other crates of this project use. They can change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::support::duration;
+}
+
 /// Non-blocking connections for callers with their own event loop.
 #[doc(hidden)]
 pub mod fd {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import subprocess
 import sys
@@ -87,7 +88,7 @@ def test_statements_of_an_aborted_transaction_do_not_run_alone(shell):
         (("-f", "jsn"), 64, "neither a format nor a file"),
         (("-i", "missing.sql"), 64, "cannot read missing.sql"),
         (("--cert", "x.pem"), 64, "needs --key"),
-        (("--timeout", "soon"), 64, "not a time"),
+        (("--timeout", "soon"), 64, "not a valid duration"),
     ],
 )
 def test_exit_status_and_reason(shell, args, status, text):
@@ -111,6 +112,39 @@ def test_unreachable_cluster_ends_with_each_reason(run, addresses):
     for address in (one, two):
         assert f"{address}  " in done.stderr
     assert "refused" in done.stderr
+
+
+def timeout_of(done):
+    """Return the timeout that `.show` has printed."""
+    (line,) = [line for line in done.stdout.splitlines() if line.split()[0] == "timeout:"]
+    return line.split()[1]
+
+
+def test_flag_without_a_unit_means_milliseconds_and_warns_once(shell):
+    bare = shell("--timeout", "45000", "-e", ".show")
+    assert timeout_of(bare) == "45s"
+    assert bare.stderr == (
+        "dqlite: --timeout 45000 has no unit, and is taken as milliseconds; "
+        "write --timeout 45000ms\n"
+    )
+    with_unit = shell("--timeout", "45000ms", "-e", ".show")
+    assert (with_unit.stdout, with_unit.stderr) == (bare.stdout, "")
+
+
+def test_warning_of_a_flag_is_a_note_in_json_progress(run, url):
+    options = ("--format", "jsonl", "--progress", "json", "--patience", "60")
+    done = run("export", url, "--query", "SELECT 1 AS one", *options)
+    assert json.loads(done.stdout) == {"one": 1}
+    lines = [json.loads(line) for line in done.stderr.splitlines()]
+    (note,) = [line["text"] for line in lines if line["type"] == "note"]
+    assert note.endswith("write --patience 60ms")
+
+
+@pytest.mark.parametrize(("value", "timeout"), [("45", "45s"), ("5m", "300s")])
+def test_variable_without_a_unit_means_seconds(shell, environment, value, timeout):
+    environment["DQLITE_TIMEOUT"] = value
+    done = shell("-e", ".show")
+    assert (timeout_of(done), done.stderr) == (timeout, "")
 
 
 def test_closed_pipe_ends_an_endless_result(environment, url):

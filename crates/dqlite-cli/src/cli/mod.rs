@@ -3,6 +3,7 @@
 pub(crate) mod config_file;
 pub(crate) mod confirmation;
 pub(crate) mod databases;
+pub(crate) mod duration_flags;
 pub(crate) mod exit_status;
 pub(crate) mod failure;
 pub(crate) mod progress;

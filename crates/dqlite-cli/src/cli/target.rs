@@ -16,12 +16,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Args;
 use dqlite_client::info_yaml::StoredIdentity;
+use dqlite_client::internal::duration::{BareNumber, parse_positive};
 use dqlite_client::node_store::YamlFile;
 use dqlite_client::secrets::redacted;
 use dqlite_client::tls::{Files, Identity, Tls};
 use dqlite_client::{Address, Config};
 
 use super::config_file::{ConfigFile, Profile};
+use super::duration_flags::duration;
 use super::exit_status::ExitStatus;
 
 const HEADING: &str = "Connection";
@@ -45,7 +47,7 @@ pub(crate) struct ClusterArgs {
     /// The name that the certificates of all servers contain.
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     pub(crate) tls_server_name: Option<String>,
-    /// The timeout for connecting and for each statement: 2s, 500ms, or milliseconds.
+    /// The timeout for connecting and for each statement, such as 2s or 500ms.
     #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEADING)]
     pub(crate) timeout: Option<Duration>,
 }
@@ -307,12 +309,7 @@ fn with_environment(target: &str, mut config: Config) -> Result<Config> {
             continue;
         };
         // These variables count in seconds, as in URLs.
-        let with_unit = if text.ends_with('s') {
-            text
-        } else {
-            text + "s"
-        };
-        let time = duration(&with_unit)
+        let time = parse_positive(&text, BareNumber::Seconds)
             .map_err(|reason| ExitStatus::Usage.error(format!("{name}: {reason}")))?;
         if name == "DQLITE_TIMEOUT" {
             config.timeout = time;
@@ -331,27 +328,6 @@ fn with_environment(target: &str, mut config: Config) -> Result<Config> {
 pub(crate) fn node_address(text: &str) -> Result<String, String> {
     let address = Address::advertised(text).map_err(|error| error.to_string())?;
     Ok(address.canonical())
-}
-
-/// Parses `500ms`, `2s`, `10m`, `3h`, `7d`, or a number of milliseconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    const UNITS: [(&str, f64); 5] = [
-        ("ms", 0.001),
-        ("s", 1.0),
-        ("m", 60.0),
-        ("h", 3600.0),
-        ("d", 86_400.0),
-    ];
-    let unit = UNITS
-        .iter()
-        .find_map(|(unit, seconds)| Some((text.strip_suffix(unit)?, seconds)));
-    let (number, seconds) = unit.unwrap_or((text, &0.001));
-    number
-        .parse::<f64>()
-        .ok()
-        .and_then(|number| Duration::try_from_secs_f64(number * seconds).ok())
-        .filter(|time| !time.is_zero())
-        .ok_or_else(|| format!("{text:?} is not a time; write 2s, 500ms or 10m"))
 }
 
 #[cfg(test)]
@@ -443,8 +419,5 @@ mod tests {
         let error = only_cert.config(Words::default()).unwrap_err();
         assert_eq!(ExitStatus::of(&error), ExitStatus::Usage);
         assert!(error.to_string().contains("needs --key"), "{error}");
-        assert_eq!(duration("2000"), Ok(Duration::from_secs(2)));
-        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
-        assert!(duration("soon").is_err() && duration("0").is_err());
     }
 }

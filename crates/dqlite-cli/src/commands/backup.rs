@@ -9,9 +9,9 @@ use super::transfer::Common;
 use crate::backup::retention::Retention;
 use crate::backup::schedule::Schedule;
 use crate::backup::{BackupOptions, From};
+use crate::cli::duration_flags::duration;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::Result;
-use crate::cli::target::duration;
 
 const EXAMPLES: &str = "\
 Examples:

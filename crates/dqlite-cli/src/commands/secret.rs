@@ -11,8 +11,8 @@ use dqlite_proto::Violation;
 use dqlite_proto::database_name::check_database;
 
 use crate::certificates::sign_credential;
+use crate::cli::duration_flags::duration_with_unit;
 use crate::cli::exit_status::ExitStatus;
-use crate::cli::target::duration;
 use crate::file::output::write_private;
 
 const MIN_LIFETIME: Duration = Duration::from_secs(1);
@@ -125,11 +125,8 @@ fn database(text: &str) -> Result<String, Violation> {
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
-    // A number without a unit would mean milliseconds.
-    let is_valid = |time: &Duration| (MIN_LIFETIME..=MAX_LIFETIME).contains(time);
-    let time = duration(text)
-        .ok()
-        .filter(|_| text.ends_with(char::is_alphabetic));
-    let rule = || "write a time from 1s to 3650d, such as 12h or 90d".to_owned();
-    time.filter(is_valid).ok_or_else(rule)
+    match duration_with_unit(text) {
+        Ok(time) if (MIN_LIFETIME..=MAX_LIFETIME).contains(&time) => Ok(time),
+        _ => Err("write a time from 1s to 3650d, such as 12h or 90d".to_owned()),
+    }
 }

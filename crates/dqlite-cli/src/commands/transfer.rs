@@ -6,11 +6,12 @@ use std::time::Duration;
 use dqlite_client::Config;
 use dqlite_client::secrets::redacted;
 
+use crate::cli::duration_flags::duration;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, ProgressMode};
 use crate::cli::report::Report;
-use crate::cli::target::{ClusterArgs, Words, duration};
+use crate::cli::target::{ClusterArgs, Words};
 use crate::cli::terminal_text::escaped;
 use crate::file::partial;
 

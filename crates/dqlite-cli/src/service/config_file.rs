@@ -7,10 +7,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use dqlite_control::Options;
-use dqlite_control::options::Complaint;
+use dqlite_control::options::{Complaint, find};
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
+use super::option_flags::seconds;
 use crate::cli::exit_status::ExitStatus;
 
 /// The options, with the line of each.
@@ -42,7 +43,9 @@ impl ConfigFile {
             let line = line(text, Some(key.span()));
             let key = key.into_inner().into_owned();
             file.lines.insert(key.clone(), line);
-            file.options.insert(key, json(value.into_inner()));
+
+            let value = option_value(&key, value.into_inner());
+            file.options.insert(key, value);
         }
         Ok(file)
     }
@@ -68,6 +71,16 @@ fn line(text: &str, range: Option<Range<usize>>) -> usize {
     let start = range.map_or(0, |range| range.start);
     let before = text.as_bytes().iter().take(start);
     1 + before.filter(|byte| **byte == b'\n').count()
+}
+
+/// The value of an option. A duration may be a text with a unit, such as `"5m"`.
+fn option_value(name: &str, value: DeValue<'_>) -> Value {
+    if let (Some(option), DeValue::String(text)) = (find(name), &value)
+        && let Some(seconds) = seconds(option, text)
+    {
+        return seconds;
+    }
+    json(value)
 }
 
 fn json(value: DeValue<'_>) -> Value {
@@ -120,6 +133,14 @@ mod tests {
         });
         assert_eq!(Value::Object(file.options), expected);
         assert_eq!(file.lines["voters"], 5);
+    }
+
+    #[test]
+    fn durations_may_have_a_unit() {
+        let text = "idle_timeout = '5m'\nstop_timeout = 'soon'\ndata_dir = '5m'\n";
+        let file = ConfigFile::parse("f".to_owned(), text).unwrap();
+        let expected = json!({ "idle_timeout": 300.0, "stop_timeout": "soon", "data_dir": "5m" });
+        assert_eq!(Value::Object(file.options), expected);
     }
 
     #[test]

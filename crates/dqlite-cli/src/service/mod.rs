@@ -49,6 +49,9 @@ pub(crate) struct OptionSources<'a> {
 pub(crate) fn run(sources: &OptionSources<'_>, logs_json: bool) -> Result<ExitStatus> {
     let (node, options) = sources.configure()?;
     log::to_stderr(logs_json);
+    for warning in &sources.flags.warnings {
+        tracing::warn!("{warning}");
+    }
     for name in sources.variables().unknown {
         tracing::warn!("{name} is ignored: it names no option; see `dqlite serve --help`");
     }
@@ -77,7 +80,7 @@ impl OptionSources<'_> {
             .variables()
             .options
             .into_iter()
-            .chain(self.flags.0.clone())
+            .chain(self.flags.options.clone())
         {
             file.forget_line(&name);
             options.insert(name, value);

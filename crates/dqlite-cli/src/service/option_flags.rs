@@ -1,15 +1,22 @@
 //! One flag for each option of a node, from the table of options.
 
 use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches};
+use dqlite_client::internal::duration::{self, BareNumber};
 use dqlite_control::Options;
 use dqlite_control::options::{OptionSpec, ValueType, all};
 use serde_json::Value;
+
+use crate::cli::duration_flags;
 
 const HEADING: &str = "Options of the node, also in the file";
 
 /// The options that were given on the command line.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OptionFlags(pub(super) Options);
+pub(crate) struct OptionFlags {
+    pub(super) options: Options,
+    /// One for each duration without a unit.
+    pub(crate) warnings: Vec<String>,
+}
 
 /// Other users can read a command line, so it must not contain secrets. A service has no workers
 /// that could share its node.
@@ -28,9 +35,10 @@ fn flags() -> impl Iterator<Item = &'static OptionSpec> {
 impl Args for OptionFlags {
     fn augment_args(command: Command) -> Command {
         let flag = |option: &OptionSpec| {
+            let value_name = if is_duration(option) { "TIME" } else { "VALUE" };
             Arg::new(option.name)
                 .long(option.name.replace('_', "-"))
-                .value_name("VALUE")
+                .value_name(value_name)
                 .help(option.description)
                 .help_heading(HEADING)
                 .hide_short_help(!matches!(option.name, "address" | "data_dir" | "cluster"))
@@ -45,21 +53,37 @@ impl Args for OptionFlags {
 
 impl FromArgMatches for OptionFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
-        let given = flags().filter_map(|option| {
-            let text: &String = matches.get_one(option.name)?;
-            Some((option.name.to_owned(), value(option, text)))
-        });
-        Ok(Self(given.collect()))
+        let mut given = Self::default();
+        for option in flags() {
+            let Some(text) = matches.get_one::<String>(option.name) else {
+                continue;
+            };
+            given
+                .options
+                .insert(option.name.to_owned(), value(option, text));
+
+            if is_duration(option) {
+                let warning = duration_flags::warning(option.name, text, BareNumber::Seconds);
+                given.warnings.extend(warning);
+            }
+        }
+        Ok(given)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
-        self.0.extend(Self::from_arg_matches(matches)?.0);
+        let given = Self::from_arg_matches(matches)?;
+        self.options.extend(given.options);
+        self.warnings.extend(given.warnings);
         Ok(())
     }
 }
 
 /// Reads a value. One that has another type stays text, and the check of the options explains it.
 pub(crate) fn value(option: &OptionSpec, text: &str) -> Value {
+    if let Some(seconds) = seconds(option, text) {
+        return seconds;
+    }
+
     let parse = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| text.into());
     let list = || text.split(',').map(str::trim).collect();
     match option.value_type {
@@ -78,6 +102,21 @@ pub(crate) fn value(option: &OptionSpec, text: &str) -> Value {
     }
 }
 
+/// Converts a duration with a unit, such as `5m`, to the seconds that the option takes. Returns
+/// `None` for other options and texts. A bare number is seconds already.
+pub(super) fn seconds(option: &OptionSpec, text: &str) -> Option<Value> {
+    if !is_duration(option) {
+        return None;
+    }
+    let duration = duration::parse(text, BareNumber::Invalid).ok()?;
+    Some(duration.as_secs_f64().into())
+}
+
+/// The options that end with `_ms` are plain integers: their name has the unit.
+const fn is_duration(option: &OptionSpec) -> bool {
+    matches!(option.value_type, ValueType::Seconds(..))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -93,7 +132,7 @@ mod tests {
         let matches = command
             .try_get_matches_from(line.split_whitespace())
             .unwrap();
-        let OptionFlags(options) = OptionFlags::from_arg_matches(&matches).unwrap();
+        let OptionFlags { options, .. } = OptionFlags::from_arg_matches(&matches).unwrap();
         let expected = json!({
             "address": "127.0.0.1:1", "cluster": ["a:1", "b:1"], "voters": 5,
             "unix_socket": false, "keepalive": [3, 4, 5], "node_id": "18446744073709551615",
@@ -101,5 +140,26 @@ mod tests {
         });
         assert_eq!(Value::Object(options), expected);
         assert!(flags().all(|option| option.name != "admin_token"));
+    }
+
+    #[test]
+    fn only_bare_seconds_above_zero_get_a_warning() {
+        let command = OptionFlags::augment_args(Command::new("t"));
+        let line = "t --idle-timeout 90 --archive-keep 2d --statement-timeout 250ms \
+                    --watchdog-timeout 0 --busy-timeout-ms 100 --voters 5";
+        let matches = command
+            .try_get_matches_from(line.split_whitespace())
+            .unwrap();
+        let flags = OptionFlags::from_arg_matches(&matches).unwrap();
+
+        let expected = json!({
+            "idle_timeout": 90, "archive_keep": 172_800.0, "statement_timeout": 0.25,
+            "watchdog_timeout": 0, "busy_timeout_ms": 100, "voters": 5,
+        });
+        assert_eq!(Value::Object(flags.options), expected);
+        assert_eq!(
+            flags.warnings,
+            ["--idle-timeout 90 has no unit, and is taken as seconds; write --idle-timeout 90s"]
+        );
     }
 }

@@ -13,6 +13,7 @@ use crate::discovery::node_store::YamlFile;
 use crate::environment::variable;
 use crate::error::{Error, Result};
 use crate::secrets::redacted;
+use crate::support::duration::{BareNumber, parse_positive};
 #[cfg(feature = "tls")]
 use crate::transport::tls::{Options, SecretOptions};
 
@@ -223,18 +224,9 @@ fn decode(text: &str) -> Result<String, String> {
     String::from_utf8(bytes).map_err(|_| "text that is not UTF-8".to_owned())
 }
 
-/// Parses `5`, `5s` or `250ms`.
+/// Parses the duration of a URL parameter, or of the variable that gives its default.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = match text.strip_suffix("ms") {
-        Some(number) => (number, 0.001),
-        None => (text.strip_suffix('s').unwrap_or(text), 1.0),
-    };
-    number
-        .parse::<f64>()
-        .ok()
-        .and_then(|number| Duration::try_from_secs_f64(number * unit).ok())
-        .filter(|duration| !duration.is_zero())
-        .ok_or_else(|| format!("{text:?} is not a duration; write 5, 5s or 250ms"))
+    parse_positive(text, BareNumber::Seconds)
 }
 
 #[cfg(test)]
@@ -275,13 +267,13 @@ mod tests {
             ("dqlite://h:0/app", "port 0"),
             ("dqlite://h:70000/app", "above 65535"),
             ("dqlite://h/app?colour=red", "unknown option \"colour\""),
-            ("dqlite://h/app?timeout=soon", "not a duration"),
-            ("dqlite://h/app?timeout=0", "not a duration"),
+            ("dqlite://h/app?timeout=soon", "not a valid duration"),
+            ("dqlite://h/app?timeout=0", "not a valid duration"),
             (
                 "h?consistency=strong",
                 "must be one of leader, linearizable, local, got",
             ),
-            ("dqlite://h/app?timeout=-1", "not a duration"),
+            ("dqlite://h/app?timeout=-1", "not a valid duration"),
             ("dqlite://h/%zz", "% escape"),
             ("dqlite://h/:memory:", "not replicated"),
             ("dqlite://h?database=file:x", "URI"),

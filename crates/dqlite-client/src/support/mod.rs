@@ -3,5 +3,6 @@
 pub mod backoff;
 pub mod circuit_breaker;
 pub(crate) mod clock;
+pub mod duration;
 pub(crate) mod environment;
 pub mod secrets;

@@ -10,9 +10,10 @@ use dqlite_archive::Archive;
 
 use self::inspect::Inspect;
 use crate::backup::archiver;
+use crate::cli::duration_flags::duration_with_unit;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::Result;
-use crate::cli::target::{ClusterArgs, duration};
+use crate::cli::target::ClusterArgs;
 
 pub(crate) use self::point::PointOptions;
 
@@ -59,7 +60,7 @@ struct Write {
     output: Option<String>,
     /// How far back a restore must be able to go, such as 36h or 30d. Without it 7d, or a longer
     /// time that the archive has stored.
-    #[arg(long, value_name = "TIME", value_parser = period)]
+    #[arg(long, value_name = "TIME", value_parser = duration_with_unit)]
     keep: Option<Duration>,
     #[command(flatten)]
     key: Key,
@@ -72,7 +73,7 @@ struct Compact {
     /// A folder, or `s3://BUCKET/PREFIX`.
     place: String,
     /// How far back a restore must be able to go, such as 36h or 30d.
-    #[arg(long, value_name = "TIME", value_parser = period)]
+    #[arg(long, value_name = "TIME", value_parser = duration_with_unit)]
     keep: Duration,
     #[command(flatten)]
     key: Key,
@@ -116,17 +117,4 @@ impl Key {
     fn open(&self, place: &str) -> Result<Archive> {
         Ok(Archive::open(place, self.key_file.as_deref())?)
     }
-}
-
-/// Parses `90s`, `10m`, `36h` or `7d`. A number without a unit is too easily misread.
-fn period(text: &str) -> Result<Duration, String> {
-    let period = match text.strip_suffix('d') {
-        Some(days) => duration(&format!("{days}h"))
-            .ok()
-            .and_then(|it| it.checked_mul(24)),
-        None => duration(text)
-            .ok()
-            .filter(|_| text.ends_with(char::is_alphabetic)),
-    };
-    period.ok_or_else(|| format!("{text:?} is not a time; write 90s, 10m, 36h or 7d"))
 }

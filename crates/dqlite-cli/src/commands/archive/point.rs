@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use dqlite_archive::{Archive, Target, Time};
 
-use super::{Key, period};
+use super::Key;
+use crate::cli::duration_flags::duration_with_unit;
 use crate::cli::failure::{Failure, Result};
 
 /// The options of `dqlite restore` for an archive.
@@ -56,10 +57,13 @@ impl PointOptions {
 }
 
 fn point_in_time(text: &str) -> Result<Time, String> {
-    let ago = || period(text).ok().map(|period| Time::now().minus(period));
-    Time::parse(text).or_else(ago).ok_or_else(|| {
-        "write a time with its zone, such as 2026-03-01T14:30:00Z, '2026-03-01 15:30 +01' or \
-         @1772375400, or how long ago, such as 10m"
-            .to_owned()
-    })
+    if let Some(time) = Time::parse(text) {
+        return Ok(time);
+    }
+    if let Ok(ago) = duration_with_unit(text) {
+        return Ok(Time::now().minus(ago));
+    }
+    let advice = "write a time with its zone, such as 2026-03-01T14:30:00Z, \
+                  '2026-03-01 15:30 +01' or @1772375400, or how long ago, such as 10m";
+    Err(advice.to_owned())
 }

@@ -11,14 +11,14 @@ use time::UtcDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::Target;
+use crate::cli::duration_flags::duration;
 use crate::cli::exit_status::ExitStatus;
-use crate::cli::target::duration;
 use crate::cluster::survey::{runtime, surveyor};
 
 /// Options of `dqlite cluster watch`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Watch {
-    /// The polling interval.
+    /// The polling interval, such as 500ms or 5s.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1s")]
     interval: Duration,
     /// Exit after this many lines.

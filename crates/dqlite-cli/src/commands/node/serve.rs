@@ -59,7 +59,7 @@ pub(crate) fn run(serve: &Serve) -> Result<ExitStatus> {
     }
     let (_, options) = sources.configure()?;
     let unit = Unit::new(sources.file, &options)?;
-    for warning in &unit.warnings {
+    for warning in serve.flags.warnings.iter().chain(&unit.warnings) {
         writeln!(io::stderr(), "warning: {warning}")?;
     }
     write!(io::stdout(), "{}", unit.text)?;

@@ -1,8 +1,7 @@
 //! Commands that scripts for `sqlite3` use to arrange their output and their surroundings.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result};
+use dqlite_client::internal::duration::{self, BareNumber};
 
 use super::super::{Shell, split};
 use super::settings::switch;
@@ -38,8 +37,8 @@ pub(super) fn separator(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 }
 
 pub(super) fn timeout(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
-    let milliseconds = call.one()?.parse().map_err(|_| call.usage())?;
-    shell.session.busy_timeout = Duration::from_millis(milliseconds);
+    let timeout = duration::parse(call.one()?, BareNumber::Milliseconds);
+    shell.session.busy_timeout = timeout.map_err(|_| call.usage())?;
     Ok(Flow::Continue)
 }
 

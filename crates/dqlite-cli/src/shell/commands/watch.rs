@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use dqlite_client::internal::duration::{self, BareNumber};
 
 use super::super::Shell;
 use super::{Call, Flow};
@@ -14,11 +15,13 @@ const WAIT_STEP: Duration = Duration::from_millis(50);
 
 pub(super) fn watch(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let (first, rest) = (call.rest.split_once(char::is_whitespace)).ok_or_else(|| call.usage())?;
-    let ended = match first.parse().map(Duration::try_from_secs_f64) {
-        Ok(Ok(pause)) => repeat(shell, rest, pause),
-        Ok(Err(_)) => Err(call.usage()),
+    let ended = match duration::parse(first, BareNumber::Seconds) {
+        Ok(pause) => repeat(shell, rest, pause),
+        // A number such as -1 is a wrong interval, and not the start of a query.
+        Err(_) if first.parse::<f64>().is_ok() => Err(call.usage()),
         Err(_) => show_changes(shell, call.rest),
     };
+
     match ended {
         Err(error) if ExitStatus::of(&error) != ExitStatus::Interrupted => Err(error),
         _ => Ok(Flow::Continue),
