@@ -106,6 +106,23 @@ def test_upload_is_repeated_only_if_it_had_no_effect(gap, tmp_path, after_delive
         assert copy.execute("SELECT v FROM t").fetchall() == [("old",)]
 
 
+@pytest.mark.parametrize(
+    ("command", "status"),
+    [
+        (("import", "rows.csv"), 4),
+        # The commit of --fresh leaves the data as it is.
+        (("backup", "--fresh", "-o", "app.db"), 1),
+    ],
+    ids=["import", "backup"],
+)
+def test_lost_commit_is_an_unknown_outcome_if_it_changes_data(gap, tmp_path, command, status):
+    (tmp_path / "rows.csv").write_text("a,b\n1,2\n")
+    gap.mark, gap.cuts = b"COMMIT", 1 << 30
+    done = run(tmp_path, *command, gap.address, "app", "--patience", "1ms")
+    assert "the commit may have taken effect" in done.stderr
+    assert done.returncode == status
+
+
 @pytest.mark.parametrize("source", ["any", "leader"])
 def test_backup_fails_unless_the_leader_confirms_that_it_leads(gap, tmp_path, source):
     # A leader runs this statement only while it holds the lease.

@@ -5,7 +5,6 @@ use std::fs::{self};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result, bail, ensure};
 use dqlite_client::Address;
 use dqlite_client::platform;
 use dqlite_client::tls::{Files, Identity, NewCredential};
@@ -16,6 +15,7 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::file::output;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -75,13 +75,13 @@ pub(crate) fn sign_credential(
 
 fn read_issuer(directory: &Path) -> Result<Issuer<'static, KeyPair>> {
     let path = directory.join("ca.key");
-    let key = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+    let key = fs::read_to_string(&path).context(format_args!("read {}", path.display()))?;
     let key = KeyPair::from_pem(&key).context("ca.key does not contain a private key")?;
     let signers = Identity::load(&Files::new(directory.join("ca.pem")))?;
     let subject = signers.signers().first().map(|signer| &signer.subject);
     let name = subject.and_then(|subject| subject.strip_prefix("CN="));
     let name = name.filter(|name| name.starts_with(CA_NAME));
-    let name = name.context("ca.pem was not made by `dqlite tls init`")?;
+    let name = name.ok_or_else(|| Failure::failed("ca.pem was not made by `dqlite tls init`"))?;
     Ok(Issuer::new(authority(name), key))
 }
 
@@ -120,8 +120,9 @@ fn leaf(
     issuer: &Issuer<'_, KeyPair>,
 ) -> Result<[NewFile; 2]> {
     let subject = names.first().cloned().unwrap_or_default();
-    let mut params = CertificateParams::new(names)
-        .with_context(|| format!("{subject} cannot be the name in a certificate"))?;
+    let mut params = CertificateParams::new(names).context(format_args!(
+        "{subject} cannot be the name in a certificate"
+    ))?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, subject);
     params.use_authority_key_identifier_extension = true;
@@ -148,12 +149,13 @@ pub(crate) fn hosts(options: &CertificateOptions) -> Result<BTreeSet<String>> {
     for node in &options.nodes {
         let address = Address::parse(node)?;
         let Some(host) = address.host() else {
-            bail!("{node} has no host");
+            return Err(Failure::failed(format!("{node} has no host")));
         };
-        ensure!(
-            ![CLIENT, "ca"].contains(&host),
-            "a host called {host} would use the file names of another certificate"
-        );
+        if [CLIENT, "ca"].contains(&host) {
+            return Err(Failure::failed(format!(
+                "a host called {host} would use the file names of another certificate"
+            )));
+        }
         hosts.insert(host.to_owned());
     }
     Ok(hosts)
@@ -166,7 +168,7 @@ pub(crate) fn stem(host: &str) -> String {
 /// Writes the files, or none if one of them exists. Returns their paths.
 fn write(directory: &Path, files: &[NewFile]) -> Result<Vec<PathBuf>> {
     let make = platform::create_private_directory(directory);
-    make.with_context(|| format!("create {}", directory.display()))?;
+    make.context(format_args!("create {}", directory.display()))?;
     let paths: Vec<_> = files.iter().map(|(name, _)| directory.join(name)).collect();
     if let Some(path) = paths.iter().find(|path| path.exists()) {
         return Err(output::not_overwritten(path));

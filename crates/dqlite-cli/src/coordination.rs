@@ -1,6 +1,5 @@
 //! Reads and changes the jobs and leases of a database, for operators. Reading migrates no table.
 
-use anyhow::{Result, bail};
 use dqlite_client::blocking::{Admin, Connection};
 use dqlite_client::coordination::calls::Trouble;
 use dqlite_client::coordination::lease;
@@ -9,6 +8,7 @@ use dqlite_client::{Config, Row, ToParam, params};
 use dqlite_proto::Value;
 
 use crate::cli::databases::no_such_database;
+use crate::cli::failure::{Failure, Result};
 
 /// Selects jobs.
 pub(crate) struct Filter<'a> {
@@ -81,7 +81,9 @@ pub(crate) fn job(db: &mut Connection, id: i64) -> Result<Row> {
     let versions = [["coalesce(key, next_key)", "process"], ["key", "NULL"]];
     match query(db, &versions.map(select), params![id])?.pop() {
         Some(job) => Ok(job),
-        None => bail!("there is no job {id}; it may have been deleted, or have left the history"),
+        None => Err(Failure::failed(format!(
+            "there is no job {id}; it may have been deleted, or have left the history"
+        ))),
     }
 }
 
@@ -117,15 +119,19 @@ pub(crate) fn retry(db: &mut Connection, id: i64) -> Result<String> {
     let (queue, state) = queue_and_state(db, id)?;
     match (db.queue(&queue).retry(db, id)?, state.as_str()) {
         (true, _) => Ok(format!("job {id} is waiting again")),
-        (false, "dead") => bail!("job {id} is not retried: another job has its key"),
-        (false, _) => bail!("job {id} is {state}; only a dead letter can be retried"),
+        (false, "dead") => Err(Failure::failed(format!(
+            "job {id} is not retried: another job has its key"
+        ))),
+        (false, _) => Err(Failure::failed(format!(
+            "job {id} is {state}; only a dead letter can be retried"
+        ))),
     }
 }
 
 pub(crate) fn cancel(db: &mut Connection, id: i64) -> Result<String> {
     let (queue, _) = queue_and_state(db, id)?;
     if !db.queue(&queue).cancel(db, id)? {
-        bail!("job {id} has ended already");
+        return Err(Failure::failed(format!("job {id} has ended already")));
     }
     Ok(format!("job {id} is cancelled"))
 }
@@ -137,7 +143,9 @@ pub(crate) fn pause(db: &mut Connection, queue: &str) -> Result<String> {
     if query(db, &[has_jobs], params![queue])?.is_empty()
         && query(db, &[has_schedules], params![queue])?.is_empty()
     {
-        bail!("the queue {queue:?} has no jobs, not even in its history; see `dqlite jobs`");
+        return Err(Failure::failed(format!(
+            "the queue {queue:?} has no jobs, not even in its history; see `dqlite jobs`"
+        )));
     }
     db.queue(queue).pause(db)?;
     Ok(format!("the queue {queue} is paused"))
@@ -145,7 +153,9 @@ pub(crate) fn pause(db: &mut Connection, queue: &str) -> Result<String> {
 
 pub(crate) fn resume(db: &mut Connection, queue: &str) -> Result<String> {
     if !db.queue(queue).resume(db)? {
-        bail!("the queue {queue:?} is not paused");
+        return Err(Failure::failed(format!(
+            "the queue {queue:?} is not paused"
+        )));
     }
     Ok(format!("the queue {queue} is resumed"))
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -154,6 +155,22 @@ def test_closed_pipe_ends_an_endless_result(environment, url):
         assert process.stdout.readline() == b"1\n"
         process.stdout.close()
         assert process.wait(30) == 141
+
+
+@pytest.mark.parametrize(
+    "command",
+    [("export", "--query", "SELECT 1", "--format", "csv")],
+    ids=["export"],
+)
+def test_closed_pipe_ends_a_command_without_a_message(environment, url, command):
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "wb") as closed:
+        line = [sys.executable, "-m", "dqlite", *command, url]
+        done = subprocess.run(
+            line, stdout=closed, stderr=subprocess.PIPE, env=environment, timeout=50, check=False
+        )
+    assert (done.returncode, done.stderr) == (141, b"")
 
 
 def test_ctrl_c_ends_the_statement(environment, url, busy, until):

@@ -63,7 +63,7 @@ fn supervise(archiver: &Archiver, place: &str, messages: &Receiver<Message>) -> 
             }
             Ok(Message::Ended(ended)) => return Ok(ended?),
             Ok(Message::Signal) | Err(_) => {
-                return Err(Failure::refused("the last commits may not be stored"));
+                return Err(Failure::failed("the last commits may not be stored"));
             }
         }
     }

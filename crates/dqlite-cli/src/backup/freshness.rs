@@ -38,7 +38,7 @@ impl Mark {
                 "the database {} has no tables: is this its name?",
                 config.database
             );
-            return Err(Failure::refused(text));
+            return Err(Failure::failed(text));
         }
         let mut transaction = connection.transaction()?;
         transaction.execute(&format!("CREATE TABLE {TABLE} (x)"), ())?;
@@ -46,7 +46,7 @@ impl Mark {
         let version: i64 = transaction.query_scalar("PRAGMA schema_version", ())?;
         transaction.commit()?;
         let version = u32::try_from(version & i64::from(u32::MAX));
-        Ok(Self(version.map_err(Failure::refused)?))
+        Ok(Self(version.map_err(Failure::failed)?))
     }
 
     /// Returns true if a database file was copied after this mark.

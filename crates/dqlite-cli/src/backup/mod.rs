@@ -192,7 +192,7 @@ fn fetch_fresh(
         let lags = format!("{} lags behind the leader", copy.stamp().address);
         if !patience.pause(&lags, progress) {
             let text = format!("{lags}; --from leader copies the leader");
-            return Err(Failure::refused(text));
+            return Err(Failure::failed(text));
         }
     }
 }
@@ -255,7 +255,7 @@ fn check(copy: &LocalCopy, path: Option<&Path>, progress: &mut Progress) -> Resu
         checked => return checked,
     };
     let text = format!("the copy from {}: {finding}", copy.stamp().address);
-    Err(Failure::bad_data(text + ". Try another node with --from"))
+    Err(Failure::damaged(text + ". Try another node with --from"))
 }
 
 fn compress(from: &Path, to: &Path, progress: &mut Progress) -> io::Result<String> {

@@ -83,7 +83,7 @@ impl Schedule<'_> {
         let is_directory = self.output.is_dir();
         if self.every.is_some() && !is_directory {
             let text = format!("the directory {} is gone", self.output.display());
-            return Err(Failure::refused(text));
+            return Err(Failure::failed(text));
         }
         let series = if self.all {
             Series::All

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::retention::{Series, name_part};
 use crate::backup::{self, Backup, BackupOptions, From};
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::retry::patiently;
 use crate::file::digest;
@@ -68,7 +68,7 @@ pub(crate) fn write(
                 progress.note(&format!("the database {name} was dropped meanwhile"));
                 continue;
             }
-            Err(error) => return Err(error.during(format_args!("database {name}"))),
+            Err(error) => return Err(error.context(format_args!("database {name}"))),
         };
         backup.path = directory.join(&file);
         manifest.databases.push(Entry {
@@ -78,7 +78,7 @@ pub(crate) fn write(
         });
         backups.push((name, backup));
     }
-    let text = serde_json::to_string_pretty(&manifest).map_err(Failure::refused)?;
+    let text = serde_json::to_string_pretty(&manifest).map_err(Failure::failed)?;
     let written = partial.path().join(MANIFEST);
     fs::write(&written, text + "\n")
         .and_then(|()| partial::publish(&written, &unfinished.join(MANIFEST)))
@@ -99,7 +99,7 @@ fn names(config: &Config, options: &BackupOptions) -> Result<Vec<String>> {
     let filled = listed.into_iter().filter(|database| database.bytes > 0);
     let names: Vec<String> = filled.map(|database| database.name).collect();
     if names.is_empty() {
-        return Err(Failure::refused("the cluster has no database with content"));
+        return Err(Failure::failed("the cluster has no database with content"));
     }
     Ok(names)
 }
@@ -111,10 +111,10 @@ impl BackupSet {
             return Self::open(directory);
         }
         let names = partial::names_in(directory);
-        let names = names.map_err(|error| Failure::from(error).during(directory.display()))?;
+        let names = names.context(directory.display())?;
         match Series::All.newest(&names) {
             Some(name) => Self::open(&directory.join(name)),
-            None => Err(Failure::refused(format!(
+            None => Err(Failure::failed(format!(
                 "{} has neither a {MANIFEST} nor a directory that dqlite backup --all wrote",
                 directory.display()
             ))),
@@ -127,7 +127,7 @@ impl BackupSet {
         let manifest = text.and_then(|text| Manifest::parse(&text));
         Ok(Self {
             directory: directory.to_owned(),
-            manifest: manifest.map_err(|error| error.during(path.display()))?,
+            manifest: manifest.context(path.display())?,
         })
     }
 
@@ -146,11 +146,11 @@ impl BackupSet {
                     files.push((entry.name.as_str(), path));
                     continue;
                 }
-                Ok(_) => Failure::bad_data(format!("its checksum differs from that in {MANIFEST}")),
+                Ok(_) => Failure::damaged(format!("its checksum differs from that in {MANIFEST}")),
                 Err(error) => error.into(),
             };
             return Err(problem
-                .during(path.display())
+                .context(path.display())
                 .followed_by("Nothing was changed"));
         }
         Ok(files)
@@ -171,14 +171,14 @@ impl BackupSet {
 
 impl Manifest {
     fn parse(text: &[u8]) -> Result<Self> {
-        let manifest: Self = serde_json::from_slice(text).map_err(Failure::bad_data)?;
+        let manifest: Self = serde_json::from_slice(text).map_err(Failure::damaged)?;
         for Entry { name, file, .. } in &manifest.databases {
             if Path::new(file).file_name() != Some(file.as_ref()) {
                 let text = format!("{file:?} is not a file of this directory");
-                return Err(Failure::bad_data(text));
+                return Err(Failure::damaged(text));
             }
             let checked = dqlite_proto::database_name::check_database(name);
-            checked.map_err(|why| Failure::bad_data(format!("{name:?}: {why}")))?;
+            checked.map_err(|why| Failure::damaged(format!("{name:?}: {why}")))?;
         }
         Ok(manifest)
     }

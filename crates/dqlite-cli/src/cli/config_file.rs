@@ -15,10 +15,9 @@ use std::fs::File;
 use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
 use serde::Deserialize;
 
-use super::exit_status::ExitStatus;
+use super::failure::{Failure, Result};
 
 const MAX_BYTES: u64 = 64 << 10;
 
@@ -78,7 +77,7 @@ impl ConfigFile {
 
     fn read_from(path: &Path) -> Result<Self> {
         let wrong = |reason: &dyn std::fmt::Display| {
-            ExitStatus::Usage.error(format!("{}: {reason}", path.display()))
+            Failure::usage(format!("{}: {reason}", path.display()))
         };
         let mut text = String::new();
         match File::open(path) {
@@ -100,7 +99,7 @@ impl ConfigFile {
                 [] => "there is none in config.toml".to_owned(),
                 known => format!("there are {}", known.join(", ")),
             };
-            ExitStatus::Usage.error(format!("no profile {name}; {known}"))
+            Failure::usage(format!("no profile {name}; {known}"))
         })
     }
 }
@@ -118,6 +117,7 @@ fn path() -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::exit_status::ExitStatus;
 
     fn read(text: &str) -> Result<ConfigFile> {
         let folder = tempfile::tempdir().unwrap();
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn mistakes_are_reported_with_their_line() {
         let error = read("[shell]\ncolour = 1\n").unwrap_err();
-        assert_eq!(ExitStatus::of(&error), ExitStatus::Usage);
+        assert_eq!(error.status, ExitStatus::Usage);
         let error = error.to_string();
         assert!(
             error.contains("line 2") && error.contains("colour"),

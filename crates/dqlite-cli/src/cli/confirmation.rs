@@ -2,8 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 
-use anyhow::{Context as _, Result};
-
+use super::failure::{Context as _, Result};
 use super::terminal_text::escaped_line;
 
 /// Returns whether the user answers with `expected`; `None` if there is no terminal to ask on.

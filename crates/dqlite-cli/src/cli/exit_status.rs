@@ -1,12 +1,12 @@
-//! The exit statuses of commands, and the errors that lead to them.
+//! The exit statuses of commands, and the one mapping from an error to its status.
 
-use std::fmt;
+use std::error::Error as StdError;
 use std::io;
 use std::process::ExitCode;
 
-use dqlite_client::{Error, ErrorKind, Outcome};
-
-use super::terminal_text::escaped;
+use dqlite_archive::Error as ArchiveError;
+use dqlite_client::{Error as ClientError, ErrorKind, Outcome};
+use rusqlite::ErrorCode;
 
 /// The exit status of a command. `dqlite node` has further ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,12 +33,6 @@ pub(crate) enum ExitStatus {
 }
 
 impl ExitStatus {
-    /// Creates an error that ends the command with this status.
-    pub(crate) fn error(self, text: impl fmt::Display) -> anyhow::Error {
-        let text = text.to_string();
-        StatusError { status: self, text }.into()
-    }
-
     /// The status of a process of this project.
     pub(crate) fn of_code(code: i32) -> Self {
         const ALL: [ExitStatus; 9] = [
@@ -58,25 +52,31 @@ impl ExitStatus {
         known.unwrap_or(Self::Failed)
     }
 
-    /// The status for an error.
-    pub(crate) fn of(error: &anyhow::Error) -> Self {
-        for cause in error.chain() {
-            if let Some(known) = cause.downcast_ref::<StatusError>() {
-                return known.status;
-            }
-            if let Some(client) = cause.downcast_ref::<Error>() {
-                return Self::of_client(client);
-            }
-            if let Some(io) = cause.downcast_ref::<io::Error>()
-                && io.kind() == io::ErrorKind::BrokenPipe
-            {
-                return Self::ClosedPipe;
-            }
+    /// The status for an error of a library. The outermost cause of a known type decides: a broken
+    /// pipe inside an error of the client is a lost connection, and not a closed output.
+    pub(super) fn of(error: &(dyn StdError + 'static)) -> Self {
+        if let Some(error) = error.downcast_ref() {
+            return Self::of_client(error);
         }
-        Self::Failed
+        if let Some(error) = error.downcast_ref() {
+            return Self::of_archive(error);
+        }
+        if let Some(error) = error.downcast_ref() {
+            return Self::of_sqlite(error);
+        }
+        if let Some(error) = error.downcast_ref::<io::Error>()
+            && error.kind() == io::ErrorKind::BrokenPipe
+        {
+            return Self::ClosedPipe;
+        }
+
+        match error.source() {
+            Some(cause) => Self::of(cause),
+            None => Self::Failed,
+        }
     }
 
-    fn of_client(error: &Error) -> Self {
+    fn of_client(error: &ClientError) -> Self {
         match error.kind() {
             ErrorKind::Config => Self::Usage,
             ErrorKind::NoLeader | ErrorKind::Connect => Self::Unreachable,
@@ -85,16 +85,20 @@ impl ExitStatus {
         }
     }
 
-    /// Prints the error of a command to stderr, and returns the exit code of the process.
-    pub(crate) fn finish(result: anyhow::Result<Self>) -> ExitCode {
-        let status = result.unwrap_or_else(|error| {
-            let status = Self::of(&error);
-            if status != Self::ClosedPipe {
-                eprintln!("dqlite: {}", escaped(&describe(&error)));
-            }
-            status
-        });
-        status.into()
+    const fn of_archive(error: &ArchiveError) -> Self {
+        match error {
+            ArchiveError::Settings(_) => Self::Usage,
+            ArchiveError::Cluster(_) => Self::Unreachable,
+            ArchiveError::Damaged(_) => Self::Damaged,
+            _ => Self::Failed,
+        }
+    }
+
+    fn of_sqlite(error: &rusqlite::Error) -> Self {
+        match error.sqlite_error_code() {
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => Self::Damaged,
+            _ => Self::Failed,
+        }
     }
 }
 
@@ -104,60 +108,34 @@ impl From<ExitStatus> for ExitCode {
     }
 }
 
-/// An error with its exit status.
-#[derive(Debug)]
-struct StatusError {
-    status: ExitStatus,
-    text: String,
-}
-
-impl fmt::Display for StatusError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for StatusError {}
-
-/// The error and its causes in one text. Errors of the client contain their causes already.
-pub(crate) fn describe(error: &anyhow::Error) -> String {
-    let mut text = String::new();
-    for cause in error.chain() {
-        if !text.is_empty() {
-            text.push_str(": ");
-        }
-        text.push_str(&cause.to_string());
-        if cause.is::<Error>() {
-            break;
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
-    use anyhow::Context as _;
     use dqlite_client::Config;
+    use rusqlite::ffi;
 
     use super::*;
 
     #[test]
-    fn status_is_found_below_context() {
-        let error = Err::<(), _>(ExitStatus::Unsafe.error("x exists"))
-            .context("write x")
-            .unwrap_err();
-        assert_eq!(ExitStatus::of(&error), ExitStatus::Unsafe);
-        assert_eq!(describe(&error), "write x: x exists");
-        let error = anyhow::Error::new(Config::parse("h:0").unwrap_err());
-        assert_eq!(ExitStatus::of(&error), ExitStatus::Usage);
-        let closed = anyhow::Error::new(io::Error::from(io::ErrorKind::BrokenPipe));
+    fn each_kind_of_error_has_its_status() {
+        let config = Config::parse("h:0").unwrap_err();
+        assert_eq!(ExitStatus::of(&config), ExitStatus::Usage);
+
+        let archive = ArchiveError::Cluster("no leader".to_owned());
+        assert_eq!(ExitStatus::of(&archive), ExitStatus::Unreachable);
+
+        let sqlite = |code| rusqlite::Error::SqliteFailure(ffi::Error::new(code), None);
         assert_eq!(
-            ExitStatus::of(&closed.context("write")),
-            ExitStatus::ClosedPipe
+            ExitStatus::of(&sqlite(ffi::SQLITE_CORRUPT)),
+            ExitStatus::Damaged
         );
         assert_eq!(
-            ExitStatus::of(&anyhow::anyhow!("other")),
+            ExitStatus::of(&sqlite(ffi::SQLITE_BUSY)),
             ExitStatus::Failed
         );
+
+        let closed = io::Error::from(io::ErrorKind::BrokenPipe);
+        assert_eq!(ExitStatus::of(&closed), ExitStatus::ClosedPipe);
+        let not_utf8 = io::Error::from(io::ErrorKind::InvalidData);
+        assert_eq!(ExitStatus::of(&not_utf8), ExitStatus::Failed);
     }
 }

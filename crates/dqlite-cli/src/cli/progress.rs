@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::terminal_text::{escaped, escaped_line};
 
-use super::failure::Failure;
+use super::failure::{Failure, Result};
 
 /// How progress is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -114,10 +114,10 @@ impl Progress {
     }
 
     /// Reports the failure of the command.
-    pub(crate) fn fail(&mut self, failure: &Failure) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn fail(&mut self, failure: Failure) -> Result<ExitStatus> {
         self.clear();
         if self.mode != ProgressMode::Json {
-            return Err(failure.status.error(&failure.message));
+            return Err(failure);
         }
         let status = failure.status as u8;
         let error = json!({ "type": "error", "status": status, "message": failure.message });

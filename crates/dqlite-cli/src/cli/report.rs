@@ -5,10 +5,11 @@ use std::io::{self, Write as _};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::failure::Result;
 use super::terminal_text::{escaped_line, width};
 
 /// Prints a value as one JSON document on stdout.
-pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
+pub(crate) fn print_json(value: &impl Serialize) -> Result<()> {
     let mut out = io::stdout().lock();
     serde_json::to_writer_pretty(&mut out, value)?;
     writeln!(out)?;
@@ -16,7 +17,7 @@ pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
 }
 
 /// Prints rows below a header on stdout, in aligned columns.
-pub(crate) fn print_table(header: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
+pub(crate) fn print_table(header: &[&str], rows: &[Vec<String>]) -> Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(table(header, rows).as_bytes())?;
     Ok(out.flush()?)

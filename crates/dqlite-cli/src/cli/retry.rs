@@ -3,13 +3,14 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::failure::Result;
+use super::failure::{Failure, Result};
 use super::progress::Progress;
 use crate::cli::exit_status::ExitStatus;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Repeats a request after transient errors, until `patience` is used up.
+/// Repeats a request after transient errors, until `patience` is used up. The request must leave
+/// the data as it is.
 pub(crate) fn patiently<T>(
     patience: Duration,
     mut request: impl FnMut() -> Result<T>,
@@ -20,7 +21,7 @@ pub(crate) fn patiently<T>(
             Err(error) if error.is_transient() && begun.elapsed() < patience => {
                 thread::sleep(PAUSE);
             }
-            result => return result,
+            result => return result.map_err(Failure::without_effect),
         }
     }
 }
@@ -34,7 +35,7 @@ pub(crate) fn once_reached<T>(
         Err(error) if error.is_transient() && error.status != ExitStatus::Unreachable => {
             patiently(patience, request)
         }
-        result => result,
+        result => result.map_err(Failure::without_effect),
     }
 }
 

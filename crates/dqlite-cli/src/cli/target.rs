@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
 use clap::Args;
 use dqlite_client::info_yaml::StoredIdentity;
 use dqlite_client::internal::duration::{BareNumber, parse_positive};
@@ -24,7 +23,7 @@ use dqlite_client::{Address, Config};
 
 use super::config_file::{ConfigFile, Profile};
 use super::duration_flags::duration;
-use super::exit_status::ExitStatus;
+use super::failure::{Context as _, Failure, Result};
 
 const HEADING: &str = "Connection";
 const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
@@ -79,7 +78,7 @@ impl<'a> Words<'a> {
             [_, _, surplus, ..] => {
                 let surplus = redacted(surplus);
                 let text = format!("unexpected argument {surplus:?} after the database");
-                Err(ExitStatus::Usage.error(text))
+                Err(Failure::usage(text))
             }
         }
     }
@@ -118,7 +117,9 @@ impl ClusterArgs {
         }
         let mut config = match (words.target, self.servers.as_slice()) {
             (Some(_), [_, ..]) => {
-                return Err(ExitStatus::Usage.error("give the servers once: as a word or with -s"));
+                return Err(Failure::usage(
+                    "give the servers once: as a word or with -s",
+                ));
             }
             (Some(target), []) => with_environment(target, of_target(target)?)?,
             (None, []) => Config::from_env()?,
@@ -146,7 +147,7 @@ impl ClusterArgs {
         all.tls_server_name = all.tls_server_name.or_else(name);
         if let (None, Some(time)) = (all.timeout, &profile.timeout) {
             let time = duration(time);
-            all.timeout = Some(time.map_err(|reason| ExitStatus::Usage.error(reason))?);
+            all.timeout = Some(time.map_err(Failure::usage)?);
         }
         Ok(all)
     }
@@ -175,7 +176,7 @@ impl ClusterArgs {
 
     /// The certificates of the options, or `None` if no option concerns TLS.
     pub(crate) fn tls(&self) -> Result<Option<Tls>> {
-        let wrong = |text: String| ExitStatus::Usage.error(text);
+        let wrong = |text: String| Failure::usage(text);
         let mut files = match (&self.ca, &self.cert) {
             (Some(ca), _) => Files::new(ca.clone()),
             (None, Some(cert)) => Files::new(cert.clone()),
@@ -222,7 +223,7 @@ fn of_servers(servers: &[String]) -> Result<Config> {
         [_, second, ..] => {
             let second = redacted(second);
             let text = format!("-s takes one URL or file, and {second:?} is a second one");
-            return Err(ExitStatus::Usage.error(text));
+            return Err(Failure::usage(text));
         }
     };
     for host in hosts {
@@ -247,7 +248,7 @@ fn of_target(target: &str) -> Result<Config> {
         Err(error) if file.is_some() || target.starts_with(['/', '.']) => {
             let path = redacted(file.unwrap_or(target));
             let text = format!("cannot read the node store {path}: {error}");
-            Err(ExitStatus::Usage.error(text))
+            Err(Failure::usage(text))
         }
         Err(_) => Ok(Config::parse(target)?),
     }
@@ -271,7 +272,7 @@ fn of_data_directory(directory: &Path) -> Result<Config> {
             "{} holds neither node.sock nor cluster.yaml: it is not the data directory of a node",
             directory.display()
         );
-        return Err(ExitStatus::Usage.error(text));
+        return Err(Failure::usage(text));
     }
     Ok(config)
 }
@@ -281,14 +282,14 @@ fn of_file(path: &Path) -> Result<Config> {
     let limit = u64::try_from(SQLITE_HEADER.len()).unwrap_or(u64::MAX);
     File::open(path)
         .and_then(|file| file.take(limit).read_to_end(&mut start))
-        .with_context(|| format!("read the node store {}", path.display()))?;
+        .context(format_args!("read the node store {}", path.display()))?;
     if start == SQLITE_HEADER {
         let text = format!(
             "{0} is a SQLite database, not a list of servers. `dqlite import {0}` loads it into a \
              cluster. Node stores of go-dqlite must be in its YAML format: cluster.yaml.",
             path.display()
         );
-        return Err(ExitStatus::Usage.error(text));
+        return Err(Failure::usage(text));
     }
     Ok(without_hosts()?.with_store(Arc::new(YamlFile::new(path, false))))
 }
@@ -310,7 +311,7 @@ fn with_environment(target: &str, mut config: Config) -> Result<Config> {
         };
         // These variables count in seconds, as in URLs.
         let time = parse_positive(&text, BareNumber::Seconds)
-            .map_err(|reason| ExitStatus::Usage.error(format!("{name}: {reason}")))?;
+            .map_err(|reason| Failure::usage(format!("{name}: {reason}")))?;
         if name == "DQLITE_TIMEOUT" {
             config.timeout = time;
         } else {
@@ -318,7 +319,7 @@ fn with_environment(target: &str, mut config: Config) -> Result<Config> {
         }
     }
     if !config.is_secure() && variable("DQLITE_TLS_CA").is_some() {
-        let tls = Tls::from_environment().map_err(|error| ExitStatus::Usage.error(error))?;
+        let tls = Tls::from_environment().map_err(Failure::usage)?;
         config = config.with_tls(tls);
     }
     Ok(config)
@@ -333,6 +334,7 @@ pub(crate) fn node_address(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::exit_status::ExitStatus;
 
     fn words(words: &[&str]) -> Vec<String> {
         words.iter().map(|word| (*word).to_owned()).collect()
@@ -417,7 +419,7 @@ mod tests {
             ..ClusterArgs::default()
         };
         let error = only_cert.config(Words::default()).unwrap_err();
-        assert_eq!(ExitStatus::of(&error), ExitStatus::Usage);
+        assert_eq!(error.status, ExitStatus::Usage);
         assert!(error.to_string().contains("needs --key"), "{error}");
     }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 use std::{env, fs};
 
-use anyhow::{Context as _, Result};
 use dqlite_client::Address;
 use dqlite_client::tls::{Secret, SecretSource, Tls, stream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -11,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::health::Check;
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::target::ClusterArgs;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,7 +48,7 @@ impl<'u> Listener<'u> {
     fn new(url: &'u str, cluster: &ClusterArgs) -> Result<Self> {
         let wrong = |reason: &str| {
             let text = format!("--admin {url}: {reason}, such as http://127.0.0.1:9100");
-            ExitStatus::Usage.error(text)
+            Failure::usage(text)
         };
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         let authority = rest.trim_end_matches('/');
@@ -65,7 +64,7 @@ impl<'u> Listener<'u> {
                 };
                 let reason = "needs --ca or DQLITE_SECRET to verify the node; --live and --ready \
                               also work over http://";
-                Some(tls.ok_or_else(|| ExitStatus::Usage.error(format!("{url} {reason}")))?)
+                Some(tls.ok_or_else(|| Failure::usage(format!("{url} {reason}")))?)
             }
             _ => return Err(wrong("must begin with http:// or https://")),
         };
@@ -132,7 +131,7 @@ fn token_of_environment() -> Result<Option<String>> {
         variable("DQLITE_ADMIN_TOKEN_FILE"),
     ) {
         (None, Some(file)) => {
-            let text = fs::read_to_string(&file).with_context(|| format!("read {file}"))?;
+            let text = fs::read_to_string(&file).context(format_args!("read {file}"))?;
             Ok(Some(text.trim().to_owned()))
         }
         (token, _) => Ok(token),

@@ -3,7 +3,7 @@
 use dqlite_client::{Address, NodeInfo, Role};
 use dqlite_control::address::canonical;
 
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::Failure;
 
 /// The member with this address or id.
 pub(crate) fn find<'m>(members: &'m [NodeInfo], name: &str) -> Option<&'m NodeInfo> {
@@ -13,9 +13,9 @@ pub(crate) fn find<'m>(members: &'m [NodeInfo], name: &str) -> Option<&'m NodeIn
 }
 
 /// The error for a member that was not found.
-pub(crate) fn unknown(problem: &str, members: &[NodeInfo]) -> anyhow::Error {
+pub(crate) fn unknown(problem: &str, members: &[NodeInfo]) -> Failure {
     let known: Vec<_> = members.iter().map(|member| &*member.address).collect();
-    ExitStatus::Failed.error(format!("{problem}; there are {}", known.join(", ")))
+    Failure::failed(format!("{problem}; there are {}", known.join(", ")))
 }
 
 /// The member that is dialled with this address. A node on this machine may be dialled as

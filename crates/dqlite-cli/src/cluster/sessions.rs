@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::thread;
 
-use anyhow::{Result, bail};
 use dqlite_client::Config;
 use dqlite_client::admin::StatementInfo;
 use dqlite_client::blocking::Admin;
 
+use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::escaped_line;
 
 /// Returns the answers of all members. It warns of a member without an answer, unless none has one.
@@ -66,6 +66,8 @@ pub(crate) fn end(config: &Config, id: u64, kills: bool) -> Result<bool> {
     })?;
     match answers.into_iter().flatten().next() {
         Some(is_done) => Ok(is_done),
-        None => bail!("no node that has answered has a session {id}; see `dqlite sessions`"),
+        None => Err(Failure::failed(format!(
+            "no node that has answered has a session {id}; see `dqlite sessions`"
+        ))),
     }
 }

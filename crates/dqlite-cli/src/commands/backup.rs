@@ -59,7 +59,7 @@ pub(crate) struct BackupCommand {
 }
 
 impl BackupCommand {
-    pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn run(&self) -> Result<ExitStatus> {
         self.common.run(|config, progress| {
             if self.all {
                 self.common.refuse_database()?;

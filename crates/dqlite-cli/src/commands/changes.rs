@@ -2,7 +2,6 @@
 
 use std::io::{self, BufWriter, Write};
 
-use anyhow::Result;
 use dqlite_client::Row;
 use dqlite_client::blocking::Connection;
 use dqlite_client::changes::{ChangeSet, Cursor};
@@ -11,6 +10,7 @@ use time::UtcDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::Result;
 use crate::cli::target::{ClusterArgs, Words};
 use crate::format::{Record, json_object};
 

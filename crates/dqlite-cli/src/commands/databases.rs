@@ -2,7 +2,6 @@
 
 use std::io::{self, Write as _};
 
-use anyhow::Result;
 use dqlite_client::Config;
 use dqlite_client::blocking::Admin;
 use serde_json::{Value, json};
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 use crate::cli::confirmation::is_confirmed_by_typing;
 use crate::cli::databases::{explain_copy, if_exists, no_such_database};
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::size;
 use crate::cli::report::{print_json, print_table};
 use crate::cli::target::{ClusterArgs, Words};
@@ -79,12 +79,12 @@ impl Databases {
 impl CopyDatabase {
     pub(crate) fn run(&self) -> Result<ExitStatus> {
         let Some((copy, words)) = self.words.split_last() else {
-            return Err(ExitStatus::Usage.error("name the copy"));
+            return Err(Failure::usage("name the copy"));
         };
         let config = config_of_named_database(&self.cluster, words)?;
         let name = &config.database;
         let copied = Admin::new(&config).copy_database(name, copy, if_exists(self.force));
-        copied.map_err(|error| explain_copy(error, name, copy))?;
+        copied.map_err(|error| explain_copy(error.into(), name, copy))?;
         report(&format!("{name} is copied to {copy}"))
     }
 }
@@ -113,8 +113,10 @@ fn confirm_drop(admin: &mut Admin, name: &str) -> Result<bool> {
     let question = format!("{danger}. Only a backup brings it back. Type its name to drop it");
     match is_confirmed_by_typing(&question, name)? {
         Some(true) => Ok(true),
-        Some(false) => Err(ExitStatus::Unsafe.error("not dropped")),
-        None => Err(ExitStatus::Unsafe.error(format!("{danger}: --force drops it"))),
+        Some(false) => Err(Failure::unsafe_without_force("not dropped")),
+        None => Err(Failure::unsafe_without_force(format!(
+            "{danger}: --force drops it"
+        ))),
     }
 }
 
@@ -125,7 +127,9 @@ fn config_of_named_database(cluster: &ClusterArgs, words: &[String]) -> Result<C
     if words.names(&config.database) {
         return Ok(config);
     }
-    Err(ExitStatus::Usage.error("name the database behind the cluster, as in h1:9001 app"))
+    Err(Failure::usage(
+        "name the database behind the cluster, as in h1:9001 app",
+    ))
 }
 
 fn report(text: &str) -> Result<ExitStatus> {

@@ -4,11 +4,11 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
 use clap::{Args, Command};
 use clap_complete::Shell;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Result};
 
 /// Print completions for a shell.
 #[derive(Args, Debug)]
@@ -43,7 +43,10 @@ impl Man {
         if let Some(directory) = &self.dir {
             let written = fs::create_dir_all(directory)
                 .and_then(|()| clap_mangen::generate_to(command, directory));
-            written.with_context(|| format!("write manual pages to {}", directory.display()))?;
+            written.context(format_args!(
+                "write manual pages to {}",
+                directory.display()
+            ))?;
             return Ok(ExitStatus::Success);
         }
         let mut text = Vec::new();

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::transfer::Common;
 use crate::backup::{self, BackupOptions};
-use crate::cli::exit_status::{ExitStatus, describe};
+use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, counted};
 use crate::cli::report::Report;
@@ -52,7 +52,7 @@ pub(crate) struct ExportCommand {
 }
 
 impl ExportCommand {
-    pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn run(&self) -> Result<ExitStatus> {
         let Some(path) = &self.output else {
             return self.print_rows();
         };
@@ -83,14 +83,14 @@ impl ExportCommand {
     }
 
     /// Writes the rows to stdout.
-    fn print_rows(&self) -> anyhow::Result<ExitStatus> {
+    fn print_rows(&self) -> Result<ExitStatus> {
         let mut progress = Progress::new(self.common.progress);
         let config = self.common.config();
         let written = config.and_then(|config| {
             let export = self.export(&config)?;
             export.write(&mut io::BufWriter::new(io::stdout().lock()), &mut progress)
         });
-        written.map_or_else(|error| progress.fail(&error), |_| Ok(ExitStatus::Success))
+        written.map_or_else(|error| progress.fail(error), |_| Ok(ExitStatus::Success))
     }
 
     fn export<'a>(&'a self, config: &'a Config) -> Result<Export<'a>> {
@@ -131,15 +131,16 @@ pub(crate) struct DumpFile {
 }
 
 impl DumpFile {
-    pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn run(&self) -> Result<ExitStatus> {
         let mut out = io::BufWriter::new(io::stdout().lock());
         let written = dump::write(&mut &Database::open(&self.file)?, &[], &mut out);
-        written.map_err(|error| match describe(&error) {
-            text if text.contains(NO_MODULE) => ExitStatus::Failed.error(format!(
-                "{text}. Only nodes load extensions: use .dump in dqlite shell, or a backup"
-            )),
-            _ => error,
-        })?;
+        if let Err(mut failure) = written {
+            if failure.message.contains(NO_MODULE) {
+                let advice = ". Only nodes load extensions: use .dump in dqlite shell, or a backup";
+                failure.message.push_str(advice);
+            }
+            return Err(failure);
+        }
         out.flush()?;
         Ok(ExitStatus::Success)
     }

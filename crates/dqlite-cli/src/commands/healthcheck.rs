@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::report::print_json;
 use crate::cli::target::ClusterArgs;
 use crate::cluster::admin_listener;
@@ -32,7 +33,7 @@ pub(crate) struct Healthcheck {
 }
 
 /// Runs the command.
-pub(crate) fn run(options: &Healthcheck) -> anyhow::Result<ExitStatus> {
+pub(crate) fn run(options: &Healthcheck) -> Result<ExitStatus> {
     let result = match &options.admin {
         Some(url) => admin_listener::check(url, &options.cluster, options.check)?,
         None => check_node(options)?,
@@ -46,15 +47,17 @@ pub(crate) fn run(options: &Healthcheck) -> anyhow::Result<ExitStatus> {
     match result {
         Ok(()) => Ok(ExitStatus::Success),
         Err(_) if options.json => Ok(ExitStatus::Failed),
-        Err(reason) => Err(ExitStatus::Failed.error(reason)),
+        Err(reason) => Err(Failure::failed(reason)),
     }
 }
 
 /// Checks the node over its own protocol.
-fn check_node(options: &Healthcheck) -> anyhow::Result<Result<(), String>> {
+fn check_node(options: &Healthcheck) -> Result<Result<(), String>> {
     let config = options.cluster.config_of(options.target.as_deref())?;
     let [node] = config.hosts.as_slice() else {
-        return Err(ExitStatus::Usage.error("name one node: its address or its data directory"));
+        return Err(Failure::usage(
+            "name one node: its address or its data directory",
+        ));
     };
     Ok(health::check(&config, node, options.check))
 }

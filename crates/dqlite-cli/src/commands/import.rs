@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::transfer::Common;
 use crate::cli::exit_status::ExitStatus;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, Result};
 use crate::file::input::Input;
 use crate::import::copy::{CopyOptions, Existing};
 use crate::import::copy_file;
@@ -39,7 +39,7 @@ pub(crate) struct Import {
 }
 
 impl Import {
-    pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn run(&self) -> Result<ExitStatus> {
         self.common.run(|config, progress| {
             let options = CopyOptions {
                 existing: Existing::Keep,

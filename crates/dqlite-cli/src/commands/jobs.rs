@@ -2,11 +2,11 @@
 
 use std::io::{self, Write as _};
 
-use anyhow::Result;
 use dqlite_client::Row;
 use dqlite_client::blocking::Connection;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::report::print_table;
 use crate::cli::target::{ClusterArgs, Words};
 use crate::cli::terminal_text::{escaped, escaped_line};
@@ -170,7 +170,7 @@ impl Listing {
 impl OneJob {
     fn run<T>(&self, work: fn(&mut Connection, i64) -> Result<T>) -> Result<T> {
         let (id, words) = self.words.split_last().expect("a required argument");
-        let wrong = |_| ExitStatus::Usage.error("the last argument is the id of a job, a number");
+        let wrong = |_| Failure::usage("the last argument is the id of a job, a number");
         let id = id.parse().map_err(wrong)?;
         work(&mut open(&self.cluster, words)?, id)
     }

@@ -42,6 +42,7 @@ use self::tls::Tls;
 use self::wire::Wire;
 use crate::cli::duration_flags;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::finish;
 use crate::shell::{self, ShellArgs};
 
 const FORMS: &str = "\
@@ -144,5 +145,5 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
         Command::Licenses => documentation::licenses(),
         Command::Man(man) => man.run(Args::command()),
     };
-    ExitStatus::finish(result)
+    finish(result)
 }

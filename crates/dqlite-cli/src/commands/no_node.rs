@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use dqlite_control::NODES_NEED_LINUX;
 
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, finish};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum NodeCommand {
@@ -21,6 +21,6 @@ impl NodeCommand {
     /// Says what to use instead.
     pub(crate) fn run(&self) -> ExitCode {
         let Self::Serve { .. } = self;
-        ExitStatus::finish(Err(ExitStatus::Usage.error(NODES_NEED_LINUX)))
+        finish(Err(Failure::usage(NODES_NEED_LINUX)))
     }
 }

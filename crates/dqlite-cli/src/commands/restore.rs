@@ -63,7 +63,7 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn run(&self) -> Result<ExitStatus> {
         self.common.run(|config, progress| {
             if self.into.is_some() {
                 self.common.refuse_target("--into creates a cluster")?;

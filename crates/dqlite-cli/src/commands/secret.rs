@@ -4,7 +4,6 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
 use clap::Subcommand;
 use dqlite_client::tls::{NewCredential, Rights, Secret as ClusterSecret, SecretSource};
 use dqlite_proto::Violation;
@@ -13,6 +12,7 @@ use dqlite_proto::database_name::check_database;
 use crate::certificates::sign_credential;
 use crate::cli::duration_flags::duration_with_unit;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::file::output::write_private;
 
 const MIN_LIFETIME: Duration = Duration::from_secs(1);
@@ -96,10 +96,9 @@ fn issue(options: &Credential) -> Result<()> {
     let text = if options.from.is_dir() {
         sign_credential(&options.from, &credential, options.server_name.as_deref())?
     } else {
-        ensure!(
-            options.server_name.is_none(),
-            "--server-name needs a CA, not a secret"
-        );
+        if options.server_name.is_some() {
+            return Err(Failure::failed("--server-name needs a CA, not a secret"));
+        }
         let secret = SecretSource::File(options.from.clone()).read()?;
         secret.issue(&credential)?
     };

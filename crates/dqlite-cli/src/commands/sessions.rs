@@ -3,7 +3,6 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use anyhow::Result;
 use dqlite_client::admin::{SessionInfo, StatementInfo};
 use dqlite_client::blocking::Admin;
 use dqlite_health::{describe_session, describe_statement};
@@ -11,6 +10,7 @@ use serde_json::Value;
 
 use super::cluster::Target;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::report::{print_json, print_table};
 use crate::cli::target::ClusterArgs;
 use crate::cluster::sessions::{self, ask_all};
@@ -95,7 +95,7 @@ impl OneSession {
         let id = self.id;
         if !sessions::end(&self.cluster.config_of(self.node.as_deref())?, id, false)? {
             let text = format!("session {id} runs no statement; `dqlite kill` ends the session");
-            return Err(ExitStatus::Failed.error(text));
+            return Err(Failure::failed(text));
         }
         writeln!(
             io::stdout(),
@@ -111,7 +111,7 @@ impl OneSession {
                 "session {id} is disconnected, but its commit or its function is still running; \
                  `dqlite sessions` shows when it has ended"
             );
-            return Err(ExitStatus::Failed.error(text));
+            return Err(Failure::failed(text));
         }
         writeln!(io::stdout(), "session {id} has ended")?;
         Ok(ExitStatus::Success)

@@ -37,7 +37,7 @@ pub(super) struct Common {
 
 impl Common {
     pub(super) fn config(&self) -> Result<Config> {
-        Ok(self.cluster.config(Words::read(&self.words)?)?)
+        self.cluster.config(Words::read(&self.words)?)
     }
 
     /// Refuses the servers of a command that needs none. A database may be named.
@@ -64,12 +64,12 @@ impl Common {
     pub(super) fn run(
         &self,
         command: impl FnOnce(&Config, &mut Progress) -> Result<Report>,
-    ) -> anyhow::Result<ExitStatus> {
+    ) -> Result<ExitStatus> {
         partial::remove_at_signals()?;
         let (config, mut progress) = (self.config(), Progress::new(self.progress));
         let report = match config.and_then(|config| command(&config, &mut progress)) {
             Ok(report) => report,
-            Err(failure) => return progress.fail(&failure),
+            Err(failure) => return progress.fail(failure),
         };
         progress.clear();
         self.print(&report)?;

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
 use dqlite_proto::capture_text::{Direction, Trace};
+
+use crate::cli::failure::{Context as _, Result};
 
 /// Tools for the wire protocol.
 #[derive(Debug, Subcommand)]
@@ -37,13 +38,13 @@ enum CaptureDirection {
     Replies,
 }
 
-pub(crate) fn run(command: &Wire) -> anyhow::Result<()> {
+pub(crate) fn run(command: &Wire) -> Result<()> {
     match command {
         Wire::Decode(decode) => decode_capture(decode),
     }
 }
 
-fn decode_capture(decode: &Decode) -> anyhow::Result<()> {
+fn decode_capture(decode: &Decode) -> Result<()> {
     let mut capture = Vec::new();
     if decode.capture.as_os_str() == "-" {
         io::stdin()
@@ -53,7 +54,10 @@ fn decode_capture(decode: &Decode) -> anyhow::Result<()> {
     } else {
         File::open(&decode.capture)
             .and_then(|mut file| file.read_to_end(&mut capture))
-            .with_context(|| format!("read the capture {}", decode.capture.display()))?;
+            .context(format_args!(
+                "read the capture {}",
+                decode.capture.display()
+            ))?;
     }
     let direction = match decode.direction {
         CaptureDirection::Auto => Direction::guess(&capture),

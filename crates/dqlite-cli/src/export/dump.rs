@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-use anyhow::Result;
 use dqlite_proto::sql::{TokenKind, Tokens};
 use rusqlite::types::ValueRef;
 
 use super::stored_text;
+use crate::cli::failure::Result;
 use crate::file::reader::Reader;
 use crate::file::schema::{Content, Schema, Table};
 use crate::format::{literal, quoted_name, quoted_text};

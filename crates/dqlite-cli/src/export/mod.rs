@@ -50,8 +50,8 @@ impl Export<'_> {
                 Ok(exported) => break exported,
                 Err(error) => error,
             };
-            if error.error.is_none() {
-                return Err(error.during(format_args!("cannot write {}", path.display())));
+            if error.client_error.is_none() {
+                return Err(error.context(format_args!("cannot write {}", path.display())));
             }
             if !error.is_transient() || !patience.pause(&error.message, progress) {
                 return Err(error);

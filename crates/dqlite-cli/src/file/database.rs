@@ -8,6 +8,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags, Result, Statement};
 
 use super::reader::{OnRow, Reader};
+use crate::cli::failure;
 
 /// A connection to one file. Its statements cannot attach other files.
 pub(crate) struct Database(Connection);
@@ -90,7 +91,7 @@ impl Database {
 }
 
 impl Reader for &Database {
-    fn each_row(&mut self, sql: &str, on_row: OnRow<'_>) -> anyhow::Result<()> {
+    fn each_row(&mut self, sql: &str, on_row: OnRow<'_>) -> failure::Result<()> {
         let mut query = self.prepare(sql)?;
         let columns = 0..query.column_count();
         let mut rows = query.raw_query();
@@ -105,7 +106,7 @@ impl Reader for &Database {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::failure::message;
+    use crate::cli::failure::sqlite_message;
 
     #[test]
     fn values_survive_byte_for_byte() {
@@ -128,7 +129,7 @@ mod tests {
     #[test]
     fn scripts_reach_no_other_file_and_are_not_quoted() {
         let database = Database::create(":memory:".as_ref()).unwrap();
-        let refusal = |sql| message(&database.execute(sql).unwrap_err());
+        let refusal = |sql| sqlite_message(&database.execute(sql).unwrap_err());
         assert!(refusal("ATTACH ':memory:' AS other").contains("too many attached"));
         assert_eq!(refusal("SELECT missing"), "no such column: missing");
     }

@@ -4,11 +4,11 @@
 //! index knows each term and its position, and these terms in their order give the same index
 //! again. That is proved in a temporary database before the documents are used.
 
-use anyhow::Result;
 use rusqlite::params_from_iter;
 
 use super::database::Database;
 use super::reader::Reader;
+use crate::cli::failure::Result;
 use crate::format::{quoted_name, quoted_text};
 
 /// The tables in which FTS5 stores an index.

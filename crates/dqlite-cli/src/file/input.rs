@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use super::digest;
 use super::partial::PartialDirectory;
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Result};
 use crate::cli::progress::{Progress, Unit};
 
 const SQLITE: &[u8] = b"SQLite format 3\0";
@@ -46,7 +46,7 @@ impl Input {
         } else {
             File::open(name).and_then(|mut pipe| Self::saved(name, &mut pipe, progress))
         };
-        opened.map_err(|error| Failure::from(error).during(name.display()))
+        opened.context(name.display())
     }
 
     fn saved(name: &Path, pipe: &mut impl Read, progress: &mut Progress) -> io::Result<Self> {

@@ -31,7 +31,7 @@ pub(crate) fn check_copy(
             kept.push(".bad");
             fs::rename(copy, &kept)?;
             let text = format!("{}. It is kept as {}", failure.message, kept.display());
-            Err(Failure::bad_data(text))
+            Err(Failure::damaged(text))
         }
         (checked, _) => checked,
     }
@@ -41,7 +41,7 @@ pub(crate) fn check_copy(
 /// their external content, which the application may intend.
 pub(crate) fn check_integrity(mut database: &Database, pragma: &str) -> Result<Vec<String>> {
     let findings = database.texts(&format!("PRAGMA {pragma}({MAX_FINDINGS})"));
-    let mut findings = findings.map_err(|error| Failure::from(error).of_check())?;
+    let mut findings = findings.map_err(Failure::of_check)?;
     let is_complete = findings.len() < MAX_FINDINGS;
     let differing = findings
         .iter()
@@ -57,7 +57,7 @@ pub(crate) fn check_integrity(mut database: &Database, pragma: &str) -> Result<V
         .flat_map(|text| text.lines())
         .take(SHOWN_LINES)
         .collect();
-    Err(Failure::bad_data(findings.join("; ")).of_check())
+    Err(Failure::damaged(findings.join("; ")).of_check())
 }
 
 /// SQLite compares an FTS4 index with its content even if there is none (`content=''`), or if the

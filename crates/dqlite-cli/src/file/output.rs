@@ -4,11 +4,9 @@ use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
-use anyhow::Context as _;
 use dqlite_client::platform;
 
-use crate::cli::exit_status::ExitStatus;
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 
 /// Fails if a new file would replace one that the user may still need.
 pub(crate) fn check(path: &Path, overwrites: bool) -> Result<()> {
@@ -43,15 +41,15 @@ pub(crate) fn check_database(path: &Path, overwrites: bool) -> Result<()> {
 }
 
 /// Creates a file that only its owner can read.
-pub(crate) fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
     let mut options = platform::private_file();
     let file = options.write(true).create_new(true).open(path);
     match file.and_then(|mut file| file.write_all(text.as_bytes())) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(not_overwritten(path)),
-        written => written.with_context(|| format!("write {}", path.display())),
+        written => written.context(format_args!("write {}", path.display())),
     }
 }
 
-pub(crate) fn not_overwritten(path: &Path) -> anyhow::Error {
-    ExitStatus::Unsafe.error(format!("{} exists and is not overwritten", path.display()))
+pub(crate) fn not_overwritten(path: &Path) -> Failure {
+    Failure::unsafe_without_force(format!("{} exists and is not overwritten", path.display()))
 }

@@ -1,7 +1,8 @@
 //! A database that can be queried: a file of this machine, or one in a cluster.
 
-use anyhow::Result;
 use rusqlite::types::ValueRef;
+
+use crate::cli::failure::Result;
 
 /// Receives the values of a row.
 pub(crate) type OnRow<'f> = &'f mut dyn FnMut(&[ValueRef<'_>]) -> Result<()>;

@@ -1,12 +1,12 @@
 //! What a database consists of, and how its rows are read. Imports and dumps share these rules.
 
-use anyhow::{Context as _, Result, bail};
 pub(crate) use dqlite_proto::sql::quote_identifier as quoted;
 use dqlite_proto::sql::{Token, TokenKind, Tokens};
 
 use super::database::Database;
 use super::full_text::Index;
 use super::reader::Reader;
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::format::quoted_text;
 
 /// Tables of this client. They describe one cluster and are not copied.
@@ -139,7 +139,7 @@ impl Schema {
             match kind.as_str() {
                 "table" => {
                     let table = table(source, &name, sql);
-                    let table = table.with_context(|| format!("cannot read the table {name}"))?;
+                    let table = table.context(format_args!("cannot read the table {name}"))?;
                     schema.tables.push(table);
                 }
                 "index" => schema.indexes.push(Object { name, sql }),
@@ -163,12 +163,12 @@ impl Schema {
         if names.is_empty() {
             return Ok(());
         }
-        bail!(
+        Err(Failure::failed(format!(
             "the full-text table {} does not store its content (content=''), and its index cannot \
              be copied through SQL. It needs a copy of pages: dqlite backup, and dqlite \
              restore into an empty database",
             names.join(", ")
-        )
+        )))
     }
 
     /// The names of all objects.

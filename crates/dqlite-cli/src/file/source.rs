@@ -14,7 +14,7 @@ use super::input::{Content, Input};
 use super::integrity::{check_as_far_as_possible, check_integrity};
 use super::partial::PartialDirectory;
 use crate::cli::exit_status::ExitStatus;
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, ProgressMode, Unit};
 
 /// A database that stays unchanged while it is read.
@@ -41,12 +41,12 @@ impl Source {
     pub(crate) fn open(input: &Input, progress: &mut Progress) -> Result<Self> {
         let opened = match input.content() {
             Content::Sqlite | Content::Lz4 => Self::checked(input, progress),
-            Content::Other if input.bytes == 0 => Err(Failure::bad_data("the file is empty")),
-            Content::Other => Err(Failure::bad_data(
+            Content::Other if input.bytes == 0 => Err(Failure::damaged("the file is empty")),
+            Content::Other => Err(Failure::damaged(
                 "this is not an SQLite database, or it is encrypted",
             )),
         };
-        opened.map_err(|error| error.during(input))
+        opened.context(input)
     }
 
     /// A temporary database, which nothing else can change.
@@ -64,7 +64,7 @@ impl Source {
         match &self.state {
             State::BadIndex(finding) if finding.status == ExitStatus::Damaged => {
                 let advice = "REINDEX in sqlite3 may repair the file";
-                Err(Failure::bad_data(format!("{}. {advice}", finding.message)))
+                Err(Failure::damaged(format!("{}. {advice}", finding.message)))
             }
             _ => Ok(()),
         }
@@ -111,8 +111,8 @@ fn decompressed(path: &Path, progress: &mut Progress) -> Result<Database> {
     let mut from = FrameDecoder::new(BufReader::new(File::open(path)?));
     let mut to = BufWriter::new(File::create(&copy)?);
     digest::copy(&mut from, &mut to, progress).map_err(|error| match error.raw_os_error() {
-        Some(_) => Failure::from(error).during("cannot decompress it into TMPDIR"),
-        None => Failure::bad_data(format!("corrupt or incomplete: {error}")),
+        Some(_) => Failure::from(error).context("cannot decompress it into TMPDIR"),
+        None => Failure::damaged(format!("corrupt or incomplete: {error}")),
     })?;
     to.flush()?;
     // The open file stays readable without its name.
@@ -133,7 +133,7 @@ fn snapshot(path: &Path) -> Result<Database> {
         if UNFINISHED.contains(&code) || code & 0xff == ffi::SQLITE_CANTOPEN {
             let text = "a program that was writing to it did not end properly. Open the file once \
                         with that program or with sqlite3, which repairs it";
-            return Failure::refused(format!("{error}: {text}"));
+            return Failure::failed(format!("{error}: {text}"));
         }
         Failure::from(error).of_check()
     })?;
@@ -154,14 +154,14 @@ fn verify_checksum(file: &Path, sha256: &str) -> Result<()> {
     let path = digest::path_of(file);
     let text = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        read => read.map_err(|error| Failure::from(error).during(path.display()))?,
+        read => read.context(path.display())?,
     };
     // Without its NUL bytes, UTF-16 is readable, too.
     let text = String::from_utf8_lossy(&text).replace('\0', "");
     if text.to_ascii_lowercase().contains(sha256) {
         return Ok(());
     }
-    Err(Failure::bad_data(format!(
+    Err(Failure::damaged(format!(
         "the file is damaged or was changed: its checksum is not in {}. If the change is \
          intended, delete that file",
         path.display()

@@ -84,7 +84,7 @@ fn is_equal(ours: &rusqlite::Row<'_>, theirs: &Row, column: usize) -> bool {
 }
 
 fn different(table: &Table, row: u64, how: &str) -> Failure {
-    Failure::bad_data(format!(
+    Failure::damaged(format!(
         "the copy differs from the file in row {row} of the table {}: {how}. Did another program \
          write to it meanwhile?",
         table.name

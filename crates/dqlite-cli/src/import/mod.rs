@@ -21,7 +21,7 @@ use self::text::rejected;
 use self::text::target::TargetColumn;
 use crate::backup::retention::name_part;
 use crate::backup::{self, BackupOptions};
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted};
 use crate::cli::report::Report;
 use crate::file::database::Database;
@@ -139,7 +139,7 @@ impl CheckedFile<'_> {
         rehearse(&self.source.database).map_err(|error| unchanged(error, self.input))?;
         let schema = Schema::read(&mut &self.source.database, None)?;
         let complete = schema.require_all_rows();
-        complete.map_err(|error| unchanged(error.into(), self.input))?;
+        complete.map_err(|error| unchanged(error, self.input))?;
         partial::say_at_signals(". What was copied is kept; the same command continues");
         let copy = ClusterCopy {
             config: self.config,
@@ -154,7 +154,7 @@ impl CheckedFile<'_> {
 }
 
 fn unchanged(error: Failure, input: &Input) -> Failure {
-    error.during(input).followed_by("Nothing was changed")
+    error.context(input).followed_by("Nothing was changed")
 }
 
 /// Opens a file of any kind as a database.
@@ -197,8 +197,9 @@ fn rehearse(mut source: &Database) -> Result<()> {
     let empty = Database::temporary()?;
     empty.execute("BEGIN")?;
     for [_, name, sql] in schema::objects(&mut source, None)? {
-        let created = empty.execute(&sql).map_err(Failure::from);
-        created.map_err(|error| error.during(format_args!("cannot create {name}")))?;
+        empty
+            .execute(&sql)
+            .context(format_args!("cannot create {name}"))?;
     }
     Ok(())
 }
@@ -216,7 +217,7 @@ fn save_existing(config: &Config, patience: Duration, progress: &mut Progress) -
         .find(|path| !path.exists());
     let options = BackupOptions::of_leader(patience);
     let saved = backup::run(config, &path.unwrap_or_default(), &options, progress);
-    let saved = saved.map_err(|error| error.during("the present content cannot be saved"))?;
+    let saved = saved.context("the present content cannot be saved")?;
     progress.note(&format!(
         "the present content is saved in {}",
         saved.path.display()

@@ -5,7 +5,6 @@ pub(crate) mod surroundings;
 
 use std::path::PathBuf;
 
-use anyhow::Context as _;
 use dqlite_client::info_yaml::StoredIdentity;
 use dqlite_control::address::canonical;
 use dqlite_node::HostError;
@@ -14,7 +13,7 @@ use dqlite_node::storage::inspection::Inspection;
 use dqlite_proto::{NodeInfo, Role};
 
 use self::readdress::NewAddress;
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Failure, Result};
 
 /// What the command did with the directories.
 #[derive(Debug, Default)]
@@ -28,11 +27,11 @@ pub(crate) fn inspect(
     paths: &[PathBuf],
     node: Option<&str>,
     changes: &[NewAddress],
-) -> anyhow::Result<Vec<Inspection>> {
+) -> Result<Vec<Inspection>> {
     let mut directories = paths
         .iter()
-        .map(|path| Inspection::read(path).with_context(|| format!("read {}", path.display())))
-        .collect::<anyhow::Result<Vec<_>>>()?;
+        .map(|path| Inspection::read(path).context(format_args!("read {}", path.display())))
+        .collect::<Result<Vec<_>>>()?;
     refuse_duplicates(&directories)?;
     for directory in &mut directories {
         identify(directory, node)?;
@@ -46,7 +45,7 @@ pub(crate) fn apply(
     changes: &[NewAddress],
     directories: &[Inspection],
     plan: &RecoveryPlan,
-) -> anyhow::Result<Applied> {
+) -> Result<Applied> {
     let best = &directories[plan.chosen];
     let address = new_address(changes, best)?;
     let outcome = offline_recovery::apply(best, &address).map_err(host)?;
@@ -72,7 +71,7 @@ pub(crate) fn join(
     directories: &[Inspection],
     address: &str,
     applies: bool,
-) -> anyhow::Result<Applied> {
+) -> Result<Applied> {
     // The id becomes known when the node has joined.
     let member = NodeInfo {
         id: 0,
@@ -84,7 +83,7 @@ pub(crate) fn join(
         let own = new_address(changes, directory)?;
         if own == address {
             let text = format!("{} belongs to {address} itself", directory.path.display());
-            return Err(ExitStatus::Usage.error(text));
+            return Err(Failure::usage(text));
         }
         if let Some(by) = directory.used_by.clone() {
             let path = directory.path.clone();
@@ -99,7 +98,7 @@ pub(crate) fn join(
 }
 
 /// Finds the identity of a directory without `info.yaml` among the members in its log.
-fn identify(directory: &mut Inspection, named: Option<&str>) -> anyhow::Result<()> {
+fn identify(directory: &mut Inspection, named: Option<&str>) -> Result<()> {
     let members = &directory.log.configuration.members;
     if directory.contents.info.is_some() || members.is_empty() {
         return Ok(());
@@ -118,7 +117,7 @@ fn identify(directory: &mut Inspection, named: Option<&str>) -> anyhow::Result<(
             directory.path.display(),
             known.join(", ")
         );
-        return Err(ExitStatus::Usage.error(text));
+        return Err(Failure::usage(text));
     };
     directory.contents.info = Some(StoredIdentity {
         id: own.id,
@@ -128,14 +127,14 @@ fn identify(directory: &mut Inspection, named: Option<&str>) -> anyhow::Result<(
 }
 
 /// The address that the node of a directory has from now on.
-fn new_address(changes: &[NewAddress], directory: &Inspection) -> anyhow::Result<String> {
+fn new_address(changes: &[NewAddress], directory: &Inspection) -> Result<String> {
     readdress::of(changes, directory).ok_or_else(|| {
         let path = directory.path.display();
-        ExitStatus::Failed.error(format!("{path} is not the data directory of a node"))
+        Failure::failed(format!("{path} is not the data directory of a node"))
     })
 }
 
-fn refuse_duplicates(directories: &[Inspection]) -> anyhow::Result<()> {
+fn refuse_duplicates(directories: &[Inspection]) -> Result<()> {
     let real = |directory: &Inspection| directory.path.canonicalize();
     for (at, directory) in directories.iter().enumerate() {
         let path = real(directory)?;
@@ -144,22 +143,22 @@ fn refuse_duplicates(directories: &[Inspection]) -> anyhow::Result<()> {
             .any(|other| real(other).is_ok_and(|other| other == path))
         {
             let text = format!("{} is named twice", directory.path.display());
-            return Err(ExitStatus::Usage.error(text));
+            return Err(Failure::usage(text));
         }
     }
     Ok(())
 }
 
-pub(crate) fn status(error: PlanError) -> anyhow::Error {
+pub(crate) fn status(error: PlanError) -> Failure {
     match error {
-        PlanError::NoData(_) => ExitStatus::Failed.error(error),
-        _ => ExitStatus::Unsafe.error(error),
+        PlanError::NoData(_) => Failure::failed(error),
+        _ => Failure::unsafe_without_force(error),
     }
 }
 
-fn host(error: HostError) -> anyhow::Error {
+fn host(error: HostError) -> Failure {
     match error {
-        HostError::Locked { .. } => ExitStatus::Unsafe.error(error),
+        HostError::Locked { .. } => Failure::unsafe_without_force(error),
         _ => error.into(),
     }
 }

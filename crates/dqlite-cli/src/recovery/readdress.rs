@@ -5,7 +5,7 @@ use std::str::FromStr;
 use dqlite_control::address::canonical;
 use dqlite_node::storage::inspection::Inspection;
 
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::target::node_address;
 
 /// `OLD=NEW`.
@@ -36,7 +36,7 @@ pub(crate) fn of(changes: &[NewAddress], directory: &Inspection) -> Option<Strin
 }
 
 /// Refuses changes of unknown addresses, and one address for two nodes.
-pub(crate) fn check(changes: &[NewAddress], directories: &[Inspection]) -> anyhow::Result<()> {
+pub(crate) fn check(changes: &[NewAddress], directories: &[Inspection]) -> Result<()> {
     let infos = directories
         .iter()
         .filter_map(|directory| directory.contents.info.as_ref());
@@ -58,7 +58,7 @@ pub(crate) fn check(changes: &[NewAddress], directories: &[Inspection]) -> anyho
                 change.old,
                 known.join(", ")
             );
-            return Err(ExitStatus::Usage.error(text));
+            return Err(Failure::usage(text));
         }
     }
     let mut new: Vec<String> = Vec::new();
@@ -68,7 +68,7 @@ pub(crate) fn check(changes: &[NewAddress], directories: &[Inspection]) -> anyho
         };
         if new.contains(&address) {
             let text = format!("two of the directories would belong to {address}");
-            return Err(ExitStatus::Usage.error(text));
+            return Err(Failure::usage(text));
         }
         new.push(address);
     }

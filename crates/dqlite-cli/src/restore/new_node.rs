@@ -10,7 +10,7 @@ use dqlite_node::host::offline_restore::{NewDirectory, snapshot_head};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use serde_json::json;
 
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, size};
 use crate::cli::report::Report;
 use crate::file::input::Input;
@@ -30,18 +30,18 @@ impl NewNode<'_> {
     pub(crate) fn restore(&self, input: &Input, progress: &mut Progress) -> Result<Report> {
         let source = Source::open(input, progress)?;
         let sound = source.require_integrity();
-        sound.map_err(|error| error.during(input))?;
+        sound.context(input)?;
         let directory = self.open()?;
         // The finished snapshot is only renamed, so it is written on the same file system.
         let place = || PartialDirectory::beside(&self.directory.join("snapshot"));
-        let unwritten = |error: Failure| error.during(self.directory.display());
+        let unwritten = |error: Failure| error.context(self.directory.display());
         let image = Image::of(&source.database, place, progress).map_err(unwritten)?;
         let (partial, bytes) = (place()?, image.bytes());
         let snapshot = partial.path().join("snapshot");
         progress.begin("compressing", Unit::Bytes, bytes);
         let written = self.write_snapshot(&image, &snapshot, progress);
         written.map_err(|error| unwritten(error.into()))?;
-        directory.found(&snapshot).map_err(Failure::refused)?;
+        directory.found(&snapshot).map_err(Failure::failed)?;
         let seconds = input.opened.elapsed().as_secs_f64();
         let (place, database) = (self.directory.display(), self.database);
         let size = size(bytes);
@@ -62,7 +62,7 @@ impl NewNode<'_> {
         let opened = NewDirectory::open(self.directory, self.address);
         let opened = opened.map_err(|error| match error {
             HostError::Locked { .. } => Failure::unsafe_without_force(error),
-            _ => Failure::refused(error),
+            _ => Failure::failed(error),
         });
         opened?.ok_or_else(|| {
             let path = self.directory.display();

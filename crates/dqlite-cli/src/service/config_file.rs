@@ -5,14 +5,13 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
 use dqlite_control::Options;
 use dqlite_control::options::{Complaint, find};
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
 use super::option_flags::seconds;
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Failure, Result};
 
 /// The options, with the line of each.
 #[derive(Debug, Default)]
@@ -26,14 +25,14 @@ impl ConfigFile {
     /// Reads a file. The values are checked later, together with those of the command line.
     pub(super) fn read(path: &Path) -> Result<Self> {
         let name = path.display().to_string();
-        let text = fs::read_to_string(path).with_context(|| format!("read {name}"))?;
+        let text = fs::read_to_string(path).context(format_args!("read {name}"))?;
         Self::parse(name, &text)
     }
 
     fn parse(name: String, text: &str) -> Result<Self> {
         let table = DeTable::parse(text).map_err(|error| {
             let line = line(text, error.span());
-            ExitStatus::Usage.error(format!("{name}:{line}: {}", error.message()))
+            Failure::usage(format!("{name}:{line}: {}", error.message()))
         })?;
         let mut file = Self {
             name,

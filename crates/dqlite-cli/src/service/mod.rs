@@ -13,7 +13,6 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
 use dqlite::control::State;
 use dqlite::{Node, NodeError};
 use dqlite_control::Options;
@@ -25,6 +24,7 @@ use self::option_flags::OptionFlags;
 use self::signals::{Asked, Signals};
 use self::variables::Variables;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Failure, Result};
 
 /// The target of the lines that this module logs.
 const LOG_TARGET: &str = module_path!();
@@ -95,7 +95,7 @@ impl OptionSources<'_> {
         let node = match builder.build() {
             Ok(node) => node,
             Err(NodeError::Config(wrong)) => {
-                return Err(ExitStatus::Usage.error(file.explain(&wrong)));
+                return Err(Failure::usage(file.explain(&wrong)));
             }
             Err(other) => return Err(other.into()),
         };
@@ -106,7 +106,7 @@ impl OptionSources<'_> {
                 "{name} is required: name it in a configuration file, set {variable}, or use \
                  --{flag}"
             );
-            return Err(ExitStatus::Usage.error(text));
+            return Err(Failure::usage(text));
         }
         Ok((node, options))
     }
@@ -148,7 +148,11 @@ impl Service<'_> {
             }
             let state = self.node.state();
             if matches!(state, State::Failed | State::Removed | State::Stopped) {
-                bail!("the node has ended: {}: {}", state.name(), self.node.why());
+                return Err(Failure::failed(format!(
+                    "the node has ended: {}: {}",
+                    state.name(),
+                    self.node.why()
+                )));
             }
             notify(&[
                 NotifyState::Status(&status(&self.node)),
@@ -166,7 +170,7 @@ impl Service<'_> {
         }
         let options = match self.sources.configure() {
             Ok((_, options)) => options,
-            Err(reason) => return tracing::error!("reload: {reason:#}"),
+            Err(reason) => return tracing::error!("reload: {reason}"),
         };
         let changed = |name: &&String| options.get(*name) != self.options.get(*name);
         let (now, later): (Vec<&String>, Vec<&String>) = options

@@ -8,9 +8,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{self, Path, PathBuf};
 use std::{env, fs};
 
-use anyhow::{Context as _, Result};
 use dqlite_control::Options;
 use dqlite_control::options::is_given;
+
+use crate::cli::failure::{Context as _, Result};
 
 const UNIT: &str = include_str!("dqlite.service");
 /// The only place to which the service can write.

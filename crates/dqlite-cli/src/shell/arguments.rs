@@ -2,11 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
 use clap::{ArgMatches, Args, ColorChoice, ValueEnum as _};
 
 use super::source::Source;
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::target::{ClusterArgs, Words, is_target};
 use crate::format::Mode;
 
@@ -107,9 +106,7 @@ impl ShellArgs {
                     words,
                     command: rest.first().map(String::as_str),
                 }),
-                [_, surplus, ..] => {
-                    Err(ExitStatus::Usage.error(format!("unexpected argument {surplus:?}")))
-                }
+                [_, surplus, ..] => Err(Failure::usage(format!("unexpected argument {surplus:?}"))),
             };
         }
         let (words, command) = match words {
@@ -153,7 +150,7 @@ impl ShellArgs {
                 Err(_) => {
                     let names = Mode::names();
                     let text = format!("{name:?} is neither a format nor a file; formats: {names}");
-                    return Err(ExitStatus::Usage.error(text));
+                    return Err(Failure::usage(text));
                 }
             }
         }

@@ -6,16 +6,16 @@ use dqlite_client::proto::sql::Tokens;
 use dqlite_client::{Error, ErrorKind, Outcome};
 
 use super::source::Position;
-use crate::cli::exit_status::describe;
+use crate::cli::failure::Failure;
 
 const MAX_SHOWN_CHARS: usize = 160;
 
 /// The text of an error, without the server that reported it.
-pub(crate) fn reason(error: &anyhow::Error) -> String {
-    let client = error.downcast_ref::<Error>();
+pub(crate) fn reason(error: &Failure) -> String {
+    let client = error.client_error.as_ref();
     let known = client.filter(|error| error.outcome() != Outcome::Unknown);
     let failure = known.and_then(Error::failure);
-    let mut text = failure.map_or_else(|| describe(error), ToString::to_string);
+    let mut text = failure.map_or_else(|| error.message.clone(), ToString::to_string);
     if client.is_some_and(|error| error.kind() == ErrorKind::Timeout) {
         text.push_str("; --timeout gives statements more time");
     }

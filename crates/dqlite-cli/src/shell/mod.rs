@@ -24,13 +24,13 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Result;
 use clap::ArgMatches;
 use dqlite_client::proto::sql::{self, StatementKind};
 
 pub(crate) use arguments::ShellArgs;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::target::ClusterArgs;
 use crate::cli::terminal_text::escaped;
 use crate::format::{Mode, Record};
@@ -135,11 +135,11 @@ impl Shell {
                 Ok(Flow::Quit) => return Ok(Flow::Quit),
                 Err(error) => error,
             };
-            let status = ExitStatus::of(&error);
+            let status = error.status;
             // Nothing is wrong with the statement if there is no server.
             let error = match status {
                 ExitStatus::Unreachable | ExitStatus::ClosedPipe => error,
-                _ => status.error(describe(&error, source, &piece)),
+                _ => Failure::new(status, describe(&error, source, &piece)),
             };
             let ends = matches!(
                 status,
@@ -148,7 +148,7 @@ impl Shell {
             if ends || !self.settings.keeps_going {
                 return Err(error);
             }
-            eprintln!("dqlite: {}", escaped(&error.to_string()));
+            eprintln!("dqlite: {}", escaped(&error.message));
             self.failed.get_or_insert(status);
         }
         Ok(Flow::Continue)
@@ -159,7 +159,7 @@ impl Shell {
         self.output.close_file()?;
         if self.session.transaction() == Transaction::Open {
             let text = "the input ended in an open transaction, which was rolled back";
-            return Err(ExitStatus::Failed.error(text));
+            return Err(Failure::failed(text));
         }
         Ok(self.failed.unwrap_or(ExitStatus::Success))
     }
@@ -202,7 +202,7 @@ impl Shell {
         let is_left = writer.is_pager()
             && result
                 .as_ref()
-                .is_err_and(|error| ExitStatus::of(error) == ExitStatus::ClosedPipe);
+                .is_err_and(|error| error.status == ExitStatus::ClosedPipe);
         // After an error, the rows that arrived before it are shown.
         let shown = writer.finish();
         self.output.end_result()?;
@@ -231,7 +231,7 @@ impl Shell {
         } else {
             "refused, because of --safe"
         };
-        Err(ExitStatus::Unsafe.error(format!("{reason}: {danger}")))
+        Err(Failure::unsafe_without_force(format!("{reason}: {danger}")))
     }
 
     fn print_summary(&mut self, done: Done) {
@@ -281,7 +281,7 @@ impl Shell {
 }
 
 /// Adds the place of an error to its text.
-fn describe(error: &anyhow::Error, source: &Source, piece: &Piece) -> String {
+fn describe(error: &Failure, source: &Source, piece: &Piece) -> String {
     let reason = error_place::reason(error);
     let position = error_place::position(&reason, &piece.text, piece.position);
     let excerpt = error_place::excerpt(&reason, &piece.text);

@@ -5,8 +5,7 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context as _, Result};
-
+use crate::cli::failure::{Context as _, Result};
 use crate::cli::terminal_text::escaped;
 use crate::system::{self, DEFAULT_PAGER};
 
@@ -60,7 +59,7 @@ impl Output {
         } else {
             File::options().append(true).create_new(true).open(path)
         };
-        let file = file.with_context(|| format!("write {}", path.display()))?;
+        let file = file.context(format_args!("write {}", path.display()))?;
         self.file = Some(OutputFile {
             path: path.to_owned(),
             writer: BufWriter::with_capacity(BUFFER_BYTES, file),
@@ -75,7 +74,7 @@ impl Output {
             return Ok(());
         };
         let written = file.writer.flush();
-        written.with_context(|| format!("write {}", file.path.display()))
+        written.context(format_args!("write {}", file.path.display()))
     }
 
     /// The name of the destination.

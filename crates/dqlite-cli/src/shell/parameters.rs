@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
 use dqlite_client::proto::sql::{Statement, Token, TokenKind, Tokens};
 use dqlite_client::proto::{self, Value};
 use dqlite_client::{Error, Params};
 
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 
 /// The highest number of parameters that SQLite accepts.
 const MAX_PARAMETERS: u32 = 32_766;
@@ -40,7 +39,7 @@ impl Parameters {
     pub(crate) fn bind(&self, statement: &Statement<'_>) -> Result<Bound> {
         let wanted = &statement.parameters;
         if wanted.count > MAX_PARAMETERS {
-            return Err(ExitStatus::Failed.error("the statement has too many parameters"));
+            return Err(Failure::failed("the statement has too many parameters"));
         }
         let name = |number: u32| {
             let named = wanted.names.iter().find(|(_, own)| *own == number);
@@ -57,7 +56,7 @@ impl Parameters {
                 "no value for {}: set it with --param NAME=VALUE or .param set NAME VALUE",
                 missing.join(", ")
             );
-            return Err(ExitStatus::Failed.error(text));
+            return Err(Failure::failed(text));
         }
         let values = names
             .iter()

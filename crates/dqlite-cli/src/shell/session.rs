@@ -3,7 +3,6 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
 use dqlite_client::proto::sql::{self, Statement, StatementKind, TokenKind, Tokens};
 use dqlite_client::proto::transaction_status::{PROBE, proves_open};
 use dqlite_client::{Config, Connection, Error, ErrorKind, Outcome, Retry, Row, connect};
@@ -12,6 +11,7 @@ use tokio::runtime::Runtime;
 use super::interrupt::{Interrupt, Running};
 use super::parameters::{Bound, Parameters};
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::escaped_line;
 
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ pub(crate) type OnRow<'r> = &'r mut dyn FnMut(&Row) -> Result<()>;
 enum Stop {
     Client(Error),
     /// The receiver of the rows failed.
-    Output(anyhow::Error),
+    Output(Failure),
     Interrupted,
 }
 
@@ -157,7 +157,9 @@ impl Session {
     /// Continues with another cluster or database. An open transaction must be ended before.
     pub(crate) fn switch(&mut self, config: Config) -> Result<()> {
         if self.transaction == Transaction::Open {
-            return Err(ExitStatus::Failed.error("a transaction is open: COMMIT or ROLLBACK first"));
+            return Err(Failure::failed(
+                "a transaction is open: COMMIT or ROLLBACK first",
+            ));
         }
         (self.config, self.connection, self.last) = (config, None, None);
         self.transaction = Transaction::None;
@@ -293,7 +295,7 @@ impl Session {
     pub(crate) fn permit_write(&self, reason: impl fmt::Display) -> Result<()> {
         if self.options.is_read_only {
             let text = format!("refused, because of --read-only: {reason}");
-            return Err(ExitStatus::Unsafe.error(text));
+            return Err(Failure::unsafe_without_force(text));
         }
         Ok(())
     }
@@ -311,7 +313,7 @@ impl Session {
             }
             _ => "not run: an error has rolled back the transaction that it belongs to",
         };
-        Err(ExitStatus::Failed.error(text))
+        Err(Failure::failed(text))
     }
 
     /// Runs a statement once. Returns the number of changed rows.
@@ -424,7 +426,7 @@ impl Session {
     }
 
     /// Updates the transaction after a failure, and describes it.
-    fn fail(&mut self, stop: Stop, kind: Option<StatementKind>) -> anyhow::Error {
+    fn fail(&mut self, stop: Stop, kind: Option<StatementKind>) -> Failure {
         let was_open = self.transaction == Transaction::Open;
         let is_gone = was_open && (self.connection.is_none() || !self.is_in_transaction());
         if is_gone {
@@ -435,11 +437,11 @@ impl Session {
             };
         }
         match stop {
-            Stop::Interrupted => ExitStatus::Interrupted.error(if is_gone {
-                "interrupted; the transaction was rolled back"
-            } else {
-                "interrupted"
-            }),
+            Stop::Interrupted if is_gone => {
+                let text = "interrupted; the transaction was rolled back";
+                Failure::new(ExitStatus::Interrupted, text)
+            }
+            Stop::Interrupted => Failure::new(ExitStatus::Interrupted, "interrupted"),
             Stop::Output(error) => error,
             // The client does not know about the transaction, and takes writes in it for lost ones.
             Stop::Client(error) if is_gone && kind != Some(StatementKind::Commit) => {
@@ -451,7 +453,7 @@ impl Session {
                 };
                 let text =
                     format!("{reason}; the transaction is lost: nothing of it was committed");
-                ExitStatus::Failed.error(text)
+                Failure::failed(text)
             }
             Stop::Client(error) => error.into(),
         }

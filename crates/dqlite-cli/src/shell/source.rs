@@ -4,10 +4,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
-
 use super::split::{self, Kind, Next};
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::system;
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -65,11 +63,12 @@ impl Source {
             return Ok(Self::new("stdin".to_owned(), Reader::Stdin));
         }
         let name = path.display().to_string();
-        let wrong =
-            |error: io::Error| ExitStatus::Usage.error(format!("cannot read {name}: {error}"));
+        let wrong = |error: io::Error| Failure::usage(format!("cannot read {name}: {error}"));
         let file = File::open(path).map_err(wrong)?;
         if file.metadata().map_err(wrong)?.is_dir() {
-            return Err(ExitStatus::Usage.error(format!("cannot read {name}: it is a directory")));
+            return Err(Failure::usage(format!(
+                "cannot read {name}: it is a directory"
+            )));
         }
         Ok(Self::new(name, Reader::File(file)))
     }
@@ -106,7 +105,7 @@ impl Source {
                         self.advance(start);
                         let (name, what) = (self.place(self.position), open.name());
                         let text = format!("{name}: the {what} that begins here does not end");
-                        return Err(ExitStatus::Failed.error(text));
+                        return Err(Failure::failed(text));
                     }
                     // At the end of the buffer, a comment may be incomplete, too.
                     Next::Nothing | Next::More { .. } => self.incomplete = rest.len(),
@@ -132,7 +131,7 @@ impl Source {
             let valid = u64::try_from(error.utf8_error().valid_up_to()).unwrap_or(u64::MAX);
             let (place, at) = (self.place(position), position.offset.saturating_add(valid));
             let text = format!("{place}: the byte at offset {at} is not UTF-8; nothing was sent");
-            ExitStatus::Failed.error(text)
+            Failure::failed(text)
         })?;
         Ok(Piece {
             kind,
@@ -163,7 +162,7 @@ impl Source {
         if self.buffer.len() > MAX_STATEMENT_BYTES {
             let place = self.place(self.position);
             let text = format!("{place}: a statement of more than 64 MiB; nothing of it was sent");
-            return Err(ExitStatus::Failed.error(text));
+            return Err(Failure::failed(text));
         }
         let len = self.buffer.len();
         self.buffer.resize(len + CHUNK_BYTES, 0);
@@ -173,7 +172,7 @@ impl Source {
             Reader::File(file) => file.read(free),
             Reader::Stdin => io::stdin().lock().read(free),
         };
-        let read = read.with_context(|| format!("read {}", self.name))?;
+        let read = read.context(format_args!("read {}", self.name))?;
         self.buffer.truncate(len + read);
         self.is_end = read == 0;
         Ok(())

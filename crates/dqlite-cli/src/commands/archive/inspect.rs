@@ -51,7 +51,7 @@ impl Inspect {
                 Err(failure) if failure.status == ExitStatus::Damaged => {
                     inventory
                         .damage
-                        .push(failure.during(&database.name).message);
+                        .push(failure.context(&database.name).message);
                 }
                 Err(failure) => return Err(failure),
             }
@@ -70,13 +70,13 @@ impl Inspect {
             return Ok(());
         }
         let damage = inventory.damage.join("\n  ");
-        Err(Failure::bad_data(format!(
+        Err(Failure::damaged(format!(
             "the archive is damaged:\n  {damage}"
         )))
     }
 }
 
-fn print(inventory: &Inventory, restored: Option<u64>) -> anyhow::Result<()> {
+fn print(inventory: &Inventory, restored: Option<u64>) -> Result<()> {
     let databases = inventory.databases.iter().map(|it| {
         let Span { from, to } = it.span;
         vec![

@@ -87,14 +87,13 @@ struct Key {
 }
 
 impl ArchiveCommand {
-    pub(crate) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn run(&self) -> Result<ExitStatus> {
         let done = match &self.action {
             None => self.write.run(),
             Some(Action::List(inspect)) => inspect.list(),
             Some(Action::Verify(inspect)) => inspect.verify(),
             Some(Action::Compact(compact)) => compact.run(),
         };
-        let done = done.map_err(|failure| failure.status.error(failure.message));
         done.map(|()| ExitStatus::Success)
     }
 }

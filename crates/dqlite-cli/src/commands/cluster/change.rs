@@ -6,6 +6,7 @@ use dqlite_proto::{NodeInfo, Role};
 use super::Target;
 use crate::cli::confirmation::is_confirmed_by_typing;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cluster::members::{find, role, unknown};
 use crate::cluster::survey::survey;
 
@@ -78,7 +79,7 @@ pub(crate) struct Weight {
 }
 
 impl Add {
-    pub(super) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(super) fn run(&self) -> Result<ExitStatus> {
         change(&self.target, |admin| {
             if self.force {
                 admin.forced();
@@ -89,7 +90,7 @@ impl Add {
 }
 
 impl Remove {
-    pub(super) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(super) fn run(&self) -> Result<ExitStatus> {
         change(&self.target, |admin| {
             let members = admin.cluster()?;
             // Without such a member there is nothing to do, as after a repetition.
@@ -110,7 +111,7 @@ impl Remove {
 }
 
 impl Assign {
-    pub(super) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(super) fn run(&self) -> Result<ExitStatus> {
         change(&self.target, |admin| {
             let member = member(admin, &self.member)?;
             if self.force {
@@ -122,7 +123,7 @@ impl Assign {
 }
 
 impl Transfer {
-    pub(super) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(super) fn run(&self) -> Result<ExitStatus> {
         change(&self.target, |admin| {
             let to = match self.member.as_str() {
                 "any" => None,
@@ -135,13 +136,16 @@ impl Transfer {
 }
 
 impl Weight {
-    pub(super) fn run(&self) -> anyhow::Result<ExitStatus> {
+    pub(super) fn run(&self) -> Result<ExitStatus> {
         change(&self.target, |admin| {
             let member = member(admin, &self.member)?;
             admin.weight(&member.address, self.number)?;
             let weight = admin.describe(&member.address)?.weight;
             if weight != self.number {
-                anyhow::bail!("{} has the weight {weight} now", member.address);
+                return Err(Failure::failed(format!(
+                    "{} has the weight {weight} now",
+                    member.address
+                )));
             }
             Ok(())
         })
@@ -149,23 +153,22 @@ impl Weight {
 }
 
 /// A cluster with fewer voters survives fewer failures.
-fn confirm(member: &NodeInfo, members: &[NodeInfo]) -> anyhow::Result<()> {
+fn confirm(member: &NodeInfo, members: &[NodeInfo]) -> Result<()> {
     let voters = members.iter().filter(|one| one.role == Role::Voter).count();
     let what = format!("{} is one of {voters} voters", member.address);
     let question =
         format!("{what}. Its data will not be used again. Type its address to remove it");
     match is_confirmed_by_typing(&question, &member.address)? {
         Some(true) => Ok(()),
-        Some(false) => Err(ExitStatus::Unsafe.error("not removed")),
-        None => Err(ExitStatus::Unsafe.error(format!("{what}: --yes removes it"))),
+        Some(false) => Err(Failure::unsafe_without_force("not removed")),
+        None => Err(Failure::unsafe_without_force(format!(
+            "{what}: --yes removes it"
+        ))),
     }
 }
 
 /// Makes a change, and prints the members.
-fn change(
-    target: &Target,
-    make: impl FnOnce(&mut Admin) -> anyhow::Result<()>,
-) -> anyhow::Result<ExitStatus> {
+fn change(target: &Target, make: impl FnOnce(&mut Admin) -> Result<()>) -> Result<ExitStatus> {
     let config = target.config()?;
     make(&mut Admin::new(&config))?;
     // The leader confirms that the change is committed.
@@ -174,7 +177,7 @@ fn change(
     Ok(ExitStatus::Success)
 }
 
-fn member(admin: &mut Admin, name: &str) -> anyhow::Result<NodeInfo> {
+fn member(admin: &mut Admin, name: &str) -> Result<NodeInfo> {
     let members = admin.cluster()?;
     let found = find(&members, name).cloned();
     found.ok_or_else(|| unknown(&format!("no member is called {name}"), &members))

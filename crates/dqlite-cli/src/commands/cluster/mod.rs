@@ -7,6 +7,7 @@ mod watch;
 use std::io::{self, Write as _};
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::Result;
 use crate::cli::target::ClusterArgs;
 
 const ALERT_RULES: &str = include_str!("alert_rules.yml");
@@ -36,7 +37,7 @@ pub(crate) enum Cluster {
 }
 
 /// Runs the command.
-pub(crate) fn run(command: &Cluster) -> anyhow::Result<ExitStatus> {
+pub(crate) fn run(command: &Cluster) -> Result<ExitStatus> {
     match command {
         Cluster::Status(options) => status::run(options),
         Cluster::Watch(options) => watch::run(options),
@@ -66,7 +67,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(crate) fn config(&self) -> anyhow::Result<dqlite_client::Config> {
+    pub(crate) fn config(&self) -> Result<dqlite_client::Config> {
         self.cluster.config_of(self.node.as_deref())
     }
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::Target;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::Result;
 use crate::cli::report::{print_json, print_table};
 use crate::cli::terminal_text::escaped_line;
 use crate::cluster::survey::{runtime, surveyor};
@@ -25,7 +26,7 @@ pub(crate) struct Status {
     target: Target,
 }
 
-pub(super) fn run(options: &Status) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(options: &Status) -> Result<ExitStatus> {
     let mut surveyor = surveyor(&options.target.config()?);
     let (survey, diagnosis) = runtime()?.block_on(surveyor.examine());
     print(&survey, Some(&diagnosis), options.target.json)?;
@@ -37,11 +38,7 @@ pub(super) fn run(options: &Status) -> anyhow::Result<ExitStatus> {
 }
 
 /// Prints the members, and the diagnosis if there is one.
-pub(super) fn print(
-    survey: &Survey,
-    diagnosis: Option<&Diagnosis>,
-    as_json: bool,
-) -> anyhow::Result<()> {
+pub(super) fn print(survey: &Survey, diagnosis: Option<&Diagnosis>, as_json: bool) -> Result<()> {
     let members = MemberHealth::all(survey);
     if as_json {
         return print_json(&report(survey, &members, diagnosis));

@@ -13,6 +13,7 @@ use time::format_description::well_known::Rfc3339;
 use super::Target;
 use crate::cli::duration_flags::duration;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::Result;
 use crate::cluster::survey::{runtime, surveyor};
 
 /// Options of `dqlite cluster watch`.
@@ -31,7 +32,7 @@ pub(crate) struct Watch {
 /// What is compared: a value for each subject.
 type State = BTreeMap<String, String>;
 
-pub(super) fn run(options: &Watch) -> anyhow::Result<ExitStatus> {
+pub(super) fn run(options: &Watch) -> Result<ExitStatus> {
     let (runtime, mut surveyor) = (runtime()?, surveyor(&options.target.config()?));
     let mut before = State::new();
     let mut left = options.count.unwrap_or(usize::MAX);
@@ -84,7 +85,7 @@ fn changes<'s>(before: &'s State, now: &'s State) -> Vec<(&'s str, &'s str)> {
     new.chain(gone).collect()
 }
 
-fn print(subject: &str, value: &str, as_json: bool) -> anyhow::Result<()> {
+fn print(subject: &str, value: &str, as_json: bool) -> Result<()> {
     let time = UtcDateTime::now().truncate_to_second().format(&Rfc3339)?;
     let mut out = io::stdout().lock();
     if as_json {

@@ -7,6 +7,7 @@ use dqlite_node::HostError;
 use dqlite_node::storage::convert::to_format_1;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 
 /// Convert the data directory of a stopped node to format 1, which older versions and upstream
 /// open. They need memory for all its data.
@@ -18,10 +19,10 @@ pub(crate) struct Convert {
 }
 
 /// Runs the command.
-pub(crate) fn run(options: &Convert) -> anyhow::Result<ExitStatus> {
+pub(crate) fn run(options: &Convert) -> Result<ExitStatus> {
     let converted = to_format_1(&options.directory).map_err(|error| match error {
-        HostError::Locked { .. } => ExitStatus::Unsafe.error(error),
-        HostError::Damaged { .. } => ExitStatus::Damaged.error(error),
+        HostError::Locked { .. } => Failure::unsafe_without_force(error),
+        HostError::Damaged { .. } => Failure::damaged(error),
         _ => error.into(),
     })?;
     let text = match converted {

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context as _;
 use dqlite_node::storage::inspection::{Inspection, Severity};
 use dqlite_proto::NodeInfo;
 use serde_json::{Value, json};
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Result};
 use crate::cli::report::print_json;
 use crate::cli::terminal_text::escaped_line;
 use crate::recovery::surroundings::Surroundings;
@@ -27,9 +27,9 @@ pub(crate) struct Doctor {
 }
 
 /// Runs the command.
-pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitStatus> {
+pub(crate) fn run(options: &Doctor) -> Result<ExitStatus> {
     let mut found = Inspection::read(&options.directory)
-        .with_context(|| format!("read {}", options.directory.display()))?;
+        .context(format_args!("read {}", options.directory.display()))?;
     let others = options.surroundings.check(&found);
     found.findings.extend(others);
     if options.json {
@@ -105,7 +105,7 @@ fn severity(severity: Severity) -> &'static str {
     }
 }
 
-fn print(found: &Inspection) -> anyhow::Result<()> {
+fn print(found: &Inspection) -> Result<()> {
     let info = found.contents.info.as_ref();
     let node = info.map_or_else(
         || "unknown: there is no info.yaml".to_owned(),
@@ -166,7 +166,7 @@ fn results(found: &Inspection) -> Vec<(&'static str, String)> {
 }
 
 /// Prints lines with a label.
-pub(crate) fn print_lines(lines: &[(&str, String)]) -> anyhow::Result<()> {
+pub(crate) fn print_lines(lines: &[(&str, String)]) -> Result<()> {
     use std::io::Write as _;
     let mut out = std::io::stdout().lock();
     for (label, text) in lines {

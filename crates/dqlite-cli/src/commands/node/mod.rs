@@ -19,7 +19,7 @@ use self::doctor::Doctor;
 use self::play::Play;
 use self::recover::Recover;
 use self::serve::Serve;
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::finish;
 use crate::compat;
 use crate::node_process;
 
@@ -43,7 +43,7 @@ pub(crate) enum NodeCommand {
 
 impl NodeCommand {
     pub(crate) fn run(&self) -> ExitCode {
-        ExitStatus::finish(match self {
+        finish(match self {
             Self::Node(_) => return node_process::run(),
             Self::SharedSupervisor { data_dir } => match dqlite::supervise_shared(data_dir) {
                 Ok(status) => std::process::exit(status),

@@ -5,12 +5,12 @@ use std::io::{IsTerminal as _, Write as _, stdin, stdout};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
 use dqlite::Node;
 use dqlite::testing::free_address;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Result};
 
 const NODES: usize = 3;
 const DATABASE: &str = "play";

@@ -3,10 +3,10 @@
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::Result;
 use crate::service::option_flags::OptionFlags;
 use crate::service::unit::Unit;
 use crate::service::{self, OptionSources};

@@ -6,13 +6,13 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
 use clap::Subcommand;
 use dqlite_client::Config;
 use dqlite_client::blocking::probe;
 
 use crate::certificates::{self, CertificateOptions, hosts, stem};
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,9 +40,9 @@ pub(crate) enum Tls {
 
 /// Runs the command. Scripts rely on status 1 for every error, except for a file that exists.
 pub(crate) fn run(command: &Tls) -> Result<ExitStatus> {
-    perform(command).map_err(|error| match ExitStatus::of(&error) {
-        ExitStatus::Unsafe => error,
-        _ => ExitStatus::Failed.error(format!("{error:#}")),
+    perform(command).map_err(|failure| match failure.status {
+        ExitStatus::Unsafe => failure,
+        _ => Failure::failed(failure),
     })
 }
 
@@ -67,10 +67,11 @@ fn perform(command: &Tls) -> Result<ExitStatus> {
 /// Connects to each server and prints the result.
 fn check(target: &str) -> Result<ExitStatus> {
     let config = Config::parse(target)?;
-    ensure!(
-        config.is_secure(),
-        "{target} does not use TLS: write dqlites://"
-    );
+    if !config.is_secure() {
+        let text = format!("{target} does not use TLS: write dqlites://");
+        return Err(Failure::failed(text));
+    }
+
     let mut out = io::stdout().lock();
     let mut result = ExitStatus::Success;
     for address in &config.hosts {

@@ -4,12 +4,12 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use anyhow::{Context as _, Result};
 use dqlite_client::tls::{Facts, Files, Identity};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Result};
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -36,7 +36,7 @@ pub(crate) fn show(files: &[PathBuf], as_json: bool) -> Result<ExitStatus> {
 
 fn read(file: &Path) -> Result<Vec<Facts>> {
     let identity = Identity::load(&Files::new(file));
-    let identity = identity.with_context(|| format!("read {}", file.display()))?;
+    let identity = identity.context(format_args!("read {}", file.display()))?;
     Ok(identity.signers().to_vec())
 }
 

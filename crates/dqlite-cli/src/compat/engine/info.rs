@@ -4,9 +4,10 @@ use std::env;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result};
 use dqlite_node::LIBDQLITE_VERSION;
 use serde_json::json;
+
+use crate::cli::failure::{Context as _, Result};
 
 /// Options of `dqlite engine info`.
 #[derive(Debug, clap::Args)]

@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
 use dqlite_node::{LIBDQLITE_HEADER, LIBDQLITE_VERSION};
+
+use crate::cli::failure::{Context as _, Failure, Result};
 
 /// Options of `dqlite engine install`.
 #[derive(Debug, clap::Args)]
@@ -38,16 +39,18 @@ pub(super) fn run(options: &Install) -> Result<()> {
 }
 
 fn write_header(directory: &Path) -> Result<()> {
-    ensure!(
-        !LIBDQLITE_HEADER.is_empty(),
-        "this executable was built from a libdqlite.a without its header; Debian's package \
-         libdqlite-dev has dqlite.h"
-    );
+    if LIBDQLITE_HEADER.is_empty() {
+        return Err(Failure::failed(
+            "this executable was built from a libdqlite.a without its header; Debian's package \
+             libdqlite-dev has dqlite.h",
+        ));
+    }
+
     create(directory)?;
     let file = directory.join("dqlite.h");
-    fs::write(&file, LIBDQLITE_HEADER).with_context(|| format!("write {}", file.display()))
+    fs::write(&file, LIBDQLITE_HEADER).context(format_args!("write {}", file.display()))
 }
 
 fn create(directory: &Path) -> Result<()> {
-    fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))
+    fs::create_dir_all(directory).context(format_args!("create {}", directory.display()))
 }

@@ -23,7 +23,7 @@ pub(crate) fn run(command: &Engine) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
-            eprintln!("dqlite: {reason:#}");
+            eprintln!("dqlite: {reason}");
             ExitCode::FAILURE
         }
     }

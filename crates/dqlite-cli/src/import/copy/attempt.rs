@@ -8,7 +8,7 @@ use dqlite_client::blocking::{Connection, Transaction};
 use super::steps::{Position, Step};
 use super::target::stored_position;
 use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT};
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::Progress;
 use crate::file::database::Database;
 use crate::file::schema::{STATE_TABLE, Table, quoted};
@@ -124,7 +124,7 @@ impl Attempt<'_> {
                 transaction.rollback()?;
                 self.abandon(connection, &staging)?;
                 let text = format!("line {until}: {reason}. Nothing was imported");
-                return Err(Failure::refused(text));
+                return Err(Failure::failed(text));
             }
             refused.push((until, reason));
             after = until;
@@ -153,7 +153,7 @@ impl Attempt<'_> {
         self.advance(&mut transaction, at, at.next_step())?;
         for sql in script {
             let done = transaction.within(STATEMENT_TIMEOUT).execute(sql, ());
-            done.map_err(|error| Failure::from(error).during(shortened(sql)))?;
+            done.context(shortened(sql))?;
         }
         self.commit(transaction)
     }
@@ -193,7 +193,7 @@ impl Attempt<'_> {
             let mut transaction = connection.transaction()?;
             self.advance(&mut transaction, *at, next)?;
             let inserted = batch.insert(table, &mut transaction);
-            inserted.map_err(|error| error.during(format_args!("table {}", table.name)))?;
+            inserted.context(format_args!("table {}", table.name))?;
             self.commit(transaction)?;
             self.progress.add(count);
             if count == 0 {
@@ -219,7 +219,7 @@ impl Attempt<'_> {
             return Ok(());
         }
         let text = "another process copies the same file into this database. It continues there";
-        Err(Failure::refused(text))
+        Err(Failure::failed(text))
     }
 
     fn commit(&mut self, mut transaction: Transaction<'_>) -> Result<()> {

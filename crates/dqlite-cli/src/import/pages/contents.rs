@@ -41,7 +41,7 @@ pub(super) fn stored_tables(mut file: &Database) -> Result<Vec<Table>> {
     );
     let found = file.text_rows(&sql)?.into_iter();
     let tables = found.map(|[name, sql]| schema::table(&mut file, &name, sql));
-    Ok(tables.collect::<anyhow::Result<_>>()?)
+    tables.collect()
 }
 
 /// The query for the names of tables with a condition on `pragma_table_list`.
@@ -57,7 +57,7 @@ pub(super) fn compare(source: &Database, converted: &Database) -> Result<()> {
         let sum = fingerprint(source, &table)?;
         if !is_leftover(sum) && sum != fingerprint(converted, &table)? {
             let text = format!("the rows of the table {} would change", table.name);
-            return Err(Failure::refused(text));
+            return Err(Failure::failed(text));
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use dqlite_store::PAGE_BYTES;
 use rusqlite::Rows;
 
 use super::{contents, utf8};
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::file::database::Database;
 use crate::file::integrity::check_integrity;
@@ -57,7 +57,7 @@ impl<'s> Image<'s> {
     ) -> Result<Self> {
         let converted = if needs_conversion(source)? {
             let converted = Converted::of(source, place()?, progress);
-            Some(converted.map_err(|error| error.during("cannot convert the file"))?)
+            Some(converted.context("cannot convert the file")?)
         } else {
             None
         };
@@ -66,7 +66,7 @@ impl<'s> Image<'s> {
         Ok(Self {
             source,
             converted,
-            pages: u32::try_from(pages).map_err(Failure::bad_data)?,
+            pages: u32::try_from(pages).map_err(Failure::damaged)?,
         })
     }
 

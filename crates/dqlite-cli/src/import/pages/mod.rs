@@ -69,7 +69,7 @@ impl PageCopy<'_> {
                 },
             };
             if !failure.is_transient() || !patience.pause(&failure.message, progress) {
-                return Err(failure.followed_by("Nothing was changed"));
+                return Err(failure.without_effect().followed_by("Nothing was changed"));
             }
         }
         Ok(Some(Copied {
@@ -102,7 +102,7 @@ impl PageCopy<'_> {
         };
         Ok(match (written, error.code()) {
             (Err(cause), _) if cause.kind() != io::ErrorKind::BrokenPipe => {
-                Attempt::Failed(Failure::from(cause).during("cannot read the file"))
+                Attempt::Failed(Failure::from(cause).context("cannot read the file"))
             }
             (_, Some(code)) if DECLINES.contains(&code) => Attempt::Declined(error),
             _ if error.outcome() == Outcome::Unknown => Attempt::Unknown(error.into()),
@@ -132,7 +132,7 @@ impl PageCopy<'_> {
         if self.image.has_pages_of(&Database::open(&path)?)? {
             return Ok(true);
         }
-        Err(Failure::refused(
+        Err(Failure::failed(
             "the database has changed and differs from the file. Probably it was restored, and \
              clients have written to it since",
         ))

@@ -12,7 +12,7 @@ use super::options::{BadRows, FileFormat, Switch, TextOptions};
 use super::records::{Field, Parser, Record};
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, counted};
 use crate::export::row_writer::{ExportFormat, RowWriter};
 use crate::file::input::Input;
@@ -58,7 +58,8 @@ impl<'a> CsvFile<'a> {
         let mut sample = Vec::new();
         TextReader::open(input, encoding)?
             .take(SAMPLE_BYTES)
-            .read_to_end(&mut sample)?;
+            .read_to_end(&mut sample)
+            .map_err(decode::read_failure)?;
         let sample = String::from_utf8_lossy(&sample);
         let dialect = Dialect::find(&sample, format, options, existing)?;
         if encoding != UTF_8 {
@@ -69,7 +70,8 @@ impl<'a> CsvFile<'a> {
         }
         let has_escapes = match options.escapes {
             None if dialect.separator == '\t' => {
-                let found = Backslashes::of(TextReader::open(input, encoding)?)?;
+                let text = TextReader::open(input, encoding)?;
+                let found = Backslashes::of(text).map_err(decode::read_failure)?;
                 if let Some(note) = found.note() {
                     progress.note(&format!("{input}: {note}"));
                 }
@@ -148,7 +150,7 @@ impl<'a> CsvFile<'a> {
             record.line
         );
         if separator == '\t' {
-            return Err(Failure::bad_data(format!(
+            return Err(Failure::damaged(format!(
                 "{text}. Nothing was imported. --quotes off reads them as rows, --quotes on as one"
             )));
         }
@@ -203,7 +205,7 @@ impl RowFile for CsvFile<'_> {
         let reader = TextReader::open(self.input, self.encoding)?;
         let read = reader.each_piece(progress, |text| parser.push(text, &mut each));
         let read = read.and_then(|()| parser.end(&mut each));
-        read.map_err(|error| error.during(self.input))?;
+        read.context(self.input)?;
         let notes = [
             (kept, "imported as NULL; --empty-rows off leaves them out"),
             (

@@ -47,7 +47,7 @@ pub(super) fn unicode(start: &[u8]) -> &'static Encoding {
 /// Finds the encoding from the bytes of the whole file.
 pub(super) fn detect(input: &Input) -> Result<&'static Encoding> {
     if input.start.starts_with(b"\xff\xfe\0\0") || input.start.starts_with(b"\0\0\xfe\xff") {
-        return Err(Failure::bad_data(
+        return Err(Failure::damaged(
             "the text is UTF-32; save it as UTF-8 or UTF-16",
         ));
     }
@@ -178,7 +178,7 @@ impl TextReader {
     ) -> Result<()> {
         while self.decoder.is_some() {
             let before = self.decoded;
-            self.decode()?;
+            self.decode().map_err(read_failure)?;
             each(&self.text)?;
             progress.add(self.decoded - before);
         }
@@ -207,6 +207,14 @@ impl TextReader {
             self.decoder = None;
         }
         Ok(())
+    }
+}
+
+/// Converts an error of a [`TextReader`]. Text that is not in its encoding counts as a bad row.
+pub(super) fn read_failure(error: io::Error) -> Failure {
+    match error.kind() {
+        io::ErrorKind::InvalidData => Failure::damaged(error),
+        _ => error.into(),
     }
 }
 

@@ -43,7 +43,7 @@ impl Dialect {
         let mut records = records(sample, separator, has_quotes);
         let skipped = options.skip.unwrap_or(0).max(named.is_some().into()) as u64;
         records.retain(|record| record.line > skipped && !record.is_blank());
-        let empty = || Failure::bad_data("the file has no rows");
+        let empty = || Failure::damaged("the file has no rows");
         let width = usual_width(&records).ok_or_else(empty)?;
         let mut dialect = Self {
             separator,

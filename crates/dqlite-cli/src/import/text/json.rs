@@ -12,7 +12,7 @@ use super::decode::{self, TextReader};
 use super::options::TextOptions;
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::file::input::Input;
 
@@ -50,7 +50,7 @@ impl<'a> JsonFile<'a> {
             names.extend(stored.map(|column| column.name.clone()));
         }
         if names.is_empty() {
-            return Err(Failure::bad_data(format!("{input}: the file has no rows")));
+            return Err(Failure::damaged(format!("{input}: the file has no rows")));
         }
         Ok(Self {
             input,
@@ -193,14 +193,14 @@ fn each_object(
         "" => Ok(()),
         rest => parse(first, rest),
     });
-    ended.map_err(|error| error.during(input))
+    ended.context(input)
 }
 
 /// The position in serde's message counts from the object, so it is left out.
 fn wrong(line: i64, reason: impl fmt::Display) -> Failure {
     let reason = reason.to_string();
     let reason = reason.split(" at line ").next().unwrap_or_default();
-    Failure::bad_data(format!("line {line}: {reason}. Nothing was imported"))
+    Failure::damaged(format!("line {line}: {reason}. Nothing was imported"))
 }
 
 /// The content of a string, or an array or object without white space. Numbers keep their digits.

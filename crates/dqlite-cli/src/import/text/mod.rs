@@ -28,7 +28,7 @@ use self::loaded::LoadedTable;
 use self::options::{FileFormat, TextOptions};
 use self::table::Loader;
 use self::target::TargetColumn;
-use crate::cli::failure::Result;
+use crate::cli::failure::{Context as _, Result};
 use crate::cli::progress::Progress;
 use crate::file::database::Database;
 use crate::file::input::Input;
@@ -71,7 +71,7 @@ pub(crate) fn load(
             )?
         } else {
             let file = CsvFile::open(input, format, options, &existing, progress);
-            let file = file.map_err(|error| error.during(input))?;
+            let file = file.context(input)?;
             loader.load(&file, progress)?
         })
     };

@@ -203,7 +203,7 @@ impl Parser {
             "line {}: the quote that begins here has no end. --quotes off reads quotes as text",
             self.quote_line
         );
-        Failure::bad_data(text)
+        Failure::damaged(text)
     }
 
     fn end_field(&mut self) {

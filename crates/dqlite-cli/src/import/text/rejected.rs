@@ -73,7 +73,7 @@ impl<'d> Misfits<'d> {
         match self.policy {
             _ if count == 0 => Ok(None),
             BadRows::Skip => Ok(Some(format!("{text}; left out"))),
-            BadRows::Stop | BadRows::Pad => Err(Failure::bad_data(format!(
+            BadRows::Stop | BadRows::Pad => Err(Failure::damaged(format!(
                 "{text}. Nothing was imported. --on-bad-row skip leaves them out, and pad fills \
                  short rows"
             ))),

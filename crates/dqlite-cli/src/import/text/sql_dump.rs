@@ -7,7 +7,7 @@ use dqlite_proto::sql::{Tokens, statements};
 
 use super::decode::{self, TextReader};
 use super::options::TextOptions;
-use crate::cli::failure::{Failure, Result, message};
+use crate::cli::failure::{Context as _, Failure, Result, sqlite_message};
 use crate::cli::progress::{Progress, Unit};
 use crate::file::database::Database;
 use crate::file::input::Input;
@@ -32,16 +32,15 @@ pub(super) fn load(
     loop {
         let before = text.len();
         let bytes = lines.read_until(b'\n', &mut text);
-        let bytes = bytes.map_err(|error| Failure::from(error).during(input))?;
+        let bytes = bytes.map_err(decode::read_failure).context(input)?;
         line += 1;
         let added = text.get(before..).unwrap_or_default();
         let may_end = added.trim_ascii_end().ends_with(b";");
         if bytes > 0 && !may_end {
             continue;
         }
-        let at = |reason: &dyn std::fmt::Display| {
-            Failure::bad_data(format!("{input}:{first}: {reason}"))
-        };
+        let at =
+            |reason: &dyn std::fmt::Display| Failure::damaged(format!("{input}:{first}: {reason}"));
         if text.contains(&0) {
             return Err(at(&"a NUL character"));
         }
@@ -52,7 +51,7 @@ pub(super) fn load(
         let sql = String::from_utf8_lossy(&text);
         database
             .execute(&sql)
-            .map_err(|error| match message(&error) {
+            .map_err(|error| match sqlite_message(&error) {
                 reason if reason.starts_with(NO_MODULE) => at(&reason).followed_by(ONLY_NODES),
                 reason => at(&reason),
             })?;
@@ -64,11 +63,11 @@ pub(super) fn load(
     }
     if !database.is_autocommit() {
         let text = "the dump ends inside a transaction: it is incomplete";
-        return Err(Failure::bad_data(format!("{input}: {text}")));
+        return Err(Failure::damaged(format!("{input}: {text}")));
     }
     if database.integer("SELECT count(*) FROM sqlite_schema")? == 0 {
         let text = "the dump creates no table";
-        return Err(Failure::bad_data(format!("{input}: {text}")));
+        return Err(Failure::damaged(format!("{input}: {text}")));
     }
     Ok(())
 }

@@ -99,7 +99,7 @@ impl Loader<'_> {
             }
             Ok(())
         })?;
-        let in_file = |error: Failure| error.during(self.input);
+        let in_file = |error: Failure| error.context(self.input);
         for note in notes.into_iter().chain(misfits.judge().map_err(in_file)?) {
             progress.note(&format!("{}: {note}", self.input));
         }
@@ -169,7 +169,7 @@ impl Loader<'_> {
             );
             if loaded.appended.is_none() {
                 let advice = "Nothing was imported. Create the table with a TEXT column first";
-                return Err(Failure::bad_data(format!(
+                return Err(Failure::damaged(format!(
                     "{}: {text}. {advice}",
                     self.input
                 )));

@@ -89,7 +89,7 @@ pub(super) fn by_name<'t>(
         TargetColumn::find(existing, name).ok_or_else(|| {
             let names: Vec<&str> = existing.iter().map(|target| target.name.as_str()).collect();
             let names = names.join(", ");
-            Failure::refused(format!(
+            Failure::failed(format!(
                 "the table {table} has no column {name:?}. It has {names}"
             ))
         })
@@ -108,7 +108,7 @@ pub(super) fn by_position<'t>(
     if columns.len() == width {
         return Ok(columns);
     }
-    Err(Failure::refused(format!(
+    Err(Failure::failed(format!(
         "the file has {width} columns, and the table {table} has {}",
         columns.len()
     )))

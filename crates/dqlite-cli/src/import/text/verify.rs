@@ -29,7 +29,7 @@ pub(super) fn changes(
     let mut changes: Vec<Option<Changes>> = columns.iter().map(|_| None).collect();
     let mut query = database.prepare(select)?;
     let mut rows = query.raw_query();
-    let unstable = || Failure::bad_data("the file has changed while it was read");
+    let unstable = || Failure::damaged("the file has changed while it was read");
     file.read(progress, &mut |row| {
         if !row.fits {
             return Ok(());

@@ -3,7 +3,6 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
 use dqlite_client::blocking::Admin;
 use dqlite_client::platform;
 use dqlite_client::{NodeInfo, Role};
@@ -12,6 +11,7 @@ use serde::Serialize;
 use super::super::{Shell, confirm};
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cluster::members;
 use crate::format::Mode;
 
@@ -46,7 +46,7 @@ pub(super) fn ask<T>(
     let running = interrupt.start();
     let answer = ask(&mut admin(shell));
     if answer.is_err() && running.was_pressed() {
-        return Err(ExitStatus::Interrupted.error("interrupted"));
+        return Err(Failure::new(ExitStatus::Interrupted, "interrupted"));
     }
     Ok(answer?)
 }
@@ -142,7 +142,7 @@ pub(super) fn remove(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let danger =
         format!("{address} is a voter, and the cluster survives fewer failures without it");
     if is_interactive && member.role == Role::Voter && !confirm(&danger)? {
-        return Err(ExitStatus::Unsafe.error("nothing was changed"));
+        return Err(Failure::unsafe_without_force("nothing was changed"));
     }
     ask(shell, |admin| admin.remove(member.id))?;
     Ok(Flow::Continue)
@@ -181,7 +181,7 @@ pub(super) fn dump_files(shell: &mut Shell, address: &str, database: &str) -> Re
         let written = options
             .open(name)
             .and_then(|mut opened| opened.write_all(&file.content));
-        written.with_context(|| format!("write {}", Path::new(name).display()))?;
+        written.context(format_args!("write {}", Path::new(name).display()))?;
     }
     shell.print("OK")
 }

@@ -1,6 +1,5 @@
 //! Commands that list, copy and drop the databases of the cluster.
 
-use anyhow::Result;
 use dqlite_client::Error;
 use dqlite_client::blocking::Admin;
 use dqlite_proto::Code;
@@ -9,7 +8,7 @@ use super::super::{Shell, confirm};
 use super::cluster::ask;
 use super::{Call, Flow, schema};
 use crate::cli::databases::{explain_copy, if_exists, no_such_database};
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::escaped_line;
 
 pub(super) fn list(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
@@ -31,8 +30,8 @@ pub(super) fn list(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 }
 
 /// Returns true if the leader is too old, or the client lacks administration rights.
-fn is_declined(error: &anyhow::Error) -> bool {
-    let code = error.downcast_ref().and_then(Error::code);
+fn is_declined(error: &Failure) -> bool {
+    let code = error.client_error.as_ref().and_then(Error::code);
     matches!(code, Some(Code::NOTFOUND | Code::AUTH))
 }
 
@@ -44,11 +43,7 @@ pub(super) fn copy(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let copied = ask(shell, |admin| {
         admin.copy_database(from, to, if_exists(is_forced))
     });
-    copied.map_err(|error| {
-        error
-            .downcast()
-            .map_or_else(|error| error, |error| explain_copy(error, from, to))
-    })?;
+    copied.map_err(|error| explain_copy(error, from, to))?;
     Ok(Flow::Continue)
 }
 
@@ -59,15 +54,15 @@ pub(super) fn drop(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     };
     if *name == shell.session.config().database {
         let text = format!("the database {name} is open: .use another one first");
-        return Err(ExitStatus::Failed.error(text));
+        return Err(Failure::failed(text));
     }
     let danger = format!(".drop deletes the database {name} with all its data");
     if !is_forced && !shell.session.options().is_interactive {
         let text = format!("{danger}; --force behind the command confirms that");
-        return Err(ExitStatus::Unsafe.error(text));
+        return Err(Failure::unsafe_without_force(text));
     }
     if !is_forced && !confirm(&escaped_line(&danger))? {
-        return Err(ExitStatus::Unsafe.error("not dropped"));
+        return Err(Failure::unsafe_without_force("not dropped"));
     }
     if !ask(shell, |admin| admin.drop_database(name))? {
         return Err(no_such_database(name));

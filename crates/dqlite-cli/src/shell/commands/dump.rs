@@ -1,6 +1,5 @@
 //! `.dump`: the database as SQL.
 
-use anyhow::Result;
 use dqlite_client::Address;
 use dqlite_client::proto::ValueRef;
 use rusqlite::types::ValueRef as LocalValue;
@@ -9,6 +8,7 @@ use super::super::Shell;
 use super::super::parameters::Parameters;
 use super::super::session::{Session, Transaction};
 use super::{Call, Flow, cluster};
+use crate::cli::failure::Result;
 use crate::export::dump;
 use crate::file::reader::{OnRow, Reader};
 

@@ -11,11 +11,10 @@ mod settings;
 mod transfer;
 mod watch;
 
-use anyhow::Result;
-
 use super::Shell;
 use super::split;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 
 pub(super) use schema::plan;
 
@@ -144,7 +143,7 @@ pub(super) fn run(shell: &mut Shell, line: &str) -> Result<Flow> {
     let words = match split::words(rest) {
         Ok(words) => words,
         Err(_) if takes_text => Vec::new(),
-        Err(text) => return Err(ExitStatus::Usage.error(text)),
+        Err(text) => return Err(Failure::usage(text)),
     };
     let rest = rest.trim();
     (command.run)(
@@ -164,16 +163,16 @@ fn find(name: &str, typed: &str) -> Result<&'static DotCommand> {
     } else {
         names::after_dot(name)
     };
-    found.map_err(|text| ExitStatus::Usage.error(text))
+    found.map_err(Failure::usage)
 }
 
 impl Call<'_> {
     /// The error for wrong arguments.
-    fn usage(&self) -> anyhow::Error {
+    fn usage(&self) -> Failure {
         let DotCommand {
             name, arguments, ..
         } = self.command;
-        ExitStatus::Usage.error(format!("write .{name} {arguments}").trim_end())
+        Failure::usage(format!("write .{name} {arguments}").trim_end())
     }
 
     /// The arguments without these options of `sqlite3`, which may have one dash or two.

@@ -4,7 +4,6 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
-use anyhow::{Context as _, Result};
 use dqlite_client::NodeInfo;
 use dqlite_client::info_yaml::StoredIdentity;
 use dqlite_client::node_store::{NodeStore as _, YamlFile};
@@ -13,7 +12,7 @@ use dqlite_control::address::canonical;
 use super::super::{Shell, confirm};
 use super::transfer::{executable, wait_for};
 use super::{Call, Flow};
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Failure, Result};
 
 pub(super) fn run(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let (is_confirmed, words): (Vec<&String>, Vec<&String>) =
@@ -29,10 +28,10 @@ pub(super) fn run(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         let danger = format!("the node of {path} becomes a single-node cluster");
         if !shell.session.options().is_interactive {
             let text = format!("{danger}; --yes behind the command confirms that");
-            return Err(ExitStatus::Unsafe.error(text));
+            return Err(Failure::unsafe_without_force(text));
         }
         if !confirm(&danger)? {
-            return Err(ExitStatus::Unsafe.error("nothing was changed"));
+            return Err(Failure::unsafe_without_force("nothing was changed"));
         }
     }
     let mut recover = executable()?;
@@ -53,8 +52,8 @@ pub(super) fn run(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 /// The address of the directory's node, and the other members that the user wants.
 fn members(directory: &Path, store: &Path) -> Result<(String, Vec<NodeInfo>)> {
     let path = directory.join("info.yaml");
-    let wrong = |text: String| ExitStatus::Usage.error(text);
-    let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+    let wrong = |text: String| Failure::usage(text);
+    let text = fs::read_to_string(&path).context(format_args!("read {}", path.display()))?;
     let own = StoredIdentity::parse(&text)
         .map_err(|reason| wrong(format!("{}: {reason}", path.display())))?;
     if !store.exists() {

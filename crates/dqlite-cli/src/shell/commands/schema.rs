@@ -1,10 +1,8 @@
 //! Commands about tables, indexes and query plans.
 
-use anyhow::Result;
-
 use super::super::Shell;
 use super::{Call, Flow};
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::{escaped_line, width};
 use crate::format::{quoted_name, quoted_text};
 
@@ -92,7 +90,7 @@ pub(super) fn schema(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         text.push_str(";\n");
     }
     if let (true, Some(name)) = (text.is_empty(), name) {
-        return Err(ExitStatus::Failed.error(format!("no table {name}")));
+        return Err(Failure::failed(format!("no table {name}")));
     }
     shell.print(&text)?;
     Ok(Flow::Continue)
@@ -105,7 +103,7 @@ pub(super) fn columns(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         quoted_text(table)
     );
     if shell.session.query(&sql)?.is_empty() {
-        return Err(ExitStatus::Failed.error(format!("no table {}", quoted_name(table))));
+        return Err(Failure::failed(format!("no table {}", quoted_name(table))));
     }
     shell.run_sql(&sql)?;
     Ok(Flow::Continue)

@@ -1,11 +1,11 @@
 //! Commands that scripts for `sqlite3` use to arrange their output and their surroundings.
 
-use anyhow::{Context as _, Result};
 use dqlite_client::internal::duration::{self, BareNumber};
 
 use super::super::{Shell, split};
 use super::settings::switch;
 use super::{Call, Flow};
+use crate::cli::failure::{Context as _, Result};
 
 pub(super) fn print(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let words = split::words(call.rest).map(|words| words.join(" "));
@@ -44,7 +44,7 @@ pub(super) fn timeout(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 
 pub(super) fn cd(_: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let directory = call.one()?;
-    std::env::set_current_dir(directory).with_context(|| format!("change to {directory}"))?;
+    std::env::set_current_dir(directory).context(format_args!("change to {directory}"))?;
     Ok(Flow::Continue)
 }
 

@@ -3,15 +3,13 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use anyhow::Result;
-
 use super::super::arguments::on_or_off;
 use super::super::output::is_stream;
 use super::super::parameters::Parameters;
 use super::super::source::Source;
 use super::super::{MAX_NESTED_FILES, Shell};
 use super::{Call, Flow};
-use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::target::{ClusterArgs, Words};
 use crate::file::output::not_overwritten;
 use crate::format::{Delimiters, Mode, text};
@@ -23,7 +21,7 @@ pub(super) fn mode(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     };
     let Some(mode) = Mode::abbreviated(name) else {
         let text = format!("unknown mode {name:?}; modes: {}", Mode::names());
-        return Err(ExitStatus::Usage.error(text));
+        return Err(Failure::usage(text));
     };
     let mut settings = shell.settings.clone();
     (settings.mode, settings.delimiters) = (mode, Delimiters::default());
@@ -55,7 +53,7 @@ pub(super) fn toggle_line(shell: &mut Shell) -> Result<Flow> {
 pub(super) fn switch(call: &Call<'_>, current: bool) -> Result<bool> {
     match call.at_most_one()? {
         None => Ok(!current),
-        Some(word) => on_or_off(word).map_err(|text| ExitStatus::Usage.error(text)),
+        Some(word) => on_or_off(word).map_err(Failure::usage),
     }
 }
 
@@ -116,7 +114,7 @@ fn to_file(shell: &mut Shell, call: &Call<'_>, is_once: bool) -> Result<()> {
         ["off"] => "/dev/null",
         ["stderr"] => "/dev/stderr",
         [path] if path.starts_with('|') => {
-            return Err(ExitStatus::Usage.error("the shell runs no programs; name a file"));
+            return Err(Failure::usage("the shell runs no programs; name a file"));
         }
         [path] if !path.starts_with('-') => path,
         _ => return Err(call.usage()),
@@ -147,7 +145,7 @@ pub(super) fn param(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         ["clear"] => shell.settings.parameters = Parameters::new(),
         ["unset", name] => {
             if !shell.settings.parameters.unset(name) {
-                return Err(ExitStatus::Failed.error(format!("no parameter {name}")));
+                return Err(Failure::failed(format!("no parameter {name}")));
             }
         }
         _ => return Err(call.usage()),
@@ -160,7 +158,7 @@ pub(super) fn read(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     if shell.nested_files == MAX_NESTED_FILES {
         let text =
             format!("{MAX_NESTED_FILES} files read each other; is one of them its own input?");
-        return Err(ExitStatus::Failed.error(text));
+        return Err(Failure::failed(text));
     }
     shell.nested_files += 1;
     let flow = shell.run_source(&mut source);

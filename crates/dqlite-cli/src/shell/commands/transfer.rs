@@ -5,19 +5,19 @@
 use std::io;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, Result};
 use dqlite_client::Config;
 
 use super::super::Shell;
 use super::super::session::Transaction;
 use super::{Call, Flow, is_option};
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::format::Mode;
 
 pub(super) fn import(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     if shell.settings.mode == Mode::Ascii {
         let text = "rows of the mode ascii cannot be imported; convert the file to CSV";
-        return Err(ExitStatus::Usage.error(text));
+        return Err(Failure::usage(text));
     }
     let column = shell.settings.delimiters.column.as_deref();
     let args = import_arguments(&call.words, column).ok_or_else(|| call.usage())?;
@@ -90,9 +90,13 @@ pub(super) fn status(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     match output.status.code().map(ExitStatus::of_code) {
         // The command has said what is wrong.
         Some(ExitStatus::Success | ExitStatus::Failed) => Ok(Flow::Continue),
-        status => Err(status
-            .unwrap_or(ExitStatus::Interrupted)
-            .error("the state of the cluster is not known")),
+        status => {
+            let status = status.unwrap_or(ExitStatus::Interrupted);
+            Err(Failure::new(
+                status,
+                "the state of the cluster is not known",
+            ))
+        }
     }
 }
 
@@ -110,7 +114,7 @@ fn file<'c>(call: &'c Call<'_>) -> Result<(&'c str, &'c [String])> {
 fn run(shell: &mut Shell, call: &Call<'_>, args: Vec<String>) -> Result<Flow> {
     if shell.session.transaction() == Transaction::Open {
         let text = "a transaction is open: COMMIT or ROLLBACK first";
-        return Err(ExitStatus::Failed.error(text));
+        return Err(Failure::failed(text));
     }
     let name = call.command.name;
     let mut command = executable()?;
@@ -137,11 +141,11 @@ pub(super) fn executable() -> Result<Command> {
 pub(super) fn wait_for(command: &mut Command, name: &str) -> Result<()> {
     // The report is a message, and stdout belongs to results.
     let ended = command.stdout(io::stderr()).status();
-    let ended = ended.with_context(|| format!("start dqlite {name}"))?;
+    let ended = ended.context(format_args!("start dqlite {name}"))?;
     let status = ended.code().map(ExitStatus::of_code);
     match status.unwrap_or(ExitStatus::Interrupted) {
         ExitStatus::Success => Ok(()),
-        status => Err(status.error(format!("{name} ended with an error"))),
+        status => Err(Failure::new(status, format!("{name} ended with an error"))),
     }
 }
 

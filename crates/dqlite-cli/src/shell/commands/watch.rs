@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
 use dqlite_client::internal::duration::{self, BareNumber};
 
 use super::super::Shell;
 use super::{Call, Flow};
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::Result;
 use crate::format::Record;
 
 /// Waits are this long, so that Ctrl-C ends them at once.
@@ -23,7 +23,7 @@ pub(super) fn watch(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     };
 
     match ended {
-        Err(error) if ExitStatus::of(&error) != ExitStatus::Interrupted => Err(error),
+        Err(error) if error.status != ExitStatus::Interrupted => Err(error),
         _ => Ok(Flow::Continue),
     }
 }

@@ -6,7 +6,6 @@ mod history;
 
 use std::time::Duration;
 
-use anyhow::Result;
 use clap::{ColorChoice, ValueEnum as _};
 use rustyline::config::{Behavior, ColorMode};
 use rustyline::error::ReadlineError;
@@ -21,6 +20,7 @@ use super::split::Kind;
 use super::{Shell, error_place};
 use crate::cli::config_file::ConfigFile;
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::{escaped, escaped_line};
 use crate::format::Mode;
 use completion::Catalogue;
@@ -41,7 +41,7 @@ pub(super) fn configure(shell: &mut Shell, args: &ShellArgs) -> Result<()> {
                 "config.toml: unknown mode {name:?}; modes: {}",
                 Mode::names()
             );
-            ExitStatus::Usage.error(text)
+            Failure::usage(text)
         })?;
     }
     let settings = &mut shell.settings;
@@ -176,7 +176,7 @@ fn run_text(shell: &mut Shell, text: &str) -> Flow {
     }
 }
 
-fn print_error(error: &anyhow::Error, statement: &str) {
+fn print_error(error: &Failure, statement: &str) {
     let reason = error_place::reason(error);
     let excerpt = error_place::excerpt(&reason, statement);
     eprintln!("{}", escaped(&format!("error: {reason}{excerpt}")));

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use dqlite_node::host::offline_recovery::{self};
 
 use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::target::node_address;
 use crate::recovery;
 use crate::recovery::readdress::NewAddress;
@@ -61,7 +62,7 @@ Examples:
                                      the addresses have changed";
 
 /// Runs the command.
-pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
+pub(crate) fn run(options: &Recover) -> Result<ExitStatus> {
     let (readdress, node) = (&options.readdress, options.node.as_deref());
     let directories = recovery::inspect(&options.directories, node, readdress)?;
     if let Some(address) = &options.join {
@@ -85,7 +86,7 @@ pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
     }
     if needless && !options.force {
         let text = format!("{}; --force recovers nevertheless", report::needless(&plan));
-        return Err(ExitStatus::Unsafe.error(text));
+        return Err(Failure::unsafe_without_force(text));
     }
     if best.is_damaged() && !options.salvage {
         let text = format!(
@@ -94,7 +95,7 @@ pub(crate) fn run(options: &Recover) -> anyhow::Result<ExitStatus> {
             best.path.display(),
             super::doctor::end(best)
         );
-        return Err(ExitStatus::Damaged.error(text));
+        return Err(Failure::damaged(text));
     }
     let applied = recovery::apply(readdress, &directories, &plan)?;
     advice.print(options.json, Some(&applied))?;

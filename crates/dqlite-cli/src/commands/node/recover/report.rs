@@ -6,6 +6,7 @@ use dqlite_node::host::offline_recovery::{RecoveryPlan, SetAside};
 use dqlite_node::storage::inspection::Inspection;
 use serde_json::json;
 
+use crate::cli::failure::Result;
 use crate::cli::report::{print_json, print_table};
 use crate::commands::node::doctor::{describe, end, member, print_lines};
 use crate::recovery::Applied;
@@ -21,7 +22,7 @@ pub(super) struct Advice<'a> {
 
 impl Advice<'_> {
     /// Prints the plan, or what was done.
-    pub(super) fn print(&self, as_json: bool, applied: Option<&Applied>) -> anyhow::Result<()> {
+    pub(super) fn print(&self, as_json: bool, applied: Option<&Applied>) -> Result<()> {
         if as_json {
             return self.print_json(applied);
         }
@@ -92,7 +93,7 @@ impl Advice<'_> {
         text
     }
 
-    fn print_json(&self, applied: Option<&Applied>) -> anyhow::Result<()> {
+    fn print_json(&self, applied: Option<&Applied>) -> Result<()> {
         let plan = self.plan;
         let directories: Vec<_> = self.directories.iter().map(describe).collect();
         print_json(&json!({
@@ -117,7 +118,7 @@ pub(super) fn join(
     directories: &[Inspection],
     address: &str,
     applied: Option<&Applied>,
-) -> anyhow::Result<()> {
+) -> Result<()> {
     if as_json {
         let directories: Vec<_> = directories.iter().map(describe).collect();
         return print_json(&json!({
