@@ -159,8 +159,8 @@ def test_closed_pipe_ends_an_endless_result(environment, url):
 
 @pytest.mark.parametrize(
     "command",
-    [("export", "--query", "SELECT 1", "--format", "csv")],
-    ids=["export"],
+    [("export", "--query", "SELECT 1", "--format", "csv"), ("cluster", "status", "--json")],
+    ids=["export", "json"],
 )
 def test_closed_pipe_ends_a_command_without_a_message(environment, url, command):
     reader, writer = os.pipe()

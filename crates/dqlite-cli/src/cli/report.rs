@@ -11,7 +11,8 @@ use super::terminal_text::{escaped_line, width};
 /// Prints a value as one JSON document on stdout.
 pub(crate) fn print_json(value: &impl Serialize) -> Result<()> {
     let mut out = io::stdout().lock();
-    serde_json::to_writer_pretty(&mut out, value)?;
+    // An error of serde_json hides its I/O error, and a closed pipe has its own exit status.
+    serde_json::to_writer_pretty(&mut out, value).map_err(io::Error::from)?;
     writeln!(out)?;
     Ok(out.flush()?)
 }
