@@ -148,6 +148,12 @@ def test_variable_without_a_unit_means_seconds(shell, environment, value, timeou
     assert (timeout_of(done), done.stderr) == (timeout, "")
 
 
+def test_timeout_of_the_url_overrides_the_variable(run, environment, url):
+    environment["DQLITE_TIMEOUT"] = "9"
+    done = run("shell", f"{url}?connect_timeout=20&timeout=30", "-e", ".show")
+    assert timeout_of(done) == "30s"
+
+
 def test_closed_pipe_ends_an_endless_result(environment, url):
     shell = [sys.executable, "-m", "dqlite", "shell", url, "-e", f"{ENDLESS} n FROM c"]
     with subprocess.Popen(shell, stdout=subprocess.PIPE, env=environment) as process:

@@ -302,11 +302,14 @@ fn with_environment(target: &str, mut config: Config) -> Result<Config> {
     {
         config.database = database;
     }
-    for (name, option) in [
-        ("DQLITE_TIMEOUT", "?timeout="),
+
+    let parameters = target.split(['?', '&']).skip(1);
+    for (name, parameter) in [
+        ("DQLITE_TIMEOUT", "timeout="),
         ("DQLITE_CONNECT_TIMEOUT", "connect_timeout="),
     ] {
-        let Some(text) = variable(name).filter(|_| !target.contains(option)) else {
+        let is_in_target = parameters.clone().any(|pair| pair.starts_with(parameter));
+        let Some(text) = variable(name).filter(|_| !is_in_target) else {
             continue;
         };
         // These variables count in seconds, as in URLs.
@@ -318,6 +321,7 @@ fn with_environment(target: &str, mut config: Config) -> Result<Config> {
             config.connect_timeout = time;
         }
     }
+
     if !config.is_secure() && variable("DQLITE_TLS_CA").is_some() {
         let tls = Tls::from_environment().map_err(Failure::usage)?;
         config = config.with_tls(tls);
