@@ -431,6 +431,9 @@ class Config:
 def parse_cluster_yaml(text: bytes) -> list[tuple[int, str, int]]:
     """Parse go-dqlite's ``cluster.yaml`` into id, address and role; ValueError if it is invalid."""
 
+def parse_duration(text: str) -> float:
+    """Return the seconds of a duration in a URL, such as ``250ms``; ValueError if it is invalid."""
+
 def code_name(code: int) -> str | None: ...
 def code_names() -> dict[str, int]: ...
 def dial(config: Config, timeout: float, given_up: Callable[[], bool] | None = None) -> Connection:

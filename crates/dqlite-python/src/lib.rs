@@ -69,6 +69,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<row_stream::Stream>()?;
     module.add_function(wrap_pyfunction!(connect::dial_blocking, module)?)?;
     module.add_function(wrap_pyfunction!(cluster_yaml::parse_cluster_yaml, module)?)?;
+    module.add_function(wrap_pyfunction!(config::parse_duration, module)?)?;
     module.add_function(wrap_pyfunction!(errors::code_name, module)?)?;
     module.add_function(wrap_pyfunction!(errors::code_names, module)?)?;
     module.add_function(wrap_pyfunction!(node::stop_nodes, module)?)?;

@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 from sqlalchemy import exc
 from sqlalchemy.engine import URL, make_url
 
+from dqlite import _native
 from dqlite._connect_options import TLS
 from dqlite._core.transaction_control import SessionMode
 
@@ -149,9 +150,11 @@ def _texts(value: str | Sequence[str]) -> list[str]:
 def _seconds(text: str) -> float | None:
     if text.lower() == "none":
         return None
-    if text.endswith("ms"):
-        return float(text[:-2]) / 1000
-    return float(text.removesuffix("s"))
+    try:
+        return float(text)
+    except ValueError:
+        # These URLs also take Python's forms of the number, as in `1_000 ms`.
+        return _native.parse_duration(text.replace("_", "").replace(" ", ""))
 
 
 def _boolean(text: str) -> bool:

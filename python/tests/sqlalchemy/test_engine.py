@@ -20,6 +20,7 @@ import dqlite
 import dqlite.sqlalchemy
 from dqlite.node import EXECUTABLE
 from dqlite.sqlalchemy import url as sa_url
+from dqlite.sqlalchemy._url import target_of
 
 metadata = sa.MetaData()
 people = sa.Table(
@@ -205,6 +206,15 @@ def test_regexp_runs_on_the_node_unless_it_lacks_the_function(engine: sa.Engine)
 def test_invalid_url_names_the_option(address: str, message: str) -> None:
     with pytest.raises(exc.ArgumentError, match=message):
         sa.create_engine(address).connect()
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("5", 5), ("5s", 5), ("250ms", 0.25), ("2m", 120), ("1_000+ms", 1), ("0", 0), ("none", None)],
+)
+def test_duration_in_a_url_is_read_as_by_the_client(text: str, seconds: float | None) -> None:
+    _, options = target_of(sa.make_url(f"dqlite://h/db?statement_timeout={text}"))
+    assert options["statement_timeout"] == seconds
 
 
 def test_unreachable_host_raises_operational_error(addresses: Any) -> None:

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlite_client::internal::duration::{self, BareNumber};
 use dqlite_client::tls::{Files, Secret, SecretSource, Source, Tls, TlsError};
 use dqlite_client::{Address, Config as ClientConfig};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyList, PyString};
 
@@ -264,6 +266,13 @@ fn security(said: &Bound<'_, PyAny>) -> PyResult<Option<Tls>> {
         ..Files::new(ca)
     };
     Tls::load(files).map(Some).map_err(wrong)
+}
+
+/// Returns the seconds of a duration in a URL, such as `250ms`. Raises `ValueError`.
+#[pyfunction]
+pub(crate) fn parse_duration(text: &str) -> PyResult<f64> {
+    let duration = duration::parse(text, BareNumber::Seconds).map_err(PyValueError::new_err)?;
+    Ok(duration.as_secs_f64())
 }
 
 /// Parses a list of hosts. A pair is a Unix socket and the address of its node.
