@@ -43,7 +43,7 @@ mod waker;
 pub use boot_clock::boot_time;
 pub use compaction::Compaction;
 pub use disk_writes::{DiskFitness, DiskWrites, PendingWrite, WriteFailure};
-pub use dqlite_raft_sys::{HEADER, VERSION};
+pub use dqlite_raft_sys::{HEADER, UNPINNED_LIBDQLITE, VERSION};
 pub use error::Error;
 pub use followers::PART_BYTES;
 pub use handle::Raft;

@@ -110,3 +110,7 @@ pub use crate::whole::upload::Upload;
 pub fn sqlite_version() -> &'static str {
     rusqlite::version()
 }
+
+/// Names the linked and the pinned version of SQLite. It is empty for the pinned package.
+#[cfg(target_os = "linux")]
+pub const UNPINNED_SQLITE: &str = env!("DQLITE_UNPINNED_SQLITE3");
