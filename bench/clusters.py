@@ -58,7 +58,7 @@ class Nodes(Cluster):
             stack.callback(node.stop)
             node.start()
             self.nodes.append(node)
-        wait_for(lambda: all(node.role == "voter" for node in self.nodes), "a node is no voter")
+        wait_for(lambda: all(node.role == "voter" for node in self.nodes), "a node is not a voter")
 
     def leader(self) -> dqlite.Node:
         wait_for(lambda: any(node.is_leader for node in self.nodes), "there is no leader")

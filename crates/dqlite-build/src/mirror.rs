@@ -193,7 +193,7 @@ fn successor(locked: &Package, record: &str) -> Result<Package> {
     let version = field("Version: ")?;
     let series = locked.library.series();
     if !version.starts_with(series) || !is_newer(version, &locked.version) {
-        return Err(format!("sid has version {version}, which is no newer {series}x").into());
+        return Err(format!("sid has version {version}, which is not a newer {series}x").into());
     }
 
     Ok(Package {

@@ -114,7 +114,7 @@ impl Search {
         let name = package.file_name();
         if let Some(given) = self.given.as_ref().filter(|given| !given.is_dir()) {
             let given = given.display();
-            let message = format!("DQLITE_LIB_DIR is {given}, which is no directory");
+            let message = format!("DQLITE_LIB_DIR is {given}, which is not a directory");
             return Err(Failure::Refused(message));
         }
         for directory in self.given.iter().chain([&self.packaged]) {

@@ -140,7 +140,7 @@ fn missing_directory_is_refused() {
     let machine = Machine::new();
     machine.put("packaged", &machine.content);
     fs::remove_dir(machine.path("given")).unwrap();
-    machine.assert_refusal(&["DQLITE_LIB_DIR", "no directory"]);
+    machine.assert_refusal(&["DQLITE_LIB_DIR", "not a directory"]);
 }
 
 #[test]

@@ -194,7 +194,7 @@ fn replication_lack(
         Some(Role::Voter) if follows => None,
         Some(role) if role != Role::Spare && !follows => Some("the leader has not reached it"),
         Some(_) if voters < roles::voters_for(members.len(), wanted_voters) => {
-            Some("the cluster lacks a voter, and this node is none yet")
+            Some("the cluster lacks a voter, and this node is not one yet")
         }
         Some(_) => None,
     }

@@ -51,7 +51,7 @@ impl Root {
     /// have any bytes.
     pub(crate) fn read(input: &mut dyn Read) -> io::Result<Self> {
         if read_array(input)? != Self::FORMAT {
-            return Err(io::Error::other("the snapshot is no root"));
+            return Err(io::Error::other("the snapshot is not a root"));
         }
         let slots = read_number(input)?;
         let count = read_number(input)?;
