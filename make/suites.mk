@@ -64,7 +64,7 @@ $(SUITES)/container-tools/bin:
 
 .PHONY: test-mixed
 test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots and directories in both directions
-	cargo nextest run $(TESTED) --status-level pass -E 'test(/^versions::mixed::/)'
+	cargo nextest run $(TESTED) --status-level pass -E 'test(/^versions::mixed_clusters::mixed::/)'
 
 .PHONY: test-upgrade
 # Some tests need a released commit with the page file, and one needs a commit without it.
@@ -72,7 +72,7 @@ UNFIT_UPGRADE_TESTS := $(if $(filter $(RELEASED_WITHOUT_PAGE_FILE),$(RELEASED)),
 test-upgrade: $(if $(filter $(RELEASED_WITH_ENGINE),$(RELEASED)),$(DQLITE_RELEASED_ENGINE))
 test-upgrade: build-tests $(DQLITE_RELEASED_EXECUTABLE) ## upgrades clusters of the released commit one node at a time, under writes
 	cargo nextest run $(TESTED) --status-level pass --run-ignored all \
-	  -E 'test(/^versions::upgrade::/) & not test(/::$(UNFIT_UPGRADE_TESTS)::/)'
+	  -E 'test(/^versions::mixed_clusters::upgrade::/) & not test(/::$(UNFIT_UPGRADE_TESTS)::/)'
 
 $(DQLITE_RELEASED_EXECUTABLE):
 	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; \

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use dqlite_testkit::cluster::await_that;
 
-use crate::trio::{Program, Trio, released};
+use crate::fixtures::trio::{Program, Trio, released};
 
 const BALLAST: usize = 10;
 

@@ -12,7 +12,7 @@ use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
 use serde_json::Value;
 
-use crate::trio::{Program, Trio};
+use crate::fixtures::trio::{Program, Trio};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 

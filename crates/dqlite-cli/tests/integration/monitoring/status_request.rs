@@ -16,7 +16,7 @@ use dqlite_testkit::ports;
 use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
 use serde_json::Value;
 
-use crate::trio::{Program, TIMEOUT, Trio};
+use crate::fixtures::trio::{Program, TIMEOUT, Trio};
 
 fn status(address: &str, commit_timeout: Duration) -> Value {
     let (config, deadline) = (Config::parse(address).unwrap(), Instant::now() + TIMEOUT);

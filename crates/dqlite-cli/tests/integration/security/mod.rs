@@ -5,12 +5,12 @@
     reason = "helpers of tests fail by panicking, too"
 )]
 
-mod change;
-mod cluster;
-mod dialer;
-mod init;
-mod refusal;
+mod certificate_replacement;
 mod secret;
+mod tls_cluster;
+mod tls_command;
+mod tls_dialer;
+mod tls_refusal;
 
 use std::path::{Path, PathBuf};
 use std::thread;

@@ -27,7 +27,8 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// process ids of the nodes.
 fn application(test: &str, end: &str, dir: &TempDir) -> (Child, Vec<u32>) {
     let mut command = Command::new(env::current_exe().unwrap());
-    let command = command.args(["--exact", &format!("parent_exit::{test}"), "--nocapture"]);
+    let name = format!("node::parent_exit::{test}");
+    let command = command.args(["--exact", &name, "--nocapture"]);
     let command = command.env(ROLE, end).env(DIRECTORY, dir.path());
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = pipes.spawn().unwrap();

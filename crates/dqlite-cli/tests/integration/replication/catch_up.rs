@@ -24,7 +24,7 @@ use dqlite::{Consistency, Event, NodeBuilder};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, ports};
 
-use crate::trio::{Program, TIMEOUT, Trio};
+use crate::fixtures::trio::{Program, TIMEOUT, Trio};
 
 /// Rows of 100 kB.
 const BALLAST: usize = 30;

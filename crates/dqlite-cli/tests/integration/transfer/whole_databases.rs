@@ -17,7 +17,7 @@ use dqlite_proto::Code;
 use dqlite_store::{Snapshot, rusqlite};
 use dqlite_testkit::cluster::await_that;
 
-use crate::trio::{Program, TIMEOUT, Trio};
+use crate::fixtures::trio::{Program, TIMEOUT, Trio};
 
 fn admin(trio: &Trio) -> Admin {
     Admin::new(&trio.client_config().with_timeout(TIMEOUT))

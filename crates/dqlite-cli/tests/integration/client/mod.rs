@@ -1,0 +1,4 @@
+//! The Rust client and its tools, on real nodes.
+
+mod connection;
+mod decode_capture;

@@ -1,0 +1,3 @@
+//! The programs of the manual run as they are written.
+
+mod readme;

@@ -1,0 +1,12 @@
+//! Commits, failovers, catching up, and reads on followers.
+
+mod catch_up;
+mod clock_skew;
+mod commit_visibility;
+mod failover;
+mod failover_downtime;
+mod failover_large_transactions;
+mod group_commit;
+mod local_copy;
+mod local_reads;
+mod snapshots;

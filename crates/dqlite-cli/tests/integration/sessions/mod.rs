@@ -1,0 +1,13 @@
+//! What a node does for one client: requests, statements, transactions and their limits.
+
+mod batches;
+mod concurrent_transactions;
+mod connection_limit;
+mod crash_inputs;
+mod deferred_transactions;
+mod failed_transactions;
+mod functions;
+mod interrupt;
+mod queries;
+mod server;
+mod values;
