@@ -67,7 +67,7 @@ test-musl: build test-tools ## the same with the wheel for musl, in the Python f
 
 define test_port
 $(MAKE) wheel TARGET=$1
-$(STAGE) "tests on $1" tests/ports/run $1 $2 tests/ports python/tests/test_stored_data.py
+$(STAGE) "tests on $1" tests/ports/run $1 $2 tests/ports python/tests/versions/test_stored_data.py
 endef
 
 .PHONY: verify-platforms

@@ -1,4 +1,4 @@
-//! The change feed in both modes of the Rust client. `test_changes.py` checks what is recorded.
+//! The change feed in both modes of the Rust client. `test_change_feed.py` checks what is recorded.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from dqlite.testing import free_addresses
 
-README = Path(__file__).parents[2] / "README.md"
+README = Path(__file__).parents[3] / "README.md"
 
 
 def blocks(language: str) -> list[str]:

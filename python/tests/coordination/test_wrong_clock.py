@@ -27,7 +27,7 @@ START = datetime(2040, 1, 1, tzinfo=timezone.utc)
 DAY_S = 24 * 3600
 YEAR = 366
 HOUR_MS = 3_600_000
-OLD = json.loads((Path(__file__).parent / "stored_data/a7e9b047-statements.json").read_text())
+OLD = json.loads((Path(__file__).parents[1] / "stored_data/a7e9b047-statements.json").read_text())
 
 SHIFTED_CLOCK = """
 #define _GNU_SOURCE

@@ -14,7 +14,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-PYTHON = Path(__file__).parents[1]
+PYTHON = Path(__file__).parents[2]
 MODULES = {
     ".".join(path.relative_to(PYTHON).with_suffix("").parts).removesuffix(".__init__"): path
     for path in PYTHON.glob("dqlite*/**/*.py")

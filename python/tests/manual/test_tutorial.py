@@ -13,7 +13,7 @@ import pytest
 
 from dqlite.testing import free_addresses
 
-TUTORIAL = Path(__file__).parents[2] / "docs/tutorial.md"
+TUTORIAL = Path(__file__).parents[3] / "docs/tutorial.md"
 
 
 class Machine:

@@ -23,7 +23,7 @@ from dqlite.testing import Cluster
 pytestmark = pytest.mark.cluster
 
 TABLE = "CREATE TABLE IF NOT EXISTS t (v PRIMARY KEY)"
-STORED = Path(__file__).parent / "stored_data"
+STORED = Path(__file__).parents[1] / "stored_data"
 
 
 @pytest.fixture(autouse=True)

@@ -123,7 +123,7 @@ def test_read_only_credential_changes_nothing(node, secret):
 
 def test_credential_of_a_released_commit_keeps_its_rights_and_its_name(node, secret, until):
     """The library of that commit made it valid for 7,000 years; the command allows only ten."""
-    text = (Path(__file__).parent / "stored_data/a7e9b047-credential.txt").read_text().strip()
+    text = (Path(__file__).parents[1] / "stored_data/a7e9b047-credential.txt").read_text().strip()
     secret.write_text("secret-of-a-test-that-protects-nothing")
     node.reload_tls()
 

@@ -14,7 +14,7 @@ import pytest
 
 from dqlite.testing import Cluster
 
-EXAMPLES = Path(__file__).parents[2] / "examples" / "python"
+EXAMPLES = Path(__file__).parents[3] / "examples" / "python"
 
 
 @pytest.fixture

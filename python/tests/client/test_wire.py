@@ -16,7 +16,7 @@ import pytest
 import dqlite
 from dqlite import wire
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 ROLES = ["voter", "stand-by", "spare"]
 
 

@@ -11,7 +11,7 @@ import pytest
 
 import dqlite
 
-STORED = Path(__file__).parent / "stored_data"
+STORED = Path(__file__).parents[1] / "stored_data"
 OLD = json.loads((STORED / "8937a087-statements.json").read_text())
 PREVIOUS = json.loads((STORED / "a7e9b047-statements.json").read_text())
 HOUR_MS = 3_600_000

@@ -21,7 +21,7 @@ from dqlite.django.base import _KNOWN_OPTIONS as DJANGO_OPTIONS
 from dqlite.sqlalchemy._url import _KNOWN as SQLALCHEMY_OPTIONS
 from dqlite.testing import Cluster, free_addresses
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAGES = sorted((ROOT / "docs").glob("*.md"))
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "bench" / "README.md"])
 PRINTED = re.compile(r"^\s*print\(.*\)  # (.+)$", re.MULTILINE)

@@ -12,7 +12,7 @@ import pytest
 
 import dqlite
 
-STORED = Path(__file__).parent / "stored_data"
+STORED = Path(__file__).parents[1] / "stored_data"
 DAY = 24 * 3600
 NEXT_JOB = "SELECT id FROM _dqlite_jobs WHERE schedule IS NOT NULL"
 

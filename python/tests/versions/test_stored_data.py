@@ -21,9 +21,9 @@ from pathlib import Path
 
 import pytest
 
-HERE = Path(__file__).parent / "stored_data"
+HERE = Path(__file__).parents[1] / "stored_data"
 # The directories belong to their addresses, whose ports may be taken outside of such a network.
-LOOPBACK_ONLY = Path(__file__).parents[2] / "tools/loopback-only"
+LOOPBACK_ONLY = Path(__file__).parents[3] / "tools/loopback-only"
 FORMAT_1 = [
     "2f010bc-closed",
     "2f010bc-killed",
