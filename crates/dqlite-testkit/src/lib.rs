@@ -12,6 +12,7 @@
 //! | [`certificates`] | certificate authorities and certificates |
 //! | [`raw_client`] | a client that sends any message |
 //! | [`ports`] | free ports |
+//! | [`needs`] | declarations that a test needs root, namespaces or Debian's packages |
 
 pub mod certificates;
 pub mod chaos;
@@ -19,6 +20,7 @@ pub mod cluster;
 pub mod crash_inputs;
 pub mod fake_server;
 pub mod libdqlite;
+pub mod needs;
 pub mod ports;
 pub mod raw_client;
 pub mod sqlite_reader;

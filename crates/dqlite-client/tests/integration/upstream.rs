@@ -12,8 +12,8 @@ use dqlite_client::{
     Address, Config, ErrorKind, FailureKind, Lag, LocalCopy, Outcome, Retry, Role, params,
 };
 use dqlite_testkit::libdqlite::unpack;
-use dqlite_testkit::sqlite_reader;
 use dqlite_testkit::stock_cluster::{StockCluster, StockNode, StockOptions};
+use dqlite_testkit::{needs, sqlite_reader};
 use tempfile::TempDir;
 
 const LONG: Duration = Duration::from_mins(1);
@@ -38,6 +38,7 @@ fn modern() -> Version {
 }
 
 fn old() -> Version {
+    needs::debian_12_packages();
     let unpacked = tempfile::tempdir().expect("a directory");
     let packages = ["libdqlite0", "libraft2", "libuv1"];
     let program = unpack(&packages, unpacked.path()).expect("the packages of this suite");

@@ -365,6 +365,7 @@ mod tests {
 
     #[test]
     fn libdqlite_of_the_machine_s_suite_serves_too() {
+        crate::needs::debian_12_packages();
         let unpacked = TempDir::new().unwrap();
         let packages = ["libdqlite0", "libraft2", "libuv1"];
         let options = StockOptions {

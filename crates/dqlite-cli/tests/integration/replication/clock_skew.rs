@@ -13,7 +13,7 @@ use std::time::Duration;
 use dqlite::blocking::Connection;
 use dqlite::{Config, Node};
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::ports;
+use dqlite_testkit::{needs, ports};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -61,6 +61,7 @@ fn connect(addresses: &[String]) -> Connection {
 
 #[test]
 fn clock_skew_is_harmless() {
+    needs::user_namespaces();
     let directory = tempfile::tempdir().unwrap();
     let addresses: Vec<String> = (0..3).map(|_| ports::free_address().unwrap()).collect();
     for turn in 0..3 {

@@ -19,12 +19,12 @@ use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
 use dqlite::{Config, NodeBuilder, Outcome};
-use dqlite_testkit::Cluster;
 use dqlite_testkit::chaos::clients::ClientKind;
 use dqlite_testkit::chaos::network::Network;
 use dqlite_testkit::chaos::report;
 use dqlite_testkit::chaos::workloads::{self, Journal, PythonClient, Shared};
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, ClusterError};
+use dqlite_testkit::{Cluster, needs};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const DATABASE: &str = "app";
@@ -301,6 +301,7 @@ fn frozen_leader_loses_no_write() {
 #[test]
 #[ignore = "needs root, for network namespaces"]
 fn as_root_unplugged_leader_loses_no_write() {
+    needs::root();
     let network = Network::create(NODES).unwrap();
     let unplug = |cluster: &Cluster, leader| {
         network.unplug(leader).unwrap();
@@ -313,6 +314,7 @@ fn as_root_unplugged_leader_loses_no_write() {
 #[test]
 #[ignore = "needs root, for network namespaces"]
 fn as_root_leader_without_power_loses_no_write() {
+    needs::root();
     let network = Network::create(NODES).unwrap();
     let switch_off = |cluster: &Cluster, leader| {
         network.unplug(leader).unwrap();

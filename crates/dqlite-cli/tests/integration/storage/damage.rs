@@ -18,7 +18,7 @@ use dqlite::control::{FromNode, Stage};
 use dqlite::{Config, Event, Node, NodeBuilder, NodeError};
 use dqlite_client::admin::blocking::Admin;
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{Cluster, ports};
+use dqlite_testkit::{Cluster, needs, ports};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -442,6 +442,7 @@ fn damaged_member_rejoins_with_new_id() {
 
 #[test]
 fn damaged_member_on_a_mounted_volume_rejoins() {
+    needs::user_namespaces();
     let (cluster, victim, directory) = damaged_member(|builder| builder);
     let (script, volume) = (cluster.directory().join("mounted"), directory.display());
     let mount = format!("mount --bind {volume} {volume}");

@@ -16,8 +16,8 @@ use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
 use dqlite::{Config, Error, Event, NodeBuilder, Outcome};
 use dqlite_client::admin::blocking::Admin;
-use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::{Cluster, needs};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -48,6 +48,7 @@ impl OnOwnDisks {
         mount: &str,
         options: fn(NodeBuilder) -> NodeBuilder,
     ) -> Self {
+        needs::user_namespaces();
         let folder = tempfile::tempdir().unwrap();
         let script = folder.path().join("dqlite-on-its-own-disk");
         let cluster = Cluster::describe(&script, size, |it| options(it.no_unix_socket()));
@@ -287,6 +288,7 @@ fn delay_segments(pid: u32) -> Child {
 #[test]
 #[ignore = "needs root, to trace a node"]
 fn as_root_follower_survives_a_failed_write_while_the_next_one_waits_for_a_segment() {
+    needs::root();
     let nodes = OnOwnDisks::in_memory(3);
     let (mut connection, follower) = (nodes.connect(), nodes.cluster.node(2));
     nodes.cluster.wait_until_caught_up("app").unwrap();
@@ -343,6 +345,7 @@ impl Drop for Frozen {
 #[test]
 #[ignore = "needs root, for loop devices"]
 fn as_root_leader_with_stalling_disk_hands_over() {
+    needs::root();
     let nodes = OnOwnDisks::on_loop_devices(3);
     let mut connection = nodes.connect();
     let frozen = Frozen::new(nodes.directory(0));
@@ -361,6 +364,7 @@ fn as_root_leader_with_stalling_disk_hands_over() {
 #[test]
 #[ignore = "needs root, for loop devices"]
 fn as_root_leader_stays_while_all_disks_stall() {
+    needs::root();
     let nodes = OnOwnDisks::on_loop_devices(3);
     let (term, mut connection) = (nodes.term(), nodes.connect());
     let frozen = [0, 1, 2].map(|index| Frozen::new(nodes.directory(index)));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use dqlite::blocking::Connection;
 use dqlite::control::Stage;
 use dqlite::{Config, Node, NodeBuilder, NodeError};
-use dqlite_testkit::ports;
+use dqlite_testkit::{needs, ports};
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -180,6 +180,7 @@ fn on_disk_of(size: &str, directory: &Path, data_dir: &Path) -> PathBuf {
 }
 
 fn on_small_disk(size: &str) -> (TempDir, NodeBuilder) {
+    needs::user_namespaces();
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("n");
     fs::create_dir(&data_dir).unwrap();
@@ -201,6 +202,7 @@ fn full_disk_at_start_is_reported() {
 
 #[test]
 fn read_only_directory_is_reported() {
+    needs::user_namespaces();
     let home = Home::new();
     let script = home.directory.path().join("dqlite-on-a-disk-to-read");
     let data_dir = home.path("");

@@ -16,7 +16,7 @@ use dqlite::blocking::Connection;
 use dqlite::{Config, Node};
 use dqlite_proto::Role;
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::{ports, raw_client};
+use dqlite_testkit::{needs, ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -41,6 +41,7 @@ struct Demo {
 
 impl Lab {
     fn new() -> Self {
+        needs::debian_12_packages();
         let directory = tempfile::tempdir().unwrap();
         let download = Command::new("apt-get")
             .args(["download", "go-dqlite", "libdqlite0", "libraft2", "libuv1"])
