@@ -20,6 +20,8 @@ SOURCES := $(shell find crates/. -name tests -prune -o -print) Cargo.toml Cargo.
 BUILT := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 EXECUTABLE := python/dqlite/_bin/dqlite
 INSTALLED := $(VENV)/.installed-$(PROFILE)
+# The executable without its symbols, which the tests in tests/sqlx embed.
+EMBEDDED := target/sqlx/dqlite
 # The same packages and features in every command, so that cargo compiles the crates once.
 TESTED := --locked --features dqlite-client/deadpool,dqlite-client/refinery,dqlite-client/stream
 # With an example, cargo chooses the features of the tests, and so compiles nothing twice.

@@ -20,19 +20,15 @@ test-all: test-tools build-tests build ## every test and check of all groups, as
 test-compat: ## the deprecated crate in compat/, which nothing else builds
 	$(STAGE) libdqlite-sys cargo test --locked -p libdqlite-sys
 
-# The example is a workspace of its own, as a user's program is.
-SHOP := --locked --manifest-path examples/rust/shop/Cargo.toml --target-dir target/shop
-EMBEDDED := $(CURDIR)/target/shop/dqlite
-
 .PHONY: test-sqlx
 test-sqlx: $(EMBEDDED) ## the sqlx driver beside sqlx's own SQLite driver, and a service that embeds its node
-	DQLITE_EXECUTABLE=$(EMBEDDED) $(STAGE) "build of the sqlx tests" cargo test $(SHOP) --no-run
-	DQLITE_EXECUTABLE=$(EMBEDDED) $(STAGE) "sqlx tests" cargo test $(SHOP) --no-fail-fast
+	$(STAGE) "build of the sqlx tests" tests/sqlx/cargo build --bins --test integration
+	$(STAGE) "sqlx tests" tests/sqlx/cargo test --test integration
 
 .PHONY: verify-sqlx
 verify-sqlx: $(EMBEDDED) lint-tools
-	$(STAGE) "rustfmt of the sqlx tests" cargo fmt --check --manifest-path examples/rust/shop/Cargo.toml
-	DQLITE_EXECUTABLE=$(EMBEDDED) $(STAGE) "clippy of the sqlx tests" cargo clippy $(SHOP) --all-targets --no-deps -- -D warnings
+	$(STAGE) "rustfmt of the sqlx tests" cargo fmt --check --manifest-path tests/sqlx/Cargo.toml -p sqlx-tests -p shop
+	$(STAGE) "clippy of the sqlx tests" tests/sqlx/cargo clippy --all-targets --no-deps -- -D warnings
 
 $(EMBEDDED): $(INSTALLED)
 	mkdir -p $(@D)

@@ -6,7 +6,7 @@
 //! After a failover, a connection repeats a statement if it has not taken effect and is outside of
 //! a transaction. For any other error, [`outcome`] tells whether the statement has taken effect.
 //!
-//! The tests are in `examples/rust/shop`. They link a second SQLite, which one workspace cannot.
+//! The tests are in `tests/sqlx`. They link a second SQLite, which one workspace cannot.
 
 mod arguments;
 mod connection;

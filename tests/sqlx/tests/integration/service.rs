@@ -1,7 +1,7 @@
-//! Three instances of the service, each only the one file.
+//! Three instances of the service in `examples/rust/shop`, each only the one file.
 
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -20,15 +20,21 @@ impl Drop for Instance {
     }
 }
 
+/// Cargo names only the programs of a test's own package. This one lies beside the folder `deps`,
+/// which has the test.
+fn built_program() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    let program = test.parent().unwrap().with_file_name("shop");
+    assert!(program.exists(), "`make test-sqlx` builds the example");
+    program
+}
+
 /// The program, without any way to find another executable.
 fn shop(folder: &Path) -> Command {
     let copy = folder.join("shop");
     if !copy.exists() {
         // A copy by this process could be open for writing in a child of another test.
-        let copied = Command::new("cp")
-            .arg(env!("CARGO_BIN_EXE_shop"))
-            .arg(&copy)
-            .status();
+        let copied = Command::new("cp").arg(built_program()).arg(&copy).status();
         assert!(copied.unwrap().success());
     }
     let mut command = Command::new(copy);

@@ -88,7 +88,8 @@ async fn imported_database_keeps_its_history() {
     let file = folder.path().join("shop.db");
     let address = format!("sqlite://{}?mode=rwc", file.display());
     let mut sqlite = sqlx::SqliteConnection::connect(&address).await.unwrap();
-    sqlx::migrate!().run(&mut sqlite).await.unwrap();
+    let migrator = sqlx::migrate!("../../examples/rust/shop/migrations");
+    migrator.run(&mut sqlite).await.unwrap();
     sqlite.close().await.unwrap();
     let target = format!("dqlite://{}/shop", node.address());
     let mut import = std::process::Command::new(dqlite::embedded_executable().unwrap());
@@ -100,6 +101,6 @@ async fn imported_database_keeps_its_history() {
         .unwrap();
     assert!(imported.status.success(), "{imported:?}");
     let pool = DqlitePool::connect(&target).await.unwrap();
-    sqlx::migrate!().run(&pool).await.unwrap();
+    migrator.run(&pool).await.unwrap();
     assert_eq!(count(&pool, "_sqlx_migrations").await, 1);
 }
