@@ -66,7 +66,7 @@ quick: build-tests ## the unit tests, which need no node: the loop while editing
 
 .PHONY: test
 # Installs no package of the system. A test that lacks one is skipped, and names the command.
-test: $(BIN)/.test-tools build-tests build ## the tests of Rust, Python and the manual, except the slow ones
+test: $(BIN)/.test-tools build-tests build $(EMBEDDED) ## the tests of Rust, Python, sqlx and the manual, except the slow ones
 	tools/run-tests $(TESTED)
 
 .PHONY: ci
@@ -90,12 +90,13 @@ ci-cargo:
 	nice -n 19 $(MAKE) verify-rust
 	$(MAKE) --jobs=2 ci-raft ci-sqlx
 
-# Valgrind and the simulation use one CPU. sqlx has its own target directory, and takes the other.
+# Valgrind and the simulation use one CPU. The lints of tests/sqlx have their own target directory,
+# and take the other.
 ci-raft:
 	$(MAKE) test-valgrind simulate-cluster
 
 ci-sqlx:
-	nice -n 19 $(MAKE) --assume-old=$(INSTALLED) test-sqlx verify-sqlx
+	nice -n 19 $(MAKE) --assume-old=$(INSTALLED) verify-sqlx
 
 ci-suites:
 	$(MAKE) --assume-old=build-tests chaos test-s3-mock test-django test-sqlalchemy test-sqlite3

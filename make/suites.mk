@@ -5,9 +5,9 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 	cargo nextest run $(TESTED) --cargo-profile $(PROFILE) --run-ignored all --no-capture $(NAME)
 
 .PHONY: test-all
-test-all: test-tools build-tests build ## every test and check of all groups, as root; test-musl only with MUSL_ROOT=
+test-all: test-tools build-tests build $(EMBEDDED) ## every test and check of all groups, as root; test-musl only with MUSL_ROOT=
 	tools/run-tests --all $(TESTED)
-	$(MAKE) verify test-compat test-upgrade test-sqlx test-s3-mock test-s3 test-containers bench-counts
+	$(MAKE) verify test-compat test-upgrade test-s3-mock test-s3 test-containers bench-counts
 	for commit in $(RELEASED_BEFORE); do \
 	  env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$$commit; \
 	done

@@ -148,8 +148,8 @@ def test_make_test_all_runs_every_test():
     verbs = set(re.findall(r"^(test-[\w-]+):.*## ", sources("make/*.mk"), re.MULTILINE))
     verbs |= set(re.findall(r"^([\w-]+):.*## ", sources("make/faults.mk"), re.MULTILINE))
     recipe = re.search(r"^test-all:.*\n((?:\t.*\n)+)", sources("make/suites.mk"), re.MULTILINE)[1]
-    # The other two only select from the tests of tools/run-tests.
-    assert verbs - set(re.findall(r"[\w-]+", recipe)) == {"test-all", "test-one", "test-mixed"}
+    parts_of_run_tests = {"test-one", "test-mixed", "test-sqlx"}
+    assert verbs - set(re.findall(r"[\w-]+", recipe)) == {"test-all", *parts_of_run_tests}
 
 
 def test_each_guarantee_names_tests_that_exist():
