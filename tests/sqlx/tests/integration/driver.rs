@@ -116,6 +116,44 @@ async fn nested_transactions_are_savepoints() {
 }
 
 #[tokio::test]
+async fn commit_returns_the_ignored_error_that_has_ended_the_transaction() {
+    let (_node, pool) = start().await;
+    let mut connection = pool.acquire().await.unwrap();
+    for is_in_savepoint in [false, true] {
+        let mut transaction = connection.begin().await.unwrap();
+        insert(&mut *transaction, "lost").await.unwrap();
+
+        let duplicate = "INSERT OR ROLLBACK INTO t (name) VALUES ('lost')";
+        let mut commit_errors = Vec::new();
+        if is_in_savepoint {
+            let mut savepoint = transaction.begin().await.unwrap();
+            savepoint.execute(duplicate).await.unwrap_err();
+            commit_errors.push(savepoint.commit().await.unwrap_err());
+        } else {
+            transaction.execute(duplicate).await.unwrap_err();
+        }
+
+        // SQLite would commit this statement on its own, because its transaction has ended.
+        insert(&mut *transaction, "later").await.unwrap_err();
+        commit_errors.push(transaction.commit().await.unwrap_err());
+
+        for error in commit_errors {
+            assert_eq!(outcome(&error), Some(Outcome::Refused), "{error}");
+            let error = error.as_database_error().unwrap();
+            assert!(error.is_unique_violation(), "{error}");
+            let reason = "this earlier error has rolled back the transaction";
+            assert!(error.to_string().contains(reason), "{error}");
+        }
+        assert!(names(&pool).await.is_empty());
+    }
+
+    let mut next = connection.begin().await.unwrap();
+    insert(&mut *next, "kept").await.unwrap();
+    next.commit().await.unwrap();
+    assert_eq!(names(&pool).await, ["kept"]);
+}
+
+#[tokio::test]
 async fn concurrent_transactions_write_at_once_and_report_a_conflict() {
     let (_node, pool) = start().await;
     let begin = || pool.begin_with("BEGIN CONCURRENT");
