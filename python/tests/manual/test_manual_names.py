@@ -19,6 +19,7 @@ PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").glob(
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 
 FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
+FILE_ENDINGS = {"pem", "key", "lock", "sock", "toml"}
 RECEIVERS = {
     "conn": [dqlite.Connection, dqlite.aio.Connection],
     "connection": [dqlite.Connection, dqlite.aio.Connection],
@@ -93,7 +94,7 @@ def test_methods_exist_in_python_or_rust(page):
     methods = set(re.findall(r"pub (?:const |async )?fn (\w+)", rust))
     for span in spans(page):
         call = re.match(r"(\w+)\.([a-z_]+)(\(|$)", span)
-        if call and call[1].lower() in RECEIVERS and call[2] not in {"pem", "key", "sock", "toml"}:
+        if call and call[1].lower() in RECEIVERS and call[2] not in FILE_ENDINGS:
             in_python = any(hasattr(kind, call[2]) for kind in RECEIVERS[call[1].lower()])
             assert in_python or (call[1] in ALSO_IN_RUST and call[2] in methods), span
 

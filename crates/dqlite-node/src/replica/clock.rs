@@ -10,7 +10,7 @@
 //! * skips an election timeout when the leader's process has ended.
 //!
 //! Raft stays correct with any clock: time decides when an election starts, not who wins it. The
-//! lease does not use this clock.
+//! lease does not use this clock. This is rule 10 in `dqlite-raft/src/driver/rules/mod.rs`.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
