@@ -13,7 +13,7 @@ pub struct Compaction {
     pub after_entries: u32,
     /// A snapshot is also due after entries of this size.
     pub after_bytes: u64,
-    /// At most so many entries stay behind a snapshot, for members that lag.
+    /// At most so many of the entries that a snapshot has stay in the log, for members that lag.
     pub keep_entries: u32,
     /// The kept entries have at most this size.
     pub keep_bytes: u64,

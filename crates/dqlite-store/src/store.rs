@@ -58,8 +58,9 @@ pub struct Statistics {
 
 /// The databases of a node.
 ///
-/// Only raft's thread may lead, follow, propose, apply and restore. That thread calls no method
-/// that returns `io::Result`.
+/// Only raft's event loop may lead, propose, apply and restore. The loop calls no method that
+/// returns `io::Result`. Any thread may call [`Self::follow`]: a leader whose disk hangs must end
+/// its sessions, although its event loop may hang too.
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
     pub(crate) page_file: Arc<PageFile>,

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! COMMIT and ROLLBACK lead back to `Idle`. A failure that rolls the transaction back leads to
-//! `Aborted`.
+//! `Aborted`, unless the failed statement was the COMMIT or ROLLBACK itself.
 
 use std::mem;
 

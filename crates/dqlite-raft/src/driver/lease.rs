@@ -4,8 +4,9 @@
 //!
 //! A leader answers reads from its own state, without a round of messages. But a leader that is cut
 //! off does not learn that the others have elected a successor, which may commit writes. So each
-//! read asks [`Raft::use_lease`](crate::Raft::use_lease) first, and the lease ends before any
-//! successor can be elected. With the default settings:
+//! request asks [`Raft::use_lease`](crate::Raft::use_lease) first, and the lease ends before any
+//! successor can be elected. A transaction that has its state already reads on without a lease.
+//! With the default settings:
 //!
 //! ```text
 //! leader A     0 ms  asks for promises of 45 ms, with the stamp "40 ms". C gets nothing.

@@ -10,8 +10,8 @@
 //! # Why a crash loses nothing
 //!
 //! Each commit is durable in raft's log before any checkpoint has it. A start loads the newest
-//! snapshot file, and applies the entries behind it. So a checkpoint only has to keep this true:
-//! the newest snapshot file has intact blocks, and the log has all entries behind it.
+//! snapshot file, and applies the entries after it. So a checkpoint only has to keep this true:
+//! the newest snapshot file has intact blocks, and the log has all entries after it.
 //!
 //! Let root A have the entries up to 100, while a checkpoint writes root B with those up to 200.
 //!
@@ -23,6 +23,10 @@
 //! | 4. The node writes B as a snapshot file. | A until B has its name, and then B |
 //! | 5. The node removes old entries, and the root before A. | B, and the log from 201 |
 //! | 6. [`Store::sweep`] frees the slots that no tree reaches. | the same |
+//!
+//! `SnapshotJob::write` in `dqlite-raft` calls step 2 and does steps 4 and 5, on a thread of its
+//! own. The snapshot holds the new trees from step 2 until B has its name. Step 6 runs on another
+//! thread, also in the middle of the other steps.
 //!
 //! * Step 2 writes only free slots, so even a torn write harms no block of A. No root names the new
 //!   blocks yet, and no free list is stored, so the first sweep after a start simply frees them.

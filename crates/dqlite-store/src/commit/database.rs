@@ -237,7 +237,8 @@ impl Database {
         let state = if is_deletion { None } else { Some(state) };
 
         let mut versions = lock(&self.versions);
-        // Another thread may have ended the leadership meanwhile. The entry is then a foreign one.
+        // Another thread may have called `Store::follow` meanwhile, as the node does when its disk
+        // hangs. The entry is then a foreign one.
         let Some(proposed) = versions.proposed.take() else {
             return false;
         };

@@ -9,16 +9,26 @@
 //! What commits is an ordinary transaction under the lock, and its client has seen exactly its
 //! replies. So it is serializable, and constraints, triggers and the feed need no change.
 //!
-//! The transaction takes the write lock at the first of these:
+//! A transaction that only reads never needs the write lock. Otherwise the transaction takes the
+//! lock at the first of these:
 //!
-//! 1. A statement of a kind that cannot run on private pages: COMMIT, a change of the schema, or
-//!    the request for the lock. See [`route`].
+//! 1. A statement of a kind that cannot run on private pages: COMMIT after a write, a change of the
+//!    schema, or the request for the lock. See [`route`].
 //! 2. A PRAGMA, an EXPLAIN or invalid SQL, as soon as it is prepared. See
 //!    [`Executor::leave_history`].
-//! 3. A statement that a second run could not repeat or compare. Each such case returns
-//!    [`Attempt::NeedsLock`], here or in `rowids`.
+//! 3. A statement that a second run could not repeat or compare, or the guard of an application's
+//!    lease. Each such case returns [`Attempt::NeedsLock`], here or in `rowids`.
 //! 4. The first write, if a query before it could not be recorded. See
 //!    [`Transaction::Unrepeatable`].
+//!
+//! Taking the lock can end in these ways:
+//!
+//! | what happens | the client gets | the transaction is then |
+//! | --- | --- | --- |
+//! | all replies are the same | the result of its statement | locked, or committed |
+//! | the lock is not free in time | `SQLITE_BUSY` | as before, or in [`Phase::NeedsLock`] |
+//! | a reply differs | `SQLITE_BUSY_SNAPSHOT` | rolled back |
+//! | the second run fails, as on a full disk | that error | rolled back |
 
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Code, Failure, ParamsRef, keepalive};

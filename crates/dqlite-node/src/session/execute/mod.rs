@@ -10,6 +10,9 @@
 //! | `run_with_feed` | the change feed, and the check of the schema |
 //! | `rowids` | ids that no concurrent transaction has reserved |
 //! | `step` | parameters, limits and rows |
+//!
+//! A statement on private pages, and a second run, skip `run_ordinary` and `run_with_feed`. They
+//! call [`Feed::run`] themselves.
 
 mod concurrent;
 mod counters;

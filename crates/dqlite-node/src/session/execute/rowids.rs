@@ -1,4 +1,14 @@
 //! Runs an INSERT with rowids that no other transaction has reserved.
+//!
+//! A client sees the id of its new row at once, so the second run must give the row the same id.
+//! Let the largest id of a table be 7:
+//!
+//! 1. A inserts in a concurrent transaction, and *reserves* 8: `step_reserving`.
+//! 2. B inserts under the write lock. SQLite would choose 8, so B *claims* 9, and skips to it:
+//!    `insert_skipping`. Had B taken 8, A would have a conflict.
+//! 3. A commits. Its second run checks that 8 is still free, and uses it: `repeat_insert`.
+//!
+//! SQLite has no call to choose an id, so `plans` rewrites the text of such an INSERT.
 
 use std::cell::RefMut;
 

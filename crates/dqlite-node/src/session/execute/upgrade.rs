@@ -1,7 +1,9 @@
 //! Gives a transaction the write lock on the tip, if its client would have seen the same there.
 //!
-//! A deferred transaction is upgraded at its first write, and a concurrent one at its COMMIT. Both
-//! are rolled back and opened again, and the steps of their [`History`] run a second time.
+//! A transaction is rolled back and opened again for that. A concurrent transaction then always
+//! runs the steps of its [`History`] a second time. A deferred transaction is upgraded only if its
+//! first write finds a newer tip, and runs its queries again only if a page has changed that they
+//! have read.
 //!
 //! For example, A reads a balance of 100, B commits a balance of 50, and A then writes 100 - 10.
 //! The second run of A's query returns 50, so A's write is refused. Had B changed another account,

@@ -10,6 +10,9 @@
 //! * An earlier statement of the transaction has read. SQLite cannot begin again, so the statement
 //!   fails, and the session may [`upgrade`](crate::connection::upgrade) the transaction.
 //!
+//! A concurrent transaction is the exception. Its RESERVED lock takes no write lock and needs no
+//! tip, because its pages are private and can only be discarded.
+//!
 //! SQLite's unlocking never releases the write lock. Only the end of a statement does.
 
 use super::cache_tracker::Purpose;

@@ -72,6 +72,14 @@ pub(crate) enum Writes {
     Private,
 }
 
+/// Four fields carry a statement to its end:
+///
+/// | field | is set | is cleared |
+/// | --- | --- | --- |
+/// | `guard` | before the view sees the tip | when a statement ends outside a write transaction |
+/// | `staged` | by SQLite's commit | at the end of the same statement |
+/// | `seen` | when the view sees or misses an uncommitted tip | as `guard`, and then waited for |
+/// | `failure` | by a refusal | at the end of the same statement, or by a retry on the tip |
 pub(crate) struct View {
     store: Arc<Shared>,
     database: Arc<Database>,
